@@ -7,7 +7,7 @@ mod summary;
 use crate::tablefile;
 use matrixai_client::{Error, Result, money, text};
 use matrixai_proto::v1;
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_tables::{
     PreparedTable, Setting, SettingStyle, TableError, default_spec, prepare_decoded_table,
 };
@@ -243,10 +243,13 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     let base = TrainingSpec {
         dataset: matrixai_protocol::sha256(&[&data]),
         dataset_bytes: data.len() as u64,
-        features: features.ok_or_else(|| missing("features"))?,
-        classes: classes.ok_or_else(|| missing("classes"))?,
-        feature_scale: scale.ok_or_else(|| missing("scale"))?,
-        validate_every: validate_every.unwrap_or(5),
+        model: Model::Perceptron(PerceptronSpec {
+            features: features.ok_or_else(|| missing("features"))?,
+            classes: classes.ok_or_else(|| missing("classes"))?,
+            feature_scale: scale.ok_or_else(|| missing("scale"))?,
+            validate_every: validate_every.unwrap_or(5),
+            ..plain_spec().perceptron().clone()
+        }),
         ..plain_spec()
     };
     let spec = spec(file, base)?;
@@ -338,22 +341,24 @@ fn plain_spec() -> TrainingSpec {
     TrainingSpec {
         dataset: [0; 32],
         dataset_bytes: 0,
-        features: 0,
-        classes: 0,
-        feature_scale: 1,
-        validate_every: 5,
-        model: Model::Perceptron { hidden: vec![64] },
-        learning_rate_e6: 50_000,
-        momentum_e6: 0,
-        weight_decay_e6: 0,
-        clip_norm_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 0,
+            classes: 0,
+            feature_scale: 1,
+            validate_every: 5,
+            hidden: vec![64],
+            learning_rate_e6: 50_000,
+            momentum_e6: 0,
+            weight_decay_e6: 0,
+            clip_norm_e6: 0,
+            target_e6: 0,
+        }),
         batch: 32,
         virtual_workers: 12,
         rounds: 12,
         steps_per_round: 100,
         outer_rate_e6: 1_000_000,
         outer_momentum_e6: 0,
-        target_e6: 0,
         seed: 0,
         spot_checks: 1,
     }
@@ -368,26 +373,27 @@ fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
     let fraction = |name: &str, value: Option<f64>, default: u32| {
         value.map_or(Ok(default), |value| millionths(name, value))
     };
+    let perceptron = base.perceptron();
     Ok(v1::TrainingSpec {
         dataset: base.dataset.to_vec(),
         dataset_bytes: base.dataset_bytes,
-        features: base.features,
-        classes: base.classes,
-        feature_scale: base.feature_scale,
-        validate_every: base.validate_every,
+        features: perceptron.features,
+        classes: perceptron.classes,
+        feature_scale: perceptron.feature_scale,
+        validate_every: perceptron.validate_every,
         hidden: file.model.hidden.clone().unwrap_or_else(|| base.hidden().to_vec()),
         learning_rate_e6: fraction(
             "training.learning_rate",
             training.learning_rate,
-            base.learning_rate_e6,
+            perceptron.learning_rate_e6,
         )?,
-        momentum_e6: fraction("training.momentum", training.momentum, base.momentum_e6)?,
+        momentum_e6: fraction("training.momentum", training.momentum, perceptron.momentum_e6)?,
         weight_decay_e6: fraction(
             "training.weight_decay",
             training.weight_decay,
-            base.weight_decay_e6,
+            perceptron.weight_decay_e6,
         )?,
-        clip_norm_e6: fraction("training.clip_norm", training.clip_norm, base.clip_norm_e6)?,
+        clip_norm_e6: fraction("training.clip_norm", training.clip_norm, perceptron.clip_norm_e6)?,
         batch: batch.unwrap_or(base.batch),
         virtual_workers: virtual_workers.unwrap_or(base.virtual_workers),
         rounds: rounds.unwrap_or(base.rounds),
@@ -398,7 +404,7 @@ fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
             training.outer_momentum,
             base.outer_momentum_e6,
         )?,
-        target_e6: fraction("training.target", training.target, base.target_e6)?,
+        target_e6: fraction("training.target", training.target, perceptron.target_e6)?,
         seed,
         spot_checks: spot_checks.unwrap_or(base.spot_checks),
         language: None,

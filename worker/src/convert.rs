@@ -192,7 +192,7 @@ fn replay_task(wire: v1::ReplayTask) -> Result<Replay, BadAssignment> {
 }
 
 fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
-    let mut spec = wire.figures()?;
+    let mut spec = wire.array_spec()?;
     // Older coordinators mark a gang only by sending its hosts.
     spec.gang |= !wire.hosts.is_empty();
     spec.validate()?;

@@ -131,16 +131,16 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
         Task::Drill(drill) => drill::run(job, drill).await,
         Task::RowChallenge(rows) => rows::run(job, rows).await,
         Task::Train(task) => match task.context.spec.model {
-            Model::Perceptron { .. } => train::run(job, task).await,
-            Model::Language(_) => language::train(job, task).await,
+            Model::Perceptron(_) => train::run(job, task).await,
+            Model::Language(_) | Model::Conflicting(..) => language::train(job, task).await,
         },
         Task::Reduce(task) => match task.context.spec.model {
-            Model::Perceptron { .. } => reduce::run(job, task).await,
-            Model::Language(_) => language::reduce(job, task).await,
+            Model::Perceptron(_) => reduce::run(job, task).await,
+            Model::Language(_) | Model::Conflicting(..) => language::reduce(job, task).await,
         },
         Task::Replay(task) => match task.context.spec.model {
-            Model::Perceptron { .. } => replay::run(job, task).await,
-            Model::Language(_) => language::replay(job, task).await,
+            Model::Perceptron(_) => replay::run(job, task).await,
+            Model::Language(_) | Model::Conflicting(..) => language::replay(job, task).await,
         },
         Task::PublishArtifacts(task) => {
             language::publish(job, task);

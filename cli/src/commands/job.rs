@@ -272,7 +272,7 @@ pub(crate) async fn fetch_model(client: &Client, job: &v1::Job, path: &Path) -> 
         .map_err(|error| Error::refused(format!("the model artifact cannot be read: {error}")))?;
     // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such
     // datasets have a feature scale of 1.
-    let table = match spec.feature_scale {
+    let table = match spec.perceptron().feature_scale {
         1 => matrixai_tables::recipe_of(&client.download(&spec.dataset).await?),
         _ => None,
     };

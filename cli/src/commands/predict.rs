@@ -138,7 +138,7 @@ impl TableModel {
                 &self.weights,
                 table.inputs(first..rows.min(first + BATCH_ROWS)),
             );
-            for row in outputs.chunks_exact(self.spec.classes as usize) {
+            for row in outputs.chunks_exact(self.spec.perceptron().classes as usize) {
                 answers.push(self.recipe.prediction(row));
                 if with_probabilities {
                     let rounded =

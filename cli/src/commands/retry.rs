@@ -137,7 +137,7 @@ fn reconstruct_command(array: &v1::Array) -> Result<v1::SubmitArray> {
         urgent: array.urgent,
         no_copies: array.no_copies,
         no_notice: array.grace_s == 0,
-        ..v1::SubmitArray::with_figures(&array.figures().map_err(unreadable)?)
+        ..v1::SubmitArray::with_array_spec(&array.array_spec().map_err(unreadable)?)
     })
 }
 

@@ -42,7 +42,7 @@ fn fit(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> Option<FitMetrics
         rows: u32::try_from(rows.len()).ok()?,
         loss: mean_loss(
             &model::predict(spec, weights, features),
-            spec.classes as usize,
+            spec.perceptron().classes as usize,
             rows.labels(),
         ),
         is_regression: matches!(rows.labels(), Labels::Values(_)),

@@ -59,12 +59,13 @@ impl Evaluation {
         let best = |logits: &[f32]| {
             (1..logits.len()).fold(0, |best, at| if logits[at] > logits[best] { at } else { best })
         };
-        let predicted: Vec<usize> = outputs.chunks_exact(spec.classes as usize).map(best).collect();
+        let predicted: Vec<usize> =
+            outputs.chunks_exact(spec.perceptron().classes as usize).map(best).collect();
         let known =
             matrixai_tables::recipe_of(data).map(|recipe| recipe.classes).unwrap_or_default();
         let name = |class: usize| known.get(class).cloned().unwrap_or_else(|| class.to_string());
         Some(Self::of_classes(
-            (0..spec.classes as usize).map(name).collect(),
+            (0..spec.perceptron().classes as usize).map(name).collect(),
             trained,
             truth,
             &predicted,

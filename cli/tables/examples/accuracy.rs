@@ -37,20 +37,22 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn set(spec: &mut TrainingSpec, key: &str, value: &str) -> Result<(), Box<dyn Error>> {
+    let Model::Perceptron(perceptron) = &mut spec.model else {
+        return Err("the model is not an MLP".into());
+    };
     let field = match key {
         "hidden" => {
-            let hidden = value
+            perceptron.hidden = value
                 .split(',')
                 .filter(|width| !width.is_empty())
                 .map(str::parse)
                 .collect::<Result<_, _>>()?;
-            spec.model = Model::Perceptron { hidden };
             return Ok(());
         }
-        "learning_rate_e6" => &mut spec.learning_rate_e6,
-        "momentum_e6" => &mut spec.momentum_e6,
-        "weight_decay_e6" => &mut spec.weight_decay_e6,
-        "clip_norm_e6" => &mut spec.clip_norm_e6,
+        "learning_rate_e6" => &mut perceptron.learning_rate_e6,
+        "momentum_e6" => &mut perceptron.momentum_e6,
+        "weight_decay_e6" => &mut perceptron.weight_decay_e6,
+        "clip_norm_e6" => &mut perceptron.clip_norm_e6,
         "batch" => &mut spec.batch,
         "virtual_workers" => &mut spec.virtual_workers,
         "rounds" => &mut spec.rounds,

@@ -6,7 +6,7 @@
 use crate::{PredictionTask, PreparedTable};
 use matrixai_protocol::{
     sha256,
-    spec::{E6, Model, STEPS_PER_ROUND_MAX, TrainingSpec},
+    spec::{E6, Model, PerceptronSpec, STEPS_PER_ROUND_MAX, TrainingSpec},
 };
 
 const ROUNDS: u32 = 10;
@@ -36,24 +36,24 @@ pub fn default_spec(prepared: &PreparedTable, validate_every: u32) -> TrainingSp
     TrainingSpec {
         dataset: sha256(&[&prepared.bytes]),
         dataset_bytes: prepared.bytes.len() as u64,
-        features,
-        classes: outputs,
-        feature_scale: 1,
-        validate_every,
-        model: Model::Perceptron {
+        model: Model::Perceptron(PerceptronSpec {
+            features,
+            classes: outputs,
+            feature_scale: 1,
+            validate_every,
             hidden: vec![(2 * (features + outputs)).next_power_of_two().clamp(64, 256)],
-        },
-        learning_rate_e6: 20_000,
-        momentum_e6: 900_000,
-        weight_decay_e6: 1_000,
-        clip_norm_e6: E6,
+            learning_rate_e6: 20_000,
+            momentum_e6: 900_000,
+            weight_decay_e6: 1_000,
+            clip_norm_e6: E6,
+            target_e6: 0,
+        }),
         batch: BATCH as u32,
         virtual_workers,
         rounds: ROUNDS,
         steps_per_round: steps.clamp(STEPS_MIN, STEPS_PER_ROUND_MAX as usize) as u32,
         outer_rate_e6: E6,
         outer_momentum_e6: 0,
-        target_e6: 0,
         seed: 0,
         spot_checks: 1,
     }

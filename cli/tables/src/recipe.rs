@@ -258,7 +258,8 @@ impl Recipe {
     #[must_use]
     pub fn fits(&self, spec: &TrainingSpec) -> bool {
         let outputs = if self.task == PredictionTask::Regression { 2 } else { self.classes.len() };
-        self.features.len() == spec.features as usize && outputs == spec.classes as usize
+        self.features.len() == spec.perceptron().features as usize
+            && outputs == spec.perceptron().classes as usize
     }
 
     /// Returns the probability of each class, which is the softmax of the model's outputs for a

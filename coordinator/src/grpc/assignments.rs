@@ -123,7 +123,7 @@ fn wire_task(task: Task) -> Wire {
                 .into_iter()
                 .map(|(task, manifest)| v1::TaskCheckpoint { task, manifest: manifest.to_vec() })
                 .collect(),
-            ..v1::ArrayTask::with_figures(&spec)
+            ..v1::ArrayTask::with_array_spec(&spec)
         }),
         Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s } => {
             Wire::ReturnBlocks(v1::ReturnTask {

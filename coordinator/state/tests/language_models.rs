@@ -58,6 +58,33 @@ fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
     (&TrainingSpec { virtual_workers, rounds, steps_per_round: 40, spot_checks, ..alone }).into()
 }
 
+/// The refusal must come from validation and not from decoding, because logs record which it was.
+#[test]
+fn language_model_with_an_mlp_parameter_decodes_but_is_invalid() {
+    let changes: [fn(&mut v1::TrainingSpec); 9] = [
+        |wire| wire.features = 1,
+        |wire| wire.classes = 1,
+        |wire| wire.feature_scale = 1,
+        |wire| wire.validate_every = 1,
+        |wire| wire.learning_rate_e6 = 1,
+        |wire| wire.momentum_e6 = 1,
+        |wire| wire.weight_decay_e6 = 1,
+        |wire| wire.clip_norm_e6 = 1,
+        |wire| wire.target_e6 = 1,
+    ];
+    assert_eq!(TrainingSpec::try_from(spec(2, 2, 0)).unwrap().validate(), Ok(()));
+    for change in changes {
+        let mut wire = spec(2, 2, 0);
+        change(&mut wire);
+        let decoded = TrainingSpec::try_from(wire.clone()).unwrap();
+        assert_eq!(
+            decoded.validate().unwrap_err().to_string(),
+            "the MLP parameters must all be 0 when training a language model"
+        );
+        assert_eq!(v1::TrainingSpec::from(&decoded), wire);
+    }
+}
+
 fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {
     sim.events.iter().any(|(of, _, text)| *of == kind && text.contains(words))
 }

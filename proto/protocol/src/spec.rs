@@ -3,12 +3,14 @@
 //! choices to make. Fractions are integers in millionths, so that no machine rounds them
 //! differently.
 
+mod stored;
+
 use serde::{Deserialize, Serialize};
 
 use crate::credit::KAPPA_DENSE_Q32;
 use crate::language::{LanguageSpec, TRAINED_MAX, spot_checks};
 pub use crate::limit::SpecError;
-use crate::limit::{check, require};
+use crate::limit::check;
 use crate::{ARTIFACT_BYTES_MAX, Hash};
 
 /// The value 1 in millionths.
@@ -31,42 +33,108 @@ pub const RATE_E6_MAX: u32 = 10 * E6;
 /// The maximum gradient clipping threshold (1,000), in millionths.
 pub const CLIP_NORM_E6_MAX: u32 = 1000 * E6;
 
-/// The type of model to train. Each supported type has its own variant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Model {
-    /// A multilayer perceptron (MLP) of fully connected layers.
-    Perceptron {
-        /// The widths of the hidden layers.
-        hidden: Vec<u32>,
-    },
-    /// A decoder-only transformer that predicts the next token.
-    Language(Box<LanguageSpec>),
-}
-
-/// The specification of a training job, whose work is divided among virtual workers in the style of
-/// DiLoCo. The parameters for table rows, inner SGD and target accuracy apply only to MLPs and are
-/// 0 for other models.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrainingSpec {
-    /// SHA-256 of the data set artifact.
-    pub dataset: Hash,
-    pub dataset_bytes: u64,
-    /// The number of features per row. `classes` is the number of distinct labels.
+/// The hyperparameters of a multilayer perceptron (MLP) of fully connected layers, and the layout
+/// of the table that it is trained on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PerceptronSpec {
+    /// The number of features per row.
     pub features: u32,
+    /// The number of distinct labels.
     pub classes: u32,
     /// The divisor by which feature values are scaled.
     pub feature_scale: u32,
     /// Every n-th row (n-1, 2n-1, …) belongs to the validation set.
     pub validate_every: u32,
-    /// The model to train.
-    pub model: Model,
-    /// The learning rate of the inner SGD optimiser, followed by its momentum and weight decay, all
-    /// in millionths.
+    /// The widths of the hidden layers.
+    pub hidden: Vec<u32>,
+    /// The learning rate of the inner SGD optimiser, in millionths.
     pub learning_rate_e6: u32,
+    /// The momentum of the inner SGD optimiser, in millionths.
     pub momentum_e6: u32,
+    /// The weight decay of the inner SGD optimiser, in millionths.
     pub weight_decay_e6: u32,
     /// The gradient clipping threshold in millionths, or 0 for no clipping.
     pub clip_norm_e6: u32,
+    /// The target accuracy on the validation set, in millionths.
+    pub target_e6: u32,
+}
+
+/// The values that the protobuf message and the stored format have in their MLP fields when the
+/// model is not an MLP.
+static NO_PERCEPTRON: PerceptronSpec = PerceptronSpec {
+    features: 0,
+    classes: 0,
+    feature_scale: 0,
+    validate_every: 0,
+    hidden: Vec::new(),
+    learning_rate_e6: 0,
+    momentum_e6: 0,
+    weight_decay_e6: 0,
+    clip_norm_e6: 0,
+    target_e6: 0,
+};
+
+impl PerceptronSpec {
+    /// Checks every parameter except `target_e6`, whose error has a lower precedence.
+    fn validate(&self) -> Result<(), SpecError> {
+        check("features", self.features, 1, FEATURES_MAX)?;
+        check("classes", self.classes, 2, CLASSES_MAX)?;
+        check("feature_scale", self.feature_scale, 1, FEATURE_SCALE_MAX)?;
+        check("validate_every", self.validate_every, 2, VALIDATE_EVERY_MAX)?;
+        if self.hidden.len() > HIDDEN_LAYERS_MAX {
+            return Err(SpecError::Layers { layers: self.hidden.len(), most: HIDDEN_LAYERS_MAX });
+        }
+        self.hidden
+            .iter()
+            .try_for_each(|&width| check("hidden width", width, 1, HIDDEN_WIDTH_MAX))?;
+        check("learning_rate_e6", self.learning_rate_e6, 1, RATE_E6_MAX)?;
+        check("momentum_e6", self.momentum_e6, 0, E6 - 1)?;
+        check("weight_decay_e6", self.weight_decay_e6, 0, E6)?;
+        check("clip_norm_e6", self.clip_norm_e6, 0, CLIP_NORM_E6_MAX)
+    }
+}
+
+/// The type of model to train, with the hyperparameters that are specific to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Model {
+    /// A multilayer perceptron (MLP).
+    Perceptron(PerceptronSpec),
+    /// A decoder-only transformer that predicts the next token.
+    Language(Box<LanguageSpec>),
+    /// A language model for which MLP parameters were also given. [`TrainingSpec::validate`] always
+    /// rejects this variant.
+    ///
+    /// The protobuf message can express this combination, and decoding must not reject it: the
+    /// state machine refuses such a job as `BadSpec` when it applies the command, and replaying a
+    /// log must give the same refusal.
+    Conflicting(Box<LanguageSpec>, PerceptronSpec),
+}
+
+impl Model {
+    /// Builds a model from a flat format, in which the MLP fields are always present and are 0 for
+    /// a language model.
+    #[must_use]
+    pub fn from_parts(perceptron: PerceptronSpec, language: Option<Box<LanguageSpec>>) -> Self {
+        match language {
+            None => Self::Perceptron(perceptron),
+            Some(language) if perceptron == NO_PERCEPTRON => Self::Language(language),
+            Some(language) => Self::Conflicting(language, perceptron),
+        }
+    }
+}
+
+/// The specification of a training job, whose work is divided among virtual workers in the style of
+/// DiLoCo.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "stored::StoredSpec", into = "stored::StoredSpec")]
+pub struct TrainingSpec {
+    /// SHA-256 of the data set artifact.
+    pub dataset: Hash,
+    /// The size of the data set artifact.
+    pub dataset_bytes: u64,
+    /// The model to train.
+    pub model: Model,
+    /// The number of examples per optimiser step.
     pub batch: u32,
     /// The number of virtual workers, V.
     pub virtual_workers: u32,
@@ -78,8 +146,7 @@ pub struct TrainingSpec {
     /// millionths.
     pub outer_rate_e6: u32,
     pub outer_momentum_e6: u32,
-    /// The target accuracy on the validation set, in millionths.
-    pub target_e6: u32,
+    /// The seed for the initial weights and the order of the examples.
     pub seed: u64,
     /// The number of segments that are sampled for replay in addition to the first and the last.
     pub spot_checks: u32,
@@ -93,21 +160,12 @@ impl TrainingSpec {
         Self {
             dataset: crate::sha256(&[dataset]),
             dataset_bytes: dataset.len() as u64,
-            features: 0,
-            classes: 0,
-            feature_scale: 0,
-            validate_every: 0,
-            learning_rate_e6: 0,
-            momentum_e6: 0,
-            weight_decay_e6: 0,
-            clip_norm_e6: 0,
             batch,
             virtual_workers: 1,
             rounds: 1,
             steps_per_round: language.schedule.steps,
             outer_rate_e6: E6,
             outer_momentum_e6: 0,
-            target_e6: 0,
             seed,
             spot_checks: 1,
             model: Model::Language(Box::new(language)),
@@ -122,8 +180,13 @@ impl TrainingSpec {
     pub fn validate(&self) -> Result<(), SpecError> {
         check("dataset_bytes", self.dataset_bytes, 1, DATASET_BYTES_MAX)?;
         match &self.model {
-            Model::Perceptron { hidden } => self.validate_perceptron(hidden)?,
+            Model::Perceptron(perceptron) => perceptron.validate()?,
             Model::Language(language) => self.validate_language(language)?,
+            Model::Conflicting(..) => {
+                return Err(SpecError::Misfit(
+                    "the MLP parameters must all be 0 when training a language model",
+                ));
+            }
         }
         check("batch", self.batch, 1, BATCH_MAX)?;
         check("virtual_workers", self.virtual_workers, 1, VIRTUAL_WORKERS_MAX)?;
@@ -131,34 +194,11 @@ impl TrainingSpec {
         check("steps_per_round", self.steps_per_round, 1, STEPS_PER_ROUND_MAX)?;
         check("outer_rate_e6", self.outer_rate_e6, 1, RATE_E6_MAX)?;
         check("outer_momentum_e6", self.outer_momentum_e6, 0, E6 - 1)?;
-        check("target_e6", self.target_e6, 0, E6)?;
+        check("target_e6", self.perceptron().target_e6, 0, E6)?;
         check("spot_checks", self.spot_checks, 0, SPOT_CHECKS_MAX)
     }
 
-    fn validate_perceptron(&self, hidden: &[u32]) -> Result<(), SpecError> {
-        check("features", self.features, 1, FEATURES_MAX)?;
-        check("classes", self.classes, 2, CLASSES_MAX)?;
-        check("feature_scale", self.feature_scale, 1, FEATURE_SCALE_MAX)?;
-        check("validate_every", self.validate_every, 2, VALIDATE_EVERY_MAX)?;
-        if hidden.len() > HIDDEN_LAYERS_MAX {
-            return Err(SpecError::Layers { layers: hidden.len(), most: HIDDEN_LAYERS_MAX });
-        }
-        hidden.iter().try_for_each(|&width| check("hidden width", width, 1, HIDDEN_WIDTH_MAX))?;
-        check("learning_rate_e6", self.learning_rate_e6, 1, RATE_E6_MAX)?;
-        check("momentum_e6", self.momentum_e6, 0, E6 - 1)?;
-        check("weight_decay_e6", self.weight_decay_e6, 0, E6)?;
-        check("clip_norm_e6", self.clip_norm_e6, 0, CLIP_NORM_E6_MAX)
-    }
-
     fn validate_language(&self, language: &LanguageSpec) -> Result<(), SpecError> {
-        let table_parameters =
-            [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
-        let sgd_parameters =
-            [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
-        require(
-            table_parameters == [0; 5] && sgd_parameters == [0; 4],
-            "the MLP parameters must all be 0 when training a language model",
-        )?;
         language.validate()?;
         check(
             "the number of trainable parameters",
@@ -178,26 +218,42 @@ impl TrainingSpec {
     #[must_use]
     pub fn language(&self) -> Option<&LanguageSpec> {
         match &self.model {
-            Model::Perceptron { .. } => None,
-            Model::Language(language) => Some(language),
+            Model::Perceptron(_) => None,
+            Model::Language(language) | Model::Conflicting(language, _) => Some(language),
+        }
+    }
+
+    /// Returns the MLP's hyperparameters. For a language model they are all 0, as in the protobuf
+    /// message.
+    #[must_use]
+    pub fn perceptron(&self) -> &PerceptronSpec {
+        match &self.model {
+            Model::Perceptron(perceptron) | Model::Conflicting(_, perceptron) => perceptron,
+            Model::Language(_) => &NO_PERCEPTRON,
+        }
+    }
+
+    /// Returns the MLP's hyperparameters for modification, or `None` if the model is not an MLP.
+    pub fn perceptron_mut(&mut self) -> Option<&mut PerceptronSpec> {
+        match &mut self.model {
+            Model::Perceptron(perceptron) => Some(perceptron),
+            Model::Language(_) | Model::Conflicting(..) => None,
         }
     }
 
     /// Returns the widths of an MLP's hidden layers.
     #[must_use]
     pub fn hidden(&self) -> &[u32] {
-        match &self.model {
-            Model::Perceptron { hidden } => hidden,
-            Model::Language(_) => &[],
-        }
+        &self.perceptron().hidden
     }
 
     /// Returns the input and output dimensions of each MLP layer. The last layer has one output per
     /// class.
     #[must_use]
     pub fn layer_dims(&self) -> Vec<(u32, u32)> {
-        let inputs = std::iter::once(self.features).chain(self.hidden().iter().copied());
-        let outputs = self.hidden().iter().copied().chain(std::iter::once(self.classes));
+        let PerceptronSpec { features, hidden, classes, .. } = self.perceptron();
+        let inputs = std::iter::once(*features).chain(hidden.iter().copied());
+        let outputs = hidden.iter().copied().chain(std::iter::once(*classes));
         inputs.zip(outputs).collect()
     }
 
@@ -207,8 +263,10 @@ impl TrainingSpec {
         let of_layer =
             |&(inputs, outputs): &(u32, u32)| u64::from(outputs) * (u64::from(inputs) + 1);
         match &self.model {
-            Model::Perceptron { .. } => self.layer_dims().iter().map(of_layer).sum(),
-            Model::Language(language) => language.trainable_parameters(),
+            Model::Perceptron(_) => self.layer_dims().iter().map(of_layer).sum(),
+            Model::Language(language) | Model::Conflicting(language, _) => {
+                language.trainable_parameters()
+            }
         }
     }
 
@@ -219,8 +277,8 @@ impl TrainingSpec {
     pub fn task_ops(&self) -> u64 {
         let of_layer = |&(inputs, outputs): &(u32, u32)| 6 * u64::from(inputs) * u64::from(outputs);
         let example: u64 = match &self.model {
-            Model::Perceptron { .. } => self.layer_dims().iter().map(of_layer).sum(),
-            Model::Language(language) => language.example_ops(),
+            Model::Perceptron(_) => self.layer_dims().iter().map(of_layer).sum(),
+            Model::Language(language) | Model::Conflicting(language, _) => language.example_ops(),
         };
         example.saturating_mul(u64::from(self.batch) * u64::from(self.steps_per_round))
     }
@@ -248,22 +306,24 @@ mod tests {
         TrainingSpec {
             dataset: [1; 32],
             dataset_bytes: 250_000,
-            features: 64,
-            classes: 10,
-            feature_scale: 16,
-            validate_every: 5,
-            model: Model::Perceptron { hidden: vec![128, 32] },
-            learning_rate_e6: 50_000,
-            momentum_e6: 900_000,
-            weight_decay_e6: 0,
-            clip_norm_e6: E6,
+            model: Model::Perceptron(PerceptronSpec {
+                features: 64,
+                classes: 10,
+                feature_scale: 16,
+                validate_every: 5,
+                hidden: vec![128, 32],
+                learning_rate_e6: 50_000,
+                momentum_e6: 900_000,
+                weight_decay_e6: 0,
+                clip_norm_e6: E6,
+                target_e6: 900_000,
+            }),
             batch: 32,
             virtual_workers: 28,
             rounds: 10,
             steps_per_round: 60,
             outer_rate_e6: 700_000,
             outer_momentum_e6: 500_000,
-            target_e6: 900_000,
             seed: 1,
             spot_checks: 8,
         }
@@ -279,16 +339,36 @@ mod tests {
         assert_eq!(spec.credit_micro_ut(), u128::from(spec.task_ops()) / 16 / 432_000);
         assert_eq!(spec.segments(), 280);
 
-        let linear = TrainingSpec { model: Model::Perceptron { hidden: vec![] }, ..spec };
+        let linear = TrainingSpec {
+            model: Model::Perceptron(PerceptronSpec {
+                hidden: vec![],
+                ..spec.perceptron().clone()
+            }),
+            ..spec
+        };
         assert_eq!(linear.layer_dims(), [(64, 10)]);
+    }
+
+    #[test]
+    fn the_stored_form_keeps_every_field() {
+        let perceptron = PerceptronSpec {
+            weight_decay_e6: 7,
+            target_e6: 930_000,
+            ..digits().perceptron().clone()
+        };
+        let spec = TrainingSpec { model: Model::Perceptron(perceptron), ..digits() };
+        assert_eq!(TrainingSpec::from(stored::StoredSpec::from(spec.clone())), spec);
     }
 
     #[test]
     fn the_largest_spec_overflows_nothing() {
         let spec = TrainingSpec {
-            features: FEATURES_MAX,
-            classes: CLASSES_MAX,
-            model: Model::Perceptron { hidden: vec![HIDDEN_WIDTH_MAX; HIDDEN_LAYERS_MAX] },
+            model: Model::Perceptron(PerceptronSpec {
+                features: FEATURES_MAX,
+                classes: CLASSES_MAX,
+                hidden: vec![HIDDEN_WIDTH_MAX; HIDDEN_LAYERS_MAX],
+                ..digits().perceptron().clone()
+            }),
             batch: BATCH_MAX,
             steps_per_round: STEPS_PER_ROUND_MAX,
             ..digits()
@@ -305,26 +385,44 @@ mod tests {
             assert_eq!(spec.validate().err().map(|e| e.to_string()).as_deref(), Some(expect));
         };
         assert_error(|s| s.dataset_bytes = 0, "dataset_bytes is 0, must be 1 to 268435456");
-        assert_error(|s| s.features = 4097, "features is 4097, must be 1 to 4096");
-        assert_error(|s| s.classes = 1, "classes is 1, must be 2 to 1000");
-        assert_error(|s| s.feature_scale = 0, "feature_scale is 0, must be 1 to 16777216");
-        assert_error(|s| s.validate_every = 1, "validate_every is 1, must be 2 to 1000");
         assert_error(
-            |s| s.model = Model::Perceptron { hidden: vec![1; 5] },
+            |s| s.perceptron_mut().unwrap().features = 4097,
+            "features is 4097, must be 1 to 4096",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().classes = 1,
+            "classes is 1, must be 2 to 1000",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().feature_scale = 0,
+            "feature_scale is 0, must be 1 to 16777216",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().validate_every = 1,
+            "validate_every is 1, must be 2 to 1000",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().hidden = vec![1; 5],
             "the model has 5 hidden layers, but at most 4 are allowed",
         );
         assert_error(
-            |s| s.model = Model::Perceptron { hidden: vec![8, 0] },
+            |s| s.perceptron_mut().unwrap().hidden = vec![8, 0],
             "hidden width is 0, must be 1 to 4096",
         );
-        assert_error(|s| s.learning_rate_e6 = 0, "learning_rate_e6 is 0, must be 1 to 10000000");
-        assert_error(|s| s.momentum_e6 = E6, "momentum_e6 is 1000000, must be 0 to 999999");
         assert_error(
-            |s| s.weight_decay_e6 = E6 + 1,
+            |s| s.perceptron_mut().unwrap().learning_rate_e6 = 0,
+            "learning_rate_e6 is 0, must be 1 to 10000000",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().momentum_e6 = E6,
+            "momentum_e6 is 1000000, must be 0 to 999999",
+        );
+        assert_error(
+            |s| s.perceptron_mut().unwrap().weight_decay_e6 = E6 + 1,
             "weight_decay_e6 is 1000001, must be 0 to 1000000",
         );
         assert_error(
-            |s| s.clip_norm_e6 = u32::MAX,
+            |s| s.perceptron_mut().unwrap().clip_norm_e6 = u32::MAX,
             "clip_norm_e6 is 4294967295, must be 0 to 1000000000",
         );
         assert_error(|s| s.batch = 1025, "batch is 1025, must be 1 to 1024");
@@ -339,7 +437,10 @@ mod tests {
             |s| s.outer_momentum_e6 = E6,
             "outer_momentum_e6 is 1000000, must be 0 to 999999",
         );
-        assert_error(|s| s.target_e6 = E6 + 1, "target_e6 is 1000001, must be 0 to 1000000");
+        assert_error(
+            |s| s.perceptron_mut().unwrap().target_e6 = E6 + 1,
+            "target_e6 is 1000001, must be 0 to 1000000",
+        );
         assert_error(|s| s.spot_checks = 1025, "spot_checks is 1025, must be 0 to 1024");
     }
 }

@@ -12,14 +12,14 @@ use matrixai_protocol::{
 };
 
 /// Implements conversions to and from `ArraySpec` for a message that has its fields.
-macro_rules! has_figures {
+macro_rules! impl_array_spec {
     ($message:ident) => {
         impl v1::$message {
             /// Returns the array job's parameters from this message.
             ///
             /// # Errors
             /// Returns [`BadMessage::Twice`] if a resource is listed twice.
-            pub fn figures(&self) -> Result<ArraySpec, BadMessage> {
+            pub fn array_spec(&self) -> Result<ArraySpec, BadMessage> {
                 let resources = resources(&self.resources)?;
                 Ok(ArraySpec {
                     tasks: self.tasks,
@@ -49,7 +49,7 @@ macro_rules! has_figures {
             }
 
             /// Returns a message with these parameters, and defaults in all other fields.
-            pub fn with_figures(spec: &ArraySpec) -> Self {
+            pub fn with_array_spec(spec: &ArraySpec) -> Self {
                 let ArraySpec {
                     tasks,
                     form,
@@ -92,13 +92,28 @@ macro_rules! has_figures {
                     ..Self::default()
                 }
             }
+
+            /// The former name of [`Self::array_spec`].
+            ///
+            /// # Errors
+            /// Returns [`BadMessage::Twice`] if a resource is listed twice.
+            #[deprecated(note = "renamed to `array_spec`")]
+            pub fn figures(&self) -> Result<ArraySpec, BadMessage> {
+                self.array_spec()
+            }
+
+            /// The former name of [`Self::with_array_spec`].
+            #[deprecated(note = "renamed to `with_array_spec`")]
+            pub fn with_figures(spec: &ArraySpec) -> Self {
+                Self::with_array_spec(spec)
+            }
         }
     };
 }
 
-has_figures!(SubmitArray);
-has_figures!(Array);
-has_figures!(ArrayTask);
+impl_array_spec!(SubmitArray);
+impl_array_spec!(Array);
+impl_array_spec!(ArrayTask);
 
 /// Converts a list of custom resources to a map from name to amount.
 ///
@@ -294,9 +309,9 @@ mod tests {
             gang: true,
             pinned: true,
         };
-        assert_eq!(v1::SubmitArray::with_figures(&spec).figures().unwrap(), spec);
-        assert_eq!(v1::Array::with_figures(&spec).figures().unwrap(), spec);
-        assert_eq!(v1::ArrayTask::with_figures(&spec).figures().unwrap(), spec);
+        assert_eq!(v1::SubmitArray::with_array_spec(&spec).array_spec().unwrap(), spec);
+        assert_eq!(v1::Array::with_array_spec(&spec).array_spec().unwrap(), spec);
+        assert_eq!(v1::ArrayTask::with_array_spec(&spec).array_spec().unwrap(), spec);
 
         let of = |byte| FilesOf { job: [byte; 20], tasks: 3 };
         let program = |work| Program {

@@ -11,7 +11,10 @@ use crate::{
     initial_weights::{self, Corner},
     trajectory::{self, Curves, FreshDistance, distance, fraction, squares},
 };
-use matrixai_protocol::{Hash, sha256, spec::TrainingSpec};
+use matrixai_protocol::{
+    Hash, sha256,
+    spec::{PerceptronSpec, TrainingSpec},
+};
 use matrixai_training::{
     Context,
     dataset::{Labels, Rows},
@@ -93,7 +96,7 @@ pub(crate) fn correct(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> u3
 /// Evaluates V1. For a regression, accuracy means the fraction of the variance that is explained.
 fn progress(spec: &TrainingSpec, validation: &Rows, accuracies: &[f64]) -> Condition {
     let (first, last, target) =
-        (accuracies[0], accuracies[accuracies.len() - 1], fraction(spec.target_e6));
+        (accuracies[0], accuracies[accuracies.len() - 1], fraction(spec.perceptron().target_e6));
     let chance = chance(spec, validation).filter(|&chance| chance <= CHANCE_MAX);
     let mut best = first;
     let drawdowns = accuracies.iter().map(|&accuracy| {
@@ -116,7 +119,7 @@ fn progress(spec: &TrainingSpec, validation: &Rows, accuracies: &[f64]) -> Condi
 /// Returns the accuracy of always predicting the most common class.
 fn chance(spec: &TrainingSpec, validation: &Rows) -> Option<f64> {
     let Labels::Classes(labels) = validation.labels() else { return None };
-    let mut counts = vec![0u32; spec.classes as usize];
+    let mut counts = vec![0u32; spec.perceptron().classes as usize];
     labels.iter().for_each(|&label| counts[usize::from(label)] += 1);
     counts.into_iter().max().map(|largest| f64::from(largest) / labels.len() as f64)
 }
@@ -129,17 +132,18 @@ fn continuity(
     hashes: &[Hash],
 ) -> Condition {
     // This is the distance that a round of SGD travels along a gradient of norm 1.
-    let inner = f64::from(spec.steps_per_round) * fraction(spec.learning_rate_e6)
-        / (1.0 - fraction(spec.momentum_e6));
+    let PerceptronSpec { learning_rate_e6, momentum_e6, weight_decay_e6, clip_norm_e6, .. } =
+        *spec.perceptron();
+    let inner = f64::from(spec.steps_per_round) * fraction(learning_rate_e6)
+        / (1.0 - fraction(momentum_e6));
     let bounds = trajectory::outer_step_bounds(spec, (0..spec.rounds).map(|_| inner));
     let gaps = || curves.rounds.windows(2).map(|pair| pair[0] as usize..pair[1] as usize);
     let relative_steps: Vec<f64> = gaps()
         .zip(&curves.steps)
         .map(|(gap, step)| step / bounds[gap].iter().sum::<f64>())
         .collect();
-    let gradient = |from: &[f32]| {
-        fraction(spec.clip_norm_e6) + fraction(spec.weight_decay_e6) * squares(from).sqrt()
-    };
+    let gradient =
+        |from: &[f32]| fraction(clip_norm_e6) + fraction(weight_decay_e6) * squares(from).sqrt();
     let ratios = relative_steps
         .iter()
         .zip(points)
@@ -152,7 +156,7 @@ fn continuity(
     });
     let statistics = [
         // Without gradient clipping, a step has no upper bound.
-        AtMost(0.7).on_worst("step / bound", ratios).filter(|_| spec.clip_norm_e6 > 0),
+        AtMost(0.7).on_worst("step / bound", ratios).filter(|_| clip_norm_e6 > 0),
         trajectory::jump(&relative_steps, 6.0),
         AtMost(2.0).on_worst("layer's step / its size", of_layers),
         trajectory::repeats(hashes),

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use matrixai_protocol::sha256;
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
 use matrixai_training::model::correct;
@@ -79,38 +79,42 @@ fn defaults(data: &[u8]) -> TrainingSpec {
     TrainingSpec {
         dataset: sha256(&[data]),
         dataset_bytes: data.len() as u64,
-        features: 64,
-        classes: 10,
-        feature_scale: 16,
-        validate_every: 5,
-        model: Model::Perceptron { hidden: vec![192, 64] },
-        learning_rate_e6: 50_000,
-        momentum_e6: 900_000,
-        weight_decay_e6: 0,
-        clip_norm_e6: 1_000_000,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 64,
+            classes: 10,
+            feature_scale: 16,
+            validate_every: 5,
+            hidden: vec![192, 64],
+            learning_rate_e6: 50_000,
+            momentum_e6: 900_000,
+            weight_decay_e6: 0,
+            clip_norm_e6: 1_000_000,
+            target_e6: 930_000,
+        }),
         batch: 32,
         virtual_workers: 28,
         rounds: 12,
         steps_per_round: 100,
         outer_rate_e6: 1_000_000,
         outer_momentum_e6: 300_000,
-        target_e6: 930_000,
         seed: 1,
         spot_checks: 1,
     }
 }
 
 fn set(spec: &mut TrainingSpec, key: &str, value: &str) -> Result<(), Box<dyn Error>> {
+    let Model::Perceptron(perceptron) = &mut spec.model else {
+        return Err("the model is not an MLP".into());
+    };
     let field = match key {
         "hidden" => {
-            let hidden = value.split(',').map(str::parse).collect::<Result<_, _>>()?;
-            spec.model = Model::Perceptron { hidden };
+            perceptron.hidden = value.split(',').map(str::parse).collect::<Result<_, _>>()?;
             return Ok(());
         }
-        "learning_rate_e6" => &mut spec.learning_rate_e6,
-        "momentum_e6" => &mut spec.momentum_e6,
-        "weight_decay_e6" => &mut spec.weight_decay_e6,
-        "clip_norm_e6" => &mut spec.clip_norm_e6,
+        "learning_rate_e6" => &mut perceptron.learning_rate_e6,
+        "momentum_e6" => &mut perceptron.momentum_e6,
+        "weight_decay_e6" => &mut perceptron.weight_decay_e6,
+        "clip_norm_e6" => &mut perceptron.clip_norm_e6,
         "batch" => &mut spec.batch,
         "virtual_workers" => &mut spec.virtual_workers,
         "rounds" => &mut spec.rounds,

@@ -57,13 +57,19 @@ impl Dataset {
             return Err(DataError { line: 0, what: DataErrorKind::Empty });
         }
         let mut set = Self::empty(spec, Labels::default());
-        let mut features = Vec::with_capacity(spec.features as usize);
+        let mut features = Vec::with_capacity(spec.perceptron().features as usize);
         let mut rows = 0;
         for line in text.split(|&b| b == b'\n') {
             rows += 1;
             let label = parse_line(line, spec, &mut features)
                 .map_err(|what| DataError { line: rows, what })?;
-            set.add_row(rows, &features, &Labels::Classes(vec![label]), 0, spec.validate_every);
+            set.add_row(
+                rows,
+                &features,
+                &Labels::Classes(vec![label]),
+                0,
+                spec.perceptron().validate_every,
+            );
         }
         set.check_sizes(rows, spec)?;
         Ok(set)
@@ -76,14 +82,20 @@ impl Dataset {
             ..Self::empty(spec, rows.labels().empty_like())
         };
         for (number, index) in (1..).zip(0..rows.len()) {
-            set.add_row(number, rows.row(index), rows.labels(), index, spec.validate_every);
+            set.add_row(
+                number,
+                rows.row(index),
+                rows.labels(),
+                index,
+                spec.perceptron().validate_every,
+            );
         }
         set.check_sizes(rows.len() as u64, spec)?;
         Ok(set)
     }
 
     fn empty(spec: &TrainingSpec, labels: Labels) -> Self {
-        let rows = Rows::new(Vec::new(), labels, spec.features as usize);
+        let rows = Rows::new(Vec::new(), labels, spec.perceptron().features as usize);
         Self { train: rows.clone(), validation: rows.clone(), monitor: rows, shared: false }
     }
 
@@ -116,7 +128,7 @@ impl Dataset {
         if self.validation.is_empty() {
             return Err(whole(DataErrorKind::NoValidation {
                 rows,
-                validate_every: spec.validate_every,
+                validate_every: spec.perceptron().validate_every,
             }));
         }
         Ok(())
@@ -149,7 +161,8 @@ fn parse_line(
     if line.trim().is_empty() {
         return Err(DataErrorKind::EmptyLine);
     }
-    let (found, expected) = (line.split(',').count() as u64, u64::from(spec.features) + 1);
+    let perceptron = spec.perceptron();
+    let (found, expected) = (line.split(',').count() as u64, u64::from(perceptron.features) + 1);
     if found != expected {
         return Err(DataErrorKind::Columns { found, expected });
     }
@@ -157,18 +170,22 @@ fn parse_line(
     let mut label = 0;
     for (column, text) in (1..).zip(line.split(',')) {
         let value = parse_integer(text, column)?;
-        if column > spec.features {
+        if column > perceptron.features {
             label = value;
-        } else if value.unsigned_abs() > u64::from(spec.feature_scale) {
-            return Err(DataErrorKind::FeatureRange { column, value, scale: spec.feature_scale });
+        } else if value.unsigned_abs() > u64::from(perceptron.feature_scale) {
+            return Err(DataErrorKind::FeatureRange {
+                column,
+                value,
+                scale: perceptron.feature_scale,
+            });
         } else {
             // Both values are at most 2^24 and thus exact as f32, so only the division rounds.
-            features.push(value as f32 / spec.feature_scale as f32);
+            features.push(value as f32 / perceptron.feature_scale as f32);
         }
     }
     match u16::try_from(label) {
-        Ok(small) if u32::from(small) < spec.classes => Ok(small),
-        _ => Err(DataErrorKind::LabelRange { label, classes: spec.classes }),
+        Ok(small) if u32::from(small) < perceptron.classes => Ok(small),
+        _ => Err(DataErrorKind::LabelRange { label, classes: perceptron.classes }),
     }
 }
 

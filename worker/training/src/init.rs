@@ -70,7 +70,7 @@ fn normal(n: u32) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use matrixai_protocol::spec::{Model, TrainingSpec};
+    use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 
     /// Computes Φ in f64, with a power series near the centre and a continued fraction in the
     /// tails.
@@ -111,22 +111,24 @@ mod tests {
         let spec = TrainingSpec {
             dataset: [0; 32],
             dataset_bytes: 1,
-            features,
-            classes: 10,
-            feature_scale: 16,
-            validate_every: 5,
-            model: Model::Perceptron { hidden },
-            learning_rate_e6: 1,
-            momentum_e6: 0,
-            weight_decay_e6: 0,
-            clip_norm_e6: 0,
+            model: Model::Perceptron(PerceptronSpec {
+                features,
+                classes: 10,
+                feature_scale: 16,
+                validate_every: 5,
+                hidden,
+                learning_rate_e6: 1,
+                momentum_e6: 0,
+                weight_decay_e6: 0,
+                clip_norm_e6: 0,
+                target_e6: 0,
+            }),
             batch: 1,
             virtual_workers: 1,
             rounds: 1,
             steps_per_round: 1,
             outer_rate_e6: 1,
             outer_momentum_e6: 0,
-            target_e6: 0,
             seed: 0,
             spot_checks: 0,
         };

@@ -295,8 +295,8 @@ pub fn correct(
 /// Panics if the weights do not have the spec's length or the features are not whole rows.
 #[must_use]
 pub fn predict(spec: &TrainingSpec, weights: &Weights, features: Vec<f32>) -> Vec<f32> {
-    let rows = Rows::new(features, Labels::default(), spec.features as usize);
-    let mut all = Vec::with_capacity(rows.len() * spec.classes as usize);
+    let rows = Rows::new(features, Labels::default(), spec.perceptron().features as usize);
+    let mut all = Vec::with_capacity(rows.len() * spec.perceptron().classes as usize);
     let done = outputs(spec, weights, &rows, &mut unthrottled, |_, outputs| {
         all.extend_from_slice(outputs)
     });
@@ -319,7 +319,7 @@ fn outputs(
         let to = rows.len().min(from + ACCURACY_ROWS);
         net.forward(rows.block(from, to), &mut workspace, &mut meter)?;
         (from..to)
-            .zip(workspace.logits().chunks_exact(spec.classes as usize))
+            .zip(workspace.logits().chunks_exact(spec.perceptron().classes as usize))
             .for_each(|(row, logits)| on_row(row, logits));
     }
     Ok(())

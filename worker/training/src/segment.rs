@@ -139,6 +139,7 @@ struct Sgd {
 
 impl Sgd {
     fn new(spec: &TrainingSpec, theta: &Weights) -> Self {
+        let perceptron = spec.perceptron();
         Self {
             net: Net::from_weights(spec, theta),
             momentum: Net::zeros(spec),
@@ -146,10 +147,10 @@ impl Sgd {
             workspace: Workspace::default(),
             sums: Vec::new(),
             parameters: spec.parameters(),
-            rate: millionths(spec.learning_rate_e6),
-            mu: millionths(spec.momentum_e6),
-            decay: millionths(spec.weight_decay_e6),
-            clip: millionths(spec.clip_norm_e6),
+            rate: millionths(perceptron.learning_rate_e6),
+            mu: millionths(perceptron.momentum_e6),
+            decay: millionths(perceptron.weight_decay_e6),
+            clip: millionths(perceptron.clip_norm_e6),
         }
     }
 

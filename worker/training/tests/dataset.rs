@@ -7,16 +7,19 @@ use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use matrixai_protocol::spec::TrainingSpec;
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_training::dataset::{Dataset, Labels, TEXT_BYTES_MAX};
 
 /// Returns a spec with two features of up to 16, two classes and two virtual workers, in which
 /// every second row is for validation.
 fn spec() -> TrainingSpec {
     TrainingSpec {
-        features: 2,
-        classes: 2,
-        validate_every: 2,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 2,
+            classes: 2,
+            validate_every: 2,
+            ..support::spec().perceptron().clone()
+        }),
         virtual_workers: 2,
         ..support::spec()
     }
@@ -84,7 +87,13 @@ fn errors_of_the_whole_dataset_are_reported() {
     check(b"\n", "data set: it is empty");
     check(&gzip(b""), "data set: it is empty");
     check(b"1,1,0\n1,1,1\n", "data set: 1 training rows for 2 virtual workers");
-    let barren = TrainingSpec { validate_every: 9, ..spec() };
+    let barren = TrainingSpec {
+        model: Model::Perceptron(PerceptronSpec {
+            validate_every: 9,
+            ..spec().perceptron().clone()
+        }),
+        ..spec()
+    };
     let error = Dataset::parse(GOOD.as_bytes(), &barren).unwrap_err();
     assert_eq!(
         error.to_string(),

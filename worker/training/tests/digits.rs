@@ -6,7 +6,7 @@ mod support;
 
 use std::path::Path;
 
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_training::dataset::Dataset;
 use matrixai_training::throttle::unthrottled;
 use matrixai_training::verify::recompute;
@@ -16,10 +16,13 @@ use support::{context, spec};
 fn digits_are_learnt_in_two_short_rounds() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/examples/digits.csv.gz");
     let spec = TrainingSpec {
-        features: 64,
-        classes: 10,
-        model: Model::Perceptron { hidden: vec![128, 64] },
-        weight_decay_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 64,
+            classes: 10,
+            hidden: vec![128, 64],
+            weight_decay_e6: 0,
+            ..spec().perceptron().clone()
+        }),
         batch: 32,
         virtual_workers: 28,
         rounds: 2,

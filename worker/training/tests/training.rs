@@ -6,7 +6,7 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
@@ -127,10 +127,10 @@ fn every_input_of_a_segment_matters() {
         |ctx| ctx.job[19] ^= 1,
         |ctx| ctx.beacon[0] ^= 1,
         |ctx| ctx.spec.seed += 1,
-        |ctx| ctx.spec.learning_rate_e6 += 1,
-        |ctx| ctx.spec.momentum_e6 += 1,
-        |ctx| ctx.spec.weight_decay_e6 += 1,
-        |ctx| ctx.spec.clip_norm_e6 = 100_000,
+        |ctx| ctx.spec.perceptron_mut().unwrap().learning_rate_e6 += 1,
+        |ctx| ctx.spec.perceptron_mut().unwrap().momentum_e6 += 1,
+        |ctx| ctx.spec.perceptron_mut().unwrap().weight_decay_e6 += 1,
+        |ctx| ctx.spec.perceptron_mut().unwrap().clip_norm_e6 = 100_000,
         |ctx| ctx.spec.batch += 1,
         |ctx| ctx.spec.steps_per_round -= 1,
         |ctx| ctx.spec.virtual_workers += 1,
@@ -182,8 +182,11 @@ fn a_single_segment_is_a_training() {
 #[test]
 fn a_net_without_hidden_layers_trains() {
     let ctx = context(TrainingSpec {
-        model: Model::Perceptron { hidden: vec![] },
-        clip_norm_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            hidden: vec![],
+            clip_norm_e6: 0,
+            ..spec().perceptron().clone()
+        }),
         ..spec()
     });
     let data = Dataset::parse(support::csv(120).as_bytes(), &ctx.spec).unwrap();
@@ -240,8 +243,11 @@ fn the_outer_step_is_nesterov() {
 #[test]
 fn a_diverging_run_is_named_and_the_same_everywhere() {
     let ctx = context(TrainingSpec {
-        learning_rate_e6: 10_000_000,
-        clip_norm_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            learning_rate_e6: 10_000_000,
+            clip_norm_e6: 0,
+            ..spec().perceptron().clone()
+        }),
         steps_per_round: 500,
         ..spec()
     });
@@ -295,9 +301,12 @@ fn the_chain_binds_everything() {
 #[test]
 fn tensors_in_another_order_hash_differently() {
     let spec = TrainingSpec {
-        features: 4,
-        model: Model::Perceptron { hidden: vec![4] },
-        classes: 4,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 4,
+            hidden: vec![4],
+            classes: 4,
+            ..spec().perceptron().clone()
+        }),
         ..spec()
     };
     let numbers = initial(&context(spec.clone())).0.as_slice().to_vec();

@@ -69,25 +69,29 @@ impl Estimate {
 mod tests {
     use super::*;
     use crate::jobfile::{self, DIGITS_CSV_GZ, DIGITS_TOML};
-    use matrixai_protocol::spec::Model;
+    use matrixai_protocol::spec::{Model, PerceptronSpec};
 
     #[test]
     fn segments_replays_and_the_fee_are_paid_for() {
         let digits =
             jobfile::assemble(&jobfile::parse(DIGITS_TOML).unwrap(), DIGITS_CSV_GZ.to_vec())
                 .unwrap();
+        let base = matrixai_client::convert::spec(&digits.spec).unwrap();
         // A segment is 6 × 100 × 10 × 100 × 1,000 operations: 600 ms on these machines, and 700 ms
         // with its overhead.
         let spec = TrainingSpec {
-            features: 100,
-            classes: 10,
-            model: Model::Perceptron { hidden: Vec::new() },
+            model: Model::Perceptron(PerceptronSpec {
+                features: 100,
+                classes: 10,
+                hidden: Vec::new(),
+                ..base.perceptron().clone()
+            }),
             batch: 100,
             steps_per_round: 1_000,
             virtual_workers: 3,
             rounds: 10,
             spot_checks: 1,
-            ..matrixai_client::convert::spec(&digits.spec).unwrap()
+            ..base
         };
         let machines = [Rate { ops_per_s: 1_000_000_000, price_per_hour: 3_600_000_000 }; 3];
         // 30 segments and 3 replays at 0.001 MAI a second are 0.0231 MAI, and 0.02541 MAI with a

@@ -2,7 +2,7 @@
 //! regression from them.
 
 use crate::support;
-use matrixai_protocol::spec::TrainingSpec;
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare_table};
 use matrixai_training::{Context, dataset::Dataset, throttle::unthrottled, verify::recompute};
 
@@ -12,7 +12,10 @@ fn accuracy(table: &str, label: &str) -> f64 {
     let prepared = prepare_table(table.as_bytes(), &options).unwrap();
     let spec = default_spec(&prepared, options.validate_every);
     assert_eq!(spec.validate(), Ok(()));
-    let scaled = TrainingSpec { feature_scale: 2, ..spec.clone() };
+    let scaled = TrainingSpec {
+        model: Model::Perceptron(PerceptronSpec { feature_scale: 2, ..spec.perceptron().clone() }),
+        ..spec.clone()
+    };
     assert!(
         Dataset::parse(&prepared.bytes, &scaled)
             .is_err_and(|error| error.to_string().contains("already scaled"))

@@ -99,7 +99,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         }),
         custody: state.custody(row.id).map(Into::into),
         again: whole.then(|| state.resubmit_command(row)),
-        ..v1::Array::with_figures(&row.spec)
+        ..v1::Array::with_array_spec(&row.spec)
     }
 }
 

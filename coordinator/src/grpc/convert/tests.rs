@@ -10,7 +10,7 @@ use matrixai_proto::v1::{
 };
 use matrixai_protocol::{
     sha256,
-    spec::{Model, TrainingSpec},
+    spec::{Model, PerceptronSpec, TrainingSpec},
 };
 use matrixai_state::{
     Money,
@@ -162,22 +162,24 @@ pub(crate) fn settled() -> JobRow {
         spec: TrainingSpec {
             dataset: [1; 32],
             dataset_bytes: 10,
-            features: 64,
-            classes: 10,
-            feature_scale: 16,
-            validate_every: 5,
-            model: Model::Perceptron { hidden: vec![32, 16] },
-            learning_rate_e6: 1,
-            momentum_e6: 2,
-            weight_decay_e6: 3,
-            clip_norm_e6: 4,
+            model: Model::Perceptron(PerceptronSpec {
+                features: 64,
+                classes: 10,
+                feature_scale: 16,
+                validate_every: 5,
+                hidden: vec![32, 16],
+                learning_rate_e6: 1,
+                momentum_e6: 2,
+                weight_decay_e6: 3,
+                clip_norm_e6: 4,
+                target_e6: 930_000,
+            }),
             batch: 5,
             virtual_workers: 3,
             rounds: 2,
             steps_per_round: 6,
             outer_rate_e6: 7,
             outer_momentum_e6: 8,
-            target_e6: 930_000,
             seed: u64::MAX,
             spot_checks: 1,
         },

@@ -38,7 +38,7 @@ impl State {
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),
             each_of: each_of.map(job).unwrap_or_default(),
-            ..v1::SubmitArray::with_figures(spec)
+            ..v1::SubmitArray::with_array_spec(spec)
         }
     }
 }

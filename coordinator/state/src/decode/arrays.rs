@@ -15,7 +15,7 @@ use matrixai_proto::{convert::resources, v1};
 use matrixai_protocol::array::{Capacity, GRACE_S_DEFAULT, OFFLINE_S_DEFAULT, Program};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
-    let mut spec = c.figures()?;
+    let mut spec = c.array_spec()?;
     spec.grace_s = match spec.grace_s {
         _ if c.no_notice => 0,
         0 => GRACE_S_DEFAULT,

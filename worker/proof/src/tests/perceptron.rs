@@ -8,7 +8,7 @@ use crate::{
     perceptron::{conditions, rounds_read},
     trajectory::{FreshDistance, distance},
 };
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_training::{
     Context,
     dataset::Dataset,
@@ -27,22 +27,24 @@ fn order(hidden: &[u32], rounds: u32, seed: u64) -> Context {
     let spec = TrainingSpec {
         dataset: [0; 32],
         dataset_bytes: 1,
-        features: 64,
-        classes: 10,
-        feature_scale: 16,
-        validate_every: 5,
-        model: Model::Perceptron { hidden: hidden.to_vec() },
-        learning_rate_e6: 50_000,
-        momentum_e6: 900_000,
-        weight_decay_e6: 0,
-        clip_norm_e6: 1_000_000,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 64,
+            classes: 10,
+            feature_scale: 16,
+            validate_every: 5,
+            hidden: hidden.to_vec(),
+            learning_rate_e6: 50_000,
+            momentum_e6: 900_000,
+            weight_decay_e6: 0,
+            clip_norm_e6: 1_000_000,
+            target_e6: 900_000,
+        }),
         batch: 16,
         virtual_workers: 2,
         rounds,
         steps_per_round: 20,
         outer_rate_e6: 1_000_000,
         outer_momentum_e6: 300_000,
-        target_e6: 900_000,
         seed,
         spot_checks: 1,
     };
@@ -114,7 +116,7 @@ fn forged_chains_fail() {
 #[test]
 fn small_samples_get_no_verdict() {
     let mut context = order(&[1], 2, 0);
-    context.spec.validate_every = 100;
+    context.spec.perceptron_mut().unwrap().validate_every = 100;
     let verdicts: Vec<_> =
         judged(&context, &trained(&context)).iter().map(|condition| condition.verdict).collect();
     assert_eq!(verdicts, [TooFew, Holds, Holds, TooFew, TooFew, TooFew]);

@@ -22,13 +22,13 @@ pub(super) fn is_safetensors(bytes: &[u8]) -> bool {
 
 /// Reads all rows of the file in order.
 pub(super) fn read(bytes: &[u8], spec: &TrainingSpec) -> Result<Rows, DataErrorKind> {
-    if spec.feature_scale != 1 {
-        return Err(DataErrorKind::Scale { scale: spec.feature_scale });
+    if spec.perceptron().feature_scale != 1 {
+        return Err(DataErrorKind::Scale { scale: spec.perceptron().feature_scale });
     }
     let file =
         crate::weights::check_header_length(bytes).and_then(|()| SafeTensors::deserialize(bytes));
     let file = file.map_err(|error| DataErrorKind::NotTensors(error.to_string()))?;
-    let width = spec.features as usize;
+    let width = spec.perceptron().features as usize;
     let features = file.tensor("features").ok().filter(|features| {
         features.dtype() == Dtype::F32
             && matches!(features.shape(), [rows, columns] if *rows > 0 && *columns == width)
@@ -38,8 +38,8 @@ pub(super) fn read(bytes: &[u8], spec: &TrainingSpec) -> Result<Rows, DataErrorK
     let rows = features.shape()[0];
     let label = file.tensor("label").ok().filter(|label| label.shape() == [rows]);
     let labels = match label.as_ref().map(|label| (label.dtype(), label.data())) {
-        Some((Dtype::U16, data)) => classes(data, spec.classes)?,
-        Some((Dtype::F32, data)) => values(data, spec.classes)?,
+        Some((Dtype::U16, data)) => classes(data, spec.perceptron().classes)?,
+        Some((Dtype::F32, data)) => values(data, spec.perceptron().classes)?,
         _ => return Err(wrong("label", format!("u16 or f32 [{rows}]"))),
     };
     let features: Vec<f32> = numbers(features.data()).collect();

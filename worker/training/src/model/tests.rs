@@ -6,28 +6,30 @@ use matrixai_protocol::philox::Draw;
 use super::*;
 use crate::throttle::unthrottled;
 use crate::{Context, init};
-use matrixai_protocol::spec::Model;
+use matrixai_protocol::spec::{Model, PerceptronSpec};
 
 fn context() -> Context {
     let spec = TrainingSpec {
         dataset: [0; 32],
         dataset_bytes: 1,
-        features: 5,
-        classes: 3,
-        feature_scale: 1,
-        validate_every: 2,
-        model: Model::Perceptron { hidden: vec![9, 6] },
-        learning_rate_e6: 1,
-        momentum_e6: 0,
-        weight_decay_e6: 0,
-        clip_norm_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 5,
+            classes: 3,
+            feature_scale: 1,
+            validate_every: 2,
+            hidden: vec![9, 6],
+            learning_rate_e6: 1,
+            momentum_e6: 0,
+            weight_decay_e6: 0,
+            clip_norm_e6: 0,
+            target_e6: 0,
+        }),
         batch: 7,
         virtual_workers: 1,
         rounds: 1,
         steps_per_round: 1,
         outer_rate_e6: 1,
         outer_momentum_e6: 0,
-        target_e6: 0,
         seed: 0,
         spot_checks: 0,
     };
@@ -37,7 +39,7 @@ fn context() -> Context {
 /// Computes the mean loss in f64, directly from the parameters in canonical order.
 fn loss(spec: &TrainingSpec, numbers: &[f64], rows: &[f32], labels: &Labels) -> f64 {
     let mut total = 0.0;
-    for (at, row) in rows.chunks(spec.features as usize).enumerate() {
+    for (at, row) in rows.chunks(spec.perceptron().features as usize).enumerate() {
         let mut x: Vec<f64> = row.iter().map(|&x| f64::from(x)).collect();
         let mut rest = numbers;
         let dims = spec.layer_dims();

@@ -2,7 +2,7 @@
 //! workers.
 #![allow(dead_code, clippy::unwrap_used)]
 
-use matrixai_protocol::spec::{Model, TrainingSpec};
+use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_protocol::{philox::Draw, sha256};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
@@ -26,22 +26,24 @@ pub(crate) fn spec() -> TrainingSpec {
     TrainingSpec {
         dataset: [0; 32],
         dataset_bytes: 1,
-        features: 8,
-        classes: 3,
-        feature_scale: 16,
-        validate_every: 5,
-        model: Model::Perceptron { hidden: vec![12, 7] },
-        learning_rate_e6: 50_000,
-        momentum_e6: 900_000,
-        weight_decay_e6: 100,
-        clip_norm_e6: 1_000_000,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 8,
+            classes: 3,
+            feature_scale: 16,
+            validate_every: 5,
+            hidden: vec![12, 7],
+            learning_rate_e6: 50_000,
+            momentum_e6: 900_000,
+            weight_decay_e6: 100,
+            clip_norm_e6: 1_000_000,
+            target_e6: 900_000,
+        }),
         batch: 6,
         virtual_workers: 4,
         rounds: 3,
         steps_per_round: 20,
         outer_rate_e6: 1_000_000,
         outer_momentum_e6: 300_000,
-        target_e6: 900_000,
         seed: 5,
         spot_checks: 1,
     }

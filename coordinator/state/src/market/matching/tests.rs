@@ -15,7 +15,7 @@ use crate::{
 use matrixai_proto::v1;
 use matrixai_protocol::{
     drilling::Kernel,
-    spec::{Model, TrainingSpec},
+    spec::{Model, PerceptronSpec, TrainingSpec},
 };
 use proptest::prelude::*;
 use prost::Message;
@@ -133,22 +133,24 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
     let spec = TrainingSpec {
         dataset: [0; 32],
         dataset_bytes: 1,
-        features: 1,
-        classes: 2,
-        feature_scale: 1,
-        validate_every: 2,
-        model: Model::Perceptron { hidden: Vec::new() },
-        learning_rate_e6: 1,
-        momentum_e6: 0,
-        weight_decay_e6: 0,
-        clip_norm_e6: 0,
+        model: Model::Perceptron(PerceptronSpec {
+            features: 1,
+            classes: 2,
+            feature_scale: 1,
+            validate_every: 2,
+            hidden: Vec::new(),
+            learning_rate_e6: 1,
+            momentum_e6: 0,
+            weight_decay_e6: 0,
+            clip_norm_e6: 0,
+            target_e6: 0,
+        }),
         batch: 1,
         virtual_workers: 1,
         rounds: 1,
         steps_per_round: 1,
         outer_rate_e6: 1,
         outer_momentum_e6: 0,
-        target_e6: 0,
         seed: 0,
         spot_checks: 0,
     };
