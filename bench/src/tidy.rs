@@ -261,6 +261,14 @@ fn import_cycles_only_shrink() {
     assert!(changed.is_empty(), "{}", changed.join("\n"));
 }
 
+/// The state machine's re-exports are a facade for other crates. Using them inside the crate would
+/// make its layers look like one large cycle.
+#[test]
+fn the_state_machine_imports_names_from_their_defining_files() {
+    let indirect = circles::indirect_imports(&root().join("coordinator/state/src"));
+    assert!(indirect.is_empty(), "{}", indirect.join("\n"));
+}
+
 /// The names that more than two public types share, with their counts. A new type needs a more
 /// specific name.
 const NAMED_ALIKE: [(&str, usize); 20] = [

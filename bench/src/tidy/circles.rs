@@ -1,5 +1,6 @@
-//! Finds import cycles between source files, in which no file can be read without the others. The
-//! analysis follows `use` declarations and paths through re-exports, but does not see method calls.
+//! Analyses the imports between source files. It finds cycles, in which no file can be read without
+//! the others, and indirect imports, which hide the file that defines a name. The analysis follows
+//! `use` declarations and paths through re-exports, but does not see method calls.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::{
@@ -90,6 +91,13 @@ impl Module {
         }
     }
 
+    /// Replaces the first segment of a path by the path from which this module imports it. Returns
+    /// `None` if that segment is not an import.
+    fn expand(&self, path: &[String]) -> Option<Names> {
+        let (first, rest) = path.split_first()?;
+        Some(self.imports.get(first)?.iter().chain(rest).cloned().collect())
+    }
+
     /// Records the names that a `use` tree imports.
     fn import(&mut self, before: &[String], tree: &[TokenTree]) {
         let (names, at) = path(tree, 0);
@@ -157,10 +165,10 @@ impl Package {
         self.0.insert(at, module);
     }
 
-    /// Returns the file that defines the item a path refers to in a module, or `None` if the item
-    /// is outside the package.
-    fn defines(&self, module: &Names, path: &Names, hops: usize) -> Option<&Path> {
-        let (mut at, mut rest) = (module.clone(), path.as_slice());
+    /// Splits a path that is written in a module into the module that it leads to and the remaining
+    /// segments, without following imports. Returns `None` for a path into another package.
+    fn locate<'a>(&self, module: &Names, path: &'a [String]) -> Option<(Names, &'a [String])> {
+        let (mut at, mut rest) = (module.clone(), path);
         match path.first().map(String::as_str) {
             Some("crate") => (at, rest) = (Vec::new(), &path[1..]),
             Some("self") => rest = &path[1..],
@@ -179,20 +187,30 @@ impl Package {
         }
         while let Some(name) = rest.first() {
             let child = at.iter().cloned().chain([name.clone()]).collect::<Names>();
-            if self.0.contains_key(&child) {
-                (at, rest) = (child, &rest[1..]);
-                continue;
+            if !self.0.contains_key(&child) {
+                break;
             }
-            let import = self
-                .0
-                .get(&at)?
-                .imports
-                .get(name)
-                .filter(|import| *import != path && hops < HOPS_MAX);
-            let Some(import) = import else { break };
-            let path = import.iter().chain(&rest[1..]).cloned().collect();
-            return self.defines(&at, &path, hops + 1);
+            (at, rest) = (child, &rest[1..]);
         }
+        Some((at, rest))
+    }
+
+    /// Returns the file that defines the item a path refers to in a module, or `None` if the item
+    /// is outside the package.
+    fn defines(&self, module: &Names, path: &Names, hops: usize) -> Option<&Path> {
+        let (at, rest) = self.locate(module, path)?;
+        let found = self.0.get(&at)?;
+        match found.expand(rest).filter(|expanded| expanded != path && hops < HOPS_MAX) {
+            Some(expanded) => self.defines(&at, &expanded, hops + 1),
+            None => Some(&found.file),
+        }
+    }
+
+    /// Returns the file that a path leads to as it is written. Only the imports of the module that
+    /// contains the path are followed.
+    fn written(&self, module: &Names, path: &Names) -> Option<&Path> {
+        let expanded = self.0.get(module)?.expand(path);
+        let (at, _) = self.locate(module, expanded.as_ref().unwrap_or(path))?;
         Some(&self.0.get(&at)?.file)
     }
 
@@ -228,4 +246,23 @@ pub(super) fn largest(sources: &Path) -> Vec<PathBuf> {
         back.map(|other| (*other).to_owned()).collect()
     };
     reached.keys().map(|file| cycle(file)).max_by_key(Vec::len).unwrap_or_default()
+}
+
+/// Describes each path in a package that reaches an item through another file's import or re-export
+/// instead of naming the file that defines the item.
+pub(super) fn indirect_imports(sources: &Path) -> Vec<String> {
+    let package = Package::read(sources);
+    let mut found = Vec::new();
+    for (at, module) in &package.0 {
+        for path in module.imports.values().chain(&module.named) {
+            if let Some(defining) = package.defines(at, path, 0)
+                && package.written(at, path).is_some_and(|written| written != defining)
+            {
+                let (file, path, defining) =
+                    (module.file.display(), path.join("::"), defining.display());
+                found.push(format!("{file} uses {path}, which is defined in {defining}"));
+            }
+        }
+    }
+    found
 }

@@ -11,7 +11,8 @@ use crate::{
     context::Context,
     ids::{AccountId, Key},
     outcome::{Outcome, Refusal},
-    state::{KeyOwner, State},
+    rows::accounts::KeyOwner,
+    state::State,
 };
 
 /// Opens the account of the signing key, or claims it if another account has already funded it. If

@@ -14,12 +14,11 @@ pub(crate) mod tables;
 pub use crate::rows::admin::{Action, Policy, ProposalRow};
 
 use crate::{
-    accounts::AccountRole,
     command::{Approve, Propose, WithdrawProposal},
     context::Context,
-    expiry::Timer,
     ids::{AccountId, ProposalId},
     outcome::{Outcome, Refusal},
+    rows::{accounts::AccountRole, time::Timer},
     state::State,
 };
 use rights::Right;

@@ -21,10 +21,9 @@ pub(crate) mod periods;
 mod preemption;
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::agreements::MS_PER_S;
 pub use crate::rows::agreements::{AgreementRow, SuccessorAgreement};
 
-use crate::{expiry::Timer, ids::AgreementId, invariants::ensure, state::State};
+use crate::{ids::AgreementId, invariants::ensure, rows::time::Timer, state::State};
 
 /// The default time for which a rented machine may stay offline, in seconds. A restart takes less.
 pub const AWAY_DEFAULT_S: u64 = 300;

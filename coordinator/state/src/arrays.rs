@@ -35,6 +35,7 @@
 //!    the job closes when its last chunk is reported (`close.rs`).
 
 pub(crate) mod append;
+pub(crate) mod assignments;
 pub(crate) mod capacity;
 pub(crate) mod checkpoints;
 mod choice;
@@ -45,6 +46,7 @@ mod failed_starts;
 mod gang;
 mod gang_failures;
 pub(crate) mod grace;
+pub(crate) mod invariants;
 pub(crate) mod job_dependencies;
 mod lease;
 pub(crate) mod leasing;

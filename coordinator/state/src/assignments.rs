@@ -10,9 +10,8 @@ mod of_machine;
 mod uploads;
 
 use crate::{
-    arrays::PartialReportRow,
     ids::{AccountId, AgreementId, Hash, JobId, UnitId},
-    jobs::JobRow,
+    rows::{arrays::PartialReportRow, jobs::JobRow},
 };
 use matrixai_protocol::{
     array::{ArraySpec, Program},

@@ -10,7 +10,7 @@
 //! went to other machines or to a later block, spoiling an election or silencing a winner would be
 //! profitable.
 
-mod check;
+pub(crate) mod check;
 pub(crate) mod cutting;
 pub(crate) mod election;
 pub(crate) mod handovers;
@@ -26,7 +26,6 @@ pub use crate::rows::blocks::{
     BlockFindings, BlockPolicy, BlockRow, BlockStage, BlockVote, Timetable, WeightRow,
     WriterStatement,
 };
-pub(crate) use check::check;
 
 use crate::{
     command::blocks::BlockCommand,

@@ -4,7 +4,7 @@
 use crate::{
     effect::{Cause, Effect, Event, Memo, Movement, Reference},
     ids::{AccountId, CommandId, JobId, Key, MachineId, derive_object_id},
-    market::Fresh,
+    rows::market::Fresh,
 };
 use std::collections::{BTreeSet, VecDeque};
 

@@ -14,7 +14,7 @@ pub(crate) mod tables;
 
 use crate::{
     arrays::parallel_leases,
-    command::ShareJob,
+    command::arrays::ShareJob,
     ids::{AccountId, JobId, MachineId},
     outcome::{Detail, Outcome, Refusal},
     rows::machines::Lease,

@@ -13,11 +13,14 @@ pub use typed::command;
 
 use crate::{
     canonical::{Fields, NotCanonical, Value},
-    command::{AmendOffer, AmendOrder, CancelOrder, Command},
+    command::{
+        Command,
+        market::{AmendOffer, AmendOrder, CancelOrder},
+    },
     ids::{AccountId, CommandId, Hash, HoldId, JobId, Key},
     market::{
         buyer,
-        query::{Preference, Query},
+        query::{Query, preference::Preference},
     },
     money::Money,
     outcome::{Detail, Refusal},
@@ -26,7 +29,7 @@ use crate::{
 };
 use matrixai_proto::{
     StrictError,
-    convert::{self, BadMessage, optional},
+    convert::{self, BadMessage},
     decode_strict,
     envelope::{COMMAND_BYTES_MAX, COMMANDS, PAYLOAD_BYTES_MAX},
     v1,

@@ -36,13 +36,13 @@ pub use inquiry::{INQUIRY_MS_MAX, InquiryCase};
 
 use crate::{
     admin::rights::{self, Right},
-    command::{CommitUnit, PublishCampaign, RevealUnit},
+    command::drilling::{CommitUnit, PublishCampaign, RevealUnit},
     context::Context,
     ids::{AccountId, CampaignId, Hash, MachineId, UnitId},
     leases,
-    machines::{Lease, MachineRow},
     outcome::{Detail, Outcome, Refusal},
     plants::{InjectedBug, is_injected},
+    rows::machines::{Lease, MachineRow},
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload, commitment};

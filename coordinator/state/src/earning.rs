@@ -7,13 +7,14 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::agreements::Earning;
-
 use crate::{
     ids::{AccountId, AgreementId, JobId, MachineId},
     invariants::ensure,
-    jobs::{JobRow, MemberStatus},
     money::Money,
+    rows::{
+        agreements::Earning,
+        jobs::{JobRow, MemberStatus},
+    },
     state::State,
 };
 use std::collections::BTreeSet;

@@ -24,8 +24,9 @@ use crate::{
     limits, market,
     outcome::{Outcome, Refusal},
     registry::RowPosition,
+    rows::accounts::KeyOwner,
     scheduling,
-    state::{KeyOwner, State},
+    state::State,
     windows::{self, EnvelopeRecord, StoredOutcomes, WINDOW_ENVELOPES_MAX},
 };
 use matrixai_proto::envelope::EXPIRY_AHEAD_MS_MAX;

@@ -4,11 +4,9 @@
 //! Due timers that exceed the budget fire first in the next entry. A timer is only a hint: its
 //! handler checks whether it still applies, so a stale timer does no harm.
 
-pub(crate) use crate::rows::time::Timer;
-
 use crate::{
     admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits,
-    market, power, rewards, stakes, state::State, verdicts,
+    market, power, rewards, rows::time::Timer, stakes, state::State, verdicts,
 };
 
 /// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone

@@ -5,9 +5,8 @@
 use crate::{
     economy::Economy,
     ids::{Hash, Key, NodeId, hex},
-    limits::Limits,
     money::Money,
-    rows::{blocks::BlockPolicy, ledger::promised},
+    rows::{accounts::Limits, blocks::BlockPolicy, ledger::promised},
 };
 use matrixai_proto::{decode_strict, v1};
 use matrixai_protocol::power::{Combination, PowerPolicy};

@@ -10,13 +10,11 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::machines::{DRILLS_IN_A_ROW_MAX, DrillRun, QueueRow};
-
 use crate::{
     arrays::parallel_leases,
     context::Context,
     ids::{JobId, MachineId},
-    machines::{Lease, Slot},
+    rows::machines::{Lease, QueueRow, Slot},
     state::State,
 };
 

@@ -19,14 +19,14 @@ pub mod two_phase;
 pub use crate::rows::ledger::{FaucetRow, HoldRow};
 
 use crate::{
-    accounts::{AccountRole, AccountRow},
     context::{Context, MovementDetails},
-    effect::{Cause, Memo, Movement, Reference},
+    effect::{Cause, Memo, Movement},
     ids::AccountId,
     money::Money,
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
     registry::RowPosition,
+    rows::accounts::{AccountRole, AccountRow},
     state::State,
 };
 

@@ -22,6 +22,12 @@
 //! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
 //!   machine's assignment from the state.
 //! - `expiry.rs` handles timers, and `invariants.rs` checks the state's invariants.
+//!
+//! # Imports
+//!
+//! Code in this crate imports each name from the file that defines it, so a file's imports show
+//! which layers it depends on. Every `pub use` is a facade for other crates only. Those paths must
+//! remain valid, because `matrixai-rules` is also compiled against earlier releases of this crate.
 
 #![deny(
     clippy::float_arithmetic,

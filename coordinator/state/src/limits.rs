@@ -15,7 +15,6 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::accounts::RateRow;
 pub use crate::rows::accounts::{Limits, RATE_MAX};
 
 use crate::{
@@ -24,7 +23,8 @@ use crate::{
     ledger,
     money::Money,
     outcome::Refusal,
-    state::{KeyOwner, State},
+    rows::accounts::{KeyOwner, RateRow},
+    state::State,
 };
 
 /// The maximum number of full buckets removed per log entry. It exceeds the number that an entry

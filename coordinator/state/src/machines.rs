@@ -12,12 +12,12 @@ pub use crate::rows::machines::{
 };
 
 use crate::{
-    command::{EnrolMachine, Programs},
+    command::{EnrolMachine, arrays::Programs},
     context::Context,
     ids::{AccountId, MachineId},
     outcome::{Detail, Outcome, Refusal},
-    reliability::Reliability,
-    state::{KeyOwner, State},
+    rows::{accounts::KeyOwner, reliability::Reliability},
+    state::State,
 };
 
 /// The maximum number of machines per account.

@@ -31,7 +31,6 @@ mod scan;
 pub(crate) mod tables;
 mod terms;
 
-pub(crate) use crate::rows::market::{Fresh, MatchedMachine};
 pub use crate::rows::{
     market::{
         DURATION_S_MAX, Interruption, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow,

@@ -4,18 +4,21 @@
 //! without it.
 
 use crate::{
-    command::Programs,
+    command::arrays::Programs,
     context::Context,
     drilling,
     effect::Movement,
     ids::{AccountId, MachineId},
     ledger::{self, Transfer},
-    machines::{Inventory, MachineRow, PauseState},
     money::Money,
     outcome::Outcome,
-    power::{PowerRow, SPEED_SAMPLES, SpeedRow},
-    reliability::Reliability,
-    state::{KeyOwner, State},
+    rows::{
+        accounts::KeyOwner,
+        machines::{Inventory, MachineRow, PauseState},
+        power::{PowerRow, SPEED_SAMPLES, SpeedRow},
+        reliability::Reliability,
+    },
+    state::State,
 };
 use matrixai_protocol::drilling::Kernel;
 

@@ -20,8 +20,9 @@ use crate::{
     genesis::{NODES_MAX, TEXT_BYTES_MAX},
     ids::{Key, NodeId},
     outcome::{Detail, Outcome, Refusal},
+    rows::accounts::KeyOwner,
     rules,
-    state::{KeyOwner, State},
+    state::State,
 };
 
 /// The maximum number of nodes in a cluster's history, including removed ones.

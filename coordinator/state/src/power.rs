@@ -17,8 +17,8 @@ pub use effective::DAYS_KEPT;
 pub use leaderboard::PowerSummary;
 
 use crate::{
-    context::Context, drilling::unconfirmed, ids::MachineId, machines::MachineRow,
-    market::index_sync, state::State,
+    context::Context, drilling::unconfirmed, ids::MachineId, market::index_sync,
+    rows::machines::MachineRow, state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 

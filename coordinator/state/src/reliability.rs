@@ -11,7 +11,7 @@ pub use crate::rows::reliability::{AccountReliability, Reliability};
 use crate::{
     closing::{CloseReason, Fault},
     ids::{AccountId, JobId, MachineId},
-    jobs::{JobState, MemberStatus},
+    rows::jobs::{JobState, MemberStatus},
     state::State,
 };
 use std::collections::BTreeSet;

@@ -13,7 +13,6 @@
 pub(crate) mod tables;
 
 pub use crate::rows::time::Rewards;
-pub(crate) use crate::rows::time::UnpaidRewards;
 
 use crate::{
     accounts::keys,
@@ -22,11 +21,9 @@ use crate::{
     effect::{Cause, Reference},
     ids::{AccountId, CampaignId, MachineId},
     invariants::ensure,
-    ledger::{
-        self,
-        supply::{self, Budget},
-    },
+    ledger::{self, supply},
     money::Money,
+    rows::{ledger::Budget, time::UnpaidRewards},
     stakes,
     state::State,
 };

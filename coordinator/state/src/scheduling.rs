@@ -9,11 +9,12 @@ use crate::{
     arrays,
     context::{Context, SchedulingRequest},
     drilling,
-    expiry::Timer,
     ids::{JobId, MachineId},
-    jobs,
-    leases::{DRILLS_IN_A_ROW_MAX, QueueRow},
-    machines::{self, Lease, Slot},
+    jobs, machines,
+    rows::{
+        machines::{DRILLS_IN_A_ROW_MAX, Lease, QueueRow, Slot},
+        time::Timer,
+    },
     state::State,
     verdicts,
 };
@@ -117,10 +118,12 @@ fn next_lease(state: &mut State, ctx: &mut Context, machine: MachineId) -> Optio
     // work for it.
     let rented = state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
     let arrays_first = rented || state.queues.get(&machine).is_some_and(drilled);
-    let array = if arrays_first { arrays::leasing::lease(state, ctx, machine) } else { None };
+    let array =
+        if arrays_first { arrays::leasing::create_lease(state, ctx, machine) } else { None };
     let lease = array.or_else(|| state.queues.get_mut(&machine).and_then(QueueRow::next));
-    let lease = lease
-        .or_else(|| if arrays_first { None } else { arrays::leasing::lease(state, ctx, machine) });
+    let lease = lease.or_else(|| {
+        if arrays_first { None } else { arrays::leasing::create_lease(state, ctx, machine) }
+    });
     if let (Some(Lease::Array { .. }), Some(queue)) = (lease, state.queues.get_mut(&machine)) {
         queue.drills_in_a_row = 0;
     }

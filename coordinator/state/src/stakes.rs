@@ -14,18 +14,17 @@ pub(crate) mod slash;
 pub(crate) mod tables;
 
 pub use crate::rows::machines::StakeRow;
-pub(crate) use slash::Fraud;
 
 use crate::{
     agreements::periods,
     context::Context,
-    expiry::Timer,
     ids::{AccountId, MachineId},
     invariants::ensure,
     ledger::stakes as ledger,
     limits,
     market::index_sync,
     money::Money,
+    rows::time::Timer,
     state::State,
 };
 

@@ -5,8 +5,6 @@
 //! its own module modifies them. This file defines the order of all parts in the root and in
 //! snapshots.
 
-pub(crate) use crate::rows::accounts::KeyOwner;
-
 use crate::{
     accounts::tables::Accounts,
     admin::tables::Administration,

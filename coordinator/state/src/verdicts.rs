@@ -17,12 +17,15 @@ use crate::{
     closing::CloseReason,
     command::{SegmentReplayed, TaskFailed, TraceOpened},
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
-    jobs::{Accuracy, JobRow, JobState, failures, language, member_status},
+    jobs::{failures, language, member_status},
     leases,
     money::Money,
     outcome::{Outcome, Refusal},
+    rows::{
+        jobs::{Accuracy, JobRow, JobState},
+        time::Timer,
+    },
     state::State,
 };
 use draw::assign;

@@ -2,17 +2,19 @@
 //! must omit whatever may not be disclosed yet.
 
 use crate::{
-    accounts::AccountRow,
-    drilling::{CampaignRow, UnitRow},
     genesis::Genesis,
     ids::{AccountId, CampaignId, Hash, JobId, Key, MachineId, OfferId, OrderId, UnitId},
-    jobs::JobRow,
-    ledger::HoldRow,
-    machines::MachineRow,
-    market::{OfferRow, OrderRow, TradeRow},
     money::Money,
-    power::PowerRow,
-    state::{KeyOwner, Signer, State},
+    rows::{
+        accounts::{AccountRow, KeyOwner},
+        drilling::{CampaignRow, UnitRow},
+        jobs::JobRow,
+        ledger::HoldRow,
+        machines::MachineRow,
+        market::{OfferRow, OrderRow, TradeRow},
+        power::PowerRow,
+    },
+    state::{Signer, State},
 };
 
 impl State {

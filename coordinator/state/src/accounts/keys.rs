@@ -4,17 +4,15 @@
 //! the key table permanently, so that it can never be registered again. An account keeps its id,
 //! which was derived from its first key, and its machines keep their keys.
 
-pub(crate) use crate::rows::accounts::KeyChanges;
-
 use crate::{
-    accounts::AccountRole,
-    command::{RecoverAccount, RotateKey, SetPayout},
+    command::keys::{RecoverAccount, RotateKey, SetPayout},
     context::Context,
     ids::{AccountId, Key},
     invariants::ensure,
     limits,
     outcome::{Detail, Outcome, Refusal},
-    state::{KeyOwner, State},
+    rows::accounts::{AccountRole, KeyChanges, KeyOwner},
+    state::State,
 };
 
 /// The maximum number of key rotations, and separately of recoveries, per account. Each one leaves

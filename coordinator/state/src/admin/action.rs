@@ -1,21 +1,22 @@
 //! Validation and execution of administrative actions.
 
-pub(super) use crate::rows::admin::Action;
-
-use super::{Policy, rights::Right};
+use super::rights::Right;
 use crate::{
-    accounts::AccountRole,
     blocks,
     context::Context,
     drilling,
     effect::Effect,
     genesis::{ADMINS_MAX, FEE_BP_MAX},
     ids::{AccountId, ProposalId},
-    ledger::{self},
-    limits::Limits,
+    ledger,
     money::InMai,
-    nodes::{self, NodeMembership},
+    nodes,
     outcome::{Detail, Refusal},
+    rows::{
+        accounts::{AccountRole, Limits},
+        admin::{Action, Policy},
+        nodes::NodeMembership,
+    },
     state::State,
 };
 

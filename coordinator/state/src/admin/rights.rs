@@ -2,9 +2,9 @@
 //! decided here.
 
 use crate::{
-    accounts::{AccountRole, AccountRow},
     ids::AccountId,
     outcome::Refusal,
+    rows::accounts::{AccountRole, AccountRow},
     state::State,
 };
 

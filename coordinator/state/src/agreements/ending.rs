@@ -9,24 +9,31 @@
 //! | never_started | nothing | is refunded |
 //! | proof_rejected | only what has already been paid | is refunded, including locked pay |
 
-use super::{AgreementRow, MS_PER_S, change, pay, per_second, preemption};
+use super::{change, pay, per_second, preemption};
 use crate::{
     arrays::returns,
     closing::CloseReason,
-    command::EndAgreement,
+    command::market::EndAgreement,
     context::Context,
     ids::{AccountId, AgreementId, MachineId, reorder_id},
     ledger::orders::{self, Parties},
     market::{
-        self, OrderRow, book,
-        query::{Condition, Query, TextAttribute, Values},
+        self, book,
+        query::{
+            Query,
+            attributes::TextAttribute,
+            condition::{Condition, Values},
+        },
         release,
     },
     money::Money,
     outcome::{Outcome, Refusal},
     power::effective,
     reliability,
-    rows::agreements::after,
+    rows::{
+        agreements::{AgreementRow, MS_PER_S, after},
+        market::OrderRow,
+    },
     state::State,
 };
 

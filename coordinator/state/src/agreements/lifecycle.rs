@@ -1,20 +1,23 @@
 //! The life cycle of an open agreement: creation, start, the machine going offline and online, and
 //! renewal.
 
-use super::{AgreementRow, change, pay, periods, preemption};
+use super::{change, pay, periods, preemption};
 use crate::{
     arrays::returns,
-    command::{AgreementStarted, RenewAgreement},
+    command::market::{AgreementStarted, RenewAgreement},
     context::Context,
-    expiry::Timer,
     ids::{AccountId, MachineId, OfferId, agreement_id},
     ledger::orders,
-    machines::MachineRow,
-    market::{DURATION_S_MAX, MatchedMachine, OrderRow, index_sync, pricing},
+    market::{index_sync, pricing},
     money::{InMai, Money},
     outcome::{Outcome, Refusal},
     power::effective,
-    rows::agreements::after,
+    rows::{
+        agreements::{AgreementRow, after},
+        machines::MachineRow,
+        market::{DURATION_S_MAX, MatchedMachine, OrderRow},
+        time::Timer,
+    },
     state::State,
 };
 

@@ -15,15 +15,17 @@
 //! When a machine's proof is rejected, its locked pay under all agreements is refunded to the
 //! buyers.
 
-use super::{AgreementRow, change, periods};
+use super::{change, periods};
 use crate::{
     context::Context,
-    earning::{self, Earning},
+    earning,
     effect::Reference,
     ids::{AccountId, AgreementId, MachineId},
     ledger::orders::{self, Parties},
     money::{InMai, Money},
-    rewards, stakes,
+    rewards,
+    rows::agreements::{AgreementRow, Earning},
+    stakes,
     state::State,
 };
 

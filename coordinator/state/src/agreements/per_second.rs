@@ -1,13 +1,14 @@
 //! Per-second billing: the buyer may leave at any time, and does not pay for downloads that are
 //! slower than the machine's measured bandwidth.
 
-use super::{AgreementRow, MS_PER_S, waive};
+use super::waive;
 use crate::{
     closing::{CloseReason, Fault},
-    command::ReportFetching,
+    command::market::ReportFetching,
     context::Context,
     ids::{MachineId, OfferId},
     outcome::Outcome,
+    rows::agreements::{AgreementRow, MS_PER_S},
     state::State,
 };
 

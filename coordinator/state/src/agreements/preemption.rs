@@ -9,14 +9,15 @@
 //! was withdrawn at no cost. During the grace period the first buyer keeps the machine and pays as
 //! before. The successor is an on-demand rental and cannot be preempted.
 
-pub(super) use crate::rows::agreements::SuccessorAgreement;
-
-use super::{AgreementRow, change};
+use super::change;
 use crate::{
     context::Context,
     ids::{AgreementId, MachineId},
-    market::{Interruption, index_sync},
-    rows::agreements::after,
+    market::index_sync,
+    rows::{
+        agreements::{AgreementRow, MS_PER_S, SuccessorAgreement, after},
+        market::Interruption,
+    },
     state::State,
 };
 
@@ -57,7 +58,7 @@ pub(super) fn start_grace_period(
         at_ms = after(ctx.now_ms, grace_s).min(row.end_ms);
         (row.end_ms, row.next) = (at_ms, Some(SuccessorAgreement { agreement: next, at_ms }));
     });
-    let left_s = at_ms.saturating_sub(ctx.now_ms).div_ceil(super::MS_PER_S);
+    let left_s = at_ms.saturating_sub(ctx.now_ms).div_ceil(MS_PER_S);
     ctx.event(
         "agreement.notice",
         current,

@@ -3,7 +3,7 @@
 
 use super::{lease, reports};
 use crate::{
-    command::AppendTasks,
+    command::arrays::AppendTasks,
     context::Context,
     ids::AccountId,
     outcome::{Detail, Outcome, Refusal},

@@ -13,14 +13,13 @@
 //! consistent snapshot of the gang. A task that never wrote a checkpoint is ignored, because often
 //! only the first task writes any.
 
-pub(crate) use crate::rows::arrays::CheckpointRow;
-
-use super::{ArrayLease, remaining};
+use super::remaining;
 use crate::{
-    command::SaveCheckpoint,
+    command::arrays::SaveCheckpoint,
     context::Context,
     ids::{AccountId, JobId, MachineId},
     outcome::{Detail, Outcome, Refusal},
+    rows::arrays::{ArrayLease, CheckpointRow},
     state::State,
 };
 use matrixai_protocol::{

@@ -1,8 +1,9 @@
 //! Explains to users the status of an array job's tasks and the machines on which they could run.
 
-use super::{ArrayRow, TaskRequirements, lending, matching, outages, parallel_leases};
+use super::{lending, matching, outages, parallel_leases};
 use crate::{
     ids::{JobId, MachineId},
+    rows::arrays::{ArrayRow, TaskRequirements},
     state::State,
 };
 use std::{

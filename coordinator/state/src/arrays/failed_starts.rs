@@ -5,13 +5,16 @@
 //! which the machine has not been of any use ends, and its money orders another machine
 //! (`agreements/ending.rs`). A job that finds none fails with the machine's reason.
 
-use super::{TrialRow, TrialStatus, close, lease, parallel_leases, returns};
+use super::{close, lease, parallel_leases, returns};
 use crate::{
     agreements::{self, ending},
     closing::CloseReason,
     context::Context,
     ids::{JobId, MachineId},
-    rows::time::Timer,
+    rows::{
+        arrays::{TrialRow, TrialStatus},
+        time::Timer,
+    },
     state::State,
 };
 

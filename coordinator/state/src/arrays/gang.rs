@@ -12,7 +12,6 @@
 //! when a task fails, up to the job's retry limit.
 
 use super::{
-    ArrayLease, ArrayRow, LeaseState,
     lease::{self, LeaseStart},
     lending,
     matching::{MachineRanking, concurrency, fits},
@@ -22,7 +21,10 @@ use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
     leases,
-    machines::Lease,
+    rows::{
+        arrays::{ArrayLease, ArrayRow, LeaseState},
+        machines::Lease,
+    },
     state::State,
 };
 use std::{cmp::Reverse, collections::BTreeMap, iter};

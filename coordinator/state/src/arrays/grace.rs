@@ -7,12 +7,11 @@
 //! If the job continues, they run again elsewhere. On a rented machine, tasks are notified before
 //! the rental ends, so that the whole procedure falls within the paid time.
 
-use super::{LeaseState, parallel_leases};
+use super::parallel_leases;
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId, MachineId},
-    machines::MachineRow,
+    rows::{arrays::LeaseState, machines::MachineRow, time::Timer},
     state::State,
 };
 use matrixai_protocol::array::ArraySpec;

@@ -1,13 +1,16 @@
 //! Dependencies between array jobs, and jobs that their owner has put on hold.
 
-use super::{AFTER_MAX, ArrayState, close, lending, run_queue, task_dependencies};
+use super::{close, lending, run_queue, task_dependencies};
 use crate::{
     closing::CloseReason,
-    command::{DependencyCondition, HoldJob},
+    command::arrays::{DependencyCondition, HoldJob},
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId},
     outcome::{Detail, Outcome, Refusal},
+    rows::{
+        arrays::{AFTER_MAX, ArrayState},
+        time::Timer,
+    },
     state::State,
 };
 use matrixai_protocol::array::FilesOf;

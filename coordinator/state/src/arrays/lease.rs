@@ -1,13 +1,13 @@
 //! Array leases. A lease assigns a range of chunks to one machine and tracks its progress.
 
-pub(super) use crate::rows::arrays::{ArrayLease, LeaseState, SpeculativeTwin};
-
 use super::{grace, lending, parallel_leases, remaining, run_queue};
 use crate::{
     context::Context,
     ids::{AgreementId, JobId, MachineId},
     rows::{
-        arrays::{ArrayRow, ArrayState, SPEED_SHIFT, expected_ms},
+        arrays::{
+            ArrayLease, ArrayRow, ArrayState, LeaseState, SPEED_SHIFT, SpeculativeTwin, expected_ms,
+        },
         time::Timer,
     },
     state::State,

@@ -7,10 +7,7 @@
 //! in flight instead of one). A machine's first lease only fills its cores, and serves to measure
 //! its speed.
 
-pub(crate) use crate::rows::arrays::SPEED_SHIFT;
-
 use super::{
-    ArrayMember, ArrayRow,
     choice::{self, Choice},
     gang,
     lease::{self, LeaseStart},
@@ -19,9 +16,12 @@ use super::{
 };
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
-    machines::Lease,
+    rows::{
+        arrays::{ArrayMember, ArrayRow, SPEED_SHIFT},
+        machines::Lease,
+        time::Timer,
+    },
     state::State,
 };
 
@@ -36,7 +36,11 @@ const LEASE_MS: u64 = 10_000;
 
 /// Creates the lease for an idle machine's slot, from a job's pending chunks or by work stealing.
 /// Returns `None` if there is no work.
-pub(crate) fn lease(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
+pub(crate) fn create_lease(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+) -> Option<Lease> {
     let (job, attempt) = match choice::choose(state, machine) {
         Some(Choice::Take(job)) => {
             let start = LeaseStart::now(concurrency(state, job, machine));

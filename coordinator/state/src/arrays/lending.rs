@@ -6,16 +6,13 @@
 //! borrower exposes its programs and files to the lender. The worker's `programs` setting still
 //! applies, and a rented machine is used only by its buyer.
 
-pub(crate) use crate::rows::arrays::LoanRow;
-
 use super::run_queue::{self, QUEUE_SCANNED_MAX};
 use crate::{
-    accounts::AccountRole,
-    command::{BorrowMachines, LendMachines},
-    expiry::Timer,
+    command::arrays::{BorrowMachines, LendMachines},
     ids::{AccountId, JobId, MachineId},
     invariants::ensure,
     outcome::{Detail, Outcome, Refusal},
+    rows::{accounts::AccountRole, arrays::LoanRow, time::Timer},
     state::State,
 };
 use matrixai_protocol::calendar::format_utc;

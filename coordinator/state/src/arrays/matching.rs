@@ -1,12 +1,14 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
 //! for which accounts it works.
 
-use super::{CapacityRow, FAILURES_MAX, TaskRequirements, grace, lending};
+use super::{grace, lending};
 use crate::{
     ids::{AccountId, JobId, MachineId},
-    machines::MachineRow,
-    market::{attributes::MachineRows, query::Preference},
-    rows::arrays::TrialStatus,
+    market::{attributes::MachineRows, query::preference::Preference},
+    rows::{
+        arrays::{CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
+        machines::MachineRow,
+    },
     state::State,
 };
 use matrixai_protocol::array::ArraySpec;

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId, MachineId},
+    rows::time::Timer,
     state::State,
 };
 use std::ops::RangeInclusive;

@@ -16,7 +16,6 @@
 //! job waits for it.
 
 use super::{
-    ArrayLease, SpeculativeTwin,
     lease::{self, LeaseStart},
     lost_leases, parallel_leases, pools, remaining,
 };
@@ -28,6 +27,7 @@ use crate::{
     plants::{InjectedBug, is_injected},
     rows::{
         agreements::{MS_PER_S, after},
+        arrays::{ArrayLease, SpeculativeTwin},
         machines::Lease,
         time::Timer,
     },

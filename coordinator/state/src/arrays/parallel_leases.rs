@@ -6,12 +6,10 @@
 //! much more work as fits. If the first job in the run queue does not fit, its lease is queued and
 //! nothing overtakes it, so small tasks cannot starve a large one.
 
-pub(crate) use crate::rows::arrays::SpareCapacity;
-
 use crate::{
     ids::{AccountId, JobId, MachineId},
     invariants::ensure,
-    rows::machines::Lease,
+    rows::{arrays::SpareCapacity, machines::Lease},
     state::State,
 };
 

@@ -7,10 +7,13 @@
 //! information, runs only the remaining tasks and finally reports the whole chunk. The partial
 //! report is then removed.
 
-pub(super) use crate::rows::arrays::PartialReportRow;
-
-use super::{ArrayRow, remaining};
-use crate::{ids::JobId, invariants::ensure, state::State};
+use super::remaining;
+use crate::{
+    ids::JobId,
+    invariants::ensure,
+    rows::arrays::{ArrayRow, PartialReportRow},
+    state::State,
+};
 
 /// The maximum number of partial reports that are sent with a lease. The machine reruns any other
 /// chunk completely.

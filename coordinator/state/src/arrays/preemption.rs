@@ -8,11 +8,14 @@
 //! their priority. Borrowed machines, and the owner's jobs of equal or higher priority, are never
 //! preempted.
 
-use super::{ArrayLease, ArrayRow, grace, lending, matching, parallel_leases};
+use super::{grace, lending, matching, parallel_leases};
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId, MachineId},
+    rows::{
+        arrays::{ArrayLease, ArrayRow},
+        time::Timer,
+    },
     state::State,
 };
 

@@ -2,9 +2,9 @@
 //! chunks, minus the chunks that were reported in any order, minus the tasks covered by partial
 //! reports (`arrays/partial_reports.rs`).
 
-use super::ArrayLease;
 use crate::{
     ids::{JobId, MachineId},
+    rows::arrays::ArrayLease,
     state::State,
 };
 use std::ops::Range;

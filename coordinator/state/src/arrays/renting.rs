@@ -1,14 +1,14 @@
 //! Machines that are rented for a single array job. The job has its own order, which ends with the
 //! job, as do all agreements that it produced.
 
-use super::ArrayRow;
 use crate::{
     agreements::ending,
-    command::{CancelOrder, EndAgreement, PlaceOrder},
+    command::market::{CancelOrder, EndAgreement, PlaceOrder},
     context::Context,
     ids::{AccountId, AgreementId, JobId, OrderId},
     market::orders,
     outcome::Refusal,
+    rows::arrays::ArrayRow,
     state::State,
 };
 

@@ -1,19 +1,24 @@
 //! Handles machines' reports on their array leases: finished chunks and failures.
 
 use super::{
-    FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, failed_starts, gang_failures, lease,
-    lost_leases, partial_reports, remaining, returns, stealing, task_dependencies, trials,
+    checkpoints, close, failed_starts, gang_failures, lease, lost_leases, partial_reports,
+    remaining, returns, stealing, task_dependencies, trials,
 };
 use crate::{
     closing::CloseReason,
-    command::{BlocksDone, FailureReason, TaskFailed, arrays::BlockPart},
+    command::{
+        FailureReason, TaskFailed,
+        arrays::{BlockPart, BlocksDone},
+    },
     context::Context,
     ids::{JobId, MachineId},
     jobs::DETAIL_BYTES_MAX,
     leases,
-    machines::Lease,
     outcome::{Outcome, Refusal},
-    rows::arrays::PartialReportRow,
+    rows::{
+        arrays::{FAILURES_IN_A_ROW_MAX, PartialReportRow, ReportRow},
+        machines::Lease,
+    },
     state::State,
 };
 use std::iter;

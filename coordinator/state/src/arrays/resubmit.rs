@@ -1,7 +1,6 @@
 //! Reconstructs the command that resubmits an array job.
 
-use super::ArrayRow;
-use crate::state::State;
+use crate::{rows::arrays::ArrayRow, state::State};
 use matrixai_proto::v1;
 use matrixai_protocol::array::{FilesOf, Program};
 

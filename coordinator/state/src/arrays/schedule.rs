@@ -5,16 +5,17 @@
 //! owner has put the schedule on hold. Occurrences that are missed while the cluster is down result
 //! in a single run.
 
-pub(super) use crate::rows::arrays::ScheduleRow;
-
-use super::{ArrayRow, ArrayState, checkpoints, outages, submit};
+use super::{checkpoints, outages, submit};
 use crate::{
-    command::PlaceOrder,
+    command::market::PlaceOrder,
     context::Context,
-    expiry::Timer,
     ids::{JobId, derive_object_id},
     invariants::ensure,
     outcome::{Detail, Refusal},
+    rows::{
+        arrays::{ArrayRow, ArrayState, ScheduleRow},
+        time::Timer,
+    },
     state::State,
 };
 use matrixai_protocol::{

@@ -2,13 +2,11 @@
 //! machines return the chunks that they have not started. While several accounts want a machine,
 //! each gets it for a short time slice.
 
-use super::{
-    ArrayLease, LeaseState, lending, matching, parallel_leases, preemption::SOON_MS, run_queue,
-    stealing,
-};
+use super::{lending, matching, parallel_leases, preemption::SOON_MS, run_queue, stealing};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
+    rows::arrays::{ArrayLease, LeaseState},
     state::State,
 };
 

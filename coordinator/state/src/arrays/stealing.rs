@@ -8,20 +8,22 @@
 //! rules 3 and 4).
 
 use super::{
-    ArrayLease, LeaseState, SpeculativeTwin, gang,
+    gang,
     lease::{self, LeaseStart},
     matching::{self, concurrency},
     outages, parallel_leases, remaining, returns, run_queue,
 };
 use crate::{
-    command::BlocksReturned,
+    command::arrays::BlocksReturned,
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
     leases,
-    machines::Lease,
     outcome::{Outcome, Refusal},
-    rows::arrays::expected_ms,
+    rows::{
+        arrays::{ArrayLease, LeaseState, SpeculativeTwin, expected_ms},
+        machines::Lease,
+        time::Timer,
+    },
     state::State,
 };
 use matrixai_protocol::array::TaskChunks;

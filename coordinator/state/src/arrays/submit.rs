@@ -1,17 +1,22 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, run_queue, schedule,
-    task_dependencies, trials,
+    checkpoints, job_dependencies, outages, renting, run_queue, schedule, task_dependencies, trials,
 };
 use crate::{
-    command::{DependencyCondition, PlaceOrder, SubmitArray},
+    command::{
+        arrays::{DependencyCondition, SubmitArray},
+        market::PlaceOrder,
+    },
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId},
     jobs::is_valid_name,
     limits,
     outcome::{Detail, Outcome, Refusal},
+    rows::{
+        arrays::{ArrayRow, ArrayState},
+        time::Timer,
+    },
     state::State,
 };
 use matrixai_protocol::array::{

@@ -5,11 +5,12 @@
 //! worker of the dependent task reads the record, and skips the task if its dependency failed
 //! (`worker/src/run/array/inputs.rs`).
 
-use super::{ArrayRow, ArrayState, job_dependencies, lease, remaining};
+use super::{job_dependencies, lease, remaining};
 use crate::{
     context::Context,
     ids::{AccountId, JobId},
     outcome::{Detail, Refusal},
+    rows::arrays::{ArrayRow, ArrayState},
     state::State,
 };
 use matrixai_protocol::array::{FilesOf, Program};

@@ -9,20 +9,18 @@
 //! is left, the program is blamed and failures count against the tasks. All of this is recorded per
 //! job, so other users' programs cannot lower a machine's reliability.
 
-pub(crate) use crate::rows::arrays::{TrialRow, TrialStatus};
-
-use super::{
-    ArrayRow, LeaseState, lease, lending, matching, parallel_leases, remaining, returns, run_queue,
-    stealing,
-};
+use super::{lease, lending, matching, parallel_leases, remaining, returns, run_queue, stealing};
 use crate::{
     command::TaskFailed,
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
     leases,
-    machines::Lease,
     outcome::{Outcome, Refusal},
+    rows::{
+        arrays::{ArrayRow, LeaseState, TrialRow, TrialStatus},
+        machines::Lease,
+        time::Timer,
+    },
     state::State,
 };
 

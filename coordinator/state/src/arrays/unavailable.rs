@@ -1,8 +1,11 @@
 //! Explains to users which machines match an array job but cannot be given work at present, for
 //! example because they are offline or paused.
 
-use super::{TaskRequirements, matching};
-use crate::{machines::MachineRow, state::State};
+use super::matching;
+use crate::{
+    rows::{arrays::TaskRequirements, machines::MachineRow},
+    state::State,
+};
 
 /// The maximum numbers of machines that are scanned and that are named in the explanation.
 const SCANNED_MAX: usize = 20_000;

@@ -1,25 +1,23 @@
-//! Read-only views of array jobs: machines' assignments, explanations for users, and invariant
-//! checks.
-
-pub(crate) use crate::rows::arrays::TaskRequirements;
+//! Read-only views of array jobs, and the explanations that users get when a job is waiting.
 
 use super::{
-    ArrayState, LeaseState, SpeculativeTwin, gang, grace, lending, matching, outages,
-    parallel_leases, partial_reports, preemption, remaining, renting, schedule, task_dependencies,
-    trials, unavailable,
+    gang, lending, matching, outages, preemption, remaining, renting, schedule, trials, unavailable,
 };
 use crate::{
     arrays,
-    assignments::{Assignment, Task},
     context::Context,
     decode::typed::command,
-    expiry::Timer,
     ids::{AccountId, JobId, MachineId},
-    invariants::ensure,
-    machines::{Lease, MachineRow},
     outcome::{Outcome, Refusal},
-    rows::arrays::{ArrayLease, ArrayMember, ArrayRow, CapacityRow, ReportRow, ScheduleRow},
-    state::{KeyOwner, State},
+    rows::{
+        accounts::KeyOwner,
+        arrays::{
+            ArrayLease, ArrayMember, ArrayRow, ArrayState, CapacityRow, ReportRow, ScheduleRow,
+            TaskRequirements,
+        },
+        machines::{Lease, MachineRow},
+    },
+    state::State,
 };
 use matrixai_proto::v1;
 use std::collections::BTreeMap;
@@ -460,218 +458,4 @@ fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
         format!("{wanted} {what} (the largest machine has {largest})")
     };
     shortfall.into_iter().map(describe).collect::<Vec<_>>().join(", ")
-}
-
-/// Builds the assignment that a machine receives for an array lease.
-pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
-    let (row, lease) = (state.arrays.rows.get(&job)?, state.arrays.leases.get(&(job, attempt))?);
-    let program = state.arrays.programs.get(&job)?.clone();
-    let (mut spec, copy) = (row.spec.clone(), lease.original().is_some());
-    let hosts = if spec.gang { gang::hosts(state, row) } else { Vec::new() };
-    if spec.gang {
-        // A gang is retried as a whole, so the worker must not retry single tasks.
-        spec.retries = 0;
-    }
-    let (owner, first, end, since_ms) = (row.owner, lease.first, lease.end, lease.since_ms);
-    let (reported, parts) = (
-        remaining::skippable(state, job, attempt, lease),
-        partial_reports::for_lease(state, job, first, end),
-    );
-    let guest = state.machines.get(&lease.machine).is_some_and(|machine| machine.owner != owner);
-    let checkpoint = state.checkpoint_directory(job).unwrap_or_default().to_owned();
-    let checkpoints = if checkpoint.is_empty() {
-        Vec::new()
-    } else {
-        let blocks = spec.chunks();
-        let sets = state.checkpoints_of(job, blocks.start(first)..blocks.start(end));
-        sets.into_iter().map(|(task, set)| (task, set.manifest)).collect()
-    };
-    let unproven = !copy && trials::is_unproven(state, row, lease.machine);
-    let task = Task::Array {
-        custody: state.custodies.get(&job).cloned(),
-        agreement: state
-            .machines
-            .get(&lease.machine)
-            .and_then(|machine| machine.agreement)
-            .filter(|_| guest),
-        job,
-        owner,
-        guest,
-        attempt,
-        first,
-        end,
-        reported,
-        parts,
-        unproven,
-        spec,
-        program,
-        copy,
-        replaces: state.replaces(job, lease),
-        hosts,
-        since_ms,
-        checkpoint,
-        checkpoints,
-    };
-    Some(Assignment { key: format!("array/{job}/{attempt}"), deadline_ms: lease.deadline_ms, task })
-}
-
-/// Builds the request for a machine to return chunks of a lease or to stop it, if one is pending.
-pub(crate) fn return_request(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
-    let lease = state.arrays.leases.get(&(job, attempt))?;
-    let keep = state.arrays.rows.get(&job).is_some_and(|row| row.state.closed());
-    let (what, from, deadline_ms) = match lease.state {
-        LeaseState::Asked { from, .. } => ("return", from, 0),
-        LeaseState::Ending { from, at_ms } => (if keep { "keep" } else { "stop" }, from, at_ms),
-        LeaseState::Running | LeaseState::Begun | LeaseState::Ended { .. } => return None,
-    };
-    let stop = deadline_ms > 0;
-    let grace_s = grace::grace_s(state.head.now_ms(), deadline_ms);
-    let task = Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s };
-    Some(Assignment { key: format!("{what}/{job}/{attempt}/{from}"), deadline_ms, task })
-}
-
-/// Checks the invariants of array jobs: apart from speculative copies, every chunk is in exactly
-/// one place, and the indexes agree with the leases and machines.
-pub(crate) fn check(state: &State) -> Result<(), String> {
-    for row in state.arrays.rows.iter().map(|(_, row)| row) {
-        check_array(state, row)?;
-    }
-    lending::check(state)?;
-    parallel_leases::check(state)?;
-    outages::check(state)?;
-    for ((job, agreement), ()) in state.arrays.rentals.iter() {
-        let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
-        let has_timer = || state.timers.has(Timer::Job(*job));
-        ensure(open || state.array_leases(*job).next().is_some() || has_timer(), || {
-            format!("agreement {agreement} is for array {job}, which is closed")
-        })?;
-    }
-    for ((job, attempt), lease) in state.arrays.leases.iter() {
-        let machine =
-            state.machine(lease.machine).ok_or("an array lease refers to an unknown machine")?;
-        let slot = machine.slot.map(|slot| slot.lease)
-            == Some(Lease::Array { job: *job, attempt: *attempt });
-        let ahead = state
-            .capacity(machine.id)
-            .is_some_and(|row| row.additional.contains(&(*job, *attempt)));
-        ensure(slot != ahead, || {
-            format!(
-                "machine {} does not hold lease {attempt} of array {job} exactly once",
-                machine.id
-            )
-        })?;
-        let listed = state.arrays.ends.contains(&(*job, lease.expected_ms, *attempt));
-        ensure(listed, || {
-            format!("lease {attempt} of array {job} is missing from the index of expected ends")
-        })?;
-        let knows = |twin: SpeculativeTwin| {
-            let (other, back) = match twin {
-                SpeculativeTwin::Copy(copy) => (copy, SpeculativeTwin::Original(*attempt)),
-                SpeculativeTwin::Original(original) => (original, SpeculativeTwin::Copy(*attempt)),
-            };
-            state.arrays.leases.get(&(*job, other)).is_some_and(|other| other.twin == Some(back))
-        };
-        ensure(lease.twin.is_none_or(knows), || {
-            format!(
-                "lease {attempt} of array {job} and its speculative copy do not refer to each \
-                 other"
-            )
-        })?;
-    }
-    let (leases, ends) = (state.arrays.leases.len(), state.arrays.ends.len());
-    ensure(leases == ends, || {
-        format!("there are {leases} array leases, but {ends} entries in the index of expected ends")
-    })?;
-    for (machine, row) in state.arrays.capacities.iter() {
-        let known = state.machine(*machine).ok_or("a capacity row refers to an unknown machine")?;
-        let user = matching::user(state, known).filter(|_| row.room.cores > 0);
-        ensure(row.user == user, || {
-            format!("machine {machine} is indexed under {:?}, but its user is {user:?}", row.user)
-        })?;
-        ensure(!row.idle || known.slot.is_none(), || {
-            format!("machine {machine} is indexed as idle but holds a lease")
-        })?;
-        let listed = user.is_some_and(|user| state.arrays.pools.contains(&(user, *machine)));
-        let idle = user.is_some_and(|user| state.arrays.idle.contains(&(user, *machine)));
-        ensure((listed, idle) == (user.is_some(), row.idle), || {
-            format!("the machine indexes disagree with the capacity row of machine {machine}")
-        })?;
-    }
-    let count = |wanted: fn(&CapacityRow) -> bool| {
-        state.arrays.capacities.iter().filter(|(_, row)| wanted(row)).count() as u64
-    };
-    let (crews, idle) = (count(|row| row.user.is_some()), count(|row| row.idle));
-    ensure((crews, idle) == (state.arrays.pools.len(), state.arrays.idle.len()), || {
-        "the machine indexes have stale entries".to_owned()
-    })
-}
-
-fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
-    let id = row.id;
-    let blocks = row.spec.chunks();
-    let runs = state
-        .arrays
-        .waiting
-        .range((id, 0)..=(id, u32::MAX))
-        .map(|((_, first), count)| (*first, *count));
-    let waiting: Vec<(u32, u32)> = runs.collect();
-    let count: u32 =
-        waiting.iter().map(|(_, count)| count).fold(0, |sum, count| sum.saturating_add(*count));
-    ensure(count == row.waiting, || {
-        format!("array {id} counts {} pending chunks, but has {count}", row.waiting)
-    })?;
-    let listed = (
-        state.arrays.run_queue.contains(&row.queue_key()),
-        state.arrays.tails.contains(&row.queue_key()),
-    );
-    let open = row.state.is_live();
-    ensure(listed == (row.may_run() && count > 0, open && count == 0), || {
-        format!(
-            "array {id} has {count} pending chunks, but its (run queue, tail) entries are \
-             {listed:?}"
-        )
-    })?;
-    if row.state == ArrayState::Scheduled {
-        return schedule::check(state, row);
-    }
-    let whole = [0, blocks.count()].contains(&row.waiting);
-    ensure(!row.spec.gang || whole, || {
-        format!("gang {id} is only partly leased: {} of its tasks are pending", row.waiting)
-    })?;
-    // Speculative copies are skipped, because their originals hold the same chunks.
-    let leased = state.array_leases(id).filter(|(_, lease)| lease.original().is_none());
-    let leased = leased.flat_map(|(attempt, _)| state.array_remaining_chunks(id, attempt));
-    let reported = state.array_reports(id, 0).map(|(first, report)| (first, report.count));
-    let done: u64 = state
-        .array_reports(id, 0)
-        .map(|(first, report)| blocks.tasks_of(first, report.count))
-        .sum();
-    let done = done.saturating_add(partial_reports::check(state, row)?);
-    ensure(done == row.done, || {
-        format!("array {id} counts {} finished tasks, but {done} are reported", row.done)
-    })?;
-    if row.state.closed() {
-        let ending = state.array_leases(id).all(|(_, lease)| lease.ends_ms().is_some());
-        return ensure(ending, || {
-            format!("array {id} is closed but has a lease that is not ending")
-        });
-    }
-    let locked = task_dependencies::blocked_chunks(state, row);
-    let mut all: Vec<(u32, u32)> = leased
-        .chain(reported)
-        .chain(waiting)
-        .chain(locked)
-        .filter(|(_, count)| *count > 0)
-        .collect();
-    all.sort_unstable();
-    let end = all.into_iter().try_fold(0u32, |end, (first, count)| {
-        if first == end {
-            Ok(first.saturating_add(count))
-        } else {
-            Err(format!("array {id} has a duplicate or missing chunk"))
-        }
-    })?;
-    ensure(end == blocks.count(), || {
-        format!("array {id} accounts for only {end} of {} chunks", blocks.count())
-    })
 }

@@ -2,7 +2,7 @@
 
 use super::{Assignment, Reduction, Task, blocks, uploads};
 use crate::{
-    arrays::{grace, parallel_leases, views},
+    arrays::{self, grace, parallel_leases},
     assignments,
     ids::{AgreementId, JobId, MachineId, UnitId},
     leases,
@@ -55,8 +55,10 @@ impl State {
             .and_then(|slot| parallel_leases::as_array(slot.lease))
             .into_iter()
             .chain(ahead.clone());
-        let returns = arrays.filter_map(|(job, attempt)| views::return_request(self, job, attempt));
-        let ahead = ahead.filter_map(|(job, attempt)| views::assignment(self, job, attempt));
+        let returns = arrays
+            .filter_map(|(job, attempt)| arrays::assignments::return_request(self, job, attempt));
+        let ahead =
+            ahead.filter_map(|(job, attempt)| arrays::assignments::assignment(self, job, attempt));
         let leased = slot.chain(ahead).chain(returns);
         let of_jobs = reduction.into_iter().chain(openings).chain(uploads).chain(begin);
         leased
@@ -102,7 +104,7 @@ impl State {
             Lease::Replay { job, segment, attempt } => {
                 self.replay_assignment(slot, job, segment, attempt)
             }
-            Lease::Array { job, attempt } => views::assignment(self, job, attempt),
+            Lease::Array { job, attempt } => arrays::assignments::assignment(self, job, attempt),
         }
     }
 

@@ -1,9 +1,9 @@
 //! Commands for array jobs.
 
-use super::PlaceOrder;
+use super::market::PlaceOrder;
 use crate::{
     ids::{AccountId, Hash, JobId},
-    market::query::{Preference, Query},
+    market::query::{Query, preference::Preference},
 };
 use matrixai_protocol::array::{ArraySpec, Capacity, Custody, Program};
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use crate::{
     ids::{AgreementId, MachineId, OfferId, OrderId},
-    market::query::{Preference, Query},
+    market::query::{Query, preference::Preference},
     money::Money,
     rows::market::OrderTerms,
 };

@@ -1,8 +1,8 @@
 //! Decodes the commands for array jobs from their wire forms.
 
-use super::{array, job, malformed, optional, orders, preference, query};
+use super::{array, job, malformed, orders, preference, query};
 use crate::{
-    command::{
+    command::arrays::{
         AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
         DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs,
         SaveCheckpoint, ShareJob, SubmitArray,
@@ -11,7 +11,10 @@ use crate::{
     market::attributes::check_unoffered,
     outcome::Refusal,
 };
-use matrixai_proto::{convert::resources, v1};
+use matrixai_proto::{
+    convert::{optional, resources},
+    v1,
+};
 use matrixai_protocol::array::{Capacity, GRACE_S_DEFAULT, OFFLINE_S_DEFAULT, Program};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {

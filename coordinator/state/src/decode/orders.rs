@@ -3,11 +3,14 @@
 use super::{DecodedCommand, array, money, other, preference, query};
 use crate::{
     canonical::{Fields, NotCanonical},
-    command::{AgreementStarted, AmendOffer, AmendOrder, CancelOrder, Command, PlaceOrder},
+    command::{
+        Command,
+        market::{AgreementStarted, AmendOffer, AmendOrder, CancelOrder, PlaceOrder},
+    },
     ids::{AgreementId, OfferId, OrderId},
-    market::OrderTerms,
     money::Money,
     outcome::Refusal,
+    rows::market::OrderTerms,
 };
 use matrixai_proto::v1;
 

@@ -1,30 +1,38 @@
 //! Converts wire commands into typed commands. An invalid field causes a refusal that names the
 //! field.
 
-use super::{array, arrays, blocks, buyers, job, malformed, money, optional, orders, post_hold};
+use super::{array, arrays, blocks, buyers, job, malformed, money, orders, post_hold};
 use crate::{
-    accounts::AccountRole,
-    admin::Action,
     command::{
-        AgreementStarted, AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare,
-        BurnFunds, CancelJob, CancelOrder, Command, CommitUnit, CreateAccount, EndAgreement,
-        EnrolMachine, FailureReason, FaucetDraw, HoldFunds, MachineLost, MachineOnline, MakeOffer,
-        MeasureNetwork, PostHold, Propose, PublishCampaign, RecoverAccount, RenewAgreement,
-        ReportFetching, ReportFinding, RestMachine, RevealUnit, RevokeMachine, RotateKey,
-        RoundReduced, SegmentReplayed, SetPayout, ShowRows, SubmitTraining, TaskDone, TaskFailed,
-        TraceOpened, Transfer, VoidHold, WithdrawOffer, WithdrawProposal,
+        AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
+        Command, CreateAccount, EnrolMachine, FailureReason, FaucetDraw, HoldFunds, MachineLost,
+        MachineOnline, MeasureNetwork, PostHold, Propose, RestMachine, RevokeMachine, RoundReduced,
+        SegmentReplayed, TaskDone, TaskFailed, TraceOpened, Transfer, VoidHold, WithdrawProposal,
+        drilling::{CommitUnit, PublishCampaign, ReportFinding, RevealUnit, ShowRows},
+        keys::{RecoverAccount, RotateKey, SetPayout},
+        market::{
+            AgreementStarted, CancelOrder, EndAgreement, MakeOffer, RenewAgreement, ReportFetching,
+            SubmitTraining, WithdrawOffer,
+        },
     },
     genesis::{self, NODES_MAX},
     ids::{
         AccountId, AgreementId, HoldId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId,
     },
-    ledger::supply::{Budget, MonetaryOperation},
-    machines::{Gpu, Inventory, Quality},
     money::Money,
     outcome::Refusal,
-    rows::blocks::BlockPolicy,
+    rows::{
+        accounts::AccountRole,
+        admin::Action,
+        blocks::BlockPolicy,
+        ledger::{Budget, MonetaryOperation},
+        machines::{Gpu, Inventory, Quality},
+    },
 };
-use matrixai_proto::v1::{self, command::Kind};
+use matrixai_proto::{
+    convert::optional,
+    v1::{self, command::Kind},
+};
 use matrixai_protocol::{drilling::Kernel, reading::TRACE_POINTS_MAX};
 
 /// The maximum number of models that a verifier recomputes: the model after a round, and for the

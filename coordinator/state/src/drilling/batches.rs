@@ -10,13 +10,17 @@
 //! waited for anything other than units of the same kernel never raises the machine's best known
 //! speed (`docs/decisions/0016-speeds.md`).
 
-use super::{ReplicaState, UnitState, unit_leases};
+use super::unit_leases;
 use crate::{
     context::Context,
     ids::{MachineId, UnitId},
-    leases::{self, DrillRun, QueueRow},
-    machines::Lease,
-    power::{self, SpeedRow, US_PER_MS, US_PER_S},
+    leases,
+    power::{self, US_PER_MS, US_PER_S},
+    rows::{
+        drilling::{ReplicaState, UnitState},
+        machines::{DrillRun, Lease, QueueRow},
+        power::SpeedRow,
+    },
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};

@@ -1,19 +1,20 @@
 //! Verdicts on work units: when a quorum is complete, which members are excluded, and which are
 //! credited.
 
-use super::{
-    DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState,
-    inquiry::{self, Judgement, Method, Party},
-    reassign,
-};
+use super::{inquiry, reassign};
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{Hash, MachineId, UnitId},
-    leases,
-    machines::Lease,
-    power, rewards,
-    rows::drilling::{UnitOrigin, UnitRow},
+    leases, power, rewards,
+    rows::{
+        drilling::{
+            DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX,
+            UnitOrigin, UnitRow, UnitState,
+        },
+        inquiries::{Judgement, Method, Party},
+        machines::Lease,
+        time::Timer,
+    },
     state::State,
 };
 

@@ -2,11 +2,10 @@
 //! and no other campaign is open. A new machine therefore has a measured speed within two minutes,
 //! without any action by an administrator.
 
-use super::CampaignRow;
 use crate::{
     context::Context,
     ids::{CampaignId, MachineId},
-    machines::MachineRow,
+    rows::{drilling::CampaignRow, machines::MachineRow},
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};

@@ -18,23 +18,24 @@
 //! Rows of a `memwalk` cannot be computed separately, so a small one is recomputed completely, and
 //! a large one is decided by a fresh quorum with the same seed.
 
-pub(crate) use crate::rows::inquiries::Finding;
-pub(crate) use crate::rows::inquiries::{Inquiry, Judgement, Method, Party};
-
-use super::{DECIDERS_MIN, UnitOrigin, UnitRow, UnitState, decide};
+use super::decide;
 use crate::{
     blocks::weights,
-    command::{ReportFinding, ShowRows},
+    command::drilling::{ReportFinding, ShowRows},
     context::Context,
     effect::Effect,
-    expiry::Timer,
     ids::{Hash, MachineId, NodeId, UnitId},
     leases,
     machines::presence,
-    nodes::NodeMembership,
     outcome::{Outcome, Refusal},
     power,
-    stakes::{Fraud, slash},
+    rows::{
+        drilling::{DECIDERS_MIN, UnitOrigin, UnitRow, UnitState},
+        inquiries::{Finding, Inquiry, Judgement, Method, Party},
+        nodes::NodeMembership,
+        time::Timer,
+    },
+    stakes::slash::{self, Fraud},
     state::State,
 };
 use matrixai_protocol::drilling::Workload;

@@ -1,8 +1,13 @@
 //! Explains a work unit's outcome to each member: what happened, who was at fault, and what the
 //! machine earned or lost.
 
-use super::{Inquiry, Judgement, Replica, ReplicaState, UnitOrigin, UnitRow, UnitState};
-use crate::ids::MachineId;
+use crate::{
+    ids::MachineId,
+    rows::{
+        drilling::{Replica, ReplicaState, UnitOrigin, UnitRow, UnitState},
+        inquiries::{Inquiry, Judgement, Method, Party},
+    },
+};
 
 const MICRO_PER_UT: u128 = 1_000_000;
 
@@ -113,7 +118,7 @@ impl UnitRow {
 
     /// Describes the outcome for a member of a unit whose results differed.
     fn describe_dispute(&self, replica: &Replica, inquiry: &Inquiry, credit: &str) -> String {
-        let wrong = |party: &&super::Party| party.judgement == Judgement::Wrong;
+        let wrong = |party: &&Party| party.judgement == Judgement::Wrong;
         let wrong: Vec<MachineId> =
             inquiry.parties.iter().filter(wrong).map(|party| party.machine).collect();
         let wrong = wrong.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
@@ -139,7 +144,7 @@ impl UnitRow {
                      and lost only this unit's {credit} ut."
                 )
             }
-            Some((Judgement::Open, None)) if inquiry.method == super::Method::Rows => {
+            Some((Judgement::Open, None)) if inquiry.method == Method::Rows => {
                 format!(
                     "The results differed, and the machine has not uploaded the row digests \
                      behind its result. It lost {credit} ut and gets no new work until it uploads \

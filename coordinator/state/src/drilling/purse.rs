@@ -5,18 +5,18 @@
 //! A purse is a reserved part of the campaigns budget. Neither epoch rewards (`rewards.rs`) nor
 //! administrators' grants may spend it.
 
-pub(crate) use crate::rows::drilling::CampaignFund;
-
-use super::CampaignRow;
 use crate::{
-    command::PublishCampaign,
+    command::drilling::PublishCampaign,
     context::{Context, MovementDetails},
     effect::{Cause, Reference},
     ids::CampaignId,
-    ledger::{self, supply::Budget},
-    limits,
+    ledger, limits,
     money::Money,
     outcome::Refusal,
+    rows::{
+        drilling::{CampaignFund, CampaignRow},
+        ledger::Budget,
+    },
     state::State,
 };
 

@@ -3,17 +3,18 @@
 //! wrong. Accepted units are occasionally reassigned too, because only such spot checks catch
 //! machines that collude on a result that none of them computed.
 
-pub(super) use crate::rows::drilling::UnitOrigin;
-
 use super::{
-    SHORT_MS_MAX, UnitRow, UnitState, decide,
-    inquiry::{self, Method},
+    decide, inquiry,
     sampling::{self, CandidatePool, NewUnit},
 };
 use crate::{
     accounts::keys,
     context::Context,
     ids::{AccountId, UnitId},
+    rows::{
+        drilling::{SHORT_MS_MAX, UnitOrigin, UnitRow, UnitState},
+        inquiries::Method,
+    },
     state::State,
 };
 use matrixai_protocol::drilling::{canary_draw, unit_seed};

@@ -2,12 +2,9 @@
 //! its units or its partners.
 
 use super::{
-    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow,
-    UnitState, batches, credibility,
+    batches, credibility,
     decide::{lacks_members, on_quorum_short},
-    default_campaign, inquiry,
-    reassign::{self, UnitOrigin},
-    unconfirmed,
+    default_campaign, inquiry, reassign, unconfirmed,
 };
 use crate::{
     accounts::keys,
@@ -16,6 +13,10 @@ use crate::{
     leases,
     machines::qualities::measured_by,
     power,
+    rows::drilling::{
+        CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX,
+        UnitOrigin, UnitRow, UnitState,
+    },
     state::State,
 };
 use matrixai_protocol::{

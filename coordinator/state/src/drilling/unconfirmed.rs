@@ -5,12 +5,14 @@
 //! Every coordinator pays the full cost of the unit, so this is limited to small units, to machines
 //! without a reliable speed, and to a few units at a time.
 
-use super::CampaignRow;
 use crate::{
     accounts::keys,
     ids::MachineId,
-    power::{PowerRow, SpeedRow},
-    rows::inquiries::is_recomputable,
+    rows::{
+        drilling::CampaignRow,
+        inquiries::is_recomputable,
+        power::{PowerRow, SpeedRow},
+    },
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};

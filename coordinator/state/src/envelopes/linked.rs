@@ -5,9 +5,10 @@
 //! accounts this costs several hundred times as much as a transfer, so the number of linked
 //! envelopes per entry is limited.
 
-use super::{DecodedCommand, Prepared, decide};
+use super::{Prepared, decide};
 use crate::{
     context::Context,
+    decode::DecodedCommand,
     market::index_sync,
     outcome::{Outcome, Refusal},
     state::State,

@@ -37,9 +37,9 @@ impl State {
         power::effective::check(self)?;
         stakes::check(self)?;
         rewards::check(self)?;
-        blocks::check(self)?;
+        blocks::check::check(self)?;
         jobs::views::check(self)?;
-        arrays::views::check(self)
+        arrays::invariants::check(self)
     }
 
     /// Checks that minted − burned equals the sum of all balances and holds.

@@ -1,7 +1,6 @@
 //! Closing a training job. A job closes exactly once, and afterwards holds no machines, leases or
 //! money.
 
-use super::JobState;
 use crate::{
     blocks::receipts,
     closing::CloseReason,
@@ -13,6 +12,7 @@ use crate::{
     limits,
     market::{book, release},
     reliability,
+    rows::jobs::JobState,
     state::State,
 };
 use std::collections::BTreeSet;

@@ -6,13 +6,16 @@
 //! round pays nothing. Without this rule, a buyer could cancel one round before the end and get
 //! nearly all of the training for free.
 
-use super::{JobRow, JobState, Stage, close};
+use super::close;
 use crate::{
     closing::CloseReason,
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
     leases,
+    rows::{
+        jobs::{JobRow, JobState, Stage},
+        time::Timer,
+    },
     state::State,
     verdicts::draw,
 };

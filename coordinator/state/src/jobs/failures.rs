@@ -2,15 +2,19 @@
 //! members, and it rejoins in the next round. A member that was proven wrong is excluded
 //! permanently.
 
-use super::{JobRow, JobState, MemberStatus, Stage, close::close, member_status, reduce, rounds};
+use super::{close::close, member_status, reduce, rounds};
 use crate::{
     closing::CloseReason,
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId},
     leases,
-    machines::{Lease, presence},
-    stakes::{Fraud, slash},
+    machines::presence,
+    rows::{
+        jobs::{JobRow, JobState, MemberStatus, Stage},
+        machines::Lease,
+        time::Timer,
+    },
+    stakes::slash::{self, Fraud},
     state::State,
 };
 

@@ -4,8 +4,13 @@
 //! amounts to a replay. If machines of two other owners contradict the member, it is convicted and
 //! the round continues without it.
 
-use super::{JobRow, Member, Vote};
-use crate::{command::TaskFailed, ids::MachineId, outcome::Refusal, state::State};
+use crate::{
+    command::TaskFailed,
+    ids::MachineId,
+    outcome::Refusal,
+    rows::jobs::{JobRow, Member, Vote},
+    state::State,
+};
 
 /// The minimum number of accusers. As with any disputed replay, one owner alone cannot convict a
 /// machine. The market gives a training job at most one machine per owner.

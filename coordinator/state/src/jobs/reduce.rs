@@ -1,18 +1,18 @@
 //! Reductions. Every member computes the next model from the same deltas and reports its hash. The
 //! hashes must agree, so that no machine aggregates for the others unchecked.
 
-use super::{
-    JobRow, JobState, Made, MemberStatus, REDUCE_MS_MAX, RoundRow, Stage, Vote, close::close,
-    failures, false_deltas, language, member_status, rounds,
-};
+use super::{REDUCE_MS_MAX, close::close, failures, false_deltas, language, member_status, rounds};
 use crate::{
     closing::CloseReason,
     command::RoundReduced,
     context::Context,
-    expiry::Timer,
     ids::{Hash, JobId, Key, MachineId},
-    machines::MachineRow,
     outcome::{Outcome, Refusal},
+    rows::{
+        jobs::{JobRow, JobState, Made, MemberStatus, RoundRow, Stage, Vote},
+        machines::MachineRow,
+        time::Timer,
+    },
     state::State,
     verdicts::draw,
 };

@@ -1,23 +1,23 @@
 //! Training rounds. Starting from a model, the round's virtual workers are split among the members
 //! by speed, leased, computed and reported.
 
-use super::{
-    JobRow, JobState, MemberStatus, RoundShare, Stage, TaskRow, TrainLease, failures,
-    false_deltas::ProvenFalseDelta, language, member_status, reduce,
-};
+use super::{failures, false_deltas::ProvenFalseDelta, language, member_status, reduce};
 use crate::{
     command::TaskDone,
     context::Context,
     effect::Cause,
-    expiry::Timer,
     ids::{JobId, MachineId},
     leases,
     ledger::job_holds,
-    machines::Lease,
     money::Money,
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
     power::speeds,
+    rows::{
+        jobs::{JobRow, JobState, MemberStatus, RoundShare, Stage, TaskRow, TrainLease},
+        machines::Lease,
+        time::Timer,
+    },
     splitting,
     state::State,
 };

@@ -1,16 +1,17 @@
 //! Submission and cancellation of training jobs. A job is submitted together with the order that
 //! rents its machines.
 
-use super::{JobRow, JobState, Stage, early, is_valid_name, language, members};
+use super::{early, is_valid_name, language, members};
 use crate::{
     closing::CloseReason,
-    command::{CancelJob, SubmitTraining},
+    command::{CancelJob, market::SubmitTraining},
     context::Context,
     ids::{AccountId, JobId},
     ledger::job_holds,
     limits,
     market::book,
     outcome::{Detail, Outcome, Refusal},
+    rows::jobs::{JobRow, JobState, Stage},
     state::State,
 };
 use matrixai_protocol::array::Custody;

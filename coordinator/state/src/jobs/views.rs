@@ -1,7 +1,14 @@
 //! Read-only views of training jobs, and their invariants.
 
-use super::{JobState, MemberStatus, RoundRow, Stage, TaskRow};
-use crate::{ids::JobId, machines::Lease, state::State, verdicts::ReplayRow};
+use crate::{
+    ids::JobId,
+    rows::{
+        jobs::{JobRow, JobState, MemberStatus, RoundRow, Stage, TaskRow},
+        machines::Lease,
+        replays::ReplayRow,
+    },
+    state::State,
+};
 use matrixai_protocol::reading::CheckpointReading;
 
 impl State {
@@ -11,7 +18,7 @@ impl State {
     }
 
     /// Returns all training jobs, newest first.
-    pub fn newest_jobs(&self) -> impl Iterator<Item = &super::JobRow> {
+    pub fn newest_jobs(&self) -> impl Iterator<Item = &JobRow> {
         self.jobs.order.iter().rev().filter_map(|((_, id), ())| self.jobs.rows.get(id))
     }
 
@@ -73,7 +80,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     })
 }
 
-fn check_members(state: &State, row: &super::JobRow) -> Result<(), String> {
+fn check_members(state: &State, row: &JobRow) -> Result<(), String> {
     for member in &row.members {
         let machine =
             state.machine(member.machine).ok_or("a member refers to an unknown machine")?;

@@ -5,12 +5,12 @@
 
 pub use crate::rows::ledger::{Budget, ExternalRow, MonetaryOperation, Supply};
 
-use super::{Change, DAY_MS, FAUCET_DRAWS_MAX, Reference, change};
+use super::{Change, DAY_MS, FAUCET_DRAWS_MAX, change};
 use crate::{
     command::{BurnFunds, FaucetDraw},
     context::{Context, MovementDetails},
     economy::WHOLE_BP,
-    effect::Cause,
+    effect::{Cause, Reference},
     ids::{AccountId, Hash},
     invariants::ensure,
     limits,

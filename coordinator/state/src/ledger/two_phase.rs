@@ -10,7 +10,6 @@ pub use crate::rows::ledger::HeldTransfer;
 
 use super::{Change, MEMO_BYTES_MAX, change_at};
 use crate::{
-    accounts::AccountRole,
     context::{Context, MovementDetails},
     effect::{Cause, Memo, Reference},
     ids::{AccountId, HoldId},
@@ -18,6 +17,7 @@ use crate::{
     money::Money,
     outcome::{Outcome, Refusal},
     registry::RowPosition,
+    rows::accounts::AccountRole,
     state::State,
 };
 use std::collections::BTreeMap;

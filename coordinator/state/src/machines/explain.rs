@@ -1,11 +1,13 @@
 //! Explains to a machine's owner what the machine is doing and why it gets no work.
 
-use super::{Lease, MachineRow};
 use crate::{
     arrays::trials,
-    command::Programs,
-    market::{OfferRow, OfferStatus},
+    command::arrays::Programs,
     power::speeds,
+    rows::{
+        machines::{Lease, MachineRow},
+        market::{OfferRow, OfferStatus},
+    },
     state::State,
 };
 use matrixai_protocol::calendar::format_utc;

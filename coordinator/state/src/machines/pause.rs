@@ -1,9 +1,6 @@
 //! Paused machines. A paused machine finishes its current work, including a rental, and gets no new
 //! work until it is resumed.
 
-pub(crate) use crate::rows::machines::PauseState;
-
-use super::MachineRow;
 use crate::{
     arrays::returns,
     command::RestMachine,
@@ -11,6 +8,7 @@ use crate::{
     ids::{AccountId, MachineId},
     market::index_sync,
     outcome::{Outcome, Refusal},
+    rows::machines::{MachineRow, PauseState},
     state::State,
 };
 

@@ -11,17 +11,17 @@
 //! Auditors make attestations under their own accounts. An account that has machines or jobs cannot
 //! be an auditor.
 
-pub(crate) use crate::rows::machines::{Quality, QualityAttestation, QualitySource};
-
 use crate::{
-    accounts::AccountRole,
     command::{AttestMachine, MeasureNetwork},
     context::Context,
     ids::AccountId,
-    machines::MachineRow,
     market::index_sync,
     outcome::{Outcome, Refusal},
-    power::PowerRow,
+    rows::{
+        accounts::AccountRole,
+        machines::{MachineRow, Quality, QualityAttestation, QualitySource},
+        power::PowerRow,
+    },
     state::State,
 };
 

@@ -1,7 +1,7 @@
 //! The tables of machines.
 
 use crate::{
-    command::{Features, Programs},
+    command::arrays::{Features, Programs},
     ids::{AccountId, AgreementId, JobId, MachineId},
     part::subsystem,
     rows::machines::{MachineRow, Slot},

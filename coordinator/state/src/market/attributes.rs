@@ -2,22 +2,26 @@
 //! state's rows. An attribute that has not been measured yet is undefined.
 
 use super::{
-    Interruption, OfferRow, OfferStatus,
     class::class,
     gpus::PlausibleGpus,
     preemptible::{PreemptionCost, preemption_cost},
     query::{
-        Attribute, AttributeSource, Attributes, Number, NumberAttribute, Provenance, Query,
-        TextAttribute,
+        Query,
+        attributes::{Attribute, Attributes, NumberAttribute, Provenance, TextAttribute},
+        eval::AttributeSource,
+        number::Number,
     },
 };
 use crate::{
-    command::{Features, Programs},
+    command::arrays::{Features, Programs},
     ids::{MachineId, OfferId},
-    machines::{MachineRow, Quality, QualitySource},
     money::Money,
     outcome::Detail,
-    power::PowerRow,
+    rows::{
+        machines::{MachineRow, Quality, QualitySource},
+        market::{Interruption, OfferRow, OfferStatus},
+        power::PowerRow,
+    },
     state::State,
     table::Table,
 };

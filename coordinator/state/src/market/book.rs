@@ -1,19 +1,22 @@
 //! The order book: adding, amending, withdrawing and expiring offers and orders.
 
-use super::{
-    DURATION_S_MAX, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow,
-    OrderTerms, START_DEADLINE_DEFAULT_S, buyer::BuyerProfile, index_sync, matching::FreshOrder,
-    terms,
-};
+use super::{index_sync, terms};
 use crate::{
-    command::{AmendOffer, MakeOffer, WithdrawOffer},
+    command::market::{AmendOffer, MakeOffer, WithdrawOffer},
     context::Context,
-    expiry::Timer,
     ids::{AccountId, JobId, MachineId, OfferId, OrderId},
     limits,
     money::InMai,
     outcome::{Outcome, Refusal},
     registry::RowPosition,
+    rows::{
+        market::{
+            DURATION_S_MAX, FreshOrder, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow,
+            OfferStatus, OrderRow, OrderTerms, START_DEADLINE_DEFAULT_S,
+        },
+        reliability::BuyerProfile,
+        time::Timer,
+    },
     stakes,
     state::State,
 };

@@ -4,16 +4,16 @@
 //! A buyer is evaluated as of the time of the order. Whether an offer accepts an order therefore
 //! never changes while both wait, and matching need not re-examine them as time passes.
 
-pub(crate) use crate::rows::reliability::BuyerProfile;
-
 use super::{
     engine::entries::Bid,
     query::{
-        Attribute, AttributeSource, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Provenance,
-        Query, TextAttribute,
+        EXPRESSION_BYTES_MAX, Query,
+        attributes::{Attribute, NumberAttribute, Provenance, TextAttribute},
+        eval::AttributeSource,
+        number::Number,
     },
 };
-use crate::{ids::AccountId, outcome::Detail};
+use crate::{ids::AccountId, outcome::Detail, rows::reliability::BuyerProfile};
 use std::{borrow::Cow, cell::OnceCell};
 
 pub(super) const MS_PER_S: u64 = 1_000;

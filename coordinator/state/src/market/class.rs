@@ -12,7 +12,7 @@
 //! | `workstation` | under 10¹³ | one GPU |
 //! | `accelerator` | more | a data centre GPU, or several GPUs |
 
-use crate::power::{PowerRow, SpeedRow};
+use crate::rows::power::{PowerRow, SpeedRow};
 use matrixai_protocol::drilling::Kernel;
 
 /// The minimum speed of one usable GPU, in operations per second. A machine is credited with at

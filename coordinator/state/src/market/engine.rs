@@ -23,22 +23,20 @@
 mod access;
 pub(crate) mod entries;
 mod ladder;
-mod matching;
+pub(crate) mod matching;
 mod offers;
 mod orders;
 
 pub use entries::{Ask, Bid, Rank, Slot};
 pub use matching::Step;
 
-use self::{
-    access::{Access, AccessIndex},
-    ladder::{Ladder, SlotHandle},
-};
 use super::{
     buyer::Buyer,
-    query::{Attributes, Preference, Query},
+    query::{Query, attributes::Attributes, preference::Preference},
 };
 use crate::money::Money;
+use access::{Access, AccessIndex};
+use ladder::{Ladder, SlotHandle};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,

@@ -11,20 +11,22 @@
 //! preferred ones.
 
 use super::{
-    OfferRow, OrderRow,
     attributes::OfferRows,
     buyer::Buyer,
     index_sync::bid,
     pricing,
     query::{
-        AttributeSource, Comparison, Condition, Numeric, Operator, Query, TextAttribute, Truth,
-        Values,
+        Query,
+        attributes::TextAttribute,
+        condition::{Comparison, Condition, Numeric, Operator, Values},
+        eval::{AttributeSource, Truth},
     },
     scan,
 };
 use crate::{
     ids::{AccountId, MachineId, OrderId},
     money::{InMai, Money},
+    rows::market::{OfferRow, OrderRow},
     state::State,
 };
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! Plausibility checks on a machine's GPUs. The model is the seller's claim, and is ignored if the
 //! measured speed is too low for that many GPUs or the claimed memory does not match the model.
 
-use crate::{command::Features, ids::MachineId, power::PowerRow, state::State};
+use crate::{command::arrays::Features, ids::MachineId, rows::power::PowerRow, state::State};
 use matrixai_protocol::drilling::Kernel;
 
 const TERA: u64 = 1_000_000_000_000;

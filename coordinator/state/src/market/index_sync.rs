@@ -7,21 +7,21 @@
 //! backlog take no part in matching: the engine treats such offers as closed and does not contain
 //! such orders.
 
-pub(crate) use super::book_index::{BookIndex, ChangedRows, LazyBookIndex, Slots};
-
 use super::{
-    Fresh, OfferRow, OfferStatus, OrderRow,
     attributes::attributes,
+    book_index::{BookIndex, ChangedRows, LazyBookIndex, Slots},
     engine::entries::{Ask, Bid, Slot},
-    matching::FreshOffer,
     preemptible::preemption_cost,
 };
 use crate::{
     context::Context,
     ids::{MachineId, OfferId, OrderId},
-    machines::MachineRow,
     power::speeds,
     registry::RowPosition,
+    rows::{
+        machines::MachineRow,
+        market::{Fresh, FreshOffer, OfferRow, OfferStatus, OrderRow},
+    },
     state::State,
 };
 use std::collections::BTreeSet;

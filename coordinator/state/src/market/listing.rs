@@ -5,18 +5,17 @@
 //! price (rounded up), because that makes different machines comparable.
 
 use super::{
-    OfferRow,
-    attributes::OfferRows,
-    buyer::{Buyer, BuyerProfile},
-    class::supported_gpu_count,
-    index_sync,
-    query::Query,
+    attributes::OfferRows, buyer::Buyer, class::supported_gpu_count, index_sync, query::Query,
 };
 use crate::{
     ids::{AccountId, MachineId},
-    machines::{Inventory, MachineRow},
     money::Money,
     power::speeds,
+    rows::{
+        machines::{Inventory, MachineRow},
+        market::OfferRow,
+        reliability::BuyerProfile,
+    },
     state::State,
 };
 use std::{cmp::Reverse, collections::BTreeSet};

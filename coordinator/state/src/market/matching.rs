@@ -11,15 +11,12 @@
 //! which the next entry processes before anything newer. Until then the deferred entries are
 //! withheld from the engine, so that nothing is matched out of order.
 
-pub(crate) use crate::rows::market::{Fresh, FreshOffer, FreshOrder, OrderKey};
-
 use super::{
-    MatchedMachine, OrderRow, TRADES_MAX, TradeRow,
     book::{end_order, mark_rented},
     book_index::BookIndex,
     engine::{
-        Step,
         entries::{Rank, Slot},
+        matching::Step,
     },
     index_sync, orders, pricing,
     query::Query,
@@ -35,6 +32,7 @@ use crate::{
     money::Money,
     power::effective,
     registry::RowPosition,
+    rows::market::{Fresh, FreshOrder, MatchedMachine, OrderKey, OrderRow, TRADES_MAX, TradeRow},
     state::State,
 };
 

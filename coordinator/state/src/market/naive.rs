@@ -6,10 +6,17 @@
 //! commands.
 
 use super::{
-    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, buyer::Buyer,
-    index_sync, matching, orders, preemptible::preemption_cost,
+    attributes::attributes, buyer::Buyer, index_sync, matching, orders,
+    preemptible::preemption_cost,
 };
-use crate::{context::Context, ids::OrderId, money::Money, power::speeds, state::State};
+use crate::{
+    context::Context,
+    ids::OrderId,
+    money::Money,
+    power::speeds,
+    rows::market::{MatchedMachine, OfferRow, OfferStatus, OrderRow},
+    state::State,
+};
 use std::cmp::Reverse;
 
 /// Matches every order that can be matched.

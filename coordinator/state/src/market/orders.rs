@@ -7,25 +7,29 @@
 //! gets that offer or nothing.
 
 use super::{
-    DURATION_S_MAX, ORDER_MACHINES_MAX, OfferStatus, OrderRow, START_DEADLINE_DEFAULT_S,
     book::{end_order, next_sequence},
     buyer::MS_PER_S,
-    matching::FreshOrder,
     pricing,
 };
 use crate::{
     agreements::AWAY_DEFAULT_S,
-    command::{AmendOrder, CancelOrder, PlaceOrder},
+    command::market::{AmendOrder, CancelOrder, PlaceOrder},
     context::Context,
     effect::Cause,
-    expiry::Timer,
     ids::{AccountId, JobId, OrderId},
     ledger::orders,
     limits,
     money::{InMai, Money},
     outcome::{Outcome, Refusal},
     registry::RowPosition,
-    rows::reliability::BuyerProfile,
+    rows::{
+        market::{
+            DURATION_S_MAX, FreshOrder, ORDER_MACHINES_MAX, OfferStatus, OrderRow,
+            START_DEADLINE_DEFAULT_S,
+        },
+        reliability::BuyerProfile,
+        time::Timer,
+    },
     state::State,
 };
 

@@ -7,7 +7,6 @@
 //! machines it needs and has enough money.
 
 use super::{
-    OfferRow, OfferStatus, OrderRow, TRADES_MAX, TradeRow,
     attributes::OfferRows,
     explain::{ConditionFailures, REQUIREMENTS, Requirement, clauses_of, cost_of, failing, needed},
     index_sync,
@@ -18,6 +17,7 @@ use crate::{
     ids::{MachineId, OfferId, OrderId, agreement_id},
     money::Money,
     power::speeds,
+    rows::market::{OfferRow, OfferStatus, OrderRow, TRADES_MAX, TradeRow},
     state::State,
 };
 use std::{

@@ -2,8 +2,12 @@
 //! matcher, the explainer and the naive matcher therefore need to know only that price, the grace
 //! period and the current renter.
 
-use super::{OfferRow, OfferStatus};
-use crate::{ids::AccountId, money::Money, state::State};
+use crate::{
+    ids::AccountId,
+    money::Money,
+    rows::market::{OfferRow, OfferStatus},
+    state::State,
+};
 
 /// The cost of preempting a rented machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,11 @@
 //! eighth to a quarter of the price, so that the frequent small price changes do not move an offer.
 //! A reader that needs the exact order sorts only the classes that it visits.
 
-pub(crate) use crate::rows::market::PriceClass;
-
-use super::OfferRow;
-use crate::{ids::OfferId, state::State};
+use crate::{
+    ids::OfferId,
+    rows::market::{OfferRow, PriceClass},
+    state::State,
+};
 use std::iter;
 
 impl OfferRow {

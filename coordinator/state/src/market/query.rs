@@ -18,8 +18,8 @@
 //! | `40e9`, `0.98`, `98%`, `40G`, `512MiB`, `2h` | at most nine decimals; sizes are in GiB, times in seconds |
 
 pub(crate) mod attributes;
-mod condition;
-mod eval;
+pub(crate) mod condition;
+pub(crate) mod eval;
 mod lexer;
 pub(crate) mod number;
 mod parser;

@@ -4,8 +4,13 @@
 //! The machine and power tables are merge-joined with the offers instead of being searched. Offer
 //! rows are stored in creation order, so they are prefetched in groups whose cache misses overlap.
 
-use super::{OfferRow, OfferStatus, attributes::OfferRows, preemptible::preemption_cost};
-use crate::{ids::MachineId, state::State, table::Table};
+use super::{attributes::OfferRows, preemptible::preemption_cost};
+use crate::{
+    ids::MachineId,
+    rows::market::{OfferRow, OfferStatus},
+    state::State,
+    table::Table,
+};
 use std::{cmp::Ordering, hint::black_box};
 
 /// The number of offers that are prefetched together.

@@ -1,13 +1,13 @@
 //! Validation of an offer's terms.
 
-pub(super) use crate::rows::market::Interruption;
-
-use super::{DURATION_S_MAX, OfferRow};
 use crate::{
-    command::{AmendOffer, MakeOffer},
-    machines::MachineRow,
+    command::market::{AmendOffer, MakeOffer},
     money::Money,
     outcome::{Detail, Refusal},
+    rows::{
+        machines::MachineRow,
+        market::{DURATION_S_MAX, Interruption, OfferRow},
+    },
 };
 
 /// The maximum grace period of an interruptible offer, in minutes.

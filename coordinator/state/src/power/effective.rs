@@ -10,11 +10,14 @@
 //! A rented machine cannot drill as much as it otherwise could, so its averages do not decay in an
 //! hour of which at least half was rented.
 
-pub(crate) use crate::rows::power::CurrentHour;
-pub(crate) use crate::rows::power::{DailyPower, EffectivePower};
-
 use crate::{
-    context::Context, expiry::Timer, ids::MachineId, market::index_sync, rows::power::PowerRow,
+    context::Context,
+    ids::MachineId,
+    market::index_sync,
+    rows::{
+        power::{CurrentHour, DailyPower, EffectivePower, PowerRow},
+        time::Timer,
+    },
     state::State,
 };
 use matrixai_protocol::power::{HOUR_MS, PowerPolicy, from_micro};

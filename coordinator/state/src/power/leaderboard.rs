@@ -1,9 +1,12 @@
 //! Read-only leaderboards of computing power, by machine and by account.
 
-use super::{DailyPower, PowerRow};
+use super::effective::DAYS_KEPT;
 use crate::{
     ids::{AccountId, MachineId},
-    machines::MachineRow,
+    rows::{
+        machines::MachineRow,
+        power::{DailyPower, PowerRow},
+    },
     state::State,
 };
 use std::{
@@ -97,7 +100,7 @@ impl State {
         };
         days.into_iter()
             .rev()
-            .take(super::DAYS_KEPT)
+            .take(DAYS_KEPT)
             .map(sum)
             .collect::<Vec<_>>()
             .into_iter()

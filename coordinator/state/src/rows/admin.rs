@@ -6,7 +6,7 @@ use super::{
     ledger::MonetaryOperation,
 };
 use crate::{
-    command::PublishCampaign,
+    command::drilling::PublishCampaign,
     genesis::Genesis,
     ids::{AccountId, Key, NodeId, ProposalId},
     money::Money,

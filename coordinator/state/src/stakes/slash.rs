@@ -2,10 +2,10 @@
 
 use crate::{
     context::Context,
-    expiry::Timer,
     ids::{JobId, MachineId, UnitId},
     ledger::stakes as ledger,
     money::Money,
+    rows::time::Timer,
     state::State,
 };
 

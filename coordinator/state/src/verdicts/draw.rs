@@ -3,7 +3,6 @@
 //! are preferred, and members are the fallback.
 
 use super::{
-    ReplayState,
     replay_leases::{self, Candidate},
     settle,
 };
@@ -11,9 +10,12 @@ use crate::{
     beacon,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
-    jobs::{JobRow, MemberStatus, members},
-    market::prices::PriceClass,
-    rows::jobs::JobState,
+    jobs::members,
+    rows::{
+        jobs::{JobRow, JobState, MemberStatus},
+        market::PriceClass,
+        replays::{ReplayRow, ReplayState},
+    },
     state::State,
 };
 use matrixai_protocol::{
@@ -40,9 +42,8 @@ pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
     };
     let outside = external_candidates(state, ctx.now_ms, row);
     let members = members(state, row);
-    let lacking = |replay: &&super::ReplayRow| {
-        replay.state == ReplayState::Waiting && replay.verifier.is_none()
-    };
+    let lacking =
+        |replay: &&ReplayRow| replay.state == ReplayState::Waiting && replay.verifier.is_none();
     let segments: Vec<u64> =
         state.replays_of(job).filter(lacking).map(|replay| replay.segment).collect();
     let mut waiting = segments.len() > VERIFIERS_PER_BEAT_MAX;

@@ -9,12 +9,15 @@ use crate::{
     earning,
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
-    jobs::{Accuracy, ExternalVerifier, JobRow, MemberStatus, close, member_status},
+    jobs::{close, member_status},
     ledger::job_holds,
     market::index_sync,
     money::Money,
     power, rewards,
-    rows::{jobs::JobState, replays::ReplayState},
+    rows::{
+        jobs::{Accuracy, ExternalVerifier, JobRow, JobState, MemberStatus},
+        replays::ReplayState,
+    },
     stakes,
     state::State,
 };

@@ -3,7 +3,9 @@
 
 use super::entries::Slot;
 use crate::market::query::{
-    Attributes, Condition, Number, NumberAttribute, Numeric, Operator, TextAttribute, Values,
+    attributes::{Attributes, NumberAttribute, TextAttribute},
+    condition::{Condition, Numeric, Operator, Values},
+    number::Number,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

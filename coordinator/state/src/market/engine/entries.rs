@@ -3,8 +3,8 @@
 use crate::{
     ids::{AccountId, MachineId},
     market::query::{
-        NumberAttribute, Query,
-        attributes::{Attribute, Attributes, Provenance},
+        Query,
+        attributes::{Attribute, Attributes, NumberAttribute, Provenance},
         number::Number,
     },
     money::Money,

@@ -1,9 +1,7 @@
 //! The matching algorithms: one order against all offers, and new offers against all orders.
 
-pub(super) use super::Fill;
-
 use super::{
-    AskEntry, BidEntry, Engine, Frontier, NARROW_MAX, PREFERENCE_BYTES_PER_UNIT, PREFERRED,
+    AskEntry, BidEntry, Engine, Fill, Frontier, NARROW_MAX, PREFERENCE_BYTES_PER_UNIT, PREFERRED,
     QueryEntry, SearchStrategy,
     entries::{Ask, Bid, Rank, Slot},
     ladder::Ladder,
@@ -11,11 +9,11 @@ use super::{
 };
 use crate::{
     market::{
-        OFFERS_PER_MACHINE_MAX,
         buyer::Buyer,
-        query::{Number, Preference},
+        query::{number::Number, preference::Preference},
     },
     money::Money,
+    rows::market::OFFERS_PER_MACHINE_MAX,
 };
 use std::{cmp::Reverse, ops::Bound};
 

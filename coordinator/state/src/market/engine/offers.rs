@@ -7,7 +7,7 @@ use super::{
     ladder::SlotHandle,
     offer_is_current,
 };
-use crate::market::query::{Attributes, Query};
+use crate::market::query::{Query, attributes::Attributes};
 
 impl<O: Copy, B: Copy> Engine<O, B> {
     /// Adds an offer. The price is also stored as an attribute.

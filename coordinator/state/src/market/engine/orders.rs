@@ -8,7 +8,7 @@ use super::{
     ladder::{Ladder, SlotHandle},
     order_is_current,
 };
-use crate::market::query::{Condition, Preference, Query, Truth};
+use crate::market::query::{Query, condition::Condition, eval::Truth, preference::Preference};
 use std::sync::Arc;
 
 /// The number of offers sampled to find the most selective clause of a new query.

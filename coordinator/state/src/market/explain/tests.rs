@@ -3,15 +3,16 @@
 
 use super::*;
 use crate::{
-    command::{CancelOrder, MakeOffer, PlaceOrder},
+    command::market::{CancelOrder, MakeOffer, PlaceOrder},
     context::{Context, MATCH_STEPS_PER_ENTRY_MAX},
     ids::JobId,
     market::{
-        Fresh, book,
+        book,
         matching::tests::{BUYER, machine, market_of, money, run_matching},
         orders,
     },
     outcome::Outcome,
+    rows::market::Fresh,
 };
 use proptest::prelude::*;
 

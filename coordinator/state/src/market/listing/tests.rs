@@ -2,12 +2,15 @@
 
 use super::*;
 use crate::{
-    command::Programs,
+    command::arrays::Programs,
     ids::{JobId, OfferId, OrderId},
-    machines::{Gpu, PauseState},
-    market::{OfferStatus, TradeRow, matching::tests::empty},
-    power::{PowerRow, SpeedRow},
-    reliability::Reliability,
+    market::matching::tests::empty,
+    rows::{
+        machines::{Gpu, PauseState},
+        market::{OfferStatus, TradeRow},
+        power::{PowerRow, SpeedRow},
+        reliability::Reliability,
+    },
 };
 use matrixai_protocol::drilling::Kernel;
 

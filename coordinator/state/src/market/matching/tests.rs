@@ -3,14 +3,21 @@
 use super::*;
 use crate::{
     closing::CloseReason,
-    command::{MakeOffer, PlaceOrder, Programs, SubmitTraining},
+    command::{
+        arrays::Programs,
+        market::{MakeOffer, PlaceOrder, SubmitTraining},
+    },
     ids::{AccountId, MachineId},
-    jobs::{self, JobState},
-    machines::{Inventory, MachineRow, PauseState},
-    market::{OrderTerms, book},
+    jobs,
+    market::book,
     outcome::Outcome,
-    power::{PowerRow, SpeedRow},
-    reliability::Reliability,
+    rows::{
+        jobs::JobState,
+        machines::{Inventory, MachineRow, PauseState},
+        market::OrderTerms,
+        power::{PowerRow, SpeedRow},
+        reliability::Reliability,
+    },
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -48,8 +55,12 @@ pub(in crate::market) fn empty() -> State {
 /// Returns a market with a rich buyer and one measured machine for each listed owner.
 pub(in crate::market) fn market_of(owners: &[u8]) -> State {
     let mut state = empty();
-    let mut buyer =
-        crate::accounts::AccountRow::new(BUYER, None, crate::accounts::AccountRole::User, 0);
+    let mut buyer = crate::rows::accounts::AccountRow::new(
+        BUYER,
+        None,
+        crate::rows::accounts::AccountRole::User,
+        0,
+    );
     buyer.balance = Money::MAX;
     state.accounts.open(buyer);
     for (number, owner) in (0u8..).zip(owners) {

@@ -4,17 +4,17 @@
 use super::*;
 use crate::{
     closing::CloseReason,
-    command::{AmendOffer, MakeOffer, PlaceOrder},
+    command::market::{AmendOffer, MakeOffer, PlaceOrder},
     ids::AccountId,
     market::{
-        OfferStatus, book,
+        book,
         explain::tests::run,
         matching::tests::{BUYER, machine, market_of, money},
         orders,
         query::Query,
     },
     outcome::Outcome,
-    power::SpeedRow,
+    rows::{market::OfferStatus, power::SpeedRow},
 };
 use matrixai_protocol::drilling::Kernel;
 use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! The attributes that queries can refer to, and the attribute values of one offer.
 
-use super::Number;
+use super::number::Number;
 use std::{fmt, sync::Arc};
 
 /// Defines an enum of attributes with their names in the query language.

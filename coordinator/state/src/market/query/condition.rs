@@ -1,6 +1,9 @@
 //! The typed syntax tree of a query, and its canonical text.
 
-use super::{Attribute, Number, NumberAttribute, Provenance, TextAttribute};
+use super::{
+    attributes::{Attribute, NumberAttribute, Provenance, TextAttribute},
+    number::Number,
+};
 use std::{fmt, sync::Arc};
 
 /// A condition that evaluates to true, false or undefined for an offer.

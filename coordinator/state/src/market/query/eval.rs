@@ -1,8 +1,9 @@
 //! Evaluates a condition for one offer in Kleene's three-valued logic.
 
 use super::{
-    Attribute, Attributes, Comparison, Condition, Number, NumberAttribute, Numeric, Operator,
-    Provenance, TextAttribute, Values,
+    attributes::{Attribute, Attributes, NumberAttribute, Provenance, TextAttribute},
+    condition::{Comparison, Condition, Numeric, Operator, Values},
+    number::Number,
 };
 use std::borrow::Cow;
 

@@ -1,6 +1,6 @@
 //! The query lexer, which splits text into tokens with their columns.
 
-use super::{Number, QueryError, TEXT_BYTES_MAX};
+use super::{TEXT_BYTES_MAX, number::Number, parser::QueryError};
 use std::{fmt, iter::Peekable, str::Chars};
 
 /// A token of the query language.

@@ -3,8 +3,9 @@
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use super::{
-    Attribute, Comparison, Condition, Numeric, Operator, Provenance, QUERY_BYTES_MAX,
-    QUERY_DEPTH_MAX, TextAttribute, Values,
+    QUERY_BYTES_MAX, QUERY_DEPTH_MAX,
+    attributes::{Attribute, Provenance, TextAttribute},
+    condition::{Comparison, Condition, Numeric, Operator, Values},
     lexer::{self, Token},
 };
 use std::{fmt, sync::Arc};

@@ -2,8 +2,12 @@
 //! first.
 
 use super::{
-    Attribute, AttributeSource, Attributes, EXPRESSION_BYTES_MAX, Number, NumberAttribute, Numeric,
-    Provenance, QueryError, TextAttribute, parser,
+    EXPRESSION_BYTES_MAX,
+    attributes::{Attribute, Attributes, NumberAttribute, Provenance, TextAttribute},
+    condition::Numeric,
+    eval::AttributeSource,
+    number::Number,
+    parser::{self, QueryError},
 };
 use crate::money::Money;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
