@@ -278,7 +278,7 @@ mod tests {
         );
         let alone = named(&["latest"]);
         assert!(
-            alone[0].is_missing() && alone[0].problem.contains("out/model, which is not kept"),
+            alone[0].is_missing() && alone[0].problem.contains("out/model, which is not saved"),
             "{alone:?}"
         );
     }
