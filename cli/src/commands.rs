@@ -23,7 +23,7 @@ pub(crate) mod generate;
 pub(crate) mod ids;
 pub(crate) mod job;
 pub(crate) mod listing;
-pub(crate) mod lists;
+
 pub(crate) mod machine;
 pub(crate) mod manual;
 pub(crate) mod market;
@@ -45,6 +45,8 @@ pub(crate) mod top;
 pub(crate) mod train;
 pub(crate) mod verify;
 mod waiting;
+
+pub(crate) use matrixai_client::lists;
 
 use crate::{
     error, keys,

@@ -6,7 +6,7 @@ mod table;
 pub(crate) use table::{is_fitted, set_wide, table, table_by};
 
 use clap::ValueEnum;
-use matrixai_client::format::short_id;
+use matrixai_client::format::{short_id, system_name};
 use serde_json::Value;
 use std::io::{IsTerminal as _, Write as _};
 
@@ -92,16 +92,6 @@ fn is_terminal_control(character: char) -> bool {
 /// Returns the name of a system account, or the short id of any other account.
 pub(crate) fn account_label(id: &[u8]) -> String {
     system_name(id).map_or_else(|| short_id(id), str::to_owned)
-}
-
-/// Returns the name of a system account, whose id is that name padded with zeros.
-pub(crate) fn system_name(id: &[u8]) -> Option<&str> {
-    let end = id.iter().position(|byte| *byte == 0)?;
-    let (name, rest) = id.split_at_checked(end)?;
-    let spelt = !name.is_empty()
-        && name.iter().all(u8::is_ascii_lowercase)
-        && rest.iter().all(|byte| *byte == 0);
-    std::str::from_utf8(name).ok().filter(|_| spelt)
 }
 
 /// Formats operations per second with an SI prefix.

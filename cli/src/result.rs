@@ -1,36 +1,17 @@
-//! Renders a job's receipt as JSON and as text, for `job result` and `up`.
+//! Renders a training job's receipt as text, for `job result` and `up`.
 
 pub(crate) mod evaluation;
+
+pub(crate) use matrixai_client::receipt::to_json as receipt;
 
 use crate::output;
 use matrixai_client::{
     format::{count, short_id},
     money::wire_mai,
+    receipt::split_speed,
 };
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
-use serde_json::Value;
-
-/// Returns the receipt of a job as JSON.
-pub(crate) fn receipt(job: &v1::Job) -> Value {
-    let mut value = views::job(job);
-    // Three keys differ from the web API, and programs may rely on either form. Here `rounds` is
-    // the number of completed rounds instead of a list, `accuracy` is zero instead of null before
-    // anything is counted, and `speed` is the speed that determined the share instead of the
-    // machine's latest (`speed_now`).
-    value["rounds"] = job.rounds_done.into();
-    value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
-    let shares = value["shares"].as_array_mut().into_iter().flatten();
-    shares.zip(&job.shares).for_each(|(value, share)| value["speed"] = split_speed(share).into());
-    value
-}
-
-/// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.
-fn split_speed(share: &v1::Share) -> u64 {
-    let speeds: Vec<u64> =
-        share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
-    speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
-}
+use matrixai_views as views;
 
 /// Renders the receipt as text, condensed to one screen on a terminal.
 pub(crate) fn receipt_text(job: &v1::Job) -> String {

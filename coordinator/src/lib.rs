@@ -52,7 +52,6 @@ mod submission;
 mod submitting;
 mod telemetry;
 mod verifier;
-pub mod views;
 mod web;
 pub mod witness;
 

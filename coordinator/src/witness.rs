@@ -7,13 +7,12 @@
 mod contradiction;
 mod decided;
 mod recent;
-mod statement;
 #[cfg(test)]
 mod tests;
 
 pub use contradiction::{Equivocation, ProvenEquivocation, contradiction, verify};
 pub use decided::DecidedEntry;
+pub use matrixai_proto::witness::{check_acknowledgement, signed_entry};
+pub(crate) use matrixai_proto::witness::{check_testimony, statement};
 pub use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 pub use recent::RecentEntries;
-pub use statement::{check_acknowledgement, signed_entry};
-pub(crate) use statement::{check_testimony, statement};

@@ -19,6 +19,8 @@ pub mod codec;
 pub mod convert;
 pub mod envelope;
 pub mod records;
+#[cfg(feature = "signing")]
+pub mod witness;
 
 impl v1::OutputFile {
     /// The `kind` of an empty directory.

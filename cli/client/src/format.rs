@@ -11,6 +11,16 @@ pub fn short_id(id: &[u8]) -> String {
     text.get(..10).unwrap_or(&text).to_owned()
 }
 
+/// Returns the name of a system account, whose id is that name padded with zeros.
+pub fn system_name(id: &[u8]) -> Option<&str> {
+    let end = id.iter().position(|byte| *byte == 0)?;
+    let (name, rest) = id.split_at_checked(end)?;
+    let spelt = !name.is_empty()
+        && name.iter().all(u8::is_ascii_lowercase)
+        && rest.iter().all(|byte| *byte == 0);
+    std::str::from_utf8(name).ok().filter(|_| spelt)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

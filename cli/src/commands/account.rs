@@ -15,8 +15,8 @@ use matrixai_client::{
     Result,
     money::{parse_mai, units, wire_mai},
 };
-use matrixai_coordinator::views;
 use matrixai_proto::v1::{self, command::Kind};
+use matrixai_views as views;
 use serde_json::json;
 
 pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Result<()> {

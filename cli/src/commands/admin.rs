@@ -7,8 +7,9 @@ use crate::{
     confirm, output,
 };
 use matrixai_client::{
-    Client, Error, Result, ask,
+    Client, Error, Result,
     format::{count, short_id},
+    lists::policy,
     money::{parse_mai, wire_mai},
 };
 use matrixai_proto::v1::{self, admin_action, command::Kind};
@@ -158,11 +159,6 @@ pub(crate) async fn propose(context: &CliContext, action: admin_action::Kind) ->
     let action = Some(v1::AdminAction { kind: Some(action) });
     let id = client.submit_one(&signer, Kind::Propose(v1::Propose { action, expires_ms })).await?;
     print_status(context, &client, &id).await
-}
-
-/// Fetches the administrators, the network's settings and the open proposals.
-pub(crate) async fn policy(client: &Client) -> Result<v1::GetPolicyReply> {
-    ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})
 }
 
 /// Prints whether a proposal was executed or still needs approvals. A proposal that is no longer

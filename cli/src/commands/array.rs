@@ -29,12 +29,12 @@ use matrixai_client::{
     text,
     transfer::{Readers, Uploader},
 };
-use matrixai_coordinator::views;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
 use matrixai_protocol::array::Work;
+use matrixai_views as views;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::Path};
 

@@ -10,8 +10,8 @@ use crate::{
     output, result,
 };
 use matrixai_client::{Client, Error, Result, ask, money::units};
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
+use matrixai_views as views;
 use serde_json::{Value, json};
 use std::{fs, io::Write as _, path::Path};
 

@@ -14,9 +14,9 @@ use matrixai_client::{
     money::{parse_mai, wire_mai},
     sizes,
 };
-use matrixai_coordinator::views;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::{Kernel, PARAMS, Workload};
+use matrixai_views as views;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -58,7 +58,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
             let campaign = v1::PublishCampaign { adaptive, reward, program, ..campaign };
             // With a threshold of one, the campaign is published directly and the command returns
             // its id. A higher threshold or a privately funded campaign needs a proposal.
-            if !paid && admin::policy(&context.client().await?).await?.admin_threshold <= 1 {
+            if !paid && lists::policy(&context.client().await?).await?.admin_threshold <= 1 {
                 return context.submit(Kind::PublishCampaign(campaign), "published campaign").await;
             }
             admin::propose(context, v1::admin_action::Kind::PublishCampaign(campaign)).await

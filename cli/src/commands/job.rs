@@ -14,24 +14,21 @@ use crate::{
     jobfile::{self, TableJob},
     language::{self, jobfile::LanguageFile},
     output,
-    result::{
-        self,
-        evaluation::{self, Evaluation},
-    },
+    result::{self, evaluation},
 };
 use matrixai_client::{
-    Client, Error, JobState, Result, ask, convert,
+    Client, Error, JobState, Result, ask,
     format::short_id,
+    model::{self, Evaluation},
     rpc::refusal,
     transfer::{Readers, Uploader},
 };
-use matrixai_coordinator::views;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
+use matrixai_views as views;
 use serde_json::{Value, json};
-use std::path::Path;
 
 const TABLE_EXTENSIONS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "ods"];
 
@@ -155,7 +152,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                     };
                     return language::cluster::save_results(context, &client, &job, &folder).await;
                 }
-                fetch_model(&client, &job, &path).await?;
+                artifact::write(&path, &model::download_safetensors(&client, &job).await?)?;
                 if JobState::of(&job).is_open() {
                     output::note(&format!(
                         "This is the model of round {}, because the job is still running.",
@@ -255,33 +252,10 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     };
     let (mut value, mut page) = (result::receipt(job), result::receipt_text(job));
     if let Some(evaluation) = Evaluation::fetch(client, job).await {
-        value[evaluation::FIELD] = evaluation.value();
-        page.push_str(&evaluation.text());
+        value[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
+        page.push_str(&evaluation::text(&evaluation));
     }
     context.print_result(value, verdict, || page)
-}
-
-/// Fetches the newest model of a job and writes it as safetensors.
-pub(crate) async fn fetch_model(client: &Client, job: &v1::Job, path: &Path) -> Result<()> {
-    if job.model.is_empty() {
-        return Err(Error::refused(format!("job {} has no model yet", hex::encode(&job.id))));
-    }
-    let bytes = client.download(&job.model).await?;
-    let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
-    let weights = matrixai_training::weights::Weights::from_bytes(&spec, &bytes)
-        .map_err(|error| Error::refused(format!("the model artifact cannot be read: {error}")))?;
-    // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such
-    // datasets have a feature scale of 1.
-    let table = match spec.perceptron().feature_scale {
-        1 => matrixai_tables::recipe_of(&client.download(&spec.dataset).await?),
-        _ => None,
-    };
-    let table = table.and_then(|recipe| serde_json::to_value(recipe).ok());
-    let file =
-        matrixai_training::weights::to_safetensors(&spec, &weights, table).map_err(|error| {
-            Error::refused(format!("the model does not fit its specification: {error}"))
-        })?;
-    artifact::write(path, &file)
 }
 
 async fn logs(context: &CliContext, job: &str) -> Result<()> {
@@ -322,7 +296,7 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
     let data = client.download(&job.spec.clone().unwrap_or_default().dataset).await?;
     let own = tokio::task::spawn_blocking({
         let job = job.clone();
-        move || recompute(&job, &data)
+        move || model::recompute(&job, &data)
     });
     let own = own.await.map_err(|error| Error::local("recompute the training job", error))??;
     let claimed = job.proof.clone().unwrap_or_default().root;
@@ -353,23 +327,4 @@ async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
                 .to_owned(),
         }
     })
-}
-
-fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::RecomputedTraining> {
-    let missing = |what: &str| Error::refused(format!("the job has no {what} yet"));
-    let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
-    let data = matrixai_training::dataset::Dataset::parse(data, &spec)
-        .map_err(|error| Error::refused(error.to_string()))?;
-    let context = matrixai_training::Context {
-        spec,
-        job: job.id.as_slice().try_into().map_err(|_| missing("id"))?,
-        beacon: job.beacon.as_slice().try_into().map_err(|_| missing("beacon"))?,
-    };
-    let keys = |round: u32, v: u32| {
-        let row = job.rounds.iter().find(|row| row.round == round.saturating_add(1));
-        let key = row.and_then(|row| row.machine_keys.get(v as usize));
-        key.and_then(|key| key.as_slice().try_into().ok()).unwrap_or([0; 32])
-    };
-    matrixai_training::verify::recompute(&context, &data, &keys, &mut || Ok(()))
-        .map_err(|error| Error::refused(error.to_string()))
 }

@@ -2,9 +2,9 @@
 
 use super::{CliContext, array, checkpoint::age};
 use crate::{output, result};
-use matrixai_client::{Client, JobState, Result, ask, format::short_id};
-use matrixai_coordinator::views;
+use matrixai_client::{Client, JobState, Result, format::short_id, lists};
 use matrixai_proto::v1;
+use matrixai_views as views;
 use serde_json::Value;
 
 /// The maximum number of jobs that a coordinator lists.
@@ -14,7 +14,7 @@ const LISTED_MAX: u32 = 1_000;
 pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
     let client = context.client().await?;
     let owner = client.own_account(&context.signer()?).await?;
-    let mut jobs = newest(&client, owner, LISTED_MAX).await?;
+    let mut jobs = lists::jobs(&client, owner, LISTED_MAX).await?;
     jobs.retain(|job| all || !JobState::of(job).is_over());
     if jobs.is_empty() && !all {
         output::hint(
@@ -39,7 +39,8 @@ pub(crate) async fn list(
     };
     // Search further back when filtering, because a waiting job may be older than many closed ones.
     let examined = if state.is_some() { LISTED_MAX.max(limit) } else { limit };
-    let mut jobs = newest(&client, if mine { owner.clone() } else { Vec::new() }, examined).await?;
+    let mut jobs =
+        lists::jobs(&client, if mine { owner.clone() } else { Vec::new() }, examined).await?;
     if state.is_some() && jobs.len() >= examined as usize {
         output::hint(&format!("only the newest {examined} jobs were searched"));
     }
@@ -53,12 +54,6 @@ pub(crate) async fn list(
         jobs.truncate(limit as usize);
     }
     show(context, &client, &jobs, Some(&owner)).await
-}
-
-/// Fetches an account's newest jobs, or those of all accounts if `owner` is empty.
-async fn newest(client: &Client, owner: Vec<u8>, limit: u32) -> Result<Vec<v1::Job>> {
-    let request = v1::ListJobsRequest { owner, limit, ..Default::default() };
-    Ok(ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs)
 }
 
 /// Prints jobs. If `me` (the reader's account) is given, an owner column is added.

@@ -272,7 +272,7 @@ async fn offers(context: &CliContext, mine: bool, all: bool) -> Result<()> {
 mod tests {
     use super::*;
     use crate::result::receipt;
-    use matrixai_coordinator::views;
+    use matrixai_views as views;
     use std::collections::BTreeSet;
 
     #[test]

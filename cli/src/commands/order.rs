@@ -19,12 +19,12 @@ use matrixai_client::{
     format::{count, short_id},
     money::{parse_mai, units, wire_mai},
 };
-use matrixai_coordinator::views;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
 use matrixai_protocol::calendar;
+use matrixai_views as views;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

@@ -7,9 +7,9 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result, ask, format::short_id, text};
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::power::{UT, after_hour, from_micro};
+use matrixai_views as views;
 use serde_json::{Value, json};
 use std::path::Path;
 

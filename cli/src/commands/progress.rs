@@ -8,8 +8,8 @@ use matrixai_client::{
     Client, Result,
     format::{count, short_id},
 };
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
+use matrixai_views as views;
 use std::io::IsTerminal as _;
 
 /// The maximum number of machines that a terminal lists while a training job runs.

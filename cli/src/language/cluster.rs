@@ -16,13 +16,13 @@ use matrixai_client::{
     format::{count, short_id},
     money, transfer,
 };
-use matrixai_coordinator::views;
 use matrixai_language::rounds::delta;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
 use matrixai_protocol::language::LanguageSpec;
+use matrixai_views as views;
 use serde_json::json;
 use std::{path::Path, sync::LazyLock};
 

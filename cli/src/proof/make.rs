@@ -8,7 +8,7 @@ use super::{
     plot::Plot,
     readme, receipt, settlement, transcript,
 };
-use crate::{output, result::evaluation::Evaluation};
+use crate::output;
 use matrixai_client::{Client, Error, Result, convert, format::short_id};
 use matrixai_proof::audit::{self, EvidenceFile, Transcript};
 use matrixai_proto::v1;
@@ -112,6 +112,6 @@ fn write_model(
     let evaluation = model.evaluation();
     Ok((
         receipt::of(job, &conditions, evaluation),
-        evaluation.map(Evaluation::text).unwrap_or_default(),
+        evaluation.map(crate::result::evaluation::text).unwrap_or_default(),
     ))
 }

@@ -2,14 +2,8 @@
 //! against the proof.
 
 use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
-use crate::{
-    output,
-    result::{
-        self,
-        evaluation::{self, Evaluation},
-    },
-};
-use matrixai_client::{Error, Result, format::count};
+use crate::{output, result};
+use matrixai_client::{Error, Result, format::count, model::Evaluation};
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -42,7 +36,7 @@ pub(super) fn of(
     let mut receipt = result::receipt(job);
     receipt["conditions"] = conditions.iter().map(condition).collect();
     if let Some(evaluation) = evaluation {
-        receipt[evaluation::FIELD] = evaluation.value();
+        receipt[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
     }
     receipt
 }

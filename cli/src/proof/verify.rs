@@ -7,8 +7,8 @@ use super::{
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
-use crate::{output, result::evaluation};
-use matrixai_client::{Result, format::count};
+use crate::output;
+use matrixai_client::{Result, format::count, model::Evaluation};
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
@@ -93,7 +93,8 @@ impl Verification {
         );
         let conditions = self.check_conditions(&transcript, model.auditor())?;
         // Receipts from earlier releases have no evaluation.
-        let evaluation = model.evaluation().filter(|_| claimed.get(evaluation::FIELD).is_some());
+        let evaluation =
+            model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
         self.check_training(&transcript, model.auditor(), depth)?;

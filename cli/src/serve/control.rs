@@ -8,9 +8,9 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result, ask, format::short_id, money::wire_mai, rpc};
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
+use matrixai_views as views;
 use matrixai_worker::{AvailabilityCommand, StoredIdentity};
 use serde_json::json;
 use std::{

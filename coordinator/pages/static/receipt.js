@@ -148,7 +148,7 @@ function minor(amount) {
 }
 
 /**
- * Builds the receipt that corresponds to a signed record, as coordinator/src/views/job.rs does.
+ * Builds the receipt that corresponds to a signed record, as coordinator/views/src/job.rs does.
  * @param {Message} job
  */
 function receiptOf(job) {

@@ -5,7 +5,6 @@
 use crate::{
     grpc::{cluster, convert},
     shared::Shared,
-    views::{self, list, mai},
 };
 use actix_web::{
     HttpResponse,
@@ -13,6 +12,7 @@ use actix_web::{
 };
 use matrixai_proto::v1;
 use matrixai_state::{State, ids::JobId};
+use matrixai_views::{self as views, list, mai};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

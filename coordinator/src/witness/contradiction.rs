@@ -5,8 +5,10 @@
 //! remembers it until the expiry that is part of its signed bytes. The same envelope appearing in
 //! two entries proves nothing by itself, since clients resend unanswered envelopes.
 
-use super::statement::check_testimony;
-use matrixai_proto::v1::{Contradiction, Decision, EntryStatement, Envelope, LogEntry, Testimony};
+use matrixai_proto::{
+    v1::{Contradiction, Decision, EntryStatement, Envelope, LogEntry, Testimony},
+    witness::check_testimony,
+};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 use prost::Message as _;

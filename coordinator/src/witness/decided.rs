@@ -1,9 +1,9 @@
 //! A log entry with the outcomes of its envelopes, and the Merkle tree over those outcomes.
 
-use super::statement::{leaf, statement};
 use matrixai_proto::{
     envelope::Signer,
     v1::{Acknowledgement, DecidedCommand, Decision, EntryStatement, LogEntry},
+    witness::{leaf, statement},
 };
 use matrixai_protocol::{Hash, inclusion::MerkleTree, sha256};
 use matrixai_state::{Outcome, effect::EnvelopeResult};

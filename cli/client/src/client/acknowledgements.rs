@@ -4,8 +4,11 @@
 use super::{CALL_TIMEOUT, Client, rpc::MESSAGE_BYTES_MAX};
 use crate::Notice;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use matrixai_coordinator::witness::{check_acknowledgement, cluster_id, coordinators};
-use matrixai_proto::v1::{self, cluster_client::ClusterClient, witness_client::WitnessClient};
+use matrixai_proto::{
+    v1::{self, cluster_client::ClusterClient, witness_client::WitnessClient},
+    witness::check_acknowledgement,
+};
+use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{fs::OpenOptions, io::Write as _, path::PathBuf};

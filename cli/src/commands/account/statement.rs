@@ -5,10 +5,11 @@ use super::selection::select_account;
 use crate::{
     args::StatementArgs,
     commands::CliContext,
-    output::{self, Format, account_label, system_name},
+    output::{self, Format, account_label},
 };
 use matrixai_client::{
     Client, Error, Result, ask,
+    format::system_name,
     money::{mai, wire_mai},
 };
 use matrixai_pages::flow::{Flow, changes};

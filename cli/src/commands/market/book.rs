@@ -6,9 +6,9 @@ use crate::{
     output,
 };
 use matrixai_client::{Result, ask, format::short_id, money::wire_mai};
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
+use matrixai_views as views;
 use serde_json::{Value, json};
 
 /// Prints the available offers and the waiting orders, best first.

@@ -2,9 +2,9 @@
 
 use crate::output;
 use matrixai_client::{duration, format::short_id, money::wire_mai};
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
+use matrixai_views as views;
 use serde_json::{Value, json};
 
 /// The kernel whose speed is used to split training jobs and to compare machines.

@@ -14,8 +14,8 @@ use matrixai_client::{
     format::{count, short_id},
     money::wire_mai,
 };
-use matrixai_coordinator::views;
 use matrixai_proto::v1;
+use matrixai_views as views;
 use serde_json::Value;
 
 const OFFER_COLUMNS: [&str; 14] = [

@@ -20,7 +20,7 @@ pub fn ut(micro: &str) -> f64 {
 }
 
 /// Maps each row to its JSON view.
-pub(crate) fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
+pub fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
     rows.iter().map(view).collect()
 }
 

@@ -1,5 +1,5 @@
-//! JSON views of the cluster's messages, shared by the web server's `/api` and the command line's
-//! `--output json`.
+//! JSON views of the cluster's messages, shared by the web server's `/api`, the client library's
+//! receipts and the command line's `--output json`.
 //!
 //! Ids and hashes are hexadecimal, money is decimal MAI in a string, and times are milliseconds
 //! since the Unix epoch. Values that could exceed 2^53 are strings where possible, because
@@ -17,8 +17,7 @@ mod machine;
 mod market;
 
 pub use account::account;
-pub(crate) use common::list;
-pub use common::{mai, ut};
+pub use common::{list, mai, ut};
 pub use job::{accuracy, array, diverged_at_step, fraction, job, loss, round, seconds};
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};

@@ -1,13 +1,13 @@
 //! Defines the bytes that a coordinator signs for an entry, and verifies individual statements.
 
-use matrixai_proto::{
+use crate::{
     envelope::Signer,
     v1::{Acknowledgement, Decision, EntryStatement, SignedEntry, Testimony},
 };
 use matrixai_protocol::{Hash, Sha256, blocks::is_signed, inclusion, sha256};
 
 /// Returns the Merkle leaf of a decision. Every field is length-prefixed.
-pub(super) fn leaf(decision: &Decision) -> Hash {
+pub fn leaf(decision: &Decision) -> Hash {
     let mut hasher = Sha256::with_prefix(b"\0MatrixAI/decision/v1");
     let mut field = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u32).to_le_bytes());
@@ -38,7 +38,7 @@ fn digest(cluster_id: &Hash, of: &EntryStatement) -> Hash {
 
 /// Signs a statement on an entry, including the Merkle root and the number of its decisions if they
 /// are known.
-pub(crate) fn statement(
+pub fn statement(
     (signer, cluster_id): (&Signer, &Hash),
     index: u64,
     entry: &[u8],
@@ -90,7 +90,10 @@ pub fn check_acknowledgement<'a>(
 
 /// Verifies a testimony like an acknowledgement, and also checks that its entry is the one that was
 /// signed.
-pub(crate) fn check_testimony<'a>(
+///
+/// # Errors
+/// Returns a message that says which check failed.
+pub fn check_testimony<'a>(
     cluster_id: &Hash,
     testimony: &'a Testimony,
 ) -> Result<&'a EntryStatement, String> {

@@ -1,32 +1,42 @@
-//! List queries to the cluster, shared by the subcommands that display them and by id resolution.
+//! Lists of the cluster's objects.
+//!
+//! These reads need no key. Each fails only if the cluster is unreachable or refuses the request.
 
-use matrixai_client::{Client, Result, ask};
+use crate::{Client, Result, ask};
 use matrixai_proto::v1;
 
+/// Fetches up to `limit` of an account's jobs, newest first, or those of all accounts if `owner` is
+/// empty.
+pub async fn jobs(client: &Client, owner: Vec<u8>, limit: u32) -> Result<Vec<v1::Job>> {
+    let request = v1::ListJobsRequest { owner, limit, ..Default::default() };
+    Ok(ask!(client, jobs_client::JobsClient.list_jobs, request)?.jobs)
+}
+
+/// Fetches the cluster's policy, with its administrators and open proposals.
+pub async fn policy(client: &Client) -> Result<v1::GetPolicyReply> {
+    ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})
+}
+
 /// Fetches all machines of the cluster.
-pub(crate) async fn machines(client: &Client) -> Result<Vec<v1::Machine>> {
+pub async fn machines(client: &Client) -> Result<Vec<v1::Machine>> {
     let request = v1::ListMachinesRequest::default();
     Ok(ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines)
 }
 
 /// Fetches the cluster's open offers, or with `all` also the closed ones.
-pub(crate) async fn offers(client: &Client, all: bool) -> Result<Vec<v1::Offer>> {
+pub async fn offers(client: &Client, all: bool) -> Result<Vec<v1::Offer>> {
     let request = v1::ListOffersRequest { all, owner: Vec::new() };
     Ok(ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers)
 }
 
 /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is empty.
-pub(crate) async fn orders(
-    client: &Client,
-    account: Vec<u8>,
-    all: bool,
-) -> Result<v1::ListOrdersReply> {
+pub async fn orders(client: &Client, account: Vec<u8>, all: bool) -> Result<v1::ListOrdersReply> {
     let request = v1::ListOrdersRequest { account, all };
     ask!(client, market_client::MarketClient.list_orders, request.clone())
 }
 
 /// Fetches all open holds placed by or for an account, page by page.
-pub(crate) async fn holds(client: &Client, account: Vec<u8>) -> Result<Vec<v1::Hold>> {
+pub async fn holds(client: &Client, account: Vec<u8>) -> Result<Vec<v1::Hold>> {
     const PAGE: u32 = 1_000;
     let mut holds: Vec<v1::Hold> = Vec::new();
     loop {
@@ -42,7 +52,7 @@ pub(crate) async fn holds(client: &Client, account: Vec<u8>) -> Result<Vec<v1::H
 }
 
 /// Fetches all accounts of the cluster, page by page.
-pub(crate) async fn accounts(client: &Client) -> Result<v1::ListAccountsReply> {
+pub async fn accounts(client: &Client) -> Result<v1::ListAccountsReply> {
     const PAGE: u32 = 1_000;
     let mut merged = v1::ListAccountsReply::default();
     loop {
@@ -60,12 +70,12 @@ pub(crate) async fn accounts(client: &Client) -> Result<v1::ListAccountsReply> {
 }
 
 /// Fetches the beacon, the campaigns, and the newest `units` work units.
-pub(crate) async fn units(client: &Client, units: u32) -> Result<v1::GetDrillingReply> {
+pub async fn units(client: &Client, units: u32) -> Result<v1::GetDrillingReply> {
     ask!(client, drilling_client::DrillingClient.get_drilling, v1::GetDrillingRequest { units })
 }
 
 /// Fetches where an array job runs, which machines could run it, and why it is waiting.
-pub(crate) async fn explain_array(
+pub async fn explain_array(
     client: &Client,
     request: &v1::ExplainArrayRequest,
 ) -> Result<v1::ExplainArrayReply> {

@@ -1,0 +1,258 @@
+//! Resolves ids that users type: a full id, a unique prefix, or for jobs a name.
+
+use crate::{
+    Client, Error, JobState, Result, Signer, convert,
+    format::{short_id, system_name},
+    lists,
+};
+use matrixai_proto::v1;
+
+/// The minimum length of an id prefix.
+pub const DIGITS_MIN: usize = 4;
+const DIGITS: usize = 40;
+/// The number of most recent jobs that are searched.
+const JOBS_SEARCHED: u32 = 1_000;
+/// The number of most recent drilling work units that are searched.
+const UNITS_SEARCHED: u32 = 1_000;
+
+/// The kind of object that an id refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdKind {
+    /// A job, which may also be given by its name.
+    Job,
+    /// A job, preferring one that has not ended when several have the same name.
+    OpenJob,
+    /// A machine.
+    Machine,
+    /// An offer, open or closed.
+    Offer,
+    /// A waiting order.
+    Order,
+    /// An agreement, which is the rental of one machine.
+    Agreement,
+    /// An account. A system account may also be given by its name.
+    Account,
+    /// A work unit of drilling (verified benchmarking).
+    Unit,
+    /// An open proposal of the administrators.
+    Proposal,
+    /// A hold placed by or for the signing account.
+    Hold,
+    /// A machine or an account.
+    Contributor,
+}
+
+impl IdKind {
+    /// Whether a text must be looked up in the cluster. Otherwise it is a full id or invalid, and
+    /// [`convert::id`] parses it.
+    pub fn needs_lookup(self, text: &str) -> bool {
+        let is_full = text.len() == DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        !is_full && (is_prefix(text) || self.is_job() || self.may_be_system_name(text))
+    }
+
+    const fn is_job(self) -> bool {
+        matches!(self, Self::Job | Self::OpenJob)
+    }
+
+    /// Tables show system accounts by name, so those names are accepted too.
+    fn may_be_system_name(self, text: &str) -> bool {
+        matches!(self, Self::Account | Self::Contributor)
+            && text.bytes().all(|byte| byte.is_ascii_lowercase())
+    }
+}
+
+impl Client {
+    /// Resolves a full id, a unique prefix or a name. Job names and holds are searched in the
+    /// account of `signer`.
+    ///
+    /// # Errors
+    /// Fails with the name `not_found` if nothing matches, and with `ambiguous` if several objects
+    /// do.
+    pub async fn resolve_id(
+        &self,
+        kind: IdKind,
+        text: &str,
+        signer: Option<&Signer>,
+    ) -> Result<Vec<u8>> {
+        if !kind.needs_lookup(text) {
+            return convert::id(text);
+        }
+        if kind.may_be_system_name(text) && !is_prefix(text) {
+            let accounts = lists::accounts(self).await?.accounts;
+            let named = accounts.into_iter().find(|account| system_name(&account.id) == Some(text));
+            return named.map_or_else(|| convert::id(text), |account| Ok(account.id));
+        }
+        if let Some(signer) = signer.filter(|_| kind.is_job()) {
+            let jobs = lists::jobs(self, self.own_account(signer).await?, JOBS_SEARCHED).await?;
+            if let Some(id) = select_by_name(kind, text, &jobs)? {
+                return Ok(id);
+            }
+        }
+        if !is_prefix(text) {
+            let reason =
+                format!("none of your newest 1,000 jobs is called {text:?}, and it is not an id");
+            return Err(Error::usage(reason)
+                .with_hint(": `matrixai ps -a` lists them")
+                .named("not_found"));
+        }
+        unique_match(kind, text, list_ids(self, kind, signer).await?)
+    }
+}
+
+fn is_prefix(text: &str) -> bool {
+    (DIGITS_MIN..DIGITS).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+async fn list_ids(client: &Client, kind: IdKind, signer: Option<&Signer>) -> Result<Vec<Vec<u8>>> {
+    Ok(match kind {
+        IdKind::Job | IdKind::OpenJob => lists::jobs(client, Vec::new(), JOBS_SEARCHED)
+            .await?
+            .into_iter()
+            .map(|row| row.id)
+            .collect(),
+        IdKind::Machine => lists::machines(client).await?.into_iter().map(|row| row.id).collect(),
+        IdKind::Offer => lists::offers(client, true).await?.into_iter().map(|row| row.id).collect(),
+        IdKind::Order => lists::orders(client, Vec::new(), true)
+            .await?
+            .orders
+            .into_iter()
+            .map(|row| row.id)
+            .collect(),
+        IdKind::Agreement => lists::orders(client, Vec::new(), true)
+            .await?
+            .agreements
+            .into_iter()
+            .map(|row| row.id)
+            .collect(),
+        IdKind::Account => {
+            lists::accounts(client).await?.accounts.into_iter().map(|row| row.id).collect()
+        }
+        IdKind::Unit => lists::units(client, UNITS_SEARCHED)
+            .await?
+            .units
+            .into_iter()
+            .map(|row| row.id)
+            .collect(),
+        IdKind::Proposal => {
+            lists::policy(client).await?.proposals.into_iter().map(|row| row.id).collect()
+        }
+        IdKind::Hold => {
+            let signer = signer.ok_or_else(|| Error::usage("a key is needed to search holds"))?;
+            let account = client.own_account(signer).await?;
+            lists::holds(client, account).await?.into_iter().map(|row| row.id).collect()
+        }
+        IdKind::Contributor => {
+            let machines = lists::machines(client).await?.into_iter().map(|row| row.id);
+            machines
+                .chain(lists::accounts(client).await?.accounts.into_iter().map(|row| row.id))
+                .collect()
+        }
+    })
+}
+
+/// Selects the newest job with this name from a list that is sorted newest first.
+///
+/// # Errors
+/// Fails if several unfinished jobs have the name, because the choice would be ambiguous.
+fn select_by_name(kind: IdKind, name: &str, jobs: &[v1::Job]) -> Result<Option<Vec<u8>>> {
+    let named: Vec<&v1::Job> = jobs.iter().filter(|job| job.name == name).collect();
+    let open: Vec<&v1::Job> =
+        named.iter().copied().filter(|job| !JobState::of(job).is_over()).collect();
+    if open.len() > 1 {
+        let ids: Vec<String> = open.iter().map(|job| short_id(&job.id)).collect();
+        let (count, ids) = (open.len(), ids.join(", "));
+        let reason = format!(
+            "{count} of your unfinished jobs are called {name:?}: choose one by its id, {ids}"
+        );
+        return Err(Error::usage(reason).named("ambiguous"));
+    }
+    let selected =
+        if kind == IdKind::OpenJob { open.first().or(named.first()) } else { named.first() };
+    Ok(selected.map(|job| job.id.clone()))
+}
+
+fn unique_match(kind: IdKind, text: &str, ids: Vec<Vec<u8>>) -> Result<Vec<u8>> {
+    let what = match kind {
+        IdKind::Job | IdKind::OpenJob => "job",
+        IdKind::Machine => "machine",
+        IdKind::Offer => "offer",
+        IdKind::Order => "waiting order",
+        IdKind::Agreement => "agreement",
+        IdKind::Account => "account",
+        IdKind::Unit => "unit",
+        IdKind::Proposal => "open proposal",
+        IdKind::Hold => "hold placed by or for you",
+        IdKind::Contributor => "machine or account",
+    };
+    let text = text.to_ascii_lowercase();
+    let mut found = ids.into_iter().filter(|id| hex::encode(id).starts_with(&text));
+    match (found.next(), found.next()) {
+        (Some(id), None) => Ok(id),
+        (None, _) => {
+            let newest = if matches!(kind, IdKind::Job | IdKind::OpenJob | IdKind::Unit) {
+                " of the newest 1,000"
+            } else {
+                ""
+            };
+            let reason = format!("no {what}{newest} begins with {text}: give the full id");
+            Err(Error::usage(reason).named("not_found"))
+        }
+        (Some(_), Some(_)) => {
+            let reason = format!("more than one {what} begins with {text}: give more digits");
+            Err(Error::usage(reason).named("ambiguous"))
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_must_match_exactly_one_id() {
+        let ids = || vec![vec![0xab, 0xcd, 1], vec![0xab, 0xcd, 2], vec![0x12, 0x34, 5]];
+        assert_eq!(unique_match(IdKind::Job, "1234", ids()).unwrap(), [0x12, 0x34, 5]);
+        assert_eq!(unique_match(IdKind::Job, "ABCD02", ids()).unwrap(), [0xab, 0xcd, 2]);
+        assert!(
+            unique_match(IdKind::Job, "abcd", ids())
+                .unwrap_err()
+                .message_with_hint()
+                .contains("more than one job")
+        );
+        assert!(
+            unique_match(IdKind::Agreement, "ffff", ids())
+                .unwrap_err()
+                .message_with_hint()
+                .contains("no agreement")
+        );
+    }
+
+    #[test]
+    fn a_name_is_that_of_the_newest_job_unless_several_run() {
+        let job = |id: u8, name: &str, state: &str| v1::Job {
+            id: vec![id; 20],
+            name: name.to_owned(),
+            state: state.to_owned(),
+            ..v1::Job::default()
+        };
+        let mut jobs =
+            vec![job(4, "b", "failed"), job(3, "a", "completed"), job(2, "a", "running")];
+        assert_eq!(select_by_name(IdKind::Job, "a", &jobs).unwrap(), Some(vec![3; 20]));
+        assert_eq!(
+            select_by_name(IdKind::OpenJob, "a", &jobs).unwrap(),
+            Some(vec![2; 20]),
+            "it is the only one that can be stopped"
+        );
+        assert_eq!(select_by_name(IdKind::OpenJob, "b", &jobs).unwrap(), Some(vec![4; 20]));
+        assert_eq!(select_by_name(IdKind::Job, "c", &jobs).unwrap(), None);
+        jobs.push(job(1, "a", "scheduled"));
+        let reason = select_by_name(IdKind::Job, "a", &jobs).unwrap_err();
+        assert!(
+            reason.message_with_hint().contains("0202020202, 0101010101")
+                && reason.name() == "ambiguous",
+            "{}",
+            reason.message_with_hint()
+        );
+    }
+}

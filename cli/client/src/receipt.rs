@@ -1,0 +1,34 @@
+//! The receipt of a training job: what was computed, by which machines and at what cost.
+//!
+//! A receipt is a JSON object, because it is saved to files that other programs read. With the
+//! proof that [`add_block`] adds, [`verify_block`] can check it without a cluster.
+
+mod block;
+
+pub use block::{COVERED_FIELDS, add_block, verify_block};
+pub use matrixai_state::blocks::light::ProvenReceipt;
+
+use matrixai_proto::v1;
+use matrixai_views as views;
+use serde_json::Value;
+
+/// Returns the receipt of a job as JSON.
+pub fn to_json(job: &v1::Job) -> Value {
+    let mut value = views::job(job);
+    // Three keys differ from the web API, and programs may rely on either form. Here `rounds` is
+    // the number of completed rounds instead of a list, `accuracy` is zero instead of null before
+    // anything is counted, and `speed` is the speed that determined the share instead of the
+    // machine's latest (`speed_now`).
+    value["rounds"] = job.rounds_done.into();
+    value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
+    let shares = value["shares"].as_array_mut().into_iter().flatten();
+    shares.zip(&job.shares).for_each(|(value, share)| value["speed"] = split_speed(share).into());
+    value
+}
+
+/// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.
+pub fn split_speed(share: &v1::Share) -> u64 {
+    let speeds: Vec<u64> =
+        share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
+    speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
+}
