@@ -9,7 +9,10 @@ pub mod machine;
 pub mod namespaces;
 pub mod needs;
 pub mod person;
+mod process;
 pub mod trainings;
+
+pub use process::Process;
 
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_transport::{Certificates, Dialer, ServerIdentity, TlsFiles};
@@ -19,8 +22,8 @@ use std::{
     fs,
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::mpsc::{Receiver, RecvTimeoutError, channel},
+    process::{Command, Stdio},
+    sync::mpsc::channel,
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
@@ -39,156 +42,11 @@ pub const PROGRAM: &str = env!("CARGO_BIN_EXE_matrixai");
 pub const COORDINATOR: [&str; 7] =
     ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
 
-/// A running child process, which is killed on drop.
-#[derive(Debug)]
-pub struct Process {
-    child: Child,
-    /// A channel that disconnects when the child exits and its standard output closes.
-    ended: Receiver<()>,
-    pub ready: Value,
-    program: PathBuf,
-    args: Vec<String>,
-    directory: PathBuf,
-}
-
-impl Process {
-    pub fn start(directory: &Path, args: &[&str]) -> Self {
-        Self::start_as(Path::new(PROGRAM), directory, args)
-    }
-
-    /// Starts a process from the given binary, which may be another build.
-    fn start_as(program: &Path, directory: &Path, args: &[&str]) -> Self {
-        Self::attempt(program, directory, args)
-            .unwrap_or_else(|message| panic!("{args:?} ended: {message}"))
-    }
-
-    /// Starts a process and waits until it is ready. If the process exits instead, returns the tail
-    /// of its log as the error.
-    pub fn attempt(program: &Path, directory: &Path, args: &[&str]) -> Result<Self, String> {
-        fs::create_dir_all(directory).unwrap();
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(directory.join("log.txt"))
-            .unwrap();
-        let mut child = Command::new(program)
-            .args(args)
-            .arg("--exit-with-parent")
-            .current_dir(directory)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let Some(line) = lines.next() else {
-            child.wait().unwrap();
-            return Err(tail(directory));
-        };
-        let (running, ended) = channel();
-        std::thread::spawn(move || {
-            lines.for_each(drop);
-            drop(running);
-        });
-        let ready = serde_json::from_str(&line.unwrap()).unwrap();
-        let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-        Ok(Self {
-            child,
-            ended,
-            ready,
-            program: program.to_owned(),
-            args,
-            directory: directory.to_owned(),
-        })
-    }
-
-    /// Sends SIGKILL and waits for the process to exit.
-    pub fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-
-    /// Sends SIGTERM and waits for the process to exit.
-    pub fn terminate(&mut self) {
-        let status = Command::new("kill").arg(self.child.id().to_string()).status().unwrap();
-        assert!(status.success());
-        self.wait_for_exit();
-    }
-
-    /// Changes the value of a flag for the next restart.
-    pub fn set(&mut self, flag: &str, value: &str) {
-        let at = self.args.iter().position(|arg| arg == flag).unwrap() + 1;
-        value.clone_into(&mut self.args[at]);
-    }
-
-    /// Sends SIGCONT to resume the process after [`Self::freeze`].
-    pub fn thaw(&self) {
-        assert!(
-            Command::new("kill")
-                .args(["-CONT", &self.child.id().to_string()])
-                .status()
-                .unwrap()
-                .success()
-        );
-    }
-
-    /// Sends SIGSTOP, so that the process stops responding while its connections stay open.
-    pub fn freeze(&self) {
-        let stopped =
-            Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
-        assert!(stopped.success());
-    }
-
-    /// Restarts the process with the same arguments in the same directory.
-    pub fn restart(&mut self) {
-        let program = self.program.clone();
-        *self = self
-            .respawn(&program)
-            .unwrap_or_else(|message| panic!("{:?} ended: {message}", self.args));
-    }
-
-    /// Starts the given binary with this process's arguments and directory. If it exits, returns
-    /// the tail of its log as the error.
-    pub fn respawn(&self, program: &Path) -> Result<Self, String> {
-        let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
-        Self::attempt(program, &self.directory, &args)
-    }
-
-    /// Waits for the process to exit by itself and returns the tail of its log.
-    pub fn wait_for_exit(&mut self) -> String {
-        let ended = self.ended.recv_timeout(DEADLINE);
-        assert_eq!(
-            ended,
-            Err(RecvTimeoutError::Disconnected),
-            "the process did not exit: {}",
-            tail(&self.directory)
-        );
-        self.child.wait().unwrap();
-        tail(&self.directory)
-    }
-
-    pub fn text(&self, key: &str) -> String {
-        self.ready[key].as_str().unwrap_or_else(|| panic!("no {key} in {}", self.ready)).to_owned()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Converts an amount of MAI to minor units.
 pub fn minor(amount: &Value) -> i128 {
     let text = amount.as_str().unwrap();
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     format!("{whole}{part:0<9}").parse().unwrap()
-}
-
-fn tail(directory: &Path) -> String {
-    let text = fs::read_to_string(directory.join("log.txt")).unwrap_or_default();
-    text.lines().rev().take(5).collect::<Vec<_>>().join("\n")
 }
 
 /// A cluster of three coordinators and some workers, set up with the same subcommands that a user
