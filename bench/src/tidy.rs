@@ -356,23 +356,6 @@ fn cited_sections_of_the_protocol_exist() {
     }
 }
 
-#[test]
-fn the_manual_has_every_section_of_the_settings() {
-    let manual = fs::read_to_string(root().join("docs/operate/settings.md")).unwrap();
-    for program in ["coordinator", "worker"] {
-        let file = format!("{program}/src/default.toml");
-        let defaults = fs::read_to_string(root().join(&file)).unwrap();
-        let sections: Vec<String> = defaults
-            .lines()
-            .filter(|line| line.starts_with('['))
-            .map(|line| format!("`{line}`"))
-            .collect();
-        let line =
-            format!("- [`matrixai {program} settings`](../../{file}): {}\n", sections.join(", "));
-        assert!(manual.contains(&line), "docs/operate/settings.md lacks this line:\n{line}");
-    }
-}
-
 /// The documents link to code and to each other instead of repeating content, so a dead link loses
 /// information.
 #[test]

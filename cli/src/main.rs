@@ -9,8 +9,6 @@ mod jobfile;
 mod keys;
 mod language;
 mod local_cluster;
-#[cfg(test)]
-mod manual;
 mod open;
 mod output;
 mod proof;

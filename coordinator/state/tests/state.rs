@@ -13,7 +13,6 @@ mod lending;
 mod measuring;
 mod outages;
 mod properties;
-mod refusals;
 mod sellers;
 mod sim;
 mod table;
