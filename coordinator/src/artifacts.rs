@@ -9,12 +9,17 @@
 pub(crate) mod audiences;
 mod checkpoints;
 pub(crate) mod disk;
+mod error;
 pub(crate) mod peers;
 pub(crate) mod quota;
+mod reader;
 pub(crate) mod retention;
 mod transient;
 mod upload;
 
+pub(crate) use error::ArtifactError;
+
+use crate::telemetry::Metrics;
 use audiences::{Audience, Audiences};
 use disk::{DiskError, DiskStore, Presence};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
@@ -22,10 +27,10 @@ use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256};
 use peers::{PeerError, Peers};
 use quota::Quota;
+use reader::ArtifactReader;
 use std::{
     collections::BTreeMap,
-    fs::File,
-    io::{Read as _, Seek as _, SeekFrom},
+    io::{Seek as _, SeekFrom},
     path::Path,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
@@ -37,14 +42,8 @@ use tokio::{
 };
 use upload::Upload;
 
-use crate::{files, telemetry::Metrics};
-
 /// The maximum payload of one upload or download message, in bytes.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
-
-/// The payload size of outgoing messages, small enough that one message never delays another for
-/// long.
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of chunks read ahead of the receiver of a download.
 const READ_AHEAD: usize = 4;
@@ -74,48 +73,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum time that `put` waits for replication to a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The reason that an artifact could not be stored or retrieved.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ArtifactError {
-    /// This coordinator's disk store refused the operation or failed.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The sender violated the upload protocol.
-    #[error("{0}")]
-    Protocol(&'static str),
-    /// The sender's stream failed or timed out.
-    #[error(
-        "the upload was interrupted: {0}; query the artifact's status and resume from the \
-         reported offset"
-    )]
-    Interrupted(String),
-    /// The limit on concurrent transfers has been reached.
-    #[error("this coordinator has reached its limit of concurrent {0}: try again shortly")]
-    Busy(&'static str),
-    /// The artifact is stored locally but not yet on a quorum.
-    #[error(
-        "the artifact reached only {replicas} of the {quorum} coordinators required: upload it \
-         again ({reason})"
-    )]
-    NoQuorum {
-        /// The number of coordinators that hold the artifact.
-        replicas: u32,
-        /// The number of coordinators that must hold the artifact.
-        quorum: u32,
-        /// The error from the last peer that failed.
-        reason: String,
-    },
-    /// A majority of coordinators lacks the artifact, so it was never stored or has been deleted.
-    #[error("no reachable coordinator has the artifact {0}")]
-    Unknown(String),
-    /// No reachable coordinator has the artifact, but an unreachable one might.
-    #[error("the coordinators that may have the artifact {0} are not responding: try again")]
-    Unanswered(String),
-    /// The runtime is stopping.
-    #[error("this coordinator is stopping")]
-    Stopping,
-}
 
 /// The client that uploads an artifact.
 #[derive(Debug, Clone, Copy)]
@@ -516,53 +473,6 @@ impl ArtifactStore {
         let (bytes, max) = self.usage();
         self.metrics.artifacts_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         self.metrics.artifacts_bytes_max.set(i64::try_from(max).unwrap_or(i64::MAX));
-    }
-}
-
-/// A reader of an artifact file, which also verifies the hash if it starts at offset 0.
-#[derive(Debug)]
-struct ArtifactReader {
-    disk: Arc<DiskStore>,
-    hash: Hash,
-    file: File,
-    hasher: Option<Sha256>,
-}
-
-impl ArtifactReader {
-    /// Reads the next chunk, blocking on disk I/O. Returns `None` at the end of the file if the
-    /// hash matches.
-    fn next(&mut self) -> Result<Option<Vec<u8>>, DiskError> {
-        let path = self.disk.path(&self.hash);
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        let read = (&mut self.file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk);
-        if let Err(error) = &read
-            && files::is_damage(error)
-        {
-            self.discard(&path, "an artifact is unreadable on disk; deleting the local copy");
-        }
-        if read.map_err(DiskError::io("read", &path))? > 0 {
-            if let Some(hasher) = self.hasher.as_mut() {
-                hasher.update(&chunk);
-            }
-            return Ok(Some(chunk));
-        }
-        let Some(got) = self.hasher.take().map(Sha256::finish) else { return Ok(None) };
-        if got == self.hash {
-            return Ok(None);
-        }
-        self.discard(
-            &path,
-            "an artifact on disk no longer matches its hash; deleting the local copy",
-        );
-        Err(DiskError::WrongHash { wanted: hex::encode(self.hash), got: hex::encode(got) })
-    }
-
-    /// Deletes a corrupt local copy, so that it is fetched again when needed.
-    fn discard(&self, path: &Path, reason: &str) {
-        tracing::error!(path = %path.display(), "{reason}");
-        if let Err(error) = self.disk.discard(&self.hash) {
-            tracing::error!(%error, "could not delete the corrupt copy of an artifact");
-        }
     }
 }
 
