@@ -239,7 +239,7 @@ const CIRCLES: [(&str, usize); 11] = [
     ("coordinator/state/src", 4),
     ("coordinator/src", 2),
     ("cli/src", 4),
-    ("worker/src", 20),
+    ("worker/src", 5),
     ("worker/language/src", 0),
     ("worker/training/src", 0),
     ("consensus/src", 6),

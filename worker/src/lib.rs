@@ -33,6 +33,7 @@ mod mailbox;
 mod metrics;
 mod run;
 mod sealer;
+mod self_test;
 mod session;
 mod shell;
 mod shutdown;
@@ -60,14 +61,16 @@ use declaration::Declaration;
 use identity::{DataDir, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
-use matrixai_kernels::{KernelDispatcher, gpu::Gpus};
+use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1;
-use matrixai_protocol::ids::machine_id;
-use matrixai_protocol::{Hash, drilling::Kernel};
+use matrixai_protocol::{Hash, ids::machine_id};
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
-use run::{ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, Workspace};
+use run::{
+    ArrayEnv, ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, Workspace,
+};
 use sealer::Sealer;
+use self_test::tested_kernels;
 use serde::Serialize;
 use session::{CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
@@ -309,11 +312,11 @@ async fn run_worker(
     let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
+    let arrays = Arc::new(ArrayEnv::new(containers));
     let env = Arc::new(RunnerEnv {
         trainings,
         tenants,
         workspace,
-        containers,
         leases: Leases::default(),
         recorder: Recorder::default(),
         counters: metrics_endpoint.counters(),
@@ -407,7 +410,12 @@ async fn run_worker(
         env.leases.resume();
         let agent = agent::Agent::new(machine_key, journal.reports()?);
         let handle = actors::Handle::start(agent, Arc::clone(&clock), |mailbox| Shell {
-            runners: Runners::new(Arc::clone(&env), mailbox.clone(), Arc::clone(&clock)),
+            runners: Runners::new(
+                Arc::clone(&env),
+                Arc::clone(&arrays),
+                mailbox.clone(),
+                Arc::clone(&clock),
+            ),
             outlet: outlet.clone(),
             sealer: Arc::clone(&sealer),
             journal: Arc::clone(&journal),
@@ -425,7 +433,7 @@ async fn run_worker(
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
             live_output: env.workspace.live_output(),
-            containers: Arc::clone(&env.containers),
+            containers: Arc::clone(&arrays.containers),
             settings: config.session.clone(),
             welcomed: &welcomed,
         };
@@ -439,7 +447,8 @@ async fn run_worker(
                 // Without a session, no coordinator would receive the declaration and the ledger
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
-                    declaration.set_features(welcomes.borrow().then(|| env.containers.features()));
+                    declaration
+                        .set_features(welcomes.borrow().then(|| arrays.containers.features()));
                     handle
                         .mailbox
                         .send(agent::Event::Declared { report: declaration.for_status(now) })
@@ -496,42 +505,6 @@ async fn run_worker(
         tracing::warn!("some work did not stop before the shutdown timeout");
     }
     Ok(())
-}
-
-/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because
-/// training jobs are split by its speed and are computed on the CPU.
-const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
-
-/// Runs the known-answer tests of all kernels for every implementation available on this machine,
-/// on all cores, and logs the implementations that fail.
-fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
-    for gpu in gpus.all() {
-        tracing::info!(%gpu, "found a GPU");
-        for trial in gpu.self_tests().iter().filter(|trial| !trial.passed) {
-            let (kernel, path) = (trial.kernel, trial.path.name());
-            tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and \
-                will not be used for that kernel");
-        }
-    }
-    let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
-        tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
-    });
-    for trial in chosen.self_tests().iter().filter(|trial| !trial.passed) {
-        tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed \
-            its known-answer test on this machine and will not be used");
-    }
-    for kernel in Kernel::BUILT_IN {
-        match chosen.path(kernel) {
-            Some(path) => {
-                tracing::info!(%kernel, path, "selected the implementation of a drilling kernel")
-            }
-            None => {
-                tracing::error!(%kernel, "every implementation of this kernel failed its \
-                    known-answer test; the kernel is disabled")
-            }
-        }
-    }
-    chosen
 }
 
 fn check_pinned(wanted: &str, found: Option<&Hash>, who: &str) -> Result<(), Error> {

@@ -6,6 +6,7 @@
 mod array;
 mod blocks;
 mod drill;
+mod failure;
 mod job;
 mod language;
 mod observed;
@@ -15,23 +16,28 @@ mod rows;
 mod tenants;
 mod train;
 
-pub(crate) use array::{ContainerHost, Leases, LiveOutput, Recorder, Workspace};
+pub(crate) use array::{
+    container::ContainerHost, env::ArrayEnv, leases::Leases, live_output::LiveOutput,
+    records::Recorder, workspace::Workspace,
+};
 pub(crate) use job::RunnerEnv;
 pub(crate) use language::TrainingStore;
 pub(crate) use rows::RowCache;
 pub(crate) use tenants::Tenants;
 
-use crate::agent::{Assignment, BlockWork, Event, FAILED_PART, Report, Task, TaskEnd};
-use crate::cancel::Cancel;
-use crate::clock::Clock;
-use crate::convert;
-use crate::journal::{Journal, Secret, Subject};
-use crate::mailbox::Mailbox;
-use crate::text::{truncate, without_quotations};
-use job::{ALL_E6, Failure, Job, PROGRAM, WorkerStart, hash, weights_bytes};
+use crate::{
+    agent::{Assignment, BlockWork, Event, FAILED_PART, Report, Task, TaskEnd},
+    cancel::Cancel,
+    clock::Clock,
+    convert,
+    journal::{Journal, Secret, Subject},
+    mailbox::Mailbox,
+    text::{truncate, without_quotations},
+};
+use failure::Failure;
+use job::{Job, PROGRAM, WorkerStart};
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::ids::machine_id;
-use matrixai_protocol::spec::Model;
+use matrixai_protocol::{ids::machine_id, spec::Model};
 use observed::AssignmentTelemetry;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -42,6 +48,7 @@ const DETAIL_BYTES_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Runners {
     env: Arc<RunnerEnv>,
+    arrays: Arc<ArrayEnv>,
     mailbox: Mailbox,
     running: BTreeMap<String, Cancel>,
     clock: Arc<Clock>,
@@ -54,10 +61,16 @@ pub(crate) struct Runners {
 }
 
 impl Runners {
-    pub(crate) fn new(env: Arc<RunnerEnv>, mailbox: Mailbox, clock: Arc<Clock>) -> Self {
+    pub(crate) fn new(
+        env: Arc<RunnerEnv>,
+        arrays: Arc<ArrayEnv>,
+        mailbox: Mailbox,
+        clock: Arc<Clock>,
+    ) -> Self {
         let (since_ms, after_crash) = (clock.now_ms(), env.workspace.take_crash_flag());
         Self {
             env,
+            arrays,
             mailbox,
             running: BTreeMap::new(),
             clock,
@@ -89,12 +102,13 @@ impl Runners {
             worker_start,
             as_nobody: self.env.workspace.as_nobody(),
         };
+        let arrays = Arc::clone(&self.arrays);
         tokio::spawn(async move {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
             let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
             let result = job
                 .cancel
-                .guard(perform(&job, &assignment.task))
+                .guard(perform(&job, &arrays, &assignment.task))
                 .await
                 .unwrap_or(Err(Failure::Stopped));
             let end = end(&assignment, result);
@@ -126,7 +140,7 @@ impl Runners {
     }
 }
 
-async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
+async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failure> {
     match task {
         Task::Drill(drill) => drill::run(job, drill).await,
         Task::RowChallenge(rows) => rows::run(job, rows).await,
@@ -148,14 +162,14 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
         }
         Task::Block(work) => blocks::run(job, work).await,
         Task::Array(array) => {
-            let result = array::run(job, array).await;
+            let result = array::run(job, arrays, array).await;
             let has_container = array.custody.as_ref().is_some_and(|custody| custody.container);
             // Probe before reporting the failure, so that the ledger does not reassign the tasks to
             // a machine that cannot run them.
             if has_container
                 && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_)))
             {
-                job.env.containers.probe_again().await;
+                arrays.containers.probe_again().await;
             }
             result
         }

@@ -3,7 +3,11 @@
 //!
 //! Only signatures are journalled. Any other lost work remains assigned and is redone.
 
-use super::{ALL_E6, Failure, Job, rows};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job},
+    rows,
+};
 use crate::{
     agent::{BlockWork, Event},
     artifacts::blocking,
@@ -15,11 +19,11 @@ use futures::{StreamExt as _, future::join_all};
 use matrixai_proto::v1::{
     self, blocks_client::BlocksClient, cluster_client::ClusterClient, command::Kind,
 };
-use matrixai_protocol::ids::machine_id;
 use matrixai_protocol::{
     Hash,
     blocks::{self, BlockHeader},
     drilling::{Workload, digest},
+    ids::machine_id,
     lottery, vrf,
 };
 use prost::Message as _;

@@ -1,10 +1,16 @@
 //! Runs a drilling work unit: computes it, stores its rows, journals the digest and salt, and sends
 //! the commitment. The digest itself leaves this machine only in the reveal.
 
-use super::{ALL_E6, Failure, Job, rows};
-use crate::agent::{Drill, Task};
-use crate::hardware;
-use crate::journal::{Secret, Subject};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job},
+    rows,
+};
+use crate::{
+    agent::{Drill, Task},
+    hardware,
+    journal::{Secret, Subject},
+};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,

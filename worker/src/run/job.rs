@@ -1,21 +1,27 @@
-//! The context that every runner uses: the worker's cores, artifacts and journal, the reporting
-//! functions, and the kinds of failure.
+//! The context that every runner uses: the worker's cores, artifacts and journal, and the reporting
+//! functions.
 
 use super::{
-    ContainerHost, Leases, Recorder, RowCache, Tenants, TrainingStore, Workspace, tenants::Tenant,
+    array::{leases::Leases, records::Recorder, workspace::Workspace},
+    failure::Failure,
+    language::TrainingStore,
+    rows::RowCache,
+    tenants::{Tenant, Tenants},
 };
-use crate::agent::{Event, Report};
-use crate::artifacts::{ArtifactError, Artifacts, blocking};
-use crate::cancel::Cancel;
-use crate::checking::NewBlockCheck;
-use crate::compute::{Compute, Stopped, micros};
-use crate::convert;
-use crate::coordinators::Coordinators;
-use crate::counters::Counters;
-use crate::journal::{Journal, Secret, Subject};
-use crate::mailbox::Mailbox;
-use crate::sealer::Sealer;
-use crate::throttle::Pacer;
+use crate::{
+    agent::{Event, Report},
+    artifacts::{Artifacts, blocking},
+    cancel::Cancel,
+    checking::NewBlockCheck,
+    compute::{Compute, micros},
+    convert,
+    coordinators::Coordinators,
+    counters::Counters,
+    journal::{Journal, Secret, Subject},
+    mailbox::Mailbox,
+    sealer::Sealer,
+    throttle::Pacer,
+};
 use matrixai_kernels::Compute as Kernels;
 use matrixai_proto::v1::command::Kind;
 use matrixai_protocol::{Hash, drilling::Kernel, sha256, spec::TrainingSpec};
@@ -49,8 +55,7 @@ pub(crate) struct RunnerEnv {
     pub(crate) uploads_max: usize,
     /// The workspace in which array tasks run.
     pub(crate) workspace: Workspace,
-    /// The container runtime, and the accounts whose programs may run here.
-    pub(crate) containers: Arc<ContainerHost>,
+
     /// The registry of array leases and their unstarted tasks.
     pub(crate) leases: Leases,
     /// The batcher that uploads task records.
@@ -73,53 +78,6 @@ pub(crate) struct RunnerEnv {
 impl fmt::Debug for RunnerEnv {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Env").finish_non_exhaustive()
-    }
-}
-
-/// The reason why an assignment could not be completed.
-#[derive(Debug)]
-pub(super) enum Failure {
-    Stopped,
-    /// The input is invalid, which is the job's fault.
-    BadData(String),
-    /// Another member of a language model training job reported a false delta, given by its virtual
-    /// worker and hash.
-    FalseDelta(u32, Hash),
-    /// An artifact could not be downloaded.
-    LostInput(ArtifactError),
-    /// An error that is this machine's fault.
-    Internal(String),
-    /// A container or a launcher did not start through this machine's fault, before any code of the
-    /// job had run here.
-    CannotStart(String),
-    /// The lease started before this worker did, so a previous worker was interrupted while running
-    /// it.
-    Crashed,
-    /// An array job's program failed on this machine, where none of its tasks has succeeded.
-    Program(String),
-}
-
-impl Failure {
-    pub(super) fn bad_data(reason: impl fmt::Display) -> Self {
-        Self::BadData(reason.to_string())
-    }
-
-    pub(super) fn from_download(error: ArtifactError) -> Self {
-        match error {
-            ArtifactError::TooLarge { .. } => Self::bad_data(error),
-            ArtifactError::Disk(error) => Self::internal(error),
-            error => Self::LostInput(error),
-        }
-    }
-
-    pub(super) fn internal(reason: impl fmt::Display) -> Self {
-        Self::Internal(reason.to_string())
-    }
-}
-
-impl From<Stopped> for Failure {
-    fn from(Stopped: Stopped) -> Self {
-        Self::Stopped
     }
 }
 

@@ -11,7 +11,12 @@ mod trainer;
 pub(crate) use store::TrainingStore;
 pub(super) use store::ledger_job;
 
-use super::{ALL_E6, Failure, Job, replay::UNREPRODUCIBLE, train};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job},
+    replay::UNREPRODUCIBLE,
+    train,
+};
 use crate::agent::{PublishArtifacts, Reduce, Replay, Train};
 use matrixai_language::rounds::{
     checkpoint,

@@ -2,7 +2,11 @@
 //! order of their virtual workers, or creates the initial weights for round 0. Both artifacts of
 //! the new state are stored before the round is reported.
 
-use super::{ALL_E6, Failure, Job, hash, train::check_pace, weights_bytes};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job, hash, weights_bytes},
+    train::check_pace,
+};
 use crate::agent::Reduce;
 use futures::{StreamExt as _, TryStreamExt as _};
 use matrixai_proto::v1::{self, command::Kind};

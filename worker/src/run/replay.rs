@@ -2,7 +2,12 @@
 //! first and last models on the validation set. The prover's claim is not an input, so it cannot be
 //! copied. Models that only one machine computed are recomputed too.
 
-use super::{ALL_E6, Failure, Job, reduce, train::check_pace};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job},
+    reduce,
+    train::check_pace,
+};
 use crate::agent::Replay;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::Hash;

@@ -6,7 +6,10 @@ mod cache;
 
 pub(crate) use cache::RowCache;
 
-use super::{ALL_E6, Failure, Job, hash};
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job, hash},
+};
 use crate::{
     agent::{Event, RowChallenge},
     artifacts::blocking,

@@ -2,11 +2,16 @@
 //! are cores. Deltas are uploaded while the next ones are computed. A virtual worker is reported
 //! once its delta is stored and its sealed trace is journalled.
 
-use super::{ALL_E6, Failure, Job};
-use crate::agent::{Task, Train};
-use crate::compute::micros;
-use crate::journal::{Secret, Subject};
-use crate::throttle::Pacer;
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job},
+};
+use crate::{
+    agent::{Task, Train},
+    compute::micros,
+    journal::{Secret, Subject},
+    throttle::Pacer,
+};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::training::seal;
 use matrixai_training::{

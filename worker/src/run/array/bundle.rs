@@ -2,15 +2,18 @@
 //! bundle, secrets, files and container.
 
 use super::{
-    super::{Failure, Job},
-    container::ContainerPlan,
-    pack::{self, Unpacked},
+    container::{ContainerHost, planning},
+    env::ArrayEnv,
+    pack,
+    prepare_error::PrepareError,
+    prepared::PreparedJob,
     stdin::StdinSource,
 };
 use crate::{
     agent::Array,
     keyed_locks::KeyedLock,
     launcher::{ALL_CREATED, wire::Secrets},
+    run::{failure::Failure, job::Job},
     submit::submit,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -19,7 +22,6 @@ use matrixai_protocol::{
     array::{BUNDLE_BYTES_MAX, Program, SECRETS_BYTES_MAX, Work, is_contained_path},
 };
 use std::{
-    io,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -28,46 +30,6 @@ use std::{
 const RETENTION: Duration = Duration::from_secs(15);
 /// Downloads shorter than this are not reported to the ledger.
 const REPORT_THRESHOLD: Duration = Duration::from_secs(1);
-
-/// The resources prepared from a job's bundle. They are empty for a job without a bundle.
-#[derive(Debug, Default)]
-pub(super) struct PreparedJob {
-    pub(super) salt: Vec<u8>,
-    /// The bundle's program (command, environment and outputs) and its checkpoint directory.
-    program: Option<(Program, String)>,
-    pub(super) secrets: Option<Secrets>,
-    /// The files that are hard-linked into each task's directory. A container has its own in its
-    /// plan.
-    pub(super) files: Option<Arc<Unpacked>>,
-    pub(super) container: Option<Arc<ContainerPlan>>,
-    /// Whether everything that tasks create is saved as output, so that no output can be missing.
-    pub(super) collects_all: bool,
-    pub(super) stdin: Option<StdinSource>,
-    /// The reason why no task can start here, if any. It may quote the private bundle, so it goes
-    /// into task records and not into the ledger.
-    pub(super) obstacle: Option<String>,
-}
-
-/// An error in preparing a job.
-#[derive(Debug)]
-pub(super) enum PrepareError {
-    /// The lease fails, and another lease may try again.
-    Lease(Failure),
-    /// The job itself is at fault, so its tasks fail. See [`PreparedJob::obstacle`].
-    Tasks(String),
-}
-
-impl From<Failure> for PrepareError {
-    fn from(failure: Failure) -> Self {
-        Self::Lease(failure)
-    }
-}
-
-impl From<io::Error> for PrepareError {
-    fn from(error: io::Error) -> Self {
-        Self::Tasks(error.to_string())
-    }
-}
 
 /// A lease's reference to a prepared job, which stays cached for a while after this is dropped.
 #[derive(Debug)]
@@ -87,83 +49,79 @@ impl Drop for PreparedJobGuard {
     }
 }
 
-impl PreparedJob {
-    /// Returns the prepared job, reusing the work of an earlier lease if it is still cached.
-    pub(super) async fn acquire(job: &Job, array: &Array) -> Result<PreparedJobGuard, Failure> {
-        let Some(hash) = array.custody.as_ref().and_then(|custody| custody.bundle) else {
-            return Ok(PreparedJobGuard { prepared: Arc::default(), entry: None });
-        };
-        let entry = job.env.workspace.prepared_jobs.get(array.job);
-        let mut cached = entry.lock().await;
-        let prepared = match &*cached {
-            Some(prepared) => Arc::clone(prepared),
-            None => {
-                let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
-                let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
-                    .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
-                let salt = bundle.salt.clone();
-                Arc::clone(cached.insert(Arc::new(match Self::prepare(job, array, bundle).await {
+/// Returns the prepared job, reusing the work of an earlier lease if it is still cached.
+pub(super) async fn acquire(
+    job: &Job,
+    env: &ArrayEnv,
+    array: &Array,
+) -> Result<PreparedJobGuard, Failure> {
+    let Some(hash) = array.custody.as_ref().and_then(|custody| custody.bundle) else {
+        return Ok(PreparedJobGuard { prepared: Arc::default(), entry: None });
+    };
+    let entry = env.prepared_jobs.get(array.job);
+    let mut cached = entry.lock().await;
+    let prepared = match &*cached {
+        Some(prepared) => Arc::clone(prepared),
+        None => {
+            let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
+            let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
+                .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
+            let salt = bundle.salt.clone();
+            Arc::clone(cached.insert(Arc::new(
+                match prepare(job, &env.containers, array, bundle).await {
                     Ok(prepared) => prepared,
                     Err(PrepareError::Tasks(reason)) => {
-                        Self { salt, obstacle: Some(reason), ..Self::default() }
+                        PreparedJob { salt, obstacle: Some(reason), ..PreparedJob::default() }
                     }
                     Err(PrepareError::Lease(failure)) => return Err(failure),
-                })))
-            }
-        };
-        drop(cached);
-        Ok(PreparedJobGuard { prepared, entry: Some(entry) })
-    }
+                },
+            )))
+        }
+    };
+    drop(cached);
+    Ok(PreparedJobGuard { prepared, entry: Some(entry) })
+}
 
-    async fn prepare(job: &Job, array: &Array, bundle: v1::Bundle) -> Result<Self, PrepareError> {
-        let host = &job.env.containers;
-        // Check the bundle's requirements here, because the ledger knows only what the submitter
-        // declared about them.
-        host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
-        let program = program(&bundle).map_err(PrepareError::Tasks)?;
-        let secrets = secrets(job, &bundle.secrets).await?;
-        let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
-        let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| {
-            StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer)
-        });
-        let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
-        let prepared = Self { salt, secrets, collects_all, stdin, ..Self::default() };
-        let (files, meter) = (files.filter(|pack| pack.entries() > 0), DownloadMeter::start(job));
-        let packed = files
-            .iter()
-            .flat_map(|pack| &pack.parts)
-            .map(|part| u64::from(part.bytes))
-            .sum::<u64>();
-        let prepared = match container {
-            None => {
-                let files = pack::unpack(job, files, pack::FileAccess::Linked).await?;
-                meter.report(job, array, packed);
-                Self { files, ..prepared }
-            }
-            Some(container) => {
-                let has_files =
-                    files.is_some() || !program.outputs.is_empty() || array.checkpoint.is_some();
-                let (mut plan, pulled) =
-                    host.plan(job, array, &container, has_files, files).await?;
-                plan.checkpoint.clone_from(&checkpoint);
-                meter.report(job, array, packed + pulled);
-                Self { container: Some(plan.completed(job, &container).await?), ..prepared }
-            }
-        };
-        Ok(Self { program: Some((program, checkpoint)), ..prepared })
-    }
-
-    /// Returns the lease with the ledger's program replaced by the one in the bundle.
-    pub(super) fn apply_to(&self, array: &Array) -> Array {
-        let mut array = array.clone();
-        if let Some((Program { work, env, outputs, .. }, dir)) = self.program.clone() {
-            array.program = Arc::new(Program { work, env, outputs, ..(*array.program).clone() });
-            if let Some(checkpoint) = array.checkpoint.as_mut().filter(|_| !dir.is_empty()) {
-                checkpoint.dir = dir;
+async fn prepare(
+    job: &Job,
+    host: &ContainerHost,
+    array: &Array,
+    bundle: v1::Bundle,
+) -> Result<PreparedJob, PrepareError> {
+    // Check the bundle's requirements here, because the ledger knows only what the submitter
+    // declared about them.
+    host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
+    let program = program(&bundle).map_err(PrepareError::Tasks)?;
+    let secrets = secrets(job, &bundle.secrets).await?;
+    let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
+    let stdin = stdin
+        .filter(|_| array.spec.tasks == 1)
+        .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
+    let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
+    let prepared = PreparedJob { salt, secrets, collects_all, stdin, ..PreparedJob::default() };
+    let (files, meter) = (files.filter(|pack| pack.entries() > 0), DownloadMeter::start(job));
+    let packed =
+        files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
+    let prepared = match container {
+        None => {
+            let files = pack::unpack(job, files, pack::FileAccess::Linked).await?;
+            meter.report(job, array, packed);
+            PreparedJob { files, ..prepared }
+        }
+        Some(container) => {
+            let has_files =
+                files.is_some() || !program.outputs.is_empty() || array.checkpoint.is_some();
+            let (mut plan, pulled) =
+                planning::plan(host, job, array, &container, has_files, files).await?;
+            plan.checkpoint.clone_from(&checkpoint);
+            meter.report(job, array, packed + pulled);
+            PreparedJob {
+                container: Some(planning::complete(plan, job, &container).await?),
+                ..prepared
             }
         }
-        array
-    }
+    };
+    Ok(PreparedJob { program: Some((program, checkpoint)), ..prepared })
 }
 
 /// Builds the program from a bundle, and validates it as the ledger validates its own programs.

@@ -9,6 +9,7 @@
 
 mod chunking;
 mod completeness;
+mod lease;
 mod listing;
 mod restoring;
 mod storing;
@@ -18,53 +19,43 @@ mod tests;
 mod watching;
 
 use super::{
+    dirs::{OwnedDir, Owner},
     outcome::succeeded,
-    workspace::{OwnedDir, Owner},
 };
 use crate::{
     agent::Array,
     launcher::SIGNALLED,
-    run::{Failure, Job},
+    run::{failure::Failure, job::Job},
 };
 use completeness::ProgramExit;
+use lease::{CheckpointLease, lock};
 use matrixai_proto::v1::TaskRecord;
-use matrixai_protocol::Hash;
 use restoring::Restored;
 use std::{
     collections::BTreeMap,
     io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 use storing::StoredCheckpoint;
 use watching::WatchHandle;
 
 /// The checkpoint handling for a lease's tasks. Uploads stop when this is dropped.
 #[derive(Debug)]
-pub(super) struct Checkpoints(Option<Arc<CheckpointLease>>);
-
-/// The shared checkpoint state of one lease.
-#[derive(Debug)]
-struct CheckpointLease {
-    job: Job,
-    array: [u8; 20],
-    attempt: u32,
-    /// The checkpoint directory, relative to each task's directory.
-    dir: String,
-    /// Whether the job is a gang, whose tasks all run at the same time.
-    gang: bool,
-    /// Whether this lease uploads checkpoints. A speculative copy normally does not.
-    stores: bool,
-    /// The manifest of each task's latest checkpoint.
-    newest: Mutex<BTreeMap<u64, Hash>>,
-    /// The watchers of the running tasks' checkpoint directories.
-    watches: Mutex<BTreeMap<u64, WatchHandle>>,
+pub(super) struct Checkpoints {
+    /// The lease's state, or `None` if the job does not use checkpoints.
+    lease: Option<Arc<CheckpointLease>>,
+    watches: Watches,
 }
+
+/// The watchers of the running tasks' checkpoint directories, by task index.
+type Watches = Arc<Mutex<BTreeMap<u64, WatchHandle>>>;
 
 /// The checkpoint state of a task that is about to start.
 #[derive(Debug)]
 pub(super) struct PendingCheckpoint {
     lease: Arc<CheckpointLease>,
+    watches: Watches,
     task: u64,
     restored: Option<Restored>,
     stored: StoredCheckpoint,
@@ -80,15 +71,14 @@ impl Checkpoints {
             gang: array.spec.gang,
             stores: !array.speculative || array.replaces,
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
-            watches: Mutex::default(),
         });
-        Self(lease.map(Arc::new))
+        Self { lease: lease.map(Arc::new), watches: Watches::default() }
     }
 
     /// Downloads the checkpoint from which a task resumes, if it has one. Returns `None` if the job
     /// does not use checkpoints.
     pub(super) async fn begin(&self, task: u64) -> Result<Option<PendingCheckpoint>, Failure> {
-        let Some(lease) = &self.0 else { return Ok(None) };
+        let Some(lease) = &self.lease else { return Ok(None) };
         let newest = lock(&lease.newest).get(&task).copied();
         let (restored, stored) = match newest {
             Some(manifest) => {
@@ -98,14 +88,15 @@ impl Checkpoints {
             }
             None => (None, StoredCheckpoint::default()),
         };
-        Ok(Some(PendingCheckpoint { lease: Arc::clone(lease), task, restored, stored }))
+        let (lease, watches) = (Arc::clone(lease), Arc::clone(&self.watches));
+        Ok(Some(PendingCheckpoint { lease, watches, task, restored, stored }))
     }
 
     /// Handles the end of a task by uploading its final checkpoint, if that is complete and still
     /// needed.
     pub(super) async fn end(&self, task: u64, record: &TaskRecord) {
-        let Some(lease) = &self.0 else { return };
-        let watch = lock(&lease.watches).remove(&task);
+        let Some(lease) = &self.lease else { return };
+        let watch = lock(&self.watches).remove(&task);
         // A successful task runs again only if another task of its gang fails.
         if let Some(watch) = watch.filter(|_| lease.gang || !succeeded(record)) {
             // A failed task may have been in the middle of a write. A stopped task that exited by
@@ -118,9 +109,7 @@ impl Checkpoints {
 
 impl Drop for Checkpoints {
     fn drop(&mut self) {
-        if let Some(lease) = &self.0 {
-            lock(&lease.watches).clear();
-        }
+        lock(&self.watches).clear();
     }
 }
 
@@ -138,14 +127,10 @@ impl PendingCheckpoint {
     /// Starts watching the task's directory just before its program starts. The directory is
     /// retained until the last checkpoint is uploaded.
     pub(super) async fn watch(self, dir: &Arc<OwnedDir>) {
-        let Self { lease, task, stored, .. } = self;
+        let Self { lease, watches, task, stored, .. } = self;
         if lease.stores {
             let watch = WatchHandle::start(Arc::clone(&lease), task, Arc::clone(dir), stored).await;
-            lock(&lease.watches).insert(task, watch);
+            lock(&watches).insert(task, watch);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,43 +2,34 @@
 //! caches, and the capabilities declared to the ledger.
 
 mod environment;
-mod instance;
+pub(super) mod instance;
 mod layers;
-mod plan;
+pub(super) mod plan;
+pub(super) mod planning;
 mod probe;
 mod public_addresses;
+mod resources;
 
-pub(super) use instance::ContainerInstance;
-pub(super) use plan::ContainerPlan;
-
-use super::workspace::{OwnedDir, RUNTIME_DIR_PREFIX, Workspace};
+use super::workspace::Workspace;
 use crate::{
     agent::Array,
     artifacts::blocking,
-    config::{self, Config, Programs},
+    config::{Config, Programs},
     hardware,
 };
-use matrixai_container::{CdiDevices, ContainerEdits, HostIds, LayerCache, Runtime, architecture};
-use matrixai_images::Puller;
+use matrixai_container::architecture;
 use matrixai_kernels::gpu::Gpus;
-use matrixai_proto::{envelope::random, v1};
+use matrixai_proto::v1;
 use probe::{Capabilities, probe};
-use public_addresses::PublicAddresses;
+use resources::ContainerResources;
 use std::{
-    io,
     net::IpAddr,
-    path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    path::Path,
+    sync::{Arc, PoisonError, Weak},
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
 
-/// The file in the runtime's directory from which shims read the networks to block in addition to
-/// the host's own.
-const BLOCKED_NETWORKS_FILE: &str = "closed-networks";
 /// The minimum and maximum exponential backoff for probing a missing capability again.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(15);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
@@ -56,29 +47,6 @@ pub(crate) struct ContainerHost {
     features: v1::Features,
     resources: Option<Arc<ContainerResources>>,
     workspace: Workspace,
-}
-
-/// The runtime, caches and settings that all containers share.
-#[derive(Debug)]
-struct ContainerResources {
-    settings: config::Containers,
-    runtime: Runtime,
-    /// Whether a probe has found that containers need [`HostIds::Fixed`].
-    fixed_ids: AtomicBool,
-    /// The cache of public image layers.
-    layer_cache: LayerCache,
-    puller: Puller,
-    public_addresses: Mutex<PublicAddresses>,
-    /// The CDI devices, or the reason why no GPU can be passed to containers. Each probe rereads
-    /// them, because a driver update changes them.
-    devices: Mutex<Result<CdiDevices, String>>,
-    /// The GPUs that tasks may use, and the UUIDs of all that the machine has.
-    gpu_list: Vec<u32>,
-    uuids: Vec<Option<String>>,
-    /// A counter that gives each job its own ID range. It starts at a random value, because a host
-    /// may run several workers.
-    jobs: AtomicU32,
-    dir: OwnedDir,
 }
 
 impl ContainerHost {
@@ -301,83 +269,6 @@ async fn retry_while_missing(
             host.probe_again().await;
             delay = (delay * 2).min(RETRY_AFTER_MAX);
         }
-    }
-}
-
-impl ContainerResources {
-    /// Sets up the runtime and the layer cache. `gpu_count` is the number of GPUs that the driver
-    /// library reports. This call blocks.
-    fn find(
-        settings: config::Containers,
-        layers: &Path,
-        workspace: &Workspace,
-        gpu_list: Vec<u32>,
-        gpu_count: usize,
-    ) -> io::Result<Self> {
-        let dir = workspace.create_private_dir(RUNTIME_DIR_PREFIX)?;
-        let runtime = match settings.engine.as_os_str().is_empty() {
-            true => Runtime::find(&settings.crun, &dir.0)?,
-            false => Runtime::with_engine(&settings.engine, &dir.0)?,
-        };
-        // Under WSL2 the driver lists no GPUs in `/proc`.
-        let mut uuids = hardware::uuids();
-        uuids.resize(uuids.len().max(gpu_count).max(gpu_list.len()), None);
-        Ok(Self {
-            runtime,
-            fixed_ids: AtomicBool::new(false),
-            layer_cache: LayerCache::open(
-                &std::path::absolute(layers)?,
-                settings.layers_bytes_max,
-            )?,
-            puller: Puller::new(&settings.registries, &settings.open_networks),
-            public_addresses: Mutex::new(PublicAddresses::new(
-                dir.0.join(BLOCKED_NETWORKS_FILE),
-                &settings.closed_networks,
-            )?),
-            devices: Mutex::new(Ok(CdiDevices::default())),
-            gpu_list,
-            uuids,
-            jobs: u32::from_le_bytes(random().unwrap_or_default()).into(),
-            dir,
-            settings,
-        })
-    }
-
-    /// Returns the host IDs available to containers.
-    fn ids(&self) -> HostIds {
-        if self.fixed_ids.load(Ordering::Relaxed) { HostIds::Fixed } else { self.runtime.ids }
-    }
-
-    /// Reads the CDI descriptions of the GPUs. Blocks.
-    fn read_devices(&self) {
-        let described =
-            CdiDevices::read(&self.settings.cdi.iter().map(PathBuf::from).collect::<Vec<_>>());
-        let devices =
-            described.map_or_else(CdiDevices::generate, Ok).map_err(|error| error.to_string());
-        *self.devices.lock().unwrap_or_else(PoisonError::into_inner) = devices;
-    }
-
-    /// Returns the CDI edits for these GPUs, and the container's `CUDA_VISIBLE_DEVICES`. The
-    /// container has only these GPUs and numbers them from 0.
-    fn gpus(&self, indices: &[u32]) -> io::Result<(ContainerEdits, String)> {
-        if indices.is_empty() {
-            return Ok(Default::default());
-        }
-        let gpus: Vec<_> = indices
-            .iter()
-            .map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten()))
-            .collect();
-        let devices = self.devices.lock().unwrap_or_else(PoisonError::into_inner);
-        let edits = devices
-            .as_ref()
-            .map_err(|reason| io::Error::other(reason.clone()))?
-            .edits(&gpus, self.uuids.len())?;
-        let names: Vec<String> = gpus
-            .into_iter()
-            .enumerate()
-            .map(|(position, (_, uuid))| uuid.unwrap_or_else(|| position.to_string()))
-            .collect();
-        Ok((edits, names.join(",")))
     }
 }
 

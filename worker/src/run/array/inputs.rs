@@ -2,15 +2,18 @@
 //! from its upstream task in another job.
 
 use super::{
-    super::{Failure, Job},
-    bundle::PreparedJob,
+    dirs::OwnedDir,
     outcome::succeeded,
     pack::Unpacked,
     sources::{self, UpstreamReader},
     texts::TaskParameters,
-    workspace::OwnedDir,
 };
-use crate::{agent::Array, artifacts::blocking, hardware::free_disk};
+use crate::{
+    agent::Array,
+    artifacts::blocking,
+    hardware::free_disk,
+    run::{failure::Failure, job::Job},
+};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -22,15 +25,15 @@ use std::{
     io::{self, Write as _},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak},
 };
 
 /// Input files and symlinks, keyed by their path in the task's directory. `None` stands for an
 /// empty directory.
 type Files = BTreeMap<PathBuf, Option<PathBuf>>;
 
-/// An array job's ID and its shared inputs.
-pub(super) type LatestInputs = ([u8; 20], Weak<SharedInputs>);
+/// The ID and the shared inputs of the most recently started array job, while a lease holds them.
+pub(super) type LatestInputs = Mutex<Option<([u8; 20], Weak<SharedInputs>)>>;
 
 /// The input files of a lease's tasks.
 #[derive(Debug, Clone, Default)]
@@ -63,11 +66,12 @@ impl Inputs {
         job: &Job,
         array: &Array,
         parameters: &TaskParameters,
-        prepared: &PreparedJob,
+        packed: Option<Arc<Unpacked>>,
+        latest: &LatestInputs,
     ) -> Result<Self, Failure> {
         Ok(Self {
-            packed: prepared.files.clone(),
-            shared: shared(job, array).await?,
+            packed,
+            shared: shared(job, array, latest).await?,
             per_task: each(job, array, parameters).await?,
         })
     }
@@ -101,13 +105,16 @@ impl Inputs {
 }
 
 /// Downloads the inputs common to all tasks, unless another lease of the job already holds them.
-async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, Failure> {
+async fn shared(
+    job: &Job,
+    array: &Array,
+    latest: &LatestInputs,
+) -> Result<Option<Arc<SharedInputs>>, Failure> {
     let program = &array.program;
     if program.inputs.is_empty() && program.files_of.is_empty() {
         return Ok(None);
     }
-    let newest = &job.env.workspace.inputs;
-    let known = newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let known = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
     if let Some(shared) =
         known.filter(|(job, _)| *job == array.job).and_then(|(_, shared)| shared.upgrade())
     {
@@ -130,7 +137,7 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, F
         }
     }
     let shared = Arc::new(SharedInputs { files, _store: store });
-    *newest.lock().unwrap_or_else(PoisonError::into_inner) =
+    *latest.lock().unwrap_or_else(PoisonError::into_inner) =
         Some((array.job, Arc::downgrade(&shared)));
     Ok(Some(shared))
 }

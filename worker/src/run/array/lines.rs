@@ -2,13 +2,12 @@
 //! program would receive, and measures the cost of storing a million records.
 
 use super::{
-    super::{Failure, Job},
-    TaskStart,
-    pending::PendingTasks,
-    reporter::Reporter,
-    texts::TaskParameters,
+    pending::PendingTasks, reporter::Reporter, task_start::TaskStart, texts::TaskParameters,
 };
-use crate::agent::{Array, Event};
+use crate::{
+    agent::{Array, Event},
+    run::{failure::Failure, job::Job},
+};
 use matrixai_proto::v1::TaskRecord;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,18 +1,14 @@
 //! Tasks' output files. They are moved out of the launcher's directory immediately, and uploaded
 //! before their task is reported.
 
-use super::{
-    super::{Failure, Job},
-    outcome::succeeded,
-    task_files::open_task_file,
-    workspace::Workspace,
-};
+use super::{outcome::succeeded, task_files::open_task_file, workspace::Workspace};
 use crate::{
     artifacts::{ArtifactError, blocking},
     launcher::{
         self, INCOMPLETE, OUTPUT_FILES_MAX, matches_pattern, staged_path, substitute,
         wire::LaunchRequest,
     },
+    run::{failure::Failure, job::Job},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_container::remove;

@@ -2,11 +2,14 @@
 //! created last and only in their portable form, so no path leads out of the directory.
 
 use super::{
-    super::{Failure, Job},
-    bundle::PrepareError,
-    workspace::{OwnedDir, Owner, create_dirs},
+    dirs::{OwnedDir, Owner, create_dirs},
+    prepare_error::PrepareError,
 };
-use crate::{artifacts::blocking, symlinks::destination_of};
+use crate::{
+    artifacts::blocking,
+    run::{failure::Failure, job::Job},
+    symlinks::destination_of,
+};
 use futures::{StreamExt as _, stream};
 use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
 use matrixai_protocol::{

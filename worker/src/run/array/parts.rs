@@ -1,8 +1,10 @@
 //! Downloads the records of tasks that another machine completed in chunks that it did not finish,
 //! so that they are included in this lease's reports of those chunks.
 
-use super::super::{Failure, Job};
-use crate::agent::{Array, PartialChunk};
+use crate::{
+    agent::{Array, PartialChunk},
+    run::{failure::Failure, job::Job},
+};
 use matrixai_proto::{
     records::of_report,
     v1::{ArrayReport, TaskRecord},

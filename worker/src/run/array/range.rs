@@ -2,13 +2,13 @@
 //! the digest, which `matrixai drill digest` can recompute anywhere.
 
 use super::{
-    super::{Failure, Job, drill},
-    RECORDS_WAITING_MAX, TaskStart,
-    pending::PendingTasks,
-    reporter::Reporter,
+    outputs::RECORDS_WAITING_MAX, pending::PendingTasks, reporter::Reporter, task_start::TaskStart,
     texts::TaskParameters,
 };
-use crate::agent::Array;
+use crate::{
+    agent::Array,
+    run::{drill, failure::Failure, job::Job},
+};
 use matrixai_protocol::{array::range_seed, drilling::Workload};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;

@@ -2,10 +2,13 @@
 //! so the records of small leases are batched while an earlier batch is being stored (group
 //! commit).
 
-use super::super::{Failure, Job, hash};
-use crate::agent::Array;
+use crate::{
+    agent::Array,
+    artifacts::{Artifacts, blocking},
+    run::failure::Failure,
+};
 use matrixai_proto::v1::{TaskRecord, TaskRecords};
-use matrixai_protocol::{Hash, array::Vault};
+use matrixai_protocol::{Hash, array::Vault, sha256};
 use prost::Message as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
@@ -35,12 +38,12 @@ impl Recorder {
     /// contains them.
     pub(super) async fn store(
         &self,
-        job: &Job,
+        artifacts: &Artifacts,
         array: &Array,
         tasks: Vec<TaskRecord>,
     ) -> Result<Hash, Failure> {
         if tasks.iter().map(prost::Message::encoded_len).sum::<usize>() >= UNBATCHED_BYTES {
-            return put(job, tasks).await;
+            return put(artifacts, tasks).await;
         }
         let batch = self.gather(array, tasks);
         // The first caller stores the batch for everyone. If it is cancelled, another caller takes
@@ -49,7 +52,7 @@ impl Recorder {
             let _guard = self.upload_lock.lock().await;
             self.close(&batch);
             let tasks = batch.tasks.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            put(job, tasks).await
+            put(artifacts, tasks).await
         });
         stored.await.copied()
     }
@@ -76,8 +79,9 @@ impl Recorder {
     }
 }
 
-async fn put(job: &Job, tasks: Vec<TaskRecord>) -> Result<Hash, Failure> {
-    let (hash, records) = hash(TaskRecords { tasks }.encode_to_vec()).await;
-    job.store(&hash, records).await?;
+async fn put(artifacts: &Artifacts, tasks: Vec<TaskRecord>) -> Result<Hash, Failure> {
+    let records = TaskRecords { tasks }.encode_to_vec();
+    let (hash, records) = blocking(move || (sha256(&[&records]), records)).await;
+    artifacts.put(&hash, records.into()).await.map_err(Failure::internal)?;
     Ok(hash)
 }

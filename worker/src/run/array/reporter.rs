@@ -7,13 +7,17 @@
 //! holder runs the remaining tasks.
 
 use super::{
-    super::{ALL_E6, Failure, Job},
-    RECORDS_WAITING_MAX,
     outcome::{result, succeeded},
-    outputs::{self, FinishedTask},
-    send_reports,
+    outputs::{self, FinishedTask, RECORDS_WAITING_MAX},
 };
-use crate::{agent::Array, convert, launcher};
+use crate::{
+    agent::{Array, Event, Report},
+    convert, launcher,
+    run::{
+        failure::Failure,
+        job::{ALL_E6, Job},
+    },
+};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::array::{TaskChunks, TaskResult, chunk_hash, report_root};
 use prost::Message as _;
@@ -24,6 +28,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+/// The total task run time in microseconds from which a report is saved in the journal, so that it
+/// survives a restart.
+const JOURNAL_THRESHOLD_US: u64 = 1_000_000;
 /// How long a complete chunk waits to be batched with others before it is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// Chunks completed more recently than this wait for their neighbours, so that short tasks share
@@ -246,7 +253,8 @@ impl<'a> Reporter<'a> {
         if all.is_empty() && parts.is_empty() {
             return Ok(());
         }
-        let records = self.job.env.recorder.store(self.job, self.array, tasks).await?.to_vec();
+        let records =
+            self.job.env.recorder.store(&self.job.artifacts, self.array, tasks).await?.to_vec();
         let ran_us =
             all.iter().map(|done| done.ran_us).chain(parts.iter().map(|part| part.ran_us)).sum();
         let report = |done: v1::BlocksDone| {
@@ -329,4 +337,22 @@ impl<'a> Reporter<'a> {
             records: Vec::new(),
         }
     }
+}
+
+/// Sends the reports of chunks whose tasks ran for `ran_us` in total. Expensive results are
+/// journalled first. Cheap ones are not, because rerunning them after a crash costs less than the
+/// write.
+pub(super) async fn send_reports(
+    job: &Job,
+    reports: Vec<Report>,
+    ran_us: u64,
+    done_e6: u32,
+) -> Result<(), Failure> {
+    if ran_us >= JOURNAL_THRESHOLD_US {
+        return job.report_all(reports, None, done_e6).await;
+    }
+    for report in reports {
+        job.mailbox.send(Event::Produced { report, done_e6 }).await;
+    }
+    Ok(())
 }

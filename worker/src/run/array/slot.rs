@@ -2,39 +2,37 @@
 //! termination.
 
 use super::{
-    bundle::PreparedJob,
     checkpoint::PendingCheckpoint,
-    container::{ContainerInstance, ContainerPlan},
+    container::{instance::ContainerInstance, plan::ContainerPlan},
     cores::CoreAllocation,
+    dirs::OwnedDir,
     inputs::Inputs,
     limits::LauncherCgroup,
     live_output::{LiveOutput, RunningTask},
     outcome::{append_stderr, succeeded},
+    prepared::PreparedJob,
+    process::{reap, spawn_launcher},
     stdin::{StdinFeed, StdinSource},
-    stop::GRACE_S_MAX,
-    workspace::{OwnedDir, Workspace},
+    task_dir::create_task_dir,
+    workspace::Workspace,
 };
 use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, GUEST, HANDED_BACK, LAUNCHER_SUBCOMMAND, SIGNALLED, SPENT, WANTS_INPUT,
-        WORK_UPPER_DIR, initial_record, isolation, not_started, process_tree, staged_path,
+        HANDED_BACK, SIGNALLED, SPENT, WANTS_INPUT, WORK_UPPER_DIR, initial_record, isolation,
+        not_started, staged_path,
         wire::{self, JobSetup, LaunchRequest, StopRequest},
     },
 };
-use matrixai_proto::v1::{self, TaskRecord};
-use matrixai_protocol::array::Work;
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    process::{Pid, PidfdFlags, Signal, pidfd_open},
-};
+use matrixai_proto::v1::TaskRecord;
+use rustix::process::{Pid, Signal};
 use std::{
     collections::VecDeque,
-    io::{self, BufReader},
-    os::{fd::OwnedFd, unix::net},
+    io,
+    os::unix::net,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Child,
     sync::Arc,
     thread::JoinHandle,
     time::Duration,
@@ -52,10 +50,7 @@ const AHEAD_US: u64 = 20_000;
 const AHEAD_MAX: u64 = 64;
 /// The size of one read in bytes.
 const READ_BYTES: usize = 64 << 10;
-/// The time in seconds that a launcher gets to kill its programs and exit.
-const EXIT_TIMEOUT_S: i64 = 2;
-/// The timeouts for a probed launcher to report readiness, on the host and in a container.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a probed container to report readiness.
 const CONTAINER_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process that runs tasks one after another. Dropping it kills the process and everything that
@@ -139,7 +134,7 @@ impl Launcher {
         let covered = isolation::inaccessible_ancestor(&home)
             .filter(|_| workspace.has_pid_namespaces())
             .map(Path::to_owned);
-        let (ours, process) = process(&dir.0, workspace.has_pid_namespaces(), guest)?;
+        let (ours, process) = spawn_launcher(&dir.0, workspace.has_pid_namespaces(), guest)?;
         let mut launcher = Self::new(workspace, dir, ours, process, None)?;
         launcher.covered = covered;
         Ok(launcher)
@@ -219,7 +214,8 @@ impl Launcher {
 
     /// Probes the container: creates it, waits until it is ready to start programs, and removes it.
     pub(super) async fn probe(mut self, workspace: &Workspace) -> io::Result<()> {
-        let dir = workspace.create_task_dir(
+        let dir = create_task_dir(
+            workspace,
             self.home().join(WORK_UPPER_DIR),
             self.container.as_ref().and_then(ContainerInstance::owner),
             &Inputs::default(),
@@ -260,31 +256,7 @@ impl Launcher {
         if let Some(group) = &mut self.group {
             group.set_memory_limit(array.spec.memory_bytes);
         }
-        let program = &array.program;
-        let variable = |(name, value): &(String, String)| v1::Variable {
-            name: name.clone(),
-            value: value.clone(),
-        };
-        self.set_up(JobSetup {
-            argv: if let Work::Command(argv) = &program.work { argv.clone() } else { Vec::new() },
-            env: program.env.iter().map(variable).collect(),
-            job: hex::encode(array.job),
-            time_limit_s: array.spec.time_limit_s,
-            launcher_dir: self.home().display().to_string(),
-            outputs: program.outputs.clone(),
-            tasks: array.spec.tasks,
-            hosts: hosts.clone(),
-            grace_s: array.spec.grace_s.min(GRACE_S_MAX),
-            checkpoint: array
-                .checkpoint
-                .as_ref()
-                .map(|checkpoint| checkpoint.dir.clone())
-                .unwrap_or_default(),
-            secrets: prepared.secrets.clone(),
-            collects_all: prepared.collects_all,
-            has_input: prepared.stdin.is_some(),
-            ..JobSetup::default()
-        });
+        self.set_up(prepared.job_setup(array, self.home()));
         self.stdin.clone_from(&prepared.stdin);
         (self.job, self.hosts, self.task_us) = (array.job, hosts, 0);
     }
@@ -329,7 +301,7 @@ impl Launcher {
             let index = request.visible_index();
             let furnish = move || {
                 let created =
-                    workspace.create_task_dir(path, owner, &inputs, index, checkpoint.as_ref());
+                    create_task_dir(&workspace, path, owner, &inputs, index, checkpoint.as_ref());
                 created.map(|created| (Arc::new(created), checkpoint))
             };
             let (created, checkpoint) = blocking(furnish).await?;
@@ -607,68 +579,9 @@ impl Launcher {
     }
 }
 
-/// Spawns a launcher process in a directory, in its own PID namespace if `pid_namespace` is set.
-fn process(dir: &Path, pid_namespace: bool, guest: bool) -> io::Result<(net::UnixStream, Child)> {
-    let (ours, theirs) = net::UnixStream::pair()?;
-    let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
-    // Use `/proc/self/exe`, which works even if the executable was replaced.
-    let mut command = Command::new("/proc/self/exe");
-    command
-        .arg(LAUNCHER_SUBCOMMAND)
-        .args(guest.then_some(GUEST))
-        .env_clear()
-        .current_dir(dir)
-        .stdin(Stdio::from(OwnedFd::from(theirs)));
-    command.stdout(to_stdout).stderr(to_stderr);
-    Ok((
-        ours,
-        if pid_namespace {
-            launcher::isolation::spawn_in_pid_namespace(&mut command)?
-        } else {
-            command.spawn()?
-        },
-    ))
-}
-
-/// Tests whether launchers can run in their own PID namespace.
-///
-/// # Errors
-/// Returns the reason if they cannot.
-pub(super) fn probe_pid_namespace(dir: &Path) -> io::Result<()> {
-    let (ours, mut process) = process(dir, true, true)?;
-    let ready = ours
-        .set_read_timeout(Some(PROBE_TIMEOUT))
-        .and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));
-    drop(ours);
-    process.kill().ok();
-    process.wait()?;
-    let ready = ready?.ok_or(io::ErrorKind::UnexpectedEof)?;
-    if ready.stderr.is_empty() {
-        Ok(())
-    } else {
-        Err(io::Error::other(String::from_utf8_lossy(&ready.stderr).into_owned()))
-    }
-}
-
 impl Drop for Launcher {
     fn drop(&mut self) {
         self.clear_live_output();
         self.shut_down();
     }
-}
-
-/// Waits for a launcher to exit, killing it if necessary, and kills any processes that it left.
-fn reap(mut process: Child) {
-    let Some(id) = i32::try_from(process.id()).ok().and_then(Pid::from_raw) else { return };
-    let exited = pidfd_open(id, PidfdFlags::empty()).is_ok_and(|ended| {
-        let wait = Timespec { tv_sec: EXIT_TIMEOUT_S, tv_nsec: 0 };
-        poll(&mut [PollFd::new(&ended, PollFlags::IN)], Some(&wait)) == Ok(1)
-    });
-    if !exited {
-        process.kill().ok();
-    }
-    // Kill the session before reaping the launcher, so that its ID cannot be reused. A task may
-    // have killed the launcher and survived it.
-    process_tree::kill_session(id);
-    process.wait().ok();
 }

@@ -1,8 +1,10 @@
 //! Reads the task records and output files of an upstream job, through the reports that the ledger
 //! lists for it.
 
-use super::super::{Failure, Job};
-use crate::coordinators::Backoff;
+use crate::{
+    coordinators::Backoff,
+    run::{failure::Failure, job::Job},
+};
 use matrixai_proto::{
     records::of_report,
     v1::{ArrayReport, ListReportsRequest, OutputFile, TaskRecord, jobs_client::JobsClient},

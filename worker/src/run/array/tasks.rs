@@ -1,15 +1,15 @@
 //! Dispatches the tasks of a lease to launchers, one launcher for each concurrently running task.
 
 use super::{
-    super::{Failure, Job, PROGRAM},
-    bundle::PreparedJob,
     checkpoint::Checkpoints,
     cores::CoreAllocation,
     gpu_pool::GpuAllocation,
     inputs::Inputs,
+    launcher_pool::LauncherPool,
     outcome::succeeded,
     outputs::FinishedTask,
     pending::PendingTasks,
+    prepared::PreparedJob,
     slot::{Launcher, LauncherResponse},
     stop::StopListener,
     texts::TaskParameters,
@@ -21,6 +21,10 @@ use crate::{
     launcher::{
         INCOMPLETE, PREEMPTED, SIGNALLED, UNABLE, initial_record, is_machine_fault, not_started,
         wire::LaunchRequest,
+    },
+    run::{
+        failure::Failure,
+        job::{Job, PROGRAM},
     },
 };
 use futures::future::try_join_all;
@@ -49,6 +53,7 @@ const LAUNCHER_CRASHES_MAX: u32 = 3;
 /// The dispatcher of a lease's tasks, and the channel for their records.
 pub(super) struct TaskDispatcher<'a> {
     job: &'a Job,
+    launchers: &'a LauncherPool,
     array: &'a Array,
     prepared: &'a PreparedJob,
     parameters: TaskParameters,
@@ -86,7 +91,7 @@ struct TaskAllocation {
 
 impl<'a> TaskDispatcher<'a> {
     pub(super) fn new(
-        job: &'a Job,
+        (job, launchers): (&'a Job, &'a LauncherPool),
         array: &'a Array,
         prepared: &'a PreparedJob,
         parameters: TaskParameters,
@@ -103,6 +108,7 @@ impl<'a> TaskDispatcher<'a> {
         job.env.leases.begin(array, &pending);
         Self {
             job,
+            launchers,
             array,
             prepared,
             parameters,
@@ -173,8 +179,9 @@ impl<'a> TaskDispatcher<'a> {
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let started = workspace
-                            .launcher(self.array, self.prepared, allocation.gpus.indices())
+                        let started = self
+                            .launchers
+                            .take(workspace, self.array, self.prepared, allocation.gpus.indices())
                             .await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.pin_to(&allocation.cores, self.array.spec.pinned);
@@ -283,7 +290,7 @@ impl<'a> TaskDispatcher<'a> {
             }
         }
         if let Some(launcher) = launcher.filter(|launcher| !launcher.is_stopped()) {
-            workspace.park(self.array, launcher);
+            self.launchers.park(self.array, launcher);
         }
         Ok(())
     }

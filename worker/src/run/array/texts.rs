@@ -1,8 +1,11 @@
 //! The per-task parameters besides arguments: each task's input line, and the index that its
 //! program sees.
 
-use super::super::{Failure, Job};
-use crate::{agent::Array, launcher::wire::LaunchRequest};
+use crate::{
+    agent::Array,
+    launcher::wire::LaunchRequest,
+    run::{failure::Failure, job::Job},
+};
 use std::sync::Arc;
 
 /// The maximum size of an artifact of input lines.

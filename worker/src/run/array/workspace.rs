@@ -1,19 +1,16 @@
-//! The workspace in which programs run: task directories with their inputs, the shared cores and
-//! other resources, and the pool of idle launchers.
+//! The workspace in which programs run: their directories, and the cores, GPUs, memory and other
+//! resources that they share.
 
 use super::{
-    bundle::PreparedJob,
-    checkpoint::PendingCheckpoint,
     cores::{CoreAllocation, CorePool},
+    dirs::{OwnedDir, Owner, set_owner},
     gpu_pool::{GpuAllocation, GpuPool},
-    inputs::{Inputs, LatestInputs},
     limits::Limits,
     live_output::LiveOutput,
-    slot::{Launcher, probe_pid_namespace},
+    process::probe_pid_namespace,
 };
 use crate::{
     agent::Array,
-    artifacts::blocking,
     identity::IdentityError,
     keyed_locks::KeyedLocks,
     launcher::{NOBODY, nobody},
@@ -25,29 +22,20 @@ use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown},
-    path::{Path, PathBuf},
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
 };
-use tokio::{
-    runtime::Handle,
-    sync::{OwnedSemaphorePermit, Semaphore},
-};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The limit in MiB on task outputs that are waiting to be uploaded. Tasks wait while it is
 /// exceeded (backpressure).
 const PENDING_OUTPUT_MIB_MAX: u32 = 4_096;
 /// The name prefix of the container runtime's directories, which exist even when no task runs.
 pub(super) const RUNTIME_DIR_PREFIX: char = 'r';
-/// How long an idle launcher is kept for the next lease.
-const IDLE_LAUNCHER_TTL: Duration = Duration::from_secs(10);
-
-/// The UID and GID that own a program's files, or `None` if the worker's own user does.
-pub(super) type Owner = Option<(u32, u32)>;
 
 /// The directory in which programs run, and the resources that they share.
 #[derive(Debug, Clone)]
@@ -70,27 +58,14 @@ pub(crate) struct Workspace {
     /// Whether launchers can have their own PID namespace, once that has been probed.
     has_pid_namespaces: Arc<OnceLock<bool>>,
     next_dir_number: Arc<AtomicU64>,
-    idle: Arc<Mutex<Vec<IdleLauncher>>>,
+
     /// The machine's memory in bytes.
     ram_bytes: u64,
     /// The free memory in MiB for tasks that declare how much they need.
     memory: Arc<Semaphore>,
     limits: Limits,
-    /// The shared inputs of the most recently started array job, while a lease holds them.
-    pub(super) inputs: Arc<Mutex<Option<LatestInputs>>>,
-    /// The prepared bundles of the jobs that run here.
-    pub(super) prepared_jobs: Arc<KeyedLocks<[u8; 20], Option<Arc<PreparedJob>>>>,
     /// Locks for the Python environments being built, keyed by their future symlink.
     pub(super) environments: Arc<KeyedLocks<PathBuf, ()>>,
-}
-
-/// An idle launcher. It is reused only for the same account, since programs could have changed its
-/// directory.
-#[derive(Debug)]
-struct IdleLauncher {
-    owner: [u8; 20],
-    since: Instant,
-    launcher: Launcher,
 }
 
 impl Workspace {
@@ -122,8 +97,7 @@ impl Workspace {
             CorePool::new(cores.max(1)),
             Arc::new(Semaphore::new(PENDING_OUTPUT_MIB_MAX as usize)),
         );
-        let (gpu_pool, next_dir_number, idle, inputs) =
-            (GpuPool::new(gpus), Arc::default(), Arc::default(), Arc::default());
+
         let free = resources
             .iter()
             .map(|(name, amount)| (name.clone(), Arc::new(Semaphore::new(*amount as usize))));
@@ -134,7 +108,7 @@ impl Workspace {
         Ok(Self {
             root,
             cores,
-            gpus: gpu_pool,
+            gpus: GpuPool::new(gpus),
             supply,
             free,
             task_limits,
@@ -143,13 +117,11 @@ impl Workspace {
             output_budget,
             as_nobody,
             has_pid_namespaces: Arc::default(),
-            next_dir_number,
-            idle,
+            next_dir_number: Arc::default(),
             ram_bytes,
             memory,
             limits,
-            inputs,
-            prepared_jobs: Arc::default(),
+
             environments: Arc::default(),
         })
     }
@@ -319,148 +291,16 @@ impl Workspace {
         self.as_nobody.then_some((NOBODY, NOBODY))
     }
 
-    /// Returns a launcher for this job and these GPUs: an idle one of the same account, or a new
-    /// one.
-    pub(super) async fn launcher(
-        &self,
-        array: &Array,
-        prepared: &PreparedJob,
-        gpus: &[u32],
-    ) -> io::Result<Launcher> {
-        let others: Vec<IdleLauncher>;
-        let found = {
-            let mut idle = self.idle();
-            // Stop the idle launchers of other accounts, whose cores are now needed, and any whose
-            // mounts hide more than a new launcher's would.
-            (*idle, others) = std::mem::take(&mut *idle)
-                .into_iter()
-                .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
-            let fits = idle
-                .iter()
-                .rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
-            fits.map(|at| idle.remove(at))
-        };
-        drop(others);
-        let mut launcher = match (found, &prepared.container) {
-            (Some(found), _) => found.launcher,
-            (None, Some(plan)) => {
-                Launcher::start_in_container(self, Arc::clone(plan), gpus).await?
-            }
-            (None, None) => {
-                let (workspace, guest) = (self.clone(), array.guest);
-                // The blocking task registers the launcher's channel with the caller's runtime.
-                blocking(move || Launcher::start(&workspace, guest)).await?
-            }
-        };
-        launcher.serve(array, prepared);
-        Ok(launcher)
-    }
-
-    /// Keeps an idle launcher for the next lease, for a limited time.
-    pub(super) fn park(&self, array: &Array, launcher: Launcher) {
-        self.idle().push(IdleLauncher { owner: array.owner, since: Instant::now(), launcher });
-        let workspace = self.clone();
-        tokio::spawn(async move {
-            tokio::time::sleep(IDLE_LAUNCHER_TTL).await;
-            workspace.idle().retain(|idle| idle.since.elapsed() < IDLE_LAUNCHER_TTL);
-        });
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<IdleLauncher>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Creates a directory owned by the user that programs run as.
     pub(super) fn create_dir(&self) -> io::Result<OwnedDir> {
-        self.create_task_dir(self.fresh_path('t'), self.owner(), &Inputs::default(), 0, None)
-    }
-
-    /// Creates a task's directory with its inputs and its checkpoint. It is populated elsewhere and
-    /// then moved to `path`, because a program could change the parent directory and redirect the
-    /// writes.
-    pub(super) fn create_task_dir(
-        &self,
-        path: PathBuf,
-        owner: Owner,
-        inputs: &Inputs,
-        index: u64,
-        checkpoint: Option<&PendingCheckpoint>,
-    ) -> io::Result<OwnedDir> {
-        // The guard removes the directory if a later step fails.
-        let mut dir = OwnedDir(self.fresh_path('f'));
+        let dir = OwnedDir(self.fresh_path('t'));
         fs::create_dir(&dir.0)?;
-        // Inputs may be symlinks. Create all directories before any of them exists, so that nothing
-        // is written through one.
-        for (name, source) in inputs.for_task(index) {
-            let name = if source.is_some() { name.parent().unwrap_or(Path::new("")) } else { name };
-            create_dirs(&dir.0, name, owner)?;
-        }
-        if let Some(checkpoint) = checkpoint {
-            checkpoint.install(&dir.0, owner)?;
-        }
-        for (name, source) in inputs.for_task(index) {
-            let Some(source) = source else { continue };
-            // Use a hard link, because the program's user may be unable to traverse the source's
-            // parent directories.
-            match fs::hard_link(source, dir.0.join(name)) {
-                // A restored checkpoint is newer than an input of the same name.
-                Err(error)
-                    if error.kind() == io::ErrorKind::AlreadyExists
-                        && checkpoint.is_some_and(PendingCheckpoint::resumes) => {}
-                linked => linked?,
-            }
-        }
-        set_owner(&dir.0, owner)?;
-        fs::rename(&dir.0, &path)?;
-        dir.0 = path;
+        set_owner(&dir.0, self.owner())?;
         Ok(dir)
     }
-}
-
-pub(super) fn set_owner(path: &Path, owner: Owner) -> io::Result<()> {
-    owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
-}
-
-/// Creates the missing components of a directory path, under a root that no program can reach yet.
-pub(super) fn create_dirs(root: &Path, dirs: &Path, owner: Owner) -> io::Result<()> {
-    let mut at = root.to_owned();
-    for name in dirs {
-        at.push(name);
-        if !at.is_dir() {
-            fs::create_dir(&at)?;
-            set_owner(&at, owner)?;
-        }
-    }
-    Ok(())
 }
 
 /// Converts bytes to MiB, the unit of the memory semaphores, rounding up.
 fn mib(bytes: u64) -> u32 {
     u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
-}
-
-/// A task's directory, which is removed recursively when this is dropped.
-#[derive(Debug)]
-pub(super) struct OwnedDir(pub(super) PathBuf);
-
-impl Drop for OwnedDir {
-    fn drop(&mut self) {
-        // Most directories are empty, and some have been renamed.
-        if fs::remove_dir(&self.0).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
-        {
-            return;
-        }
-        let dir = std::mem::take(&mut self.0);
-        let empty = move || {
-            if let Err(error) = remove(&dir) {
-                tracing::warn!(%error, folder = %dir.display(), "failed to remove a task's \
-                    directory");
-            }
-        };
-        // Removing a program's files may take long, so do it off the async thread.
-        match Handle::try_current() {
-            Ok(runtime) => drop(runtime.spawn_blocking(empty)),
-            Err(_) => empty(),
-        }
-    }
 }

@@ -3,7 +3,7 @@
 //! ledger.
 
 use super::trainer::ModelHandle;
-use crate::{agent::TrainingState, run::Failure};
+use crate::{agent::TrainingState, run::failure::Failure};
 use matrixai_language::rounds::{
     checkpoint::{DeltaSum, LanguageCheckpoint},
     delta::{self, BadDelta},

@@ -6,7 +6,7 @@ use crate::{
     artifacts::blocking,
     compute::micros,
     hardware,
-    run::{Failure, Job},
+    run::{failure::Failure, job::Job},
     throttle::Pacer,
 };
 use matrixai_language::{

@@ -4,13 +4,14 @@
 //! before its program starts. Their paths come from another machine and are validated, so nothing
 //! is written outside that directory.
 
-use super::{
-    super::workspace::{OwnedDir, Owner, create_dirs, set_owner},
-    storing::StoredCheckpoint,
-};
+use super::storing::StoredCheckpoint;
 use crate::{
     artifacts::blocking,
-    run::{Failure, Job},
+    run::{
+        array::dirs::{OwnedDir, Owner, create_dirs, set_owner},
+        failure::Failure,
+        job::Job,
+    },
 };
 use futures::{StreamExt as _, stream};
 use matrixai_proto::{bounded, v1::Checkpoint};

@@ -2,14 +2,13 @@
 //! coordinators, and records the manifest in the ledger.
 
 use super::{
-    CheckpointLease,
     chunking::{LinkedFiles, Part, manifest},
+    lease::{CheckpointLease, lock},
     listing::Listing,
-    lock,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    run::array::workspace::OwnedDir,
+    run::array::dirs::OwnedDir,
     submit::{self, SubmitError},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};

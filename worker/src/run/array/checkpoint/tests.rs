@@ -5,7 +5,7 @@ use super::{
     listing::{self, Listing},
     restoring::{Writer, position, read},
 };
-use crate::run::array::workspace::OwnedDir;
+use crate::run::array::dirs::OwnedDir;
 use matrixai_proto::v1::{Checkpoint, CheckpointFile, CheckpointPart};
 use matrixai_protocol::{
     checkpoint::{self, FILES_MAX, HEAD_BYTES, Origin},

@@ -1,15 +1,14 @@
 //! Polls a task's checkpoint directory while the task runs, and uploads each complete checkpoint.
 
 use super::{
-    CheckpointLease,
     completeness::{Completeness, ProgramExit, Scan},
+    lease::{CheckpointLease, lock},
     listing::{self, Listing},
-    lock,
     storing::{
         CheckpointUpload, SENT_PARTS_TTL_MS, Sent, SentParts, StoredCheckpoint, UploadError,
     },
 };
-use crate::{artifacts::blocking, run::array::workspace::OwnedDir, submit};
+use crate::{artifacts::blocking, run::array::dirs::OwnedDir, submit};
 use matrixai_proto::v1::{SaveCheckpoint, command::Kind};
 use matrixai_protocol::checkpoint::INTERVAL_MS_MIN;
 use std::{

@@ -7,23 +7,24 @@
 //! packages share one environment. If a package is installed from the job's files, the hash also
 //! covers those files.
 
-use super::{
-    super::{
-        super::{Failure, Job},
-        bundle::PrepareError,
-        inputs::Inputs,
-        outcome::succeeded,
-        outputs::FinishedTask,
-        slot::{Launcher, LauncherResponse},
-        workspace::OwnedDir,
-    },
-    ContainerPlan,
-};
+use super::plan::ContainerPlan;
 use crate::{
     artifacts::blocking,
     launcher::{
         self,
         wire::{JobSetup, LaunchRequest},
+    },
+    run::{
+        array::{
+            dirs::OwnedDir,
+            inputs::Inputs,
+            outcome::succeeded,
+            outputs::FinishedTask,
+            prepare_error::PrepareError,
+            slot::{Launcher, LauncherResponse},
+        },
+        failure::Failure,
+        job::Job,
     },
 };
 use matrixai_container::{Bind, RESERVED_DIR, architecture, remove};

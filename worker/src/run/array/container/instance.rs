@@ -1,16 +1,17 @@
 //! The worker's side of one container: its directories, its shim process, and the shim's log.
 
 use super::{
-    super::{
-        limits::LAUNCHER_BYTES,
-        workspace::{OwnedDir, Owner, Workspace, set_owner},
-    },
-    BLOCKED_NETWORKS_FILE, ContainerPlan,
-    plan::variables,
+    plan::{ContainerPlan, variables},
+    resources::BLOCKED_NETWORKS_FILE,
 };
 use crate::{
     hardware,
     launcher::{self, CONTAINED, IN_ENGINE, WORK_UPPER_DIR, wire::JobSetup},
+    run::array::{
+        dirs::{OwnedDir, Owner, set_owner},
+        limits::LAUNCHER_BYTES,
+        workspace::Workspace,
+    },
 };
 use matrixai_container::{
     Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, RESERVED_DIR,

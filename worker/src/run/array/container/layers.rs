@@ -1,15 +1,20 @@
 //! Downloads an image's layers and unpacks them while they stream in. Registry layers go into the
 //! cache that all jobs share, and layers uploaded with a job go into its account's private cache.
 
-use super::{
-    super::{
-        super::{Failure, Job, tenants::Tenant},
-        bundle::PrepareError,
-        pack::{CONCURRENT_DOWNLOADS, hash_of},
+use super::resources::ContainerResources;
+use crate::{
+    artifacts::blocking,
+    cancel::Cancel,
+    run::{
+        array::{
+            pack::{CONCURRENT_DOWNLOADS, hash_of},
+            prepare_error::PrepareError,
+        },
+        failure::Failure,
+        job::Job,
+        tenants::Tenant,
     },
-    ContainerResources,
 };
-use crate::{artifacts::blocking, cancel::Cancel};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_container::{CachedLayer, Engine, IdMap};
 use matrixai_images::{Digest, Repository, RetrySleep, is_transient};

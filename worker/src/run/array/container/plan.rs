@@ -1,22 +1,13 @@
 //! The configuration that all containers of one job share.
 
-use super::{
-    super::{
-        super::{Failure, Job, tenants::Tenant},
-        bundle::PrepareError,
-        pack::{self, Unpacked},
-        workspace::Owner,
-    },
-    ContainerHost, ContainerResources, environment, layers,
+use super::resources::ContainerResources;
+use crate::run::{
+    array::{dirs::Owner, pack::Unpacked},
+    failure::Failure,
+    tenants::Tenant,
 };
-use crate::{agent::Array, artifacts::blocking};
-use matrixai_container::{
-    Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, LayerStack, Networking, RESERVED_DIR,
-    disk_usage, remove,
-};
-use matrixai_proto::v1::{self, Variable};
-use matrixai_protocol::array::DISK_GIB;
-use rustix::io::Errno;
+use matrixai_container::{Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, Networking};
+use matrixai_proto::v1::Variable;
 use std::{
     fs::{self, Permissions},
     io,
@@ -61,48 +52,6 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) has_run: Arc<AtomicBool>,
 }
 
-impl ContainerHost {
-    /// Downloads a job's layers and files, and returns its plan and the number of layer bytes
-    /// downloaded. `has_files` says whether tasks have input or output files.
-    pub(in crate::run::array) async fn plan(
-        &self,
-        job: &Job,
-        array: &Array,
-        container: &v1::Container,
-        has_files: bool,
-        files: Option<v1::Pack>,
-    ) -> Result<(ContainerPlan, u64), PrepareError> {
-        let resources = self.resources_for(container).map_err(Failure::CannotStart)?;
-        let (mut plan, mut fetched) = (ContainerPlan::bare(resources), 0);
-        plan.tenant.clone_from(&job.tenant);
-        if let Some(image) = &container.image {
-            let as_root = matches!(image.user.split(':').next(), Some("" | "0" | "root"));
-            plan.ids = resources.ids().map(as_root, resources.jobs.fetch_add(1, Ordering::Relaxed));
-            (plan.layers, fetched) =
-                layers::fetch(job, resources, image, plan.ids).await.map_err(blame_disk)?;
-            let has_files =
-                has_files || array.program.each_of.is_some() || !array.program.files_of.is_empty();
-            let (job, image) = (job.clone(), image.clone());
-            plan = blocking(move || plan.with_image(&job, &image, has_files)).await?;
-        } else if resources.runtime.engine.is_some() {
-            let reason =
-                "this machine runs containers with Docker or Podman, which need an --image";
-            return Err(Failure::CannotStart(reason.to_owned()).into());
-        }
-        plan.files = pack::unpack(job, files, pack::FileAccess::Overlaid(plan.owner())).await?;
-        plan.networking = match (array.spec.gang, container.internet) {
-            (true, _) => Networking::Host,
-            (false, true) => plan.internet(),
-            (false, false) => Networking::None,
-        };
-        plan.memory_bytes = array.spec.memory_bytes;
-        if let Some(gib) = array.spec.form.resources.get(DISK_GIB) {
-            plan.disk_bytes = u64::from(*gib) << 30;
-        }
-        Ok((plan, fetched))
-    }
-}
-
 impl ContainerPlan {
     /// Returns a minimal plan: root in the host's system directories, with no files and no network.
     pub(super) fn bare(resources: &Arc<ContainerResources>) -> Self {
@@ -142,88 +91,6 @@ impl ContainerPlan {
         } else {
             Failure::CannotStart(reason)
         }
-    }
-
-    /// Applies the image's user, working directory and environment. This call blocks.
-    fn with_image(
-        mut self,
-        job: &Job,
-        image: &v1::Image,
-        has_files: bool,
-    ) -> Result<Self, PrepareError> {
-        if let Some(engine) = &self.resources.runtime.engine {
-            self.engine_image = layers::load_into_engine(job, &self.resources, engine, image)?;
-        }
-        let dirs = self.layer_dirs();
-        self.user = LayerStack(&dirs).user(&image.user).map_err(PrepareError::Tasks)?;
-        self.set("HOME", &self.user.home.clone());
-        self.env.extend(variables(&image.env));
-        let names: Vec<&str> =
-            image.working_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-        if names.contains(&"..")
-            || names
-                .first()
-                .is_some_and(|first| ["proc", "sys", "dev", &RESERVED_DIR[1..]].contains(first))
-        {
-            return Err(PrepareError::Tasks(format!(
-                "{} cannot be a working directory",
-                image.working_dir
-            )));
-        }
-        if names.is_empty() {
-            // Start in `/` as Docker does, unless the job has files and the entrypoint does not use
-            // a path relative to `/`.
-            let in_root = |word: &String| {
-                !word.starts_with(['/', '-'])
-                    && word.contains(['/', '.'])
-                    && LayerStack(&dirs).contains(word)
-            };
-            if !has_files || image.entrypoint.iter().any(in_root) {
-                "/".clone_into(&mut self.start_dir);
-            }
-        } else {
-            self.working_dir = format!("/{}", names.join("/"));
-            self.start_dir.clone_from(&self.working_dir);
-        }
-        Ok(self)
-    }
-
-    /// Adds the job's Python environment, building it if necessary, and its account's cache
-    /// directory.
-    pub(in crate::run::array) async fn completed(
-        mut self,
-        job: &Job,
-        container: &v1::Container,
-    ) -> Result<Arc<Self>, PrepareError> {
-        if let Some(wanted) = &container.environment {
-            self = environment::provide(job, self, container.image.as_ref(), wanted).await?;
-        }
-        let before = self.clone();
-        Ok(Arc::new(
-            blocking(move || self.with_cache()).await.map_err(|error| before.failure(&error))?,
-        ))
-    }
-
-    /// Mounts the account's cache directory, emptying it first if it exceeds its quota. This call
-    /// blocks.
-    fn with_cache(mut self) -> io::Result<Self> {
-        // Use one cache per UID, because a user cannot write to directories that another user
-        // created.
-        let (name, target) = (format!("cache-{}", self.user.uid), format!("{RESERVED_DIR}/cache"));
-        let (dir, bytes) = (self.tenant_dir()?.join(name), self.resources.settings.cache_bytes_max);
-        if disk_usage(&dir) > bytes {
-            remove(&dir)?;
-        }
-        let complaint = format!("its cache has more than {} MiB and will be emptied", bytes >> 20);
-        self.share(&dir, &target, complaint)?;
-        self.set("MATRIXAI_CACHE", &target);
-        for (name, within) in [("HF_HOME", "huggingface"), ("TORCH_HOME", "torch")] {
-            // Keep the image's own setting, because the image may ship models there.
-            if self.variable(name).is_none() {
-                self.set(name, &format!("{target}/{within}"));
-            }
-        }
-        Ok(self)
     }
 
     /// Mounts a writable directory that outlives tasks, with a quota.
@@ -278,27 +145,6 @@ impl ContainerPlan {
     }
 }
 
-/// Attributes a layer failure to the machine if its disk is full or faulty. Unpacking errors are
-/// matched as text, since they may come from another process.
-fn blame_disk(failure: PrepareError) -> PrepareError {
-    let disk_errors = [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS]
-        .map(|errno| io::Error::from(errno).to_string());
-    match failure {
-        // Drop the rest of the message, which names the image and its files and must not reach the
-        // public ledger.
-        PrepareError::Tasks(reason) => {
-            match disk_errors.iter().find(|error| reason.ends_with(*error)) {
-                Some(error) => Failure::CannotStart(format!(
-                    "the job's image cannot be stored on this machine: {error}"
-                ))
-                .into(),
-                None => PrepareError::Tasks(reason),
-            }
-        }
-        lease @ PrepareError::Lease(_) => lease,
-    }
-}
-
 /// Parses `NAME=VALUE` strings, skipping invalid ones.
 pub(super) fn variables(parameters: &[String]) -> impl Iterator<Item = Variable> {
     let pairs = parameters
@@ -308,21 +154,4 @@ pub(super) fn variables(parameters: &[String]) -> impl Iterator<Item = Variable>
     pairs
         .filter(|(name, _)| !name.is_empty())
         .map(|(name, value)| Variable { name: name.to_owned(), value: value.to_owned() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_full_disk_is_the_machines_fault_and_a_malformed_layer_is_the_jobs() {
-        let full = format!("image private: at \"a\", {}", io::Error::from(Errno::NOSPC));
-        assert!(
-            matches!(blame_disk(PrepareError::Tasks(full)), PrepareError::Lease(Failure::CannotStart(reason)) if !reason.contains("private"))
-        );
-        assert!(matches!(
-            blame_disk(PrepareError::Tasks("it is not a valid tar archive".to_owned())),
-            PrepareError::Tasks(_)
-        ));
-    }
 }

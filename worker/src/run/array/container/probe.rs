@@ -2,14 +2,16 @@
 //! no job's program and sends no packet: it ends as soon as the container's init process reports
 //! that it could start tasks.
 
-use super::{
-    super::{
+use super::{plan::ContainerPlan, resources::ContainerResources};
+use crate::{
+    artifacts::blocking,
+    config::Programs,
+    run::array::{
+        dirs::OwnedDir,
         slot::Launcher,
-        workspace::{OwnedDir, RUNTIME_DIR_PREFIX, Workspace},
+        workspace::{RUNTIME_DIR_PREFIX, Workspace},
     },
-    ContainerPlan, ContainerResources,
 };
-use crate::{artifacts::blocking, config::Programs};
 use matrixai_container::{
     HostIds, RESERVED_DIR, remedy_for_containers, remedy_for_internet, sample_layer,
 };

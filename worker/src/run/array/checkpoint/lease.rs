@@ -1,0 +1,28 @@
+//! The checkpoint state that a lease's tasks and their watchers share.
+
+use crate::run::job::Job;
+use matrixai_protocol::Hash;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// The shared checkpoint state of one lease.
+#[derive(Debug)]
+pub(super) struct CheckpointLease {
+    pub(super) job: Job,
+    pub(super) array: [u8; 20],
+    pub(super) attempt: u32,
+    /// The checkpoint directory, relative to each task's directory.
+    pub(super) dir: String,
+    /// Whether the job is a gang, whose tasks all run at the same time.
+    pub(super) gang: bool,
+    /// Whether this lease uploads checkpoints. A speculative copy normally does not.
+    pub(super) stores: bool,
+    /// The manifest of each task's latest checkpoint.
+    pub(super) newest: Mutex<BTreeMap<u64, Hash>>,
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

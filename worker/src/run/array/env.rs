@@ -1,0 +1,37 @@
+//! The state that array leases share and that other runners do not need. It is separate from
+//! `RunnerEnv` because the types here are built on `Job`, which contains the `RunnerEnv`.
+
+use super::{
+    container::ContainerHost, inputs::LatestInputs, launcher_pool::LauncherPool,
+    prepared::PreparedJob,
+};
+use crate::keyed_locks::KeyedLocks;
+use std::{fmt, sync::Arc};
+
+/// The container runtime and the caches that outlive an array lease.
+pub(crate) struct ArrayEnv {
+    /// The container runtime, and the accounts whose programs may run here.
+    pub(crate) containers: Arc<ContainerHost>,
+    pub(super) launchers: LauncherPool,
+    pub(super) inputs: LatestInputs,
+    /// The prepared bundles of the jobs that run here, by job ID.
+    pub(super) prepared_jobs: Arc<KeyedLocks<[u8; 20], Option<Arc<PreparedJob>>>>,
+}
+
+impl ArrayEnv {
+    pub(crate) fn new(containers: Arc<ContainerHost>) -> Self {
+        Self {
+            containers,
+            launchers: LauncherPool::default(),
+            inputs: LatestInputs::default(),
+            prepared_jobs: Arc::default(),
+        }
+    }
+}
+
+// The fields are omitted because prepared jobs contain secrets.
+impl fmt::Debug for ArrayEnv {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ArrayEnv").finish_non_exhaustive()
+    }
+}

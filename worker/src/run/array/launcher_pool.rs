@@ -1,0 +1,82 @@
+//! Keeps idle launchers for a short time, so that the next lease of the same account need not start
+//! new ones.
+
+use super::{prepared::PreparedJob, slot::Launcher, workspace::Workspace};
+use crate::{agent::Array, artifacts::blocking};
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// How long an idle launcher is kept for the next lease.
+const IDLE_LAUNCHER_TTL: Duration = Duration::from_secs(10);
+
+/// An idle launcher. It is reused only for the same account, since programs could have changed its
+/// directory.
+#[derive(Debug)]
+struct IdleLauncher {
+    owner: [u8; 20],
+    since: Instant,
+    launcher: Launcher,
+}
+
+/// The idle launchers of this machine.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LauncherPool {
+    idle: Arc<Mutex<Vec<IdleLauncher>>>,
+}
+
+impl LauncherPool {
+    /// Returns a launcher for this job and these GPUs: an idle one of the same account, or a new
+    /// one.
+    pub(super) async fn take(
+        &self,
+        workspace: &Workspace,
+        array: &Array,
+        prepared: &PreparedJob,
+        gpus: &[u32],
+    ) -> io::Result<Launcher> {
+        let others: Vec<IdleLauncher>;
+        let found = {
+            let mut idle = self.idle();
+            // Stop the idle launchers of other accounts, whose cores are now needed, and any whose
+            // mounts hide more than a new launcher's would.
+            (*idle, others) = std::mem::take(&mut *idle)
+                .into_iter()
+                .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
+            let fits = idle
+                .iter()
+                .rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
+            fits.map(|at| idle.remove(at))
+        };
+        drop(others);
+        let mut launcher = match (found, &prepared.container) {
+            (Some(found), _) => found.launcher,
+            (None, Some(plan)) => {
+                Launcher::start_in_container(workspace, Arc::clone(plan), gpus).await?
+            }
+            (None, None) => {
+                let (workspace, guest) = (workspace.clone(), array.guest);
+                // The blocking task registers the launcher's channel with the caller's runtime.
+                blocking(move || Launcher::start(&workspace, guest)).await?
+            }
+        };
+        launcher.serve(array, prepared);
+        Ok(launcher)
+    }
+
+    /// Keeps an idle launcher for the next lease, for a limited time.
+    pub(super) fn park(&self, array: &Array, launcher: Launcher) {
+        self.idle().push(IdleLauncher { owner: array.owner, since: Instant::now(), launcher });
+        let pool = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(IDLE_LAUNCHER_TTL).await;
+            pool.idle().retain(|idle| idle.since.elapsed() < IDLE_LAUNCHER_TTL);
+        });
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleLauncher>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

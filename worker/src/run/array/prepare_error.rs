@@ -1,0 +1,26 @@
+//! The error type for preparing a job, which distinguishes a fault of the lease from a fault of the
+//! job.
+
+use crate::run::failure::Failure;
+use std::io;
+
+/// An error in preparing a job.
+#[derive(Debug)]
+pub(super) enum PrepareError {
+    /// The lease fails, and another lease may try again.
+    Lease(Failure),
+    /// The job itself is at fault, so its tasks fail. The reason becomes `PreparedJob::obstacle`.
+    Tasks(String),
+}
+
+impl From<Failure> for PrepareError {
+    fn from(failure: Failure) -> Self {
+        Self::Lease(failure)
+    }
+}
+
+impl From<io::Error> for PrepareError {
+    fn from(error: io::Error) -> Self {
+        Self::Tasks(error.to_string())
+    }
+}

@@ -1,0 +1,52 @@
+//! The reasons why a runner cannot complete its assignment.
+
+use crate::{artifacts::ArtifactError, compute::Stopped};
+use matrixai_protocol::Hash;
+use std::fmt;
+
+/// The reason why an assignment could not be completed.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Stopped,
+    /// The input is invalid, which is the job's fault.
+    BadData(String),
+    /// Another member of a language model training job reported a false delta, given by its virtual
+    /// worker and hash.
+    FalseDelta(u32, Hash),
+    /// An artifact could not be downloaded.
+    LostInput(ArtifactError),
+    /// An error that is this machine's fault.
+    Internal(String),
+    /// A container or a launcher did not start through this machine's fault, before any code of the
+    /// job had run here.
+    CannotStart(String),
+    /// The lease started before this worker did, so a previous worker was interrupted while running
+    /// it.
+    Crashed,
+    /// An array job's program failed on this machine, where none of its tasks has succeeded.
+    Program(String),
+}
+
+impl Failure {
+    pub(super) fn bad_data(reason: impl fmt::Display) -> Self {
+        Self::BadData(reason.to_string())
+    }
+
+    pub(super) fn from_download(error: ArtifactError) -> Self {
+        match error {
+            ArtifactError::TooLarge { .. } => Self::bad_data(error),
+            ArtifactError::Disk(error) => Self::internal(error),
+            error => Self::LostInput(error),
+        }
+    }
+
+    pub(super) fn internal(reason: impl fmt::Display) -> Self {
+        Self::Internal(reason.to_string())
+    }
+}
+
+impl From<Stopped> for Failure {
+    fn from(Stopped: Stopped) -> Self {
+        Self::Stopped
+    }
+}

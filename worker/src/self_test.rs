@@ -1,0 +1,42 @@
+//! Selects the drilling kernels at startup by running their known-answer tests.
+
+use crate::hardware;
+use matrixai_kernels::{KernelDispatcher, gpu::Gpus};
+use matrixai_protocol::drilling::Kernel;
+use std::sync::Arc;
+
+/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because
+/// training jobs are split by its speed and are computed on the CPU.
+const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
+
+/// Runs the known-answer tests of all kernels for every implementation available on this machine,
+/// on all cores, and logs the implementations that fail.
+pub(crate) fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
+    for gpu in gpus.all() {
+        tracing::info!(%gpu, "found a GPU");
+        for trial in gpu.self_tests().iter().filter(|trial| !trial.passed) {
+            let (kernel, path) = (trial.kernel, trial.path.name());
+            tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and \
+                will not be used for that kernel");
+        }
+    }
+    let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
+        tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
+    });
+    for trial in chosen.self_tests().iter().filter(|trial| !trial.passed) {
+        tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed \
+            its known-answer test on this machine and will not be used");
+    }
+    for kernel in Kernel::BUILT_IN {
+        match chosen.path(kernel) {
+            Some(path) => {
+                tracing::info!(%kernel, path, "selected the implementation of a drilling kernel")
+            }
+            None => {
+                tracing::error!(%kernel, "every implementation of this kernel failed its \
+                    known-answer test; the kernel is disabled")
+            }
+        }
+    }
+    chosen
+}
