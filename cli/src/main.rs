@@ -1,7 +1,6 @@
 //! The `matrixai` binary: runs coordinators, workers and all client subcommands.
 
 mod args;
-mod arrayfile;
 mod commands;
 mod confirm;
 mod error;

@@ -6,6 +6,7 @@ use matrixai_client::{
     Client, Notice, Observer, Result, TransferDirection, TransferObserver, format::short_id,
 };
 use matrixai_transport::Dialer;
+use std::sync::Arc;
 
 /// The minimum size for showing a progress bar. Smaller transfers end before one could be read.
 const BAR_BYTES_MIN: u64 = 32 << 20;
@@ -23,6 +24,11 @@ pub(crate) async fn connect(addresses: &[String], dialer: Dialer) -> Result<Clie
     Client::builder(addresses).dialer(dialer).observer(Terminal).connect().await
 }
 
+/// Returns the terminal as a shared observer, for work that is done before a client exists.
+pub(crate) fn observer() -> Arc<dyn Observer> {
+    Arc::new(Terminal)
+}
+
 impl Observer for Terminal {
     fn notice(&self, notice: Notice) {
         match &notice {
@@ -31,6 +37,7 @@ impl Observer for Terminal {
                  {}` follows the job again.",
                 short_id(job)
             )),
+            Notice::PathsNotSent(_) => output::note(&output::one_line(&notice.to_string())),
             _ => output::note(&notice.to_string()),
         }
     }

@@ -38,7 +38,7 @@ mod session;
 mod shell;
 mod shutdown;
 mod submit;
-pub mod symlinks;
+
 #[cfg(test)]
 mod tests;
 mod text;

@@ -21,9 +21,36 @@ pub fn system_name(id: &[u8]) -> Option<&str> {
     std::str::from_utf8(name).ok().filter(|_| spelt)
 }
 
+/// Formats the numbers of directory entries, as in `3 files, 1 link, 2 empty folders`.
+pub fn entries(files: u64, links: u64, empty_directories: u64) -> String {
+    let mut parts = vec![count(files, "file")];
+    parts.extend((links > 0).then(|| count(links, "link")));
+    parts.extend((empty_directories > 0).then(|| count(empty_directories, "empty folder")));
+    parts.join(", ")
+}
+
+/// Formats a size with a binary prefix, as in `512 B` or `1.50 MiB`.
+pub fn bytes(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    match bytes.checked_ilog(1_024).unwrap_or(0) {
+        0 => format!("{bytes} B"),
+        power => {
+            format!("{:.2} {}", bytes as f64 / 1_024_u64.pow(power) as f64, UNITS[power as usize])
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_have_binary_prefixes() {
+        assert_eq!(
+            [0, 1_023, 1_024, 3 << 19, u64::MAX].map(bytes),
+            ["0 B", "1023 B", "1.00 KiB", "1.50 MiB", "16.00 EiB"]
+        );
+    }
 
     #[test]
     fn counts_are_pluralised() {

@@ -1,6 +1,7 @@
 //! The client library of MatrixAI: connecting to a cluster, signing commands, transferring
 //! artifacts and following jobs.
 
+pub mod array;
 mod cache;
 mod client;
 pub mod convert;
@@ -23,5 +24,5 @@ pub mod transfer;
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};
 pub use error::{Error, ErrorKind, Result};
 pub use matrixai_proto::{envelope::Signer, v1};
-pub use observer::{Notice, Observer, Silent, TransferDirection, TransferObserver};
+pub use observer::{Notice, Observer, OmittedGroup, Silent, TransferDirection, TransferObserver};
 pub use state::JobState;

@@ -73,6 +73,39 @@ pub enum Notice {
     },
     /// An acknowledgement was saved, but a third party cannot verify that a coordinator signed it.
     AcknowledgementUnprovable,
+    /// The project directory will be uploaded with a job.
+    ProjectDirectory {
+        /// The number of regular files.
+        files: u64,
+        /// The number of symlinks.
+        links: u64,
+        /// The number of empty directories.
+        empty_directories: u64,
+        /// The total size of the files, in bytes.
+        bytes: u64,
+    },
+    /// Some paths of a directory will not be uploaded.
+    PathsNotSent(OmittedGroup),
+    /// A request to an image registry failed, and will be repeated.
+    RegistryRetry {
+        /// The time until the next attempt.
+        delay: Duration,
+        /// The error of the failed attempt.
+        last_error: String,
+    },
+    /// Only the beginning of a task's standard output or standard error was saved.
+    OutputTruncated {
+        /// The index of the task.
+        task: u64,
+        /// The number of bytes that were saved.
+        saved: u64,
+        /// The number of bytes that the task wrote.
+        written: u64,
+        /// The reason that the task's machine gives.
+        reason: String,
+    },
+    /// A job whose standard input was a pipe will be rerun with an empty one.
+    StdinNotStored,
     /// A file of the project directory was not uploaded, because it could no longer be opened.
     FileSkipped {
         /// The path relative to the tasks' working directory.
@@ -103,7 +136,50 @@ impl fmt::Display for Notice {
                 "the acknowledgement is signed by a key that is not listed in the genesis or in \
                  any handover",
             ),
+            Self::ProjectDirectory { files, links, empty_directories, bytes } => write!(
+                f,
+                "uploading the project directory: {}, {}",
+                crate::format::entries(*files, *links, *empty_directories),
+                crate::format::bytes(*bytes)
+            ),
+            Self::PathsNotSent(group) => write!(f, "not sent: {group}"),
+            Self::RegistryRetry { delay, last_error } => write!(
+                f,
+                "Retrying the registry in {:.1} \
+                s ({last_error}).",
+                delay.as_secs_f64()
+            ),
+            Self::OutputTruncated { task, saved, written, reason } => {
+                write!(f, "of task {task} only {saved} of {written} bytes were kept: {reason}")
+            }
+            Self::StdinNotStored => f.write_str(
+                "the standard input of this job was a pipe, and is \
+                not stored: the task now gets an empty one",
+            ),
             Self::FileSkipped { path, reason } => write!(f, "not sent: {path} ({reason})"),
         }
+    }
+}
+
+/// The paths that were left out for one reason. Paths and reasons may come from an untrusted
+/// machine, so they can contain control characters.
+#[derive(Debug, Clone, Default)]
+pub struct OmittedGroup {
+    /// The reason why the paths were left out.
+    pub reason: String,
+    /// The first 20 paths.
+    pub paths: Vec<String>,
+    /// The number of all paths.
+    pub count: usize,
+}
+
+/// Formats the group as in `a, b and 3 more (reason)`.
+impl fmt::Display for OmittedGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.paths.join(", "))?;
+        if self.count > self.paths.len() {
+            write!(f, " and {} more", self.count - self.paths.len())?;
+        }
+        write!(f, " ({})", self.reason)
     }
 }

@@ -8,17 +8,18 @@ mod upload_cache;
 
 pub use progress::TransferProgress;
 
-use crate::{Client, Error, Result, rpc::MESSAGE_BYTES_MAX};
+use crate::{Client, Error, Result};
 use attempts::Attempts;
 use matrixai_proto::{
+    artifacts::{self, Download, DownloadError},
     envelope::{self, Signer},
-    v1::{self, artifacts_client::ArtifactsClient, put_request::Part},
+    v1,
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, array::Vault};
 use progress::Progress;
 use prost::Message as _;
 use std::sync::Arc;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -158,10 +159,12 @@ impl Uploader<'_> {
         upload: Option<(&Arc<Vec<u8>>, &Progress)>,
     ) -> std::result::Result<(), PutError> {
         let Self { client, signer, readers } = *self;
-        let mut artifacts = ArtifactsClient::new(channel);
+
         let claim = client.read_claim(&hash).await.map_err(PutError::Local)?;
-        let stat = artifacts.stat(v1::StatRequest { sha256: hash.to_vec(), claim }).await;
-        let stat = stat.map_err(PutError::Status)?.into_inner();
+        let stat =
+            artifacts::stat(channel.clone(), v1::StatRequest { sha256: hash.to_vec(), claim })
+                .await;
+        let stat = stat.map_err(PutError::Status)?;
         let offset = if stat.complete { 0 } else { stat.received.min(size) };
         let bytes = match upload {
             // A signer who can already read the artifact sends only the header, which adds the new
@@ -191,17 +194,12 @@ impl Uploader<'_> {
             renews,
             ..Default::default()
         };
-        let chunks = (offset as usize..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
-            let chunk = bytes.get(at..bytes.len().min(at + CHUNK_BYTES)).unwrap_or_default();
-            progress.sent_to((at + chunk.len()) as u64);
-            v1::PutRequest { part: Some(Part::Data(chunk.to_vec())) }
-        });
-        let header = std::iter::once(v1::PutRequest { part: Some(Part::Header(header)) });
-        artifacts
-            .put(futures::stream::iter(header.chain(chunks)))
-            .await
-            .map(drop)
-            .map_err(PutError::Status)
+        artifacts::upload(channel, header, bytes, CHUNK_BYTES, move |offset| {
+            progress.sent_to(offset)
+        })
+        .await
+        .map(drop)
+        .map_err(PutError::Status)
     }
 }
 
@@ -212,96 +210,104 @@ impl Client {
     /// Fails if no coordinator holds the artifact, if the client's key may not read it, or if the
     /// cluster is unreachable.
     pub async fn download(&self, hash: &[u8]) -> Result<Vec<u8>> {
-        let mut download = Download::new(self, hash, 0);
+        let mut download =
+            FailoverDownload::new(self, hash, Download::new(hash, ARTIFACT_BYTES_MAX));
+        let mut bytes = Vec::new();
         loop {
-            let mut bytes = Vec::new();
-            while let Some(reply) = download.next_chunk().await? {
-                if download.offset > ARTIFACT_BYTES_MAX {
-                    let reason =
-                        format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
-                    return Err(Error::refused(reason));
+            match download.next_chunk().await? {
+                Received::Chunk(chunk) => bytes.extend(chunk),
+                Received::End => return Ok(bytes),
+                Received::WrongHash => {
+                    let reason = format!(
+                        "{} sent data that does not match the hash",
+                        download.attempts.coordinator()?.0
+                    );
+                    (download.inner, bytes) = (Download::new(hash, ARTIFACT_BYTES_MAX), Vec::new());
+                    download.attempts.failed(&Status::data_loss(reason)).await?;
                 }
-                bytes.extend_from_slice(&reply.data);
             }
-            if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
-                return Ok(bytes);
-            }
-            let reason = format!(
-                "{} sent data that does not match the hash",
-                download.attempts.coordinator()?.0
-            );
-            (download.stream, download.offset) = (None, 0);
-            download.attempts.failed(&Status::data_loss(reason)).await?;
         }
     }
 }
 
-/// A download of one artifact, with failover between coordinators. The caller verifies the hash.
-struct Download<'a> {
+/// A download of one artifact that moves to another coordinator when one fails.
+struct FailoverDownload<'a> {
     client: &'a Client,
     hash: &'a [u8],
-    offset: u64,
+    inner: Download,
     /// The highest offset so far. Fetching the same bytes a second time is not progress.
     reached: u64,
     attempts: Attempts<'a>,
-    stream: Option<Streaming<v1::GetReply>>,
 }
 
-impl<'a> Download<'a> {
-    fn new(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
+/// The next event of a download.
+enum Received {
+    Chunk(Vec<u8>),
+    End,
+    /// The download has ended, but its bytes are not the requested artifact.
+    WrongHash,
+}
+
+impl<'a> FailoverDownload<'a> {
+    fn new(client: &'a Client, hash: &'a [u8], inner: Download) -> Self {
         Self {
             client,
             hash,
-            offset,
-            reached: offset,
+            reached: inner.offset(),
+            inner,
             attempts: Attempts::new(client, "download"),
-            stream: None,
         }
     }
 
-    /// Returns the next chunk, which also carries the total size; `None` after the last.
-    async fn next_chunk(&mut self) -> Result<Option<v1::GetReply>> {
+    /// Starts at `offset`, for a caller that verifies the hash itself.
+    fn unverified(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
+        Self::new(client, hash, Download::new(hash, ARTIFACT_BYTES_MAX).unverified_from(offset))
+    }
+
+    async fn next_chunk(&mut self) -> Result<Received> {
         loop {
-            let status = match &mut self.stream {
-                Some(stream) => match stream.message().await {
-                    Ok(reply) => {
-                        self.offset += reply.as_ref().map_or(0, |reply| reply.data.len() as u64);
-                        if self.offset > self.reached {
-                            self.reached = self.offset;
-                            self.attempts.progressed();
-                        }
-                        return Ok(reply);
-                    }
-                    Err(status) => status,
-                },
-                None => {
-                    let artifacts = ArtifactsClient::new(self.attempts.coordinator()?.1);
-                    let claim = self.client.read_claim(self.hash).await?;
-                    let request =
-                        v1::GetRequest { sha256: self.hash.to_vec(), offset: self.offset, claim };
-                    match artifacts.max_decoding_message_size(MESSAGE_BYTES_MAX).get(request).await
-                    {
-                        Ok(stream) => {
-                            self.stream = Some(stream.into_inner());
-                            continue;
-                        }
-                        Err(status) => status,
-                    }
-                }
+            let mut connected = Ok(());
+            if !self.inner.is_connected() {
+                let channel = self.attempts.coordinator()?.1;
+                connected =
+                    self.inner.connect(channel, self.client.read_claim(self.hash).await?).await;
+            }
+            let received = match connected {
+                Ok(()) => self.inner.next_chunk().await,
+                Err(status) => Err(status.into()),
             };
-            match status.code() {
-                tonic::Code::PermissionDenied => return Err(self.client.denial(&status)),
-                tonic::Code::NotFound if self.attempts.is_last() => {
+            match received {
+                Ok(Some(chunk)) => {
+                    if self.inner.offset() > self.reached {
+                        self.reached = self.inner.offset();
+                        self.attempts.progressed();
+                    }
+                    return Ok(Received::Chunk(chunk));
+                }
+                Ok(None) => return Ok(Received::End),
+                Err(DownloadError::WrongHash) => return Ok(Received::WrongHash),
+                Err(DownloadError::TooLarge { .. }) => {
+                    let hash = hex::encode(self.hash);
                     return Err(Error::refused(format!(
-                        "no coordinator holds artifact {}",
-                        hex::encode(self.hash)
+                        "artifact {hash} exceeds the maximum artifact size"
                     )));
                 }
-                tonic::Code::Unauthenticated => self.client.invalidate_time(),
-                _ => {}
+                Err(DownloadError::Interrupted(status)) => self.fail_over(&status).await?,
             }
-            self.stream = None;
-            self.attempts.failed(&status).await?;
         }
+    }
+
+    /// Moves on to the next coordinator, unless the failure is final.
+    async fn fail_over(&mut self, status: &Status) -> Result<()> {
+        match status.code() {
+            tonic::Code::PermissionDenied => return Err(self.client.denial(status)),
+            tonic::Code::NotFound if self.attempts.is_last() => {
+                let hash = hex::encode(self.hash);
+                return Err(Error::refused(format!("no coordinator holds artifact {hash}")));
+            }
+            tonic::Code::Unauthenticated => self.client.invalidate_time(),
+            _ => {}
+        }
+        self.attempts.failed(status).await
     }
 }

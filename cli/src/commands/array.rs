@@ -2,32 +2,27 @@
 //! results.
 
 use super::{
-    CliContext, budget, bundle, checkpoint,
+    CliContext, checkpoint,
     ids::IdKind,
-    order::{self, in_minutes},
+    order,
     output_printer::OutputStream,
     outputs, plan,
     progress::{describe_end, watch_progress},
-    records::{display_index, record_json, records, succeeded},
-    waiting,
+    records::record_json,
+    run_options, waiting,
 };
 use crate::{
     args::{AppendArgs, RunArgs},
-    arrayfile::{
-        self, ArrayFile, Entrypoint, PreparedArray, RentalSpec,
-        lines::{self, LineLimit},
-    },
     confirm,
     output::{self, Format},
     stdin,
 };
 use matrixai_client::{
-    Client, Error, JobState, Result, duration,
+    Client, Error, JobState, Result,
+    array::{NewTasks, PreparedArray, bundle_hash, is_budget, succeeded, task_index},
+    duration,
     format::{count, short_id},
     money::wire_mai,
-    rpc::{LINKED_REFUSED, refusal},
-    text,
-    transfer::{Readers, Uploader},
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -36,204 +31,29 @@ use matrixai_proto::{
 use matrixai_protocol::array::Work;
 use matrixai_views as views;
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, path::Path};
-
-/// The name of the refusal for a job whose dependency has already ended in the wrong state.
-const JOB_CLOSED: &str = "job_closed";
-/// The fallback name of a job whose program yields no usable name.
-const UNNAMED: &str = "job";
-/// How long the order of an array job waits for machines, in minutes.
-const ORDER_WAIT_MINUTES: u64 = 24 * 60;
 
 /// Implements `job run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: RunArgs) -> Result<()> {
     let (wait, yes, no_stdin) = (args.wait, args.yes, args.no_stdin);
-    let arrays = vec![from_options(context, args, false).await?];
+    let arrays = vec![run_options::prepare(context, args, false).await?];
     submit_as(context, arrays, wait, yes, no_stdin).await
 }
 
-/// Builds the array job that the options of `run` describe. With `offers_stdin`, a single task
-/// receives this process's standard input.
-pub(super) async fn from_options(
-    context: &CliContext,
-    args: RunArgs,
-    offers_stdin: bool,
-) -> Result<PreparedArray> {
-    let does_something =
-        args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
-    if args.command.is_empty()
-        && !does_something
-        && std::env::args_os().next_back().is_some_and(|last| last == "--")
-    {
-        return Err(Error::usage("there is no program after --: is a shell variable empty?"));
-    }
-    if args.command.first().is_some_and(String::is_empty) {
-        return Err(Error::usage(
-            "the program's name is empty: put it after --, e.g. -- ./render {index}",
-        ));
-    }
-    let mut each_of = None;
-    if let Some(job) = &args.each_of {
-        each_of = resolve_job_ids(context, std::slice::from_ref(job)).await?.pop();
-    }
-    let (after, files_of) = (
-        resolve_job_ids(context, &args.after).await?,
-        resolve_job_ids(context, &args.files_of).await?,
-    );
-    let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
-    let name =
-        args.name.unwrap_or_else(|| default_name(args.command.first().map_or("", String::as_str)));
-    let file = ArrayFile {
-        name,
-        tasks: args.tasks,
-        indices: args.indices,
-        each_line: args.each_line,
-        from_json: args.from_json,
-        command: args.command,
-        drill: args.drill,
-        env: args.env.into_iter().collect(),
-        secrets: args.secret,
-        public: args.public,
-        image: args.image,
-        layers: args.layers,
-        platform: args.platform,
-        workdir: args.workdir,
-        entrypoint: args.entrypoint.map(Entrypoint::Program),
-        offers_stdin,
-        requirements: args.requirements,
-        uv: args.uv,
-        internet: args.internet,
-        no_folder: args.no_folder,
-        gpu_memory: args.gpu_memory,
-        inputs: args.input,
-        outputs: args.keep,
-        checkpoint: args.checkpoint.unwrap_or_default(),
-        files_of,
-        each_of,
-        cores: args.cores,
-        gpus: args.gpus,
-        query: args.query.unwrap_or_default(),
-        rent: (args.rent.is_some() || args.budget.is_some()).then(|| RentalSpec {
-            machines: args.rent.unwrap_or(1),
-            price: args.price,
-            total: args.total,
-            budget: args.budget,
-            for_s: args.for_s,
-        }),
-        memory_mib: args.memory_mib,
-        disk_gib: args.disk_gib,
-        time_limit_s: args.time_limit_s,
-        retries: args.retries,
-        stop_after_fails: args.stop_after_fails,
-        priority: args.priority,
-        after,
-        after_ending: args.after_ending,
-        held: args.held,
-        no_copies: args.no_copies,
-        away: args.away,
-        every: args.every.unwrap_or_default(),
-        open: args.open,
-        urgent: args.urgent,
-        grace: args.grace,
-        resources: args.resources,
-        others: args.others,
-        weight: args.weight,
-        per_machine: args.per_machine,
-        gang: args.gang,
-        pin: args.pin,
-        prefer: args.prefer.unwrap_or_default(),
-        within: args.within.unwrap_or_default(),
-        crash_limit: args.crash_limit,
-    };
-    let mut array = arrayfile::assemble(&file, Path::new(""), &BTreeMap::new())?;
-    if let Some(work) =
-        array.command.program.as_ref().and_then(v1::Program::work).filter(|_| !is_named)
-    {
-        work.kind().clone_into(&mut array.command.name);
-    }
-    Ok(array)
-}
-
-/// Resolves job names and id prefixes to full ids.
-async fn resolve_job_ids(context: &CliContext, jobs: &[String]) -> Result<Vec<String>> {
-    let mut ids = Vec::new();
-    for job in jobs {
-        ids.push(hex::encode(context.resolve_id(IdKind::Job, job).await?));
-    }
-    Ok(ids)
-}
-
-/// Uploads the files of array jobs and submits the jobs atomically. Returns one outcome, with an
-/// id, per job.
-pub(super) async fn upload_and_submit(
-    client: &Client,
-    signer: &Signer,
-    arrays: &mut [PreparedArray],
-) -> Result<Vec<v1::Outcome>> {
-    for array in arrays.iter_mut() {
-        bundle::upload(client, signer, array).await?;
-    }
-    let commands =
-        arrays.iter().map(|array| Kind::SubmitArray(Box::new(array.command.clone()))).collect();
-    let outcomes = client.submit_linked(signer, commands).await?;
-    let mut all = outcomes.iter().zip(arrays.iter());
-    match all.find(|(outcome, _)| outcome.code != 0 && outcome.name != LINKED_REFUSED) {
-        Some((refused, array)) => Err(self::refused(refused, &array.command)),
-        None => Ok(outcomes),
-    }
-}
-
-/// Builds the error for an array job that was, or would be, refused.
-pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> Error {
-    let error = refusal(outcome).context(&array.name);
-    if outcome.name == JOB_CLOSED {
-        let wanted =
-            if array.after_ending == "failed" { "was completed" } else { "did not complete" };
-        return error.with_detail(format!(": one of the jobs that it depends on {wanted}"));
-    }
-    error
-}
-
-/// Sets the expiry of an array job's order, and fills in the price and duration that depend on the
-/// market.
-pub(super) async fn complete_order(
-    context: &CliContext,
-    client: &Client,
-    buyer: &[u8],
-    order: &mut v1::PlaceOrder,
-) -> Result<()> {
-    order.expires_ms = in_minutes(context, ORDER_WAIT_MINUTES).await?;
-    if arrayfile::is_budget(order) {
-        budget::fit_order_to_budget(client, buyer, order).await
-    } else {
-        plan::resolve_market_price(client, buyer, order).await
-    }
-}
-
-/// Announces what the rented machines may cost, then submits the array jobs atomically and returns
-/// their ids.
+/// Plans array jobs, announces what their rented machines may cost, and submits them atomically.
+/// Returns the jobs and their ids.
 pub(super) async fn confirm_and_submit(
-    context: &CliContext,
     client: &Client,
     signer: &Signer,
-    arrays: &mut [PreparedArray],
+    arrays: Vec<PreparedArray>,
     yes: bool,
-) -> Result<Vec<Vec<u8>>> {
-    bundle::check_cluster(client, arrays).await?;
-    let mut costs = Vec::new();
-    for v1::SubmitArray { name, rent, .. } in arrays.iter_mut().map(|array| &mut array.command) {
-        let Some(order) = rent else { continue };
-        complete_order(context, client, &client.own_account(signer).await?, order).await?;
-        costs.push(format!("{name} {}", describe_rental(order)));
-    }
+) -> Result<(Vec<PreparedArray>, Vec<Vec<u8>>)> {
+    let plan = client.plan_arrays(signer, arrays).await?;
+    let costs: Vec<String> =
+        plan.rentals().map(|(name, order)| format!("{name} {}", describe_rental(order))).collect();
     if !costs.is_empty() {
         confirm::announce(&costs.join("\n"), yes)?;
     }
-    Ok(upload_and_submit(client, signer, arrays)
-        .await?
-        .into_iter()
-        .map(|outcome| outcome.id)
-        .collect())
+    Ok(plan.submit(client, signer).await?.into_iter().map(|job| (job.prepared, job.id)).unzip())
 }
 
 /// Submits array jobs atomically and, with `wait`, follows them until they end.
@@ -248,13 +68,13 @@ pub(crate) async fn submit(
 
 async fn submit_as(
     context: &CliContext,
-    mut arrays: Vec<PreparedArray>,
+    arrays: Vec<PreparedArray>,
     wait: bool,
     yes: bool,
     no_stdin: bool,
 ) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
-    let ids = confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
+    let (arrays, ids) = confirm_and_submit(&client, &signer, arrays, yes).await?;
     if !no_stdin {
         stdin::note_unread(
             "only `matrixai run` forwards it. Send a file with --input, or a list of tasks with \
@@ -304,9 +124,7 @@ async fn submit_as(
         print(context, job);
         let array = job.array.as_ref();
         let work = array.and_then(|array| array.program.as_ref()?.work());
-        if array.and_then(bundle::hash_of).is_none()
-            && work.is_none_or(|work| work == Work::Nothing)
-        {
+        if array.and_then(bundle_hash).is_none() && work.is_none_or(|work| work == Work::Nothing) {
             continue;
         }
         if jobs.len() == 1 && array.is_some_and(|array| array.tasks == 1) {
@@ -381,7 +199,7 @@ fn describe_rental(order: &v1::PlaceOrder) -> String {
 
 /// Describes how machines are billed when a rental ends early.
 pub(super) fn billing(order: &v1::PlaceOrder) -> &'static str {
-    match arrayfile::is_budget(order) {
+    match is_budget(order) {
         true => "paid by the second, at least a minute",
         false => "paid by the second or by the started hour, depending on the offer",
     }
@@ -390,47 +208,11 @@ pub(super) fn billing(order: &v1::PlaceOrder) -> &'static str {
 /// Implements `job append JOB`.
 pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()> {
     let id = context.resolve_id(IdKind::OpenJob, &args.job).await?;
-    let mut append =
-        v1::AppendTasks { job: id.clone(), last: args.last, ..v1::AppendTasks::default() };
-    let mut tasks = args.tasks.map(u64::from);
-    if let Some(path) = &args.each_line {
-        let client = context.client().await?;
-        let array = client.job(&id).await?.array.unwrap_or_default();
-        let program = bundle::fetch_bundle(&client, &array).await?;
-        let env =
-            program.env.iter().map(|variable| (variable.name.as_str(), variable.value.as_str()));
-        let runs = !program.argv.is_empty() || program.container.is_some();
-        let text = lines::of_text(
-            path,
-            if runs { LineLimit::of(&program.argv, env) } else { LineLimit::ANY },
-        )?;
-        let lines = lines::count(&text);
-        if lines == 0 && !args.last {
-            return Err(Error::usage(lines::EMPTY));
-        }
-        if tasks.is_some_and(|tasks| tasks > lines) {
-            return Err(Error::usage(format!("there are only {lines} lines")));
-        }
-        tasks = tasks.or(Some(lines));
-        let readers = Readers::of_job(array.custody.as_ref())?;
-        let text = lines::to_artifact(text.into_bytes(), readers != Readers::Everybody)?;
-        append.lines = Uploader { client: &client, signer: &context.signer()?, readers }
-            .put(&text)
-            .await?
-            .to_vec();
-    }
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let tasks = NewTasks { count: args.tasks, each_line: args.each_line.clone(), last: args.last };
+    let append = client.prepare_append(&signer, &id, &tasks).await;
     stdin::note_unread("use --each-line - to read the new tasks' lines from it");
-    append.tasks = match tasks {
-        Some(tasks) => {
-            u32::try_from(tasks).map_err(|_| Error::usage(format!("{tasks} tasks are too many")))?
-        }
-        None if args.last => 0,
-        None => {
-            return Err(Error::usage(
-                "give the number of tasks with --tasks, or a file with --each-line",
-            ));
-        }
-    };
+    let append = append?;
     let done = format!(
         "{} tasks appended{}",
         append.tasks,
@@ -534,12 +316,9 @@ pub(crate) async fn tasks(
     let mut found: Vec<v1::TaskRecord> = Vec::new();
     let wanted = |task: &v1::TaskRecord| !failed || !succeeded(task);
     let id = context.resolve_id(IdKind::Job, id).await?;
-    let mut from = 0;
-    while let Some((records, next)) =
-        records(&client, &id, from, |report| !failed || report.failed > 0).await?
-    {
+    let mut pages = client.task_records(&id);
+    while let Some(records) = pages.next_page_of(|report| !failed || report.failed > 0).await? {
         found.extend(records.into_iter().filter(wanted));
-        from = next;
     }
     let values: Vec<Value> = found.iter().map(record_json).collect();
     output::show(context.format, &Value::Array(values), || {
@@ -550,7 +329,7 @@ pub(crate) async fn tasks(
                 // task is expected to lack it.
                 let missed = task.outputs.iter().find(|file| file.is_missing() && task.code == 0);
                 vec![
-                    display_index(task).to_string(),
+                    task_index(task).to_string(),
                     format!("{} {}", task.end, task.code),
                     task.attempt.to_string(),
                     format!("{:.3} s", task.ran_us as f64 / 1e6),
@@ -572,31 +351,9 @@ pub(crate) async fn tasks(
     Ok(())
 }
 
-/// Derives a job name from its program. Names are public, so anything but a plain word is not used:
-/// it might be a shell script that contains tokens.
-fn default_name(program: &str) -> String {
-    let plain = program.chars().all(|letter| letter.is_alphanumeric() || "._-+/".contains(letter));
-    let name = program.trim_end_matches('/').rsplit('/').next().filter(|_| plain);
-    text::job_name(name.unwrap_or_default(), UNNAMED)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_unnamed_job_is_named_after_its_program() {
-        assert_eq!(
-            ["./bin/render", "", "a/", "/", "a\nb"].map(default_name),
-            ["render", "job", "a", "job", "job"]
-        );
-        assert_eq!(
-            ["curl -u me:word host/path", "TOKEN=word", "https://host/word"].map(default_name),
-            ["job"; 3]
-        );
-        assert_eq!(default_name(&"\u{448}".repeat(40)), "\u{448}".repeat(32));
-        assert_eq!(default_name(&format!("a{}", "\u{448}".repeat(40))).len(), 63);
-    }
 
     #[test]
     fn several_jobs_are_one_value() {

@@ -2,18 +2,21 @@
 //! output and exit status.
 
 use super::{
-    CliContext, array, bundle, dry_run, fetch, outputs,
+    CliContext, array, dry_run, fetch, outputs,
     progress::describe_end,
-    records,
+    records, run_options,
     waiting::{self, WaitReasons, interruptible, with_wait_reasons},
 };
 use crate::{
     args::ForegroundArgs,
-    arrayfile::PreparedArray,
     output::{self, Format},
     stdin::{self, Forwarder, Spool},
 };
-use matrixai_client::{Client, Error, Result, format::short_id};
+use matrixai_client::{
+    Client, Error, Result,
+    array::{PreparedArray, has_outputs, succeeded, task_index},
+    format::short_id,
+};
 use matrixai_proto::v1;
 use std::process::ExitCode;
 use tokio::sync::watch;
@@ -31,7 +34,7 @@ const FAILED: u8 = 1;
 pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
     let ForegroundArgs { detach, plan, run } = args;
     if plan {
-        return dry_run::run(context, array::from_options(context, run, false).await?)
+        return dry_run::run(context, run_options::prepare(context, run, false).await?)
             .await
             .map(|()| ExitCode::SUCCESS);
     }
@@ -47,27 +50,23 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let too_old = offers_stdin
         && run.public
         && context.client().await?.require_private_jobs("").await.is_err();
-    let mut arrays = [array::from_options(context, run, offers_stdin && !too_old).await?];
+    let mut prepared = run_options::prepare(context, run, offers_stdin && !too_old).await?;
     // An option such as `--each-line -` may have consumed the input by now.
-    let takes_stdin =
-        arrays[0].unsent.as_ref().is_some_and(|pending| pending.takes_stdin) && stdin::is_piped();
+    let takes_stdin = prepared.stdin_mut().is_some() && stdin::is_piped();
     let mut spool = takes_stdin.then(Spool::of_stdin).transpose()?;
-    let (mut downloads_outputs, mut needs_setup) = (false, false);
-    if let Some(pending) = &mut arrays[0].unsent
-        && let Some(container) = &mut pending.bundle.container
-    {
-        container.keeps_all = pending.has_folder && pending.bundle.outputs.is_empty();
-        needs_setup = container.image.is_some() || container.environment.is_some();
-        downloads_outputs = fetch::has_outputs(&pending.bundle);
-    }
+    prepared.save_changed_files();
+    let container = prepared.bundle().and_then(|bundle| bundle.container.as_ref());
+    let needs_setup = container
+        .is_some_and(|container| container.image.is_some() || container.environment.is_some());
+    let downloads_outputs = container.is_some() && prepared.bundle().is_some_and(has_outputs);
     let (client, signer) = (context.client().await?, context.signer()?);
     let mut is_streamed = false;
-    if let Some((spool, pending)) = spool.as_mut().zip(arrays[0].unsent.as_mut()) {
-        pending.bundle.stdin = spool.for_bundle().await?;
-        is_streamed = pending.bundle.stdin.as_ref().is_some_and(|input| input.streamed);
+    if let Some((spool, input)) = spool.as_mut().zip(prepared.stdin_mut()) {
+        *input = spool.for_bundle().await?;
+        is_streamed = input.as_ref().is_some_and(|input| input.streamed);
     }
-    let ids = array::confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
-    let id = ids.first().ok_or_else(|| Error::refused("the cluster's reply contains no job id"))?;
+    let (arrays, ids) = array::confirm_and_submit(&client, &signer, vec![prepared], yes).await?;
+    let id = &ids[0];
     if !no_stdin && !takes_stdin {
         stdin::note_unread(stdin_unread_reason(&arrays[0].command, detach, too_old));
     }
@@ -133,8 +132,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let failed = first_failed(&client, &job).await?;
     let status = status_of(&job, failed.as_ref());
     if context.format == Format::Json {
-        let mut value =
-            array::all_values(&[bundle::with_bundle_fields(&client, job.clone()).await]);
+        let mut value = array::all_values(&[client.with_bundle_fields(job.clone()).await]);
         if let Some(fetched) = fetched {
             value["fetched"] = fetched;
         }
@@ -164,16 +162,12 @@ const fn stdin_unread_reason(job: &v1::SubmitArray, detach: bool, too_old: bool)
 
 /// Warns about parts of a job's bundle that an older worker has ignored.
 async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArray) -> Result<()> {
-    let Some(pending) = &array.unsent else { return Ok(()) };
-    let (has_input, has_entries) =
-        (pending.bundle.stdin.is_some(), pending.files.iter().any(|file| !file.is_file()));
+    let has_input = array.bundle().is_some_and(|bundle| bundle.stdin.is_some());
+    let has_entries = array.has_links_or_empty_directories();
     if !has_input && !has_entries {
         return Ok(());
     }
-    let tasks = records::records(client, job, 0, |_| true)
-        .await?
-        .map(|(tasks, _)| tasks)
-        .unwrap_or_default();
+    let tasks = client.task_records(job).next_page().await?.unwrap_or_default();
     let Some(task) = tasks.iter().find(|task| task.bundle_revision == 0) else { return Ok(()) };
     let reason =
         format!("the worker of machine {} runs an earlier version", short_id(&task.machine));
@@ -188,14 +182,11 @@ async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArra
 
 /// Returns the first unsuccessful task of a closed job.
 async fn first_failed(client: &Client, job: &v1::Job) -> Result<Option<v1::TaskRecord>> {
-    let mut from = 0;
-    while let Some((records, next)) =
-        records::records(client, &job.id, from, |report| report.failed > 0).await?
-    {
-        if let Some(failed) = records.into_iter().find(|task| !records::succeeded(task)) {
+    let mut pages = client.task_records(&job.id);
+    while let Some(records) = pages.next_page_of(|report| report.failed > 0).await? {
+        if let Some(failed) = records.into_iter().find(|task| !succeeded(task)) {
             return Ok(Some(failed));
         }
-        from = next;
     }
     Ok(None)
 }
@@ -242,7 +233,7 @@ fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<St
         return Some(format!("the program {how}"));
     }
     let (count, id) = (job.array.as_ref().map_or(0, |array| array.failed), short_id(&job.id));
-    let index = records::display_index(task);
+    let index = task_index(task);
     Some(format!(
         "{count} of {tasks} tasks failed; task {index} {how}. `matrixai job tasks --failed {id}` \
          lists them"

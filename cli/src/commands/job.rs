@@ -2,7 +2,7 @@
 //! receipts.
 
 use super::{
-    CliContext, array, artifact, bundle, cluster, fetch,
+    CliContext, array, artifact, cluster, fetch,
     ids::IdKind,
     listing, outputs, plan,
     progress::{describe_end, progress, watch_progress},
@@ -10,14 +10,15 @@ use super::{
 };
 use crate::{
     args::JobCommand,
-    arrayfile,
     jobfile::{self, TableJob},
     language::{self, jobfile::LanguageFile},
     output,
     result::{self, evaluation},
 };
 use matrixai_client::{
-    Client, Error, JobState, Result, ask,
+    Client, Error, JobState, Result,
+    array::{is_array_job_file, read_job_file},
+    ask,
     format::short_id,
     model::{self, Evaluation},
     rpc::refusal,
@@ -67,8 +68,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 )));
             }
             let text = jobfile::text(&file)?;
-            if arrayfile::is_array(&text) {
-                let mut arrays = arrayfile::read(&file, &text)?;
+            if is_array_job_file(&text) {
+                let mut arrays = read_job_file(&file, &text, &crate::terminal::observer())?;
                 if let Some(query) = query {
                     arrays.iter_mut().for_each(|array| array.set_query(&query));
                 }
@@ -101,7 +102,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let client = context.client().await?;
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if job.array.is_some() {
-                let job = bundle::with_bundle_fields(&client, job).await;
+                let job = client.with_bundle_fields(job).await;
                 output::show(context.format, &views::array(&job), || array::progress(&job));
                 return Ok(());
             }
@@ -169,7 +170,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 });
                 return Ok(());
             }
-            print_receipt(context, &client, &bundle::with_bundle_fields(&client, job).await).await
+            print_receipt(context, &client, &client.with_bundle_fields(job).await).await
         }
         JobCommand::Verify { job, sample } => verify(context, &job, sample).await,
         JobCommand::List { mine, state, limit } => {

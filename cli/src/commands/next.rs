@@ -1,9 +1,11 @@
 //! Suggests next steps in a few lines, for a user who runs `matrixai` without arguments.
 
-use super::{CliContext, array, lists, plan};
-use crate::{arrayfile::RENTERS, output};
+use super::{CliContext, array, lists};
+use crate::output;
 use matrixai_client::{
-    Client, ErrorKind, JobState, Result, ask,
+    Client, ErrorKind, JobState, Result,
+    array::RENTERS,
+    ask,
     format::short_id,
     money::{mai, units},
 };
@@ -70,7 +72,7 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
         program: Some(program),
         ..v1::SubmitArray::default()
     };
-    let plans = plan::plan_arrays(client, &account.id, vec![probe]).await.unwrap_or_default();
+    let plans = client.preview_placement(&account.id, vec![probe]).await.unwrap_or_default();
     let lacks_machine = plans.first().is_some_and(|plan| plan.fit == 0);
     let request = v1::ListJobsRequest {
         owner: account.id.clone(),

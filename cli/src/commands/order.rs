@@ -7,15 +7,15 @@ use super::{
     ids::IdKind,
     lists,
     market::capabilities::{self, Capabilities},
-    plan,
 };
 use crate::{
     args::{OrderArgs, OrderCommand},
-    arrayfile::{MARKET_PRICE, RENTERS},
     confirm, output,
 };
 use matrixai_client::{
-    Client, Error, ErrorKind, Result, ask, duration,
+    Client, Error, ErrorKind, Result,
+    array::{MARKET_PRICE, RENTERS},
+    ask, duration,
     format::{count, short_id},
     money::{parse_mai, units, wire_mai},
 };
@@ -142,8 +142,7 @@ async fn place_order(context: &CliContext, args: OrderArgs) -> Result<()> {
     let usable = query.is_some();
     order.query = query.unwrap_or(order.query);
     if order.price_limit == MARKET_PRICE {
-        plan::resolve_market_price(&client, &client.own_account(&signer).await?, &mut order)
-            .await?;
+        client.resolve_market_price(&client.own_account(&signer).await?, &mut order).await?;
     }
     let options = [
         ("bad_duration", args.for_s, "--for"),
@@ -531,10 +530,6 @@ fn time(seconds: &str) -> String {
 
 fn mai(text: &str) -> Result<String> {
     Ok(parse_mai(text)?.to_string())
-}
-
-pub(super) async fn in_minutes(context: &CliContext, minutes: u64) -> Result<u64> {
-    ledger_time_after(context, minutes.saturating_mul(60)).await
 }
 
 /// Returns the ledger time `seconds` from now, in milliseconds.

@@ -1,8 +1,7 @@
 //! Prints task output, either raw or as one JSON value.
 
 use crate::output::{self, Format};
-use matrixai_client::{Client, Error, Result};
-use matrixai_proto::v1;
+use matrixai_client::{Result, array::TaskStream};
 use serde_json::{Value, json};
 use std::io::Write as _;
 
@@ -19,6 +18,11 @@ pub(super) enum OutputStream {
 impl OutputStream {
     pub(super) const fn is_error(self) -> bool {
         !matches!(self, Self::Stdout)
+    }
+
+    /// Returns the stream of the task that is read.
+    pub(super) const fn source(self) -> TaskStream {
+        if self.is_error() { TaskStream::Stderr } else { TaskStream::Stdout }
     }
 
     const fn name(self) -> &'static str {
@@ -91,31 +95,6 @@ fn task_json(task: u64, bytes_written: &[(OutputStream, Vec<u8>)]) -> Value {
     value
 }
 
-/// Refuses an index that no task of an array has.
-pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) -> Result<()> {
-    let indices = array
-        .program
-        .as_ref()
-        .map(|program| program.indices.as_slice())
-        .filter(|hash| !hash.is_empty());
-    let (exists, which) = match indices {
-        None => (task < array.tasks, "numbered from 0"),
-        Some(hash) => {
-            (contains_index(&client.download(hash).await?, task), "with explicitly listed indices")
-        }
-    };
-    if exists {
-        return Ok(());
-    }
-    let (tasks, yet) = (array.tasks, if array.open { " yet" } else { "" });
-    Err(Error::usage(format!("there is no task {task}{yet}: the job has {tasks}, {which}")))
-}
-
-fn contains_index(indices: &[u8], task: u64) -> bool {
-    let task = task.to_string();
-    indices.split(|byte| *byte == b'\n').any(|index| index == task.as_bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,14 +110,6 @@ mod tests {
         assert_eq!(
             task_json(7, &[(OutputStream::StderrOnly, b"no".to_vec())]),
             json!({ "task": 7, "stderr": "no" })
-        );
-    }
-
-    #[test]
-    fn an_index_must_match_a_whole_line() {
-        assert_eq!(
-            [1, 10, 0, 7].map(|task| contains_index(b"10\n7\n", task)),
-            [false, true, false, true]
         );
     }
 }

@@ -4,28 +4,31 @@
 //! can be followed. If a task writes faster than 4 MiB a second, only its newest lines are shown,
 //! and the skipped part is printed when it ends.
 
-mod live;
-
-pub(super) use live::{foreground, live};
-
 use super::{
     CliContext,
     ids::IdKind,
     lists,
-    output_printer::{OutputPrinter, OutputStream, must_exist},
-    records::{display_index, records},
+    output_printer::{OutputPrinter, OutputStream},
 };
 use crate::{
     args::{LogsArgs, OutputArgs},
     output::{self, Format},
 };
-use matrixai_client::{Client, JobState, Result};
+use matrixai_client::{
+    Client, JobState, Result,
+    array::{OutputChunk, OutputEvent, StreamOptions, TaskStream, task_index},
+};
 use matrixai_proto::v1::{self, OutputPart};
+use std::io::IsTerminal as _;
+use tokio::sync::watch;
 
 /// The number of trailing bytes shown of a running task that is not being followed.
 const NEWEST_BYTES: u64 = 64 << 10;
 /// The maximum number of running tasks whose latest output is shown.
 const RUNNING_MAX: usize = 32;
+
+/// The maximum lag behind a followed task, in bytes, which is also the most that one poll fetches.
+const LAG_BYTES_MAX: u64 = 4 << 20;
 
 /// Implements `job output`.
 pub(crate) async fn run(context: &CliContext, args: &OutputArgs) -> Result<()> {
@@ -51,7 +54,7 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     }
     let only = match args.task {
         Some(task) => {
-            Some(position_of(&client, &job.array.clone().unwrap_or_default(), task).await?)
+            Some(client.task_position(&job.array.clone().unwrap_or_default(), task).await?)
         }
         None => None,
     };
@@ -80,51 +83,46 @@ async fn print_all(
     failed: bool,
 ) -> Result<()> {
     let Some(Reader { client, .. }) = readers.first() else { return Ok(()) };
-    let (mut from, mut found) = (only.unwrap_or(0), false);
-    let wanted = |report: &v1::ArrayReport| only.is_none_or(|only| covers(report, only));
-    while let Some((records, next)) = records(client, &job.id, from, wanted).await? {
-        for task in records.iter().filter(|task| only.is_none_or(|only| task.index == only)) {
+    let mut found = false;
+    if let Some(position) = only {
+        if let Some(task) = client.task_record(&job.id, position).await? {
             found = true;
-            let mut written = Vec::with_capacity(readers.len());
-            for reader in readers {
-                let bytes = if failed {
-                    reader.failed_attempt_output(task)
-                } else {
-                    Some(reader.full_output(task).await?)
-                };
-                written.extend(bytes.map(|bytes| (reader.stream, bytes)));
-            }
-            if !written.is_empty() {
-                printer.add(display_index(task), &written);
+            print_finished(readers, printer, &task, failed).await?;
+        }
+    } else {
+        let mut pages = client.task_records(&job.id);
+        while let Some(records) = pages.next_page().await? {
+            for task in &records {
+                print_finished(readers, printer, task, failed).await?;
             }
         }
-        if only.is_some() {
-            break;
-        }
-        from = next;
     }
-    if !failed && (!found || only.is_none()) {
+    if !failed && !found {
         show_running(readers, printer, job, only).await?;
     }
     Ok(())
 }
 
-/// Returns the position, among an array job's tasks, of the task with the user-visible `index`.
-async fn position_of(client: &Client, array: &v1::Array, index: u64) -> Result<u64> {
-    must_exist(client, array, index).await?;
-    let indices =
-        array.program.as_ref().map(|program| program.indices.as_slice()).unwrap_or_default();
-    if indices.is_empty() {
-        return Ok(index);
+/// Prints the output of a finished task or, with `failed`, that of its last failed attempt.
+async fn print_finished(
+    readers: &[Reader<'_>],
+    printer: &mut OutputPrinter,
+    task: &v1::TaskRecord,
+    failed: bool,
+) -> Result<()> {
+    let mut written = Vec::with_capacity(readers.len());
+    for reader in readers {
+        let bytes = if failed {
+            reader.failed_attempt_output(task)
+        } else {
+            Some(reader.client.task_output(task, reader.stream.source()).await?)
+        };
+        written.extend(bytes.map(|bytes| (reader.stream, bytes)));
     }
-    let text = client.download(indices).await?;
-    let position =
-        String::from_utf8_lossy(&text).lines().position(|line| line.trim().parse() == Ok(index));
-    Ok(position.and_then(|position| u64::try_from(position).ok()).unwrap_or(u64::MAX))
-}
-
-const fn covers(report: &v1::ArrayReport, position: u64) -> bool {
-    report.first <= position && position < report.first.saturating_add(report.tasks)
+    if !written.is_empty() {
+        printer.add(task_index(task), &written);
+    }
+    Ok(())
 }
 
 /// Prints the newest lines of running tasks.
@@ -155,17 +153,17 @@ async fn show_running(
         for reader in readers {
             let part =
                 OutputPart { stderr: reader.stream.is_error(), from: 0, newest: NEWEST_BYTES };
-            let Some(OutputChunk { task, mut bytes, from, total }) =
-                reader.poll(position, part).await?
-            else {
+            let Some(chunk) = client.running_output(reader.job, position, part).await? else {
                 continue;
             };
-            index = display_index(&task);
+            let cut = if chunk.from > 0 { chunk.line_start() } else { 0 };
+            let OutputChunk { task, mut bytes, from, total } = chunk;
+            index = task_index(&task);
             if named && !std::mem::replace(&mut announced, true) {
                 output::note(&format!("task {index} is running, and has written so far:"));
             }
             let remaining = total.saturating_sub(from + bytes.len() as u64);
-            let cut = if from > 0 { line_start(&bytes) } else { 0 };
+
             note_gap(from + cut as u64);
             note_gap(remaining);
             written.push((reader.stream, bytes.split_off(cut)));
@@ -177,16 +175,62 @@ async fn show_running(
     Ok(())
 }
 
+/// Streams the output of an array job's tasks until all have ended, or that of the task at position
+/// `only`.
+pub(super) async fn live(
+    client: &Client,
+    id: &[u8],
+    only: Option<u64>,
+    streams: &[OutputStream],
+) -> Result<()> {
+    let options =
+        StreamOptions { only, lag_bytes_max: Some(LAG_BYTES_MAX), ..StreamOptions::default() };
+    print_stream(client, id, streams, options).await
+}
+
+/// Streams output for `run`, where it stands in for the program's own: a file or a pipe receives
+/// every byte in order, however large the lag. `wake` triggers an immediate poll.
+pub(super) async fn foreground(client: &Client, id: &[u8], wake: &watch::Sender<()>) -> Result<()> {
+    let lag_bytes_max = std::io::stdout().is_terminal().then_some(LAG_BYTES_MAX);
+    let options = StreamOptions { only: None, lag_bytes_max, wake: wake.clone() };
+    print_stream(client, id, &[OutputStream::Stdout, OutputStream::Stderr], options).await
+}
+
+async fn print_stream(
+    client: &Client,
+    id: &[u8],
+    streams: &[OutputStream],
+    options: StreamOptions,
+) -> Result<()> {
+    let sources: Vec<TaskStream> = streams.iter().map(|stream| stream.source()).collect();
+    let print = |event: OutputEvent<'_>| match event {
+        OutputEvent::Data { stream, bytes } => {
+            streams.iter().filter(|to| to.source() == stream).for_each(|to| to.print(bytes));
+        }
+        OutputEvent::Skipped { bytes } => note_gap(bytes),
+        OutputEvent::CatchingUp { bytes } => {
+            output::note(&format!("… the {bytes} bytes that were left out:"))
+        }
+        OutputEvent::Rerun { task, resumed } => {
+            let how =
+                if resumed { "resumes from its checkpoint" } else { "restarts from the beginning" };
+            output::note(&format!("task {task} {how}:"));
+        }
+        OutputEvent::ResultOfOtherRun { task, resumed } => {
+            let resumed = if resumed { " resumed from its checkpoint and" } else { "" };
+            output::note(&format!(
+                "the result of task {task} comes from another run, which{resumed} has written:"
+            ));
+        }
+    };
+    client.stream_output(id, &sources, options, print).await
+}
+
 /// Reports how many bytes of a running task's output are skipped, if any.
 fn note_gap(bytes: u64) {
     if bytes > 0 {
         output::note(&format!("… {bytes} bytes left out; they are printed when the task ends"));
     }
-}
-
-/// Returns the offset of the first complete line in a text whose start was cut off.
-fn line_start(bytes: &[u8]) -> usize {
-    bytes.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1)
 }
 
 /// Reads either the standard output or the standard error of an array job's tasks.
@@ -197,38 +241,7 @@ struct Reader<'a> {
     stream: OutputStream,
 }
 
-/// A part of a running task's output.
-struct OutputChunk {
-    task: v1::TaskRecord,
-    bytes: Vec<u8>,
-    from: u64,
-    /// The total number of bytes that the task has written so far.
-    total: u64,
-}
-
 impl Reader<'_> {
-    /// Returns the complete output of a finished task.
-    async fn full_output(&self, task: &v1::TaskRecord) -> Result<Vec<u8>> {
-        let (beginning, bytes, all) = match self.stream.is_error() {
-            true => (&task.stderr, task.stderr_bytes, &task.all_stderr),
-            false => (&task.stdout, task.stdout_bytes, &task.all_stdout),
-        };
-        match all {
-            Some(all) if all.problem.is_empty() => {
-                return self.client.download(&all.sha256).await;
-            }
-            Some(all) => {
-                let (index, saved) = (display_index(task), beginning.len());
-                output::note(&format!(
-                    "of task {index} only {saved} of {bytes} bytes were kept: {}",
-                    all.problem
-                ));
-            }
-            None => {}
-        }
-        Ok(beginning.clone())
-    }
-
     /// Returns the saved output of the last failed attempt, if the task was retried after it.
     fn failed_attempt_output(&self, task: &v1::TaskRecord) -> Option<Vec<u8>> {
         let failed = task.last_failed.as_ref()?;
@@ -240,36 +253,5 @@ impl Reader<'_> {
             output::note(&format!("… the first {from} bytes were not kept"));
         }
         Some(bytes.clone())
-    }
-
-    /// Fetches part of a running task's output; `None` if the task is not running or has written
-    /// nothing.
-    async fn poll(&self, position: u64, part: OutputPart) -> Result<Option<OutputChunk>> {
-        let claim = self.client.read_claim(self.job).await?;
-        let request = v1::LookAtTaskRequest {
-            job: self.job.to_vec(),
-            task: position,
-            part: Some(part),
-            claim,
-        };
-        // Only the coordinator that the machine is connected to can answer, and none can while the
-        // machine is offline, so each is tried only once.
-        let request_output = |channel| {
-            let request = self.client.read_request(request.clone());
-            async move { v1::jobs_client::JobsClient::new(channel).look_at_task(request).await }
-        };
-        let Some(mut task) = self.client.read_once(request_output).await? else { return Ok(None) };
-        Ok(Some(match self.stream.is_error() {
-            true => {
-                let (bytes, from, total) =
-                    (std::mem::take(&mut task.stderr), task.stderr_from, task.stderr_bytes);
-                OutputChunk { task, bytes, from, total }
-            }
-            false => {
-                let (bytes, from, total) =
-                    (std::mem::take(&mut task.stdout), task.stdout_from, task.stdout_bytes);
-                OutputChunk { task, bytes, from, total }
-            }
-        }))
     }
 }

@@ -25,11 +25,7 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
                 output::note(&last_line);
             }
         };
-        return Ok(super::bundle::with_bundle_fields(
-            client,
-            client.follow(id, print_change).await?,
-        )
-        .await);
+        return Ok(client.with_bundle_fields(client.follow(id, print_change).await?).await);
     }
     let line = ProgressStyle::with_template("{wide_msg}\n{prefix}")
         .unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -42,7 +38,7 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
         .await;
     bar.finish_and_clear();
     let job = job.inspect(|job| output::note(&progress(job)))?;
-    Ok(super::bundle::with_bundle_fields(client, job).await)
+    Ok(client.with_bundle_fields(job).await)
 }
 
 /// Returns one line per machine of a training job, shown below its progress.

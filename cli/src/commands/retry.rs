@@ -1,18 +1,9 @@
 //! `job retry`: resubmits the unsuccessful tasks of an array job as a new job.
 
-use super::{CliContext, array, bundle, ids::IdKind, lists, plan, records};
-use crate::{
-    arrayfile::{self, PreparedArray, Requirements, lines},
-    output,
-};
-use matrixai_client::{Client, Error, JobState, Result, ask};
-use matrixai_proto::{convert::BadMessage, v1};
-use matrixai_protocol::sha256;
-use prost::Message as _;
-use std::collections::BTreeSet;
-
-/// The number of reports requested per RPC.
-const REPORTS_PER_PAGE: u32 = 1_000;
+use super::{CliContext, array, ids::IdKind, lists, plan};
+use crate::output;
+use matrixai_client::Result;
+use matrixai_proto::v1;
 
 pub(crate) async fn run(
     context: &CliContext,
@@ -22,191 +13,13 @@ pub(crate) async fn run(
 ) -> Result<()> {
     let client = context.client().await?;
     let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
-    let Some(array) = job.array.clone() else {
-        return Err(Error::usage(
-            "only array jobs have tasks that can be retried; submit the training job's file again",
-        ));
-    };
-    bundle::check_repeatable(&client, &job, &client.own_account(&context.signer()?).await?).await?;
-    let positions = unsuccessful(&client, &job, array.tasks).await?;
-    if positions.is_empty() {
-        let yet = if JobState::of(&job).is_open() { " so far" } else { "" };
-        return Err(Error::refused(format!("no task of this job has failed{yet}")));
-    }
-    let (gang, has_checkpoints) = (array.gang, array.checkpoint.is_some());
-    let mut retry_job = subset_job(&client, &job.id, job.name, array, positions.clone()).await?;
-    retry_job.command.again.clone_from(&job.id);
+    let mut retry_job = client.prepare_retry(&context.signer()?, &job).await?;
     if let Some(budget) = budget {
-        Requirements::rent_for(&mut retry_job.command, budget)?;
-    }
-    if has_checkpoints {
-        // The retried tasks resume from their checkpoints.
-        retry_job.command.checkpoints_of.clone_from(&job.id);
-        retry_job.command.checkpoint_tasks = if gang { Vec::new() } else { positions };
+        retry_job.rent_within(budget)?;
     }
     // Mention the machines on which the job failed, because the retry prefers others if there are
     // any.
     let known = lists::explain_array(&client, &v1::ExplainArrayRequest { job: job.id }).await?;
     plan::failure_lines(&known).iter().for_each(|line| output::note(line));
     array::submit(context, vec![retry_job], wait, false).await
-}
-
-/// Builds a new array job from the tasks at these positions. A gang job is repeated in full, since
-/// its tasks run only together.
-pub(super) async fn subset_job(
-    client: &Client,
-    job: &[u8],
-    name: String,
-    array: v1::Array,
-    positions: Vec<u64>,
-) -> Result<PreparedArray> {
-    let bundle = without_stream(client, job, &array).await?;
-    let mut command = match array.again {
-        Some(again) => again,
-        None => reconstruct_command(&array)?,
-    };
-    command.name = name;
-    if let Some((custody, bundle)) = command.custody.as_mut().zip(bundle.as_ref()) {
-        custody.bundle = sha256(&[bundle]).to_vec();
-    }
-    if array.gang {
-        return Ok(PreparedArray::resubmitted(command, Vec::from_iter(bundle)));
-    }
-    let mut program = command.program.take().unwrap_or_default();
-    let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
-    command.tasks = positions.len() as u64;
-    let indices = lines::to_artifact(
-        arrayfile::encode_indices(&indices_of(client, &program, positions).await?),
-        private,
-    )?;
-    let mut artifacts = vec![indices.clone()];
-    artifacts.extend(bundle);
-    if !program.more_lines.is_empty() {
-        // Merge the input lines of appended tasks with the original ones.
-        let text = lines::to_artifact(all_lines(client, &program).await?, private)?;
-        program.lines = sha256(&[&text]).to_vec();
-        program.more_lines.clear();
-        artifacts.push(text);
-    }
-    program.indices = sha256(&[&indices]).to_vec();
-    command.program = Some(program);
-    Ok(PreparedArray::resubmitted(command, artifacts))
-}
-
-/// Returns the bundle for repeating a job whose standard input was streamed, with the stream
-/// removed because nothing serves it any more; `None` for other jobs.
-///
-/// # Errors
-/// Fails if the stream carried any data, because that was not stored.
-async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Result<Option<Vec<u8>>> {
-    if array.tasks != 1 {
-        return Ok(None);
-    }
-    let mut bundle = bundle::fetch_bundle(client, array).await?;
-    if !bundle.stdin.take().is_some_and(|input| input.streamed) {
-        return Ok(None);
-    }
-    let tasks = records::records(client, job, 0, |_| true)
-        .await?
-        .map(|(tasks, _)| tasks)
-        .unwrap_or_default();
-    if tasks.iter().any(|task| task.stdin_bytes > 0) {
-        let reason = "this job's standard input was streamed, and is not stored: pipe it into \
-                      `matrixai run` again";
-        return Err(Error::refused(reason).named("input_not_stored"));
-    }
-    if tasks.is_empty() {
-        output::note(
-            "the standard input of this job was a pipe, and is not stored: the task now gets an \
-             empty one",
-        );
-    }
-    Ok(Some(bundle.encode_to_vec()))
-}
-
-/// Reconstructs the submit command of an array job from the fields that older coordinators report.
-fn reconstruct_command(array: &v1::Array) -> Result<v1::SubmitArray> {
-    let unreadable = |error: BadMessage| Error::refused(format!("the job cannot be read: {error}"));
-    let mut program = array.program.clone().unwrap_or_default();
-    Ok(v1::SubmitArray {
-        files_of: std::mem::take(&mut program.files_of).into_iter().map(|of| of.job).collect(),
-        each_of: program.each_of.take().map(|of| of.job).unwrap_or_default(),
-        program: Some(program),
-        query: array.query.clone(),
-        prefer: array.prefer.clone(),
-        urgent: array.urgent,
-        no_copies: array.no_copies,
-        no_notice: array.grace_s == 0,
-        ..v1::SubmitArray::with_array_spec(&array.array_spec().map_err(unreadable)?)
-    })
-}
-
-/// Returns the positions of failed tasks and, for a closed job, of tasks without a report.
-async fn unsuccessful(client: &Client, job: &v1::Job, tasks: u64) -> Result<Vec<u64>> {
-    let closed = !JobState::of(job).is_open();
-    let (mut found, mut next_position, mut from) = (Vec::new(), 0, 0);
-    loop {
-        let request = v1::ListReportsRequest { job: job.id.clone(), from, limit: REPORTS_PER_PAGE };
-        let reply = ask!(client, jobs_client::JobsClient.list_reports, request.clone())?;
-        for report in &reply.reports {
-            found.extend((next_position..report.first).filter(|_| closed));
-            next_position = report.first + report.tasks;
-            if report.failed > 0 || report.done > 0 {
-                let records = records::records_of(client, &job.id, report).await?;
-                found.extend(
-                    records.iter().filter(|task| !records::succeeded(task)).map(|task| task.index),
-                );
-                // In a partially reported chunk, tasks without a record did not finish.
-                let known: BTreeSet<u64> = records.iter().map(|task| task.index).collect();
-                let all = report.first..report.first + report.tasks;
-                found.extend(all.filter(|task| closed && report.done > 0 && !known.contains(task)));
-            }
-        }
-        from = reply.next;
-        if from == 0 {
-            break;
-        }
-    }
-    found.extend((next_position..tasks).filter(|_| closed));
-    found.sort_unstable();
-    Ok(found)
-}
-
-/// Returns the input lines of all tasks of a job that had tasks appended.
-async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
-    let more = program.more_lines.iter();
-    let parts = std::iter::once((0, &program.lines))
-        .chain(more.clone().map(|more| (more.first, &more.lines)));
-    let ends = more.map(|more| Some(more.first)).chain([None]);
-    let mut text = Vec::new();
-    for ((first, hash), end) in parts.zip(ends) {
-        let text_part = client.download(hash).await?;
-        // A part may have more lines than tasks.
-        let tasks =
-            end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
-        for line in text_part.split_inclusive(|byte| *byte == b'\n').take(tasks) {
-            text.extend(line.strip_suffix(b"\n").unwrap_or(line));
-            text.push(b'\n');
-        }
-    }
-    Ok(text)
-}
-
-/// Maps task positions to the indices that those tasks were given.
-async fn indices_of(
-    client: &Client,
-    program: &v1::Program,
-    positions: Vec<u64>,
-) -> Result<Vec<u64>> {
-    if program.indices.is_empty() {
-        return Ok(positions);
-    }
-    let text = client.download(&program.indices).await?;
-    let text = String::from_utf8_lossy(&text);
-    let all: Vec<u64> = text.lines().map_while(|line| line.trim().parse().ok()).collect();
-    let index = |position: u64| {
-        usize::try_from(position).ok().and_then(|position| all.get(position).copied())
-    };
-    let found: Option<Vec<u64>> = positions.into_iter().map(index).collect();
-    found.ok_or_else(|| Error::refused("the list of this job's indices cannot be read"))
 }

@@ -1,9 +1,11 @@
 //! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the
 //! results.
 
-use super::{CliContext, array, bundle, lists, plan, progress::watch_progress, records, retry};
+use super::{CliContext, lists, progress::watch_progress};
 use crate::output;
-use matrixai_client::{Client, Error, ErrorKind, JobState, Result, ask, format::short_id};
+use matrixai_client::{
+    Client, Error, ErrorKind, JobState, Result, array::task_index, ask, format::short_id,
+};
 use matrixai_proto::{envelope, v1};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +35,7 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         return Err(Error::usage(format!("{reason}: there is nothing to compare")));
     }
     let account = client.own_account(&signer).await?;
-    bundle::check_repeatable(&client, job, &account).await?;
+    client.check_repeatable(job, &account).await?;
     let mut by_machine: BTreeMap<Vec<u8>, Vec<SampledTask>> = BTreeMap::new();
     for first in sample_tasks(&client, &job.id, array.tasks, sample).await? {
         by_machine
@@ -59,7 +61,7 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         };
         let indices = sampled.iter().map(|sampled| sampled.original.index).collect();
         let name = format!("check of {}", short_id(&job.id));
-        let mut part = retry::subset_job(&client, &job.id, name, array.clone(), indices).await?;
+        let mut part = client.prepare_subset(&job.id, name, array.clone(), indices).await?;
         let original_query = std::mem::take(&mut part.command.query);
         part.command.query = if original_query.is_empty() {
             others
@@ -67,7 +69,8 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
             format!("({original_query}) && {others}")
         };
         (part.command.within_s, part.command.stop_after_fails) = (WITHIN_S, 0);
-        if plan::plan_arrays(&client, &account, vec![part.command.clone()])
+        if client
+            .preview_placement(&account, vec![part.command.clone()])
             .await?
             .iter()
             .all(|plan| plan.fit == 0)
@@ -80,23 +83,20 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         }
         arrays.push(part);
     }
-    let outcomes = array::upload_and_submit(&client, &signer, &mut arrays).await?;
+    let checks = client.plan_arrays(&signer, arrays).await?.submit(&client, &signer).await?;
     output::hint("Other machines are rerunning a sample of the tasks. Ctrl-C only stops waiting.");
-    for (outcome, sampled) in outcomes.iter().zip(by_machine.values_mut()) {
-        watch_progress(&client, &outcome.id).await?;
-        let mut from = 0;
-        while let Some((records, next)) =
-            records::records(&client, &outcome.id, from, |_| true).await?
-        {
+    for (check, sampled) in checks.iter().zip(by_machine.values_mut()) {
+        watch_progress(&client, &check.id).await?;
+        let mut pages = client.task_records(&check.id);
+        while let Some(records) = pages.next_page().await? {
             for record in records {
                 let same = |sampled: &&mut SampledTask| {
-                    records::display_index(&sampled.original) == records::display_index(&record)
+                    task_index(&sampled.original) == task_index(&record)
                 };
                 if let Some(sampled) = sampled.iter_mut().find(same) {
                     sampled.rerun = Some(record);
                 }
             }
-            from = next;
         }
     }
     show(context, &by_machine.into_values().flatten().collect::<Vec<_>>())
@@ -117,7 +117,7 @@ async fn sample_tasks(
         // The task has no result if the next report starts after it or its chunk is incomplete.
         let has = |report: &&v1::ArrayReport| report.first <= index && report.done == 0;
         let Some(report) = reports.first().filter(has) else { continue };
-        let records = match records::records_of(client, job, report).await {
+        let records = match client.report_records(job, report).await {
             Err(error) if error.kind() == ErrorKind::Refused => Vec::new(),
             records => records?,
         };
@@ -179,7 +179,7 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
         .iter()
         .map(|sampled| {
             json!({
-                "task": records::display_index(&sampled.original), "machine": hex::encode(&sampled.original.machine), "checked_by": hex::encode(by(sampled)),
+                "task": task_index(&sampled.original), "machine": hex::encode(&sampled.original.machine), "checked_by": hex::encode(by(sampled)),
                 "differs": differs(sampled),
             })
         })
@@ -199,7 +199,7 @@ fn show(context: &CliContext, sampled: &[SampledTask]) -> Result<()> {
         let row = |sampled: &SampledTask| {
             let (machine, by) = (short_id(&sampled.original.machine), short_id(&by(sampled)));
             let differs = differs(sampled).unwrap_or_else(|| "equal".to_owned());
-            vec![records::display_index(&sampled.original).to_string(), machine, by, differs]
+            vec![task_index(&sampled.original).to_string(), machine, by, differs]
         };
         output::table(
             &["task", "machine", "checked by", ""],

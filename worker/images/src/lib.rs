@@ -19,6 +19,7 @@ mod puller;
 mod registry;
 mod retry;
 mod stream;
+pub mod symlinks;
 mod tree;
 mod unpack;
 

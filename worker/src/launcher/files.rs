@@ -6,7 +6,7 @@ use super::{
     task::substitute,
     wire::LaunchRequest,
 };
-use crate::symlinks::{destination_of, portable_target};
+use matrixai_images::symlinks::{destination_of, portable_target};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::{SAVED_BYTES_MAX, is_contained_path};
 use rustix::fs::OFlags;

@@ -1,7 +1,7 @@
 //! Downloads an output file of any size to disk. The file gets its final name once it is complete
 //! and verified; until then, a later attempt resumes the partial file.
 
-use super::{Download, TransferProgress};
+use super::{FailoverDownload, Received, TransferProgress};
 use crate::{Client, Error, Result, format::short_id};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{Sha256, array::SAVED_BYTES_MAX};
@@ -105,22 +105,23 @@ async fn resume_download(
     for part in parts {
         if skipped > 0 {
             // The first message of a download carries the part's size.
-            let size =
-                Download::new(client, part, 0).next_chunk().await?.map_or(0, |reply| reply.size);
+            let mut probe = FailoverDownload::unverified(client, part, 0);
+            probe.next_chunk().await?;
+            let size = probe.inner.size();
             if skipped >= size {
                 skipped -= size;
                 continue;
             }
         }
-        let mut download = Download::new(client, part, std::mem::take(&mut skipped));
-        while let Some(reply) = download.next_chunk().await? {
-            bytes += reply.data.len() as u64;
+        let mut download = FailoverDownload::unverified(client, part, std::mem::take(&mut skipped));
+        while let Received::Chunk(chunk) = download.next_chunk().await? {
+            bytes += chunk.len() as u64;
             if bytes > file.bytes {
                 return Ok(false);
             }
-            hasher.update(&reply.data);
-            written.write_all(&reply.data).map_err(local)?;
-            transfer.transferred(reply.data.len() as u64);
+            hasher.update(&chunk);
+            written.write_all(&chunk).map_err(local)?;
+            transfer.transferred(chunk.len() as u64);
         }
     }
     Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256)

@@ -1,6 +1,6 @@
 //! The kinds of work that a machine runs for its renter.
 
-use crate::arrayfile::RENTERS;
+use matrixai_client::array::RENTERS;
 use matrixai_proto::v1;
 
 /// The kinds of work that renters may run on a machine. Every machine runs training jobs; the rest

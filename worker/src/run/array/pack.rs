@@ -8,9 +8,9 @@ use super::{
 use crate::{
     artifacts::blocking,
     run::{failure::Failure, job::Job},
-    symlinks::destination_of,
 };
 use futures::{StreamExt as _, stream};
+use matrixai_images::symlinks::destination_of;
 use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
 use matrixai_protocol::{
     Hash,

@@ -151,7 +151,9 @@ pub(super) fn files(
     };
     let is_transferable = |file: &OutputFile| match file.kind.as_str() {
         "" => file.problem.is_empty(),
-        OutputFile::LINK => crate::symlinks::destination_of(&file.path, &file.target).is_some(),
+        OutputFile::LINK => {
+            matrixai_images::symlinks::destination_of(&file.path, &file.target).is_some()
+        }
         kind => kind == OutputFile::FOLDER,
     };
     task.outputs.into_iter().filter(is_transferable).map(destination).collect()

@@ -1,7 +1,13 @@
 //! Tests of parsing and validating array job files.
 #![allow(clippy::unwrap_used)]
 use super::*;
-use std::fs;
+use crate::{Observer, Result, Silent};
+use std::{fs, path::Path, sync::Arc};
+
+fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
+    let observer: Arc<dyn Observer> = Arc::new(Silent);
+    read_job_file(path, text, &observer)
+}
 
 #[test]
 fn files_and_lines_are_read_beside_the_array() {
@@ -10,7 +16,7 @@ fn files_and_lines_are_read_beside_the_array() {
     fs::write(folder.path().join("run.sh"), "#!/bin/sh\n").unwrap();
     let text = "name = 'n'\npublic = true\ncommand = ['./run.sh', '{line}']\neach_line = \
                 'names.txt'\ninputs = ['run.sh']\n";
-    assert!(is_array(text) && !is_array("name = 'n'"));
+    assert!(is_array_job_file(text) && !is_array_job_file("name = 'n'"));
     let array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
     assert_eq!((array.command.tasks, array.command.cores, array.artifacts.len()), (3, 1, 2));
     assert!(
@@ -108,7 +114,7 @@ fn jobs_are_sorted_after_their_dependencies() {
     };
     let id = "ab".repeat(20);
     let text = job("c", "'a', 'b'") + &job("a", &format!("'{id}'")) + &job("b", "'a'");
-    assert!(is_array(&text));
+    assert!(is_array_job_file(&text));
     let jobs = read(Path::new("a.toml"), &text).unwrap();
     let found = jobs.iter().map(|job| {
         (job.command.name.as_str(), job.command.after_commands.clone(), job.command.after.len())

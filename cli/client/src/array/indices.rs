@@ -1,7 +1,7 @@
 //! Parses lists of task indices, such as `3,7,100-199`, or `0-99:4` for every fourth index of a
 //! range.
 
-use matrixai_client::{Error, Result};
+use crate::{Error, Result};
 use matrixai_protocol::array::TASKS_MAX;
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ fn parse_range(part: &str) -> std::result::Result<(u64, u64, usize), String> {
 }
 
 /// Encodes indices as an artifact with one index per line.
-pub(crate) fn encode_indices(indices: &[u64]) -> Vec<u8> {
+pub(super) fn encode_indices(indices: &[u64]) -> Vec<u8> {
     indices.iter().map(|index| format!("{index}\n")).collect::<String>().into_bytes()
 }
 

@@ -1,7 +1,7 @@
 //! A job's Python environment: the files that list its packages, and the hash under which a machine
 //! caches it.
 
-use matrixai_client::{
+use crate::{
     Error, Result, text,
     transfer::packing::{Source, UploadEntry},
 };

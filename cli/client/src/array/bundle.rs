@@ -1,11 +1,11 @@
 //! Uploads job bundles, and downloads them for authorised readers.
 
-use crate::arrayfile::{PendingBundle, PreparedArray};
-use futures::future::{try_join_all, try_join3};
-use matrixai_client::{
-    Client, Error, Result, ask,
+use super::{bundling::PendingBundle, prepare::PreparedArray};
+use crate::{
+    Client, Error, Result, TransferDirection, ask,
     transfer::{self, Readers, Uploader, packing},
 };
+use futures::future::{try_join_all, try_join3};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::array::BUNDLE_BYTES_MAX;
 use prost::Message as _;
@@ -56,11 +56,7 @@ pub(super) async fn upload(
     let Some((pending, custody)) = array.unsent.as_ref().zip(array.command.custody.as_mut()) else {
         return Ok(());
     };
-    let bar = transfer::TransferProgress::start(
-        client,
-        matrixai_client::TransferDirection::Upload,
-        pending.bytes(),
-    );
+    let bar = transfer::TransferProgress::start(client, TransferDirection::Upload, pending.bytes());
     let layers = async {
         let mut all = Vec::new();
         let Some(image) = &pending.copied else { return Ok(all) };
@@ -100,47 +96,63 @@ pub(super) async fn upload(
     Ok(())
 }
 
-/// Fetches an array job's bundle. For a job without one, an equivalent is built from the program on
-/// the ledger.
-///
-/// # Errors
-/// Fails if the bundle is private and this key may not read it.
-pub(super) async fn fetch_bundle(client: &Client, array: &v1::Array) -> Result<v1::Bundle> {
-    let Some(hash) = hash_of(array) else {
-        let v1::Program { argv, env, outputs, checkpoint, .. } =
-            array.program.clone().unwrap_or_default();
-        return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
-    };
-    matrixai_proto::bounded::decode(&client.download(hash).await?)
-        .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
-}
-
-pub(super) fn hash_of(array: &v1::Array) -> Option<&[u8]> {
+/// Returns the hash of an array job's bundle, which holds the parts of the job that are not on the
+/// ledger.
+pub fn bundle_hash(array: &v1::Array) -> Option<&[u8]> {
     array.custody.as_ref().map(|custody| custody.bundle.as_slice()).filter(|hash| !hash.is_empty())
 }
 
-/// Fills in a job's command line from its bundle for display, if the reader may access the bundle.
-pub(super) async fn with_bundle_fields(client: &Client, mut job: v1::Job) -> v1::Job {
-    let Some(array) = job.array.as_mut().filter(|array| hash_of(array).is_some()) else {
-        return job;
-    };
-    let bundle = fetch_bundle(client, array).await;
-    let Some(program) = &mut array.program else { return job };
-    COMMAND_KIND.clone_into(&mut program.kind);
-    if let Ok(v1::Bundle { argv, env, outputs, checkpoint, .. }) = bundle {
-        (program.argv, program.env, program.outputs, program.checkpoint) =
-            (argv, env, outputs, checkpoint);
-    }
-    job
+/// Whether the tasks of a job with this bundle save any files.
+pub fn has_outputs(bundle: &v1::Bundle) -> bool {
+    !bundle.outputs.is_empty()
+        || bundle.container.as_ref().is_some_and(|container| container.keeps_all)
 }
 
-/// Refuses to rerun another account's job if machines could not get its inputs, because only a
-/// vault's owner can use the vault.
-pub(super) async fn check_repeatable(client: &Client, job: &v1::Job, account: &[u8]) -> Result<()> {
-    let Some(array) = job.array.as_ref().filter(|_| job.owner != account) else { return Ok(()) };
-    if job.private || !fetch_bundle(client, array).await?.secrets.is_empty() {
-        let reason = "this job is private or has secrets: only its owner can rerun its tasks";
-        return Err(Error::refused(reason).named("not_your_job"));
+impl Client {
+    /// Fetches an array job's bundle. For a job without one, an equivalent is built from the
+    /// program on the ledger.
+    ///
+    /// # Errors
+    /// Fails if the bundle is private and this key may not read it.
+    pub async fn fetch_bundle(&self, array: &v1::Array) -> Result<v1::Bundle> {
+        let Some(hash) = bundle_hash(array) else {
+            let v1::Program { argv, env, outputs, checkpoint, .. } =
+                array.program.clone().unwrap_or_default();
+            return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
+        };
+        matrixai_proto::bounded::decode(&self.download(hash).await?)
+            .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
     }
-    Ok(())
+
+    /// Fills in a job's command line from its bundle for display, if the reader may access the
+    /// bundle.
+    pub async fn with_bundle_fields(&self, mut job: v1::Job) -> v1::Job {
+        let Some(array) = job.array.as_mut().filter(|array| bundle_hash(array).is_some()) else {
+            return job;
+        };
+        let bundle = self.fetch_bundle(array).await;
+        let Some(program) = &mut array.program else { return job };
+        COMMAND_KIND.clone_into(&mut program.kind);
+        if let Ok(v1::Bundle { argv, env, outputs, checkpoint, .. }) = bundle {
+            (program.argv, program.env, program.outputs, program.checkpoint) =
+                (argv, env, outputs, checkpoint);
+        }
+        job
+    }
+
+    /// Checks that `account` may rerun a job's tasks.
+    ///
+    /// # Errors
+    /// Fails with the name `not_your_job` for another account's job whose inputs machines could not
+    /// get, because only a vault's owner can use the vault.
+    pub async fn check_repeatable(&self, job: &v1::Job, account: &[u8]) -> Result<()> {
+        let Some(array) = job.array.as_ref().filter(|_| job.owner != account) else {
+            return Ok(());
+        };
+        if job.private || !self.fetch_bundle(array).await?.secrets.is_empty() {
+            let reason = "this job is private or has secrets: only its owner can rerun its tasks";
+            return Err(Error::refused(reason).named("not_your_job"));
+        }
+        Ok(())
+    }
 }

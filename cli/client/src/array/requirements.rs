@@ -1,39 +1,16 @@
 //! The machine requirements that a job's options imply, and the order for the machines rented for
 //! the job.
 
-use super::{ArrayFile, MARKET_PRICE, RENTERS};
-use matrixai_client::{Error, Result, duration::some_time, money::parse_mai, sizes};
+use super::spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget};
+use crate::{Error, Result, money::parse_mai, sizes};
 use matrixai_proto::v1;
 use matrixai_protocol::array::GPU_E2;
-use serde::{Deserialize, Deserializer};
 
 /// The rental time if neither a time nor a budget is given, in seconds.
 const DEFAULT_RENTAL_S: u64 = 3_600;
-/// The ranking used with a budget: the most speed per price. Only machines billed by the second
-/// qualify, because they cost nothing once the job has ended.
-const BEST_VALUE: &str = "speed.fgemm / price";
+/// With a budget, only machines billed by the second qualify, because they cost nothing once the
+/// job has ended.
 const BY_SECOND: &str = "billing == \"second\"";
-
-/// The `rent` table of a job file: machines to rent for the job. It needs either `price` and
-/// `total`, or `budget`.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct RentalSpec {
-    /// The number of machines to rent. The default is 1.
-    #[serde(default = "super::one")]
-    pub(crate) machines: u32,
-    /// The maximum price per machine, in MAI per hour, or `"market"` for the current price.
-    pub(crate) price: Option<String>,
-    /// The maximum total cost, in MAI, including fees.
-    pub(crate) total: Option<String>,
-    /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it
-    /// lasts.
-    pub(crate) budget: Option<String>,
-    /// The maximum rental time per machine, in seconds or as text such as `"2h"`. The default is
-    /// one hour, or as long as the budget lasts.
-    #[serde(rename = "for", default, deserialize_with = "given_time")]
-    pub(crate) for_s: Option<u64>,
-}
 
 impl RentalSpec {
     /// Builds the order, without a query. With a budget, the final price and duration are derived
@@ -65,14 +42,9 @@ impl RentalSpec {
     }
 }
 
-/// Whether a job's order was created from a budget.
-pub(crate) fn is_budget(order: &v1::PlaceOrder) -> bool {
-    order.prefer == BEST_VALUE
-}
-
 /// Conditions that are added to a job's query.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Requirements {
+pub(super) struct Requirements {
     for_all: Vec<String>,
     /// Conditions for rented machines only. The scheduler checks these itself, but without them the
     /// market would rent machines that the job cannot use.
@@ -80,8 +52,8 @@ pub(crate) struct Requirements {
 }
 
 impl Requirements {
-    pub(super) fn of(file: &ArrayFile, command: &v1::SubmitArray) -> Result<Self> {
-        let for_all = file.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
+    pub(super) fn of(spec: &ArraySpec, command: &v1::SubmitArray) -> Result<Self> {
+        let for_all = spec.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
         Ok(Self::with(for_all, command))
     }
 
@@ -89,11 +61,8 @@ impl Requirements {
     ///
     /// # Errors
     /// Fails if `budget` is not a valid amount.
-    pub(crate) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
-        command.rent = Some(
-            RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }
-                .order()?,
-        );
+    pub(super) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
+        command.rent = Some(RentalSpec::with_budget(budget).order()?);
         // The earlier job's query already contains the conditions for all machines.
         let query = command.query.clone();
         Self::with(Vec::new(), command).apply(command, &query);
@@ -175,10 +144,6 @@ fn gpu_memory(range: &str) -> Result<Vec<String>> {
     let (min, max) =
         (min.map(|gib| format!("gpu_ram >= {gib}")), max.map(|gib| format!("gpu_ram <= {gib}")));
     Ok(min.into_iter().chain(max).collect())
-}
-
-fn given_time<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Option<u64>, D::Error> {
-    some_time(from).map(Some)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! `--budget`: derives an order's price limit and duration from an amount of money and the current
+//! Derives an order's price limit and duration from an amount of money and the current
 //! offers.
 
-use crate::arrayfile::MARKET_PRICE;
-use matrixai_client::{
+use super::spec::MARKET_PRICE;
+use crate::{
     Client, Error, Result, ask,
     money::{mai, units},
 };
 use matrixai_proto::v1;
+use matrixai_protocol::money::rent_within_budget;
 
 const AND: &str = " && ";
 const HOUR_S: u128 = 3_600;
@@ -18,16 +19,57 @@ const RENTAL_S_MAX: u64 = 30 * 86_400;
 /// The number of offers examined, best value first.
 const OFFERS_MAX: u32 = 100;
 
+/// The reason why a budget rents no machine. As an [`Error`], it has the name `no_machines`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MarketShortage {
+    /// Matching machines are offered, but the budget does not cover the shortest rental of any.
+    BudgetTooLow,
+    /// No offered machine meets this condition of the order's query and all conditions before it.
+    UnmetCondition {
+        /// The condition, such as `cores >= 8`.
+        condition: String,
+        /// Whether the condition is the query's first, so that it excludes every machine by itself.
+        is_first: bool,
+    },
+}
+
+impl MarketShortage {
+    /// Returns the machine attribute that the unmet condition compares, such as `cores`.
+    pub fn attribute(&self) -> Option<&str> {
+        match self {
+            Self::BudgetTooLow => None,
+            Self::UnmetCondition { condition, .. } => condition.split(' ').next(),
+        }
+    }
+}
+
+impl From<MarketShortage> for Error {
+    fn from(shortage: MarketShortage) -> Self {
+        let error = match shortage {
+            MarketShortage::BudgetTooLow => Self::refused(
+                "the budget does not cover the shortest rental of any matching machine",
+            )
+            .with_hint(": `market list` shows their prices"),
+            MarketShortage::UnmetCondition { condition, is_first } => {
+                let others =
+                    if is_first { "on the market" } else { "that meets the other conditions" };
+                Self::refused(format!("no machine {others} has `{condition}`"))
+                    .with_hint(": `market list` shows what is available")
+            }
+        };
+        error.named("no_machines")
+    }
+}
+
 /// Sets an order's price limit to that of the best-value machines, and its duration to how long its
 /// total lasts at that price.
 ///
-/// # Errors
-/// Fails if no matching machine is offered, or the budget covers none.
+/// The inner error is returned if no matching machine is offered, or the budget covers none.
 pub(super) async fn fit_order_to_budget(
     client: &Client,
     buyer: &[u8],
     order: &mut v1::PlaceOrder,
-) -> Result<()> {
+) -> Result<Result<(), MarketShortage>> {
     let fee_bp =
         ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
     let per_machine = budget_per_machine(units(&order.total_limit), order.machines, fee_bp);
@@ -54,22 +96,18 @@ pub(super) async fn fit_order_to_budget(
     if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s)
     {
         (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
-        return Ok(());
+        return Ok(Ok(()));
     }
-    let mut reason = "the budget does not cover the shortest rental of any matching machine: \
-                      `market list` shows their prices"
-        .to_owned();
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {
         if search(prefix.to_owned()).await?.total == 0 {
-            let others =
-                if prefix == last { "on the market" } else { "that meets the other conditions" };
-            reason =
-                format!("no machine {others} has `{last}`: `market list` shows what is available");
-            break;
+            return Ok(Err(MarketShortage::UnmetCondition {
+                condition: last.to_owned(),
+                is_first: prefix == last,
+            }));
         }
     }
-    Err(Error::refused(reason).named("no_machines"))
+    Ok(Err(MarketShortage::BudgetTooLow))
 }
 
 /// Splits a query at its top-level `&&`. Each entry is the query up to the end of a condition, and
@@ -94,7 +132,7 @@ fn conditions(query: &str) -> Vec<(&str, &str)> {
 
 /// Returns the budget per machine after reserving the fee.
 fn budget_per_machine(budget: u128, machines: u32, fee_bp: u32) -> u128 {
-    matrixai_protocol::money::rent_within_budget(budget, fee_bp) / u128::from(machines.max(1))
+    rent_within_budget(budget, fee_bp) / u128::from(machines.max(1))
 }
 
 /// Returns the price limit and duration at which the first mutually compatible offers accept an

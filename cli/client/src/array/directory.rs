@@ -1,19 +1,13 @@
 //! Selects the files to upload with a job: explicit inputs and the project directory.
 
-mod omitted;
-
-pub(crate) use omitted::OmittedPaths;
-
-use ignore::WalkBuilder;
-use indicatif::HumanBytes;
-use matrixai_client::{
-    Error, Result,
-    format::count,
-    text,
+use super::omitted::OmittedPaths;
+use crate::{
+    Error, Notice, Observer, Result, text,
     transfer::packing::{Source, UploadEntry},
 };
+use ignore::WalkBuilder;
+use matrixai_images::symlinks::portable_target;
 use matrixai_protocol::array::{PACK_FILES_MAX, PATH_BYTES_MAX, is_contained_path};
-use matrixai_worker::symlinks::portable_target;
 use rustix::fs::Access;
 use std::{
     collections::BTreeSet,
@@ -33,14 +27,15 @@ const DATA_DIR_MARKERS: [&str; 3] = ["node.key", "machine.key", "keys/buyer.key"
 /// Files that identify a Python virtual environment or conda environment, which would not work on
 /// another machine.
 const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
-/// The directory in which `run` backs up local files that it has overwritten.
-pub(crate) const REPLACED: &str = ".matrixai-replaced";
+/// The directory that holds the backups of project files that outputs have replaced. It contains
+/// its own `.gitignore`, so it is neither uploaded nor committed.
+pub const BACKUP_DIR: &str = ".matrixai-replaced";
 const UNREADABLE: &str = "not readable";
 const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with --input";
 
 /// Lists the files of one `--input`. A file or directory is placed under its last path component,
 /// and the contents of `.` at the top level.
-pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
+pub(super) fn input(path: &Path, base: &Path, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
     let at = base.join(path);
     let failed = |error| Error::local(&format!("read {}", at.display()), error);
     let metadata = fs::metadata(&at).map_err(failed)?;
@@ -52,7 +47,7 @@ pub(super) fn input(path: &Path, base: &Path) -> Result<Vec<UploadEntry>> {
     })?;
     if metadata.is_dir() {
         let (files, omitted) = named_folder(&at, name)?;
-        omitted.note("not sent");
+        omitted.report(observer);
         return Ok(files);
     }
     let (source, bytes) = if metadata.is_file() && metadata.len() > 0 {
@@ -110,18 +105,16 @@ pub(super) fn project_files(
     Scan { root: &folder, name: Path::new(""), is_named: false, image }.run(&walk)
 }
 
-/// Summarises a list of files, for example `3 files, 1 link, 2 empty folders, 12 KiB`.
-pub(super) fn summary(files: &[UploadEntry]) -> String {
-    let matching =
-        |is: fn(&Source) -> bool| files.iter().filter(|file| is(&file.source)).count() as u64;
-    let (links, folders) = (
-        matching(|source| matches!(source, Source::Link(_))),
-        matching(|source| *source == Source::Folder),
-    );
-    let mut parts = vec![count(files.len() as u64 - links - folders, "file")];
-    parts.extend((links > 0).then(|| count(links, "link")));
-    parts.extend((folders > 0).then(|| count(folders, "empty folder")));
-    format!("{}, {}", parts.join(", "), HumanBytes(files.iter().map(|file| file.bytes).sum()))
+/// Returns the notice that announces the upload of a project directory with these entries.
+pub(super) fn summary(entries: &[UploadEntry]) -> Notice {
+    let count =
+        |is: fn(&UploadEntry) -> bool| entries.iter().filter(|entry| is(entry)).count() as u64;
+    Notice::ProjectDirectory {
+        files: count(UploadEntry::is_file),
+        links: count(|entry| matches!(entry.source, Source::Link(_))),
+        empty_directories: count(|entry| entry.source == Source::Folder),
+        bytes: entries.iter().map(|entry| entry.bytes).sum(),
+    }
 }
 
 /// The device and the inode of a file.
@@ -156,11 +149,11 @@ impl Scan<'_> {
             visited.insert(entry.into_path());
             if !self.is_named && bytes > FOLDER_BYTES_MAX {
                 let (folder, max_gib) = (self.root.display(), FOLDER_BYTES_MAX >> 30);
-                let why = format!(
+                let reason = format!(
                     "{folder} is larger than {max_gib} GiB: exclude files with .gitignore, or \
                      {NO_FOLDER_HINT}"
                 );
-                return Err(Error::usage(why));
+                return Err(Error::usage(reason));
             }
             check_count(
                 files.len(),
@@ -178,7 +171,7 @@ impl Scan<'_> {
             let entries = fs::read_dir(self.root.join(relative)).into_iter().flatten().flatten();
             let skipped: BTreeSet<PathBuf> =
                 entries.map(|entry| entry.path()).filter(|at| !visited.contains(at)).collect();
-            for at in skipped.iter().filter(|at| !at.ends_with(REPLACED)) {
+            for at in skipped.iter().filter(|at| !at.ends_with(BACKUP_DIR)) {
                 omitted.add(
                     self.task_path(at),
                     excluded(at, self.image).unwrap_or("ignored by .gitignore"),
@@ -289,7 +282,7 @@ impl Scan<'_> {
 }
 
 /// Iterates over the ancestor directories of a path, outermost first.
-pub(crate) fn parent_dirs(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn parent_dirs(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').filter_map(|(slash, _)| path.get(..slash))
 }
 
@@ -299,7 +292,8 @@ fn excluded(path: &Path, image: Option<FileIdentity>) -> Option<&'static str> {
         Some("Git's own data")
     } else if image.is_some() && identity(path) == image {
         Some("the image itself")
-    } else if path.ends_with(REPLACED) || !path.is_symlink() && path.is_dir() && is_local_only(path)
+    } else if path.ends_with(BACKUP_DIR)
+        || !path.is_symlink() && path.is_dir() && is_local_only(path)
     {
         Some("a Python environment or cache, or a data folder of matrixai")
     } else {
@@ -309,7 +303,7 @@ fn excluded(path: &Path, image: Option<FileIdentity>) -> Option<&'static str> {
 
 /// Whether a directory is specific to this machine, so that it is never uploaded and downloaded
 /// outputs are never written into it.
-pub(crate) fn is_local_only(folder: &Path) -> bool {
+pub(super) fn is_local_only(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| name == "__pycache__")
         || ENVIRONMENT_MARKERS.iter().any(|mark| folder.join(mark).exists())
         || is_data_dir(folder)
@@ -317,7 +311,7 @@ pub(crate) fn is_local_only(folder: &Path) -> bool {
 
 /// Whether a file holds the private key of an account, a machine or a certificate. A checksum file
 /// has the same format, so the file must also be owner-only or end in `.key`.
-pub(crate) fn is_key(path: &Path, metadata: &Metadata) -> bool {
+pub(super) fn is_key(path: &Path, metadata: &Metadata) -> bool {
     let looks_private = metadata.permissions().mode() & 0o077 == 0
         || path.extension().is_some_and(|ending| ending == "key");
     if !looks_private || !metadata.is_file() || metadata.len() > KEY_BYTES_MAX {
@@ -415,7 +409,10 @@ mod tests {
                 Source::Link(target) => format!("{path} -> {target}"),
                 Source::Explicit(_) | Source::Discovered(_) | Source::Buffered(_) => path,
             });
-            (paths.collect::<Vec<_>>(), omitted.lines("not sent"))
+            (
+                paths.collect::<Vec<_>>(),
+                omitted.groups().map(|group| format!("not sent: {group}")).collect::<Vec<_>>(),
+            )
         };
         let project =
             [".gitignore", "link -> train.py", "out/empty/", "src/sum.sha256", "train.py"];

@@ -4,18 +4,18 @@
 //! Nothing is ever written through a symbolic link below the destination, regardless of who created
 //! the link.
 
-use crate::arrayfile::folder;
-use matrixai_worker::symlinks::{destination_of, portable_target};
+use crate::{
+    Result,
+    array::directory::{self, BACKUP_DIR},
+};
+use matrixai_images::symlinks::{destination_of, portable_target};
 use std::{
     collections::BTreeSet,
     fs::{self, Metadata},
-    io::{self, ErrorKind},
+    io,
     path::{Path, PathBuf},
 };
 
-/// The directory in which `run` backs up replaced files. It contains its own `.gitignore`, so it is
-/// neither uploaded nor committed.
-pub(super) const REPLACED: &str = folder::REPLACED;
 /// The maximum number of symlinks followed to find a link's final target.
 const LINK_CHAIN_MAX: usize = 16;
 
@@ -38,8 +38,8 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) const fn new(root: PathBuf, unasked: Option<PathBuf>) -> Self {
-        Self { root, implicit_key_path: unasked, replaced: BTreeSet::new() }
+    pub(super) const fn new(root: PathBuf, implicit: Option<PathBuf>) -> Self {
+        Self { root, implicit_key_path: implicit, replaced: BTreeSet::new() }
     }
 
     pub(super) fn check_file(&self, path: &str) -> Result<(), Refusal> {
@@ -68,7 +68,7 @@ impl Destination {
         arriving: &BTreeSet<&str>,
     ) -> Result<(), Refusal> {
         let is_below_link =
-            |path: &str| folder::parent_dirs(path).any(|parent| arriving.contains(parent));
+            |path: &str| directory::parent_dirs(path).any(|parent| arriving.contains(parent));
         if is_below_link(path) {
             return Err(THROUGH_LINK);
         }
@@ -110,13 +110,15 @@ impl Destination {
             }
             at.push(name);
             found = match fs::symlink_metadata(&at) {
-                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 found => Some(found.map_err(|_| "its path cannot be examined")?),
             };
             if let Some(key) = &self.implicit_key_path {
                 let is_key =
-                    at == *key || found.as_ref().is_some_and(|found| folder::is_key(&at, found));
-                if is_key || folder::is_local_only(&at) || name.as_encoded_bytes().starts_with(b".")
+                    at == *key || found.as_ref().is_some_and(|found| directory::is_key(&at, found));
+                if is_key
+                    || directory::is_local_only(&at)
+                    || name.as_encoded_bytes().starts_with(b".")
                 {
                     return Err(SENSITIVE);
                 }
@@ -129,7 +131,7 @@ impl Destination {
     /// is untrusted and the user may have edited it meanwhile. The first backup of a run removes
     /// those of the previous run.
     pub(super) fn back_up(&mut self, path: &str) -> io::Result<()> {
-        let (file, folder) = (self.root.join(path), self.root.join(REPLACED));
+        let (file, folder) = (self.root.join(path), self.root.join(BACKUP_DIR));
         if self.implicit_key_path.is_none()
             || fs::symlink_metadata(&file).is_err()
             || self.replaced.contains(path)
@@ -174,9 +176,9 @@ mod tests {
     #[test]
     fn implicit_downloads_refuse_sensitive_paths() {
         let folder = project();
-        let unasked = Destination::new(folder.path().to_owned(), Some(PathBuf::new()));
+        let implicit = Destination::new(folder.path().to_owned(), Some(PathBuf::new()));
         for path in ["old", "new", "out/deep/model.bin"] {
-            assert_eq!(unasked.check_file(path), Ok(()), "{path}");
+            assert_eq!(implicit.check_file(path), Ok(()), "{path}");
         }
         for path in [
             ".envrc",
@@ -189,11 +191,11 @@ mod tests {
             "env",
             "__pycache__/a",
         ] {
-            assert!(unasked.check_file(path).is_err(), "{path}");
+            assert!(implicit.check_file(path).is_err(), "{path}");
         }
         for target in ["me.key", "key", ".git/hooks/b", "env/a"] {
             assert_eq!(
-                unasked.check_link("new", target, &BTreeSet::new()),
+                implicit.check_link("new", target, &BTreeSet::new()),
                 Err(SENSITIVE),
                 "{target}"
             );
@@ -203,10 +205,10 @@ mod tests {
     #[test]
     fn no_link_lets_a_write_leave_the_destination() {
         let folder = project();
-        let asked = Destination::new(folder.path().to_owned(), None);
-        assert_eq!(asked.check_file(".hidden"), Ok(()));
-        assert_eq!(asked.check_file("outside/a"), Err(THROUGH_LINK));
-        assert_eq!(asked.check_folder("outside/a"), Err(THROUGH_LINK));
+        let explicit = Destination::new(folder.path().to_owned(), None);
+        assert_eq!(explicit.check_file(".hidden"), Ok(()));
+        assert_eq!(explicit.check_file("outside/a"), Err(THROUGH_LINK));
+        assert_eq!(explicit.check_folder("outside/a"), Err(THROUGH_LINK));
         let arriving = BTreeSet::from(["a/b/up", "new"]);
         for (path, target) in [
             ("new", "old"),
@@ -215,14 +217,14 @@ mod tests {
             ("link", "old"),
             ("new", "a/b/up"),
         ] {
-            assert_eq!(asked.check_link(path, target, &arriving), Ok(()), "{path} -> {target}");
+            assert_eq!(explicit.check_link(path, target, &arriving), Ok(()), "{path} -> {target}");
         }
         for target in ["..", "/etc", "link/..", "outside", "outside/a", "a/b/up/outside", "loop"] {
-            assert_eq!(asked.check_link("new", target, &arriving), Err(LEADS_OUT), "{target}");
+            assert_eq!(explicit.check_link("new", target, &arriving), Err(LEADS_OUT), "{target}");
         }
         // Lexically this link stays inside, but its parent is a link to the root.
-        assert_eq!(asked.check_link("a/b/up/escape", "../../old", &arriving), Err(THROUGH_LINK));
-        assert_eq!(asked.check_link("link/escape", "../old", &arriving), Err(THROUGH_LINK));
-        assert_eq!(asked.check_link("outside", "old", &arriving), Err(OCCUPIED));
+        assert_eq!(explicit.check_link("a/b/up/escape", "../../old", &arriving), Err(THROUGH_LINK));
+        assert_eq!(explicit.check_link("link/escape", "../old", &arriving), Err(THROUGH_LINK));
+        assert_eq!(explicit.check_link("outside", "old", &arriving), Err(OCCUPIED));
     }
 }

@@ -1,7 +1,7 @@
 //! Translates the names that `crontab` accepts in a schedule into the numeric form that
 //! coordinators parse.
 
-use matrixai_client::{Error, Result};
+use crate::{Error, Result};
 
 const NICKNAMES: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),

@@ -1,6 +1,6 @@
 //! Per-task input lines, read from a text file or from the elements of a JSON array.
 
-use matrixai_client::{Error, Result, text, transfer};
+use crate::{Error, Result, text, transfer};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use serde_json::value::RawValue;
 use std::path::Path;
@@ -13,19 +13,19 @@ const PLACEHOLDER: &str = "{line}";
 const VARIABLE: &str = "MATRIXAI_LINE={line}";
 
 /// The error message for an input list without lines.
-pub(crate) const EMPTY: &str = "the list is empty: there are no tasks to run";
+pub(super) const EMPTY: &str = "the list is empty: there are no tasks to run";
 
 /// The maximum length of a line, in bytes, such that every argument and variable that contains it
 /// stays within the kernel's limit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LineLimit(usize);
+pub(super) struct LineLimit(usize);
 
 impl LineLimit {
     /// No limit, for tasks without a program, which only print their lines.
-    pub(crate) const ANY: Self = Self(usize::MAX);
+    pub(super) const ANY: Self = Self(usize::MAX);
 
     /// Computes the limit from the program's arguments and environment variables.
-    pub(crate) fn of<'a>(
+    pub(super) fn of<'a>(
         argv: &'a [String],
         env: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Self {
@@ -60,7 +60,7 @@ impl LineLimit {
 }
 
 /// Reads a text file in which every line, including an empty one, is the input of one task.
-pub(crate) fn of_text(path: &Path, limit: LineLimit) -> Result<String> {
+pub(super) fn of_text(path: &Path, limit: LineLimit) -> Result<String> {
     let mut text = text::read(path, ARTIFACT_BYTES_MAX)?;
     if !text.contains('\n') {
         // Old spreadsheet programs end lines with a bare carriage return.
@@ -74,7 +74,7 @@ pub(crate) fn of_text(path: &Path, limit: LineLimit) -> Result<String> {
 
 /// Reads a JSON array as one line per element: strings are unquoted, and other values keep their
 /// source text, minified.
-pub(crate) fn of_json(path: &Path, limit: LineLimit) -> Result<String> {
+pub(super) fn of_json(path: &Path, limit: LineLimit) -> Result<String> {
     let json = text::read(path, ARTIFACT_BYTES_MAX)?;
     // Raw values are used because parsing into `Value` would round numbers and sort keys.
     let elements: Vec<&RawValue> = serde_json::from_str(&json)
@@ -114,13 +114,13 @@ fn minify_json(json: &str) -> String {
 }
 
 /// Counts the lines of a text, including an unterminated last line.
-pub(crate) fn count(text: &str) -> u64 {
+pub(super) fn count(text: &str) -> u64 {
     text.lines().count() as u64
 }
 
 /// Returns a list in its stored form. A private list gets a random extra line as a salt, so that
 /// nobody can confirm a guess from its hash in the ledger.
-pub(crate) fn to_artifact(mut text: Vec<u8>, private: bool) -> Result<Vec<u8>> {
+pub(super) fn to_artifact(mut text: Vec<u8>, private: bool) -> Result<Vec<u8>> {
     if private {
         text.extend(text.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
         text.extend(format!("#{}\n", hex::encode(transfer::random()?)).bytes());

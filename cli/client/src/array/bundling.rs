@@ -2,12 +2,12 @@
 //! and secrets) into a bundle.
 
 use super::{
-    ArrayFile, environment,
-    folder::{self, parent_dirs},
+    directory::{self, parent_dirs},
+    environment,
+    spec::{ArraySpec, Layers},
 };
-use crate::output;
-use matrixai_client::{
-    Error, Result, text,
+use crate::{
+    Error, Notice, Observer, Result, text,
     transfer::{
         self,
         packing::{Source, UploadEntry},
@@ -21,7 +21,6 @@ use matrixai_protocol::{
     sha256,
 };
 use prost::Message as _;
-use serde::Deserialize;
 use std::{collections::BTreeSet, fmt, mem::take, path::Path, sync::Arc};
 
 /// The registry that workers pull from unless their owners list others.
@@ -31,52 +30,25 @@ const CHECKPOINT: &str = "checkpoint";
 /// The default image architecture: that of most rentable machines, regardless of the local one.
 const DEFAULT_ARCHITECTURE: &str = "amd64";
 
-/// How an image's layers reach machines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Layers {
-    Pull,
-    Copy,
-}
-
-/// An entrypoint override: a program, or in a job file also a program with leading arguments. An
-/// empty value removes the image's entrypoint.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(untagged, expecting = "a program, or a list of a program and its arguments")]
-pub(crate) enum Entrypoint {
-    Program(String),
-    Words(Vec<String>),
-}
-
-impl Entrypoint {
-    fn words(&self) -> Vec<String> {
-        let words = match self {
-            Self::Program(program) => std::slice::from_ref(program),
-            Self::Words(words) => words.as_slice(),
-        };
-        if words == [""] { Vec::new() } else { words.to_vec() }
-    }
-}
-
 /// A bundle that has not been uploaded yet.
 #[derive(Clone)]
-pub(crate) struct PendingBundle {
+pub(super) struct PendingBundle {
     /// The bundle, still without its files, its secrets and the parts of its image layers.
-    pub(crate) bundle: v1::Bundle,
-    pub(crate) files: Vec<UploadEntry>,
+    pub(super) bundle: v1::Bundle,
+    pub(super) files: Vec<UploadEntry>,
     /// The image, if its layers are uploaded with the job.
-    pub(crate) copied: Option<Arc<FoundImage>>,
+    pub(super) copied: Option<Arc<FoundImage>>,
     /// The encoded secrets; empty if there are none.
-    pub(crate) secrets: Vec<u8>,
+    pub(super) secrets: Vec<u8>,
     /// Whether the files include the project directory.
-    pub(crate) has_folder: bool,
+    pub(super) has_folder: bool,
     /// Whether the job's task receives this process's standard input.
-    pub(crate) takes_stdin: bool,
+    pub(super) takes_stdin: bool,
 }
 
 impl PendingBundle {
     /// Returns an upper bound on the number of bytes to upload.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         let layers = self.copied.iter().flat_map(|image| &image.layers).map(|layer| layer.bytes);
         self.files.iter().map(|file| file.bytes).chain(layers).fold(0, u64::saturating_add)
     }
@@ -93,21 +65,25 @@ impl fmt::Debug for PendingBundle {
 /// needs no bundle keeps them, and its inputs become plain artifacts, so that it also runs on older
 /// clusters and workers.
 pub(super) fn split_off_bundle(
-    file: &ArrayFile,
+    spec: &ArraySpec,
     base: &Path,
     tasks: u64,
     program: &mut v1::Program,
     artifacts: &mut Vec<Vec<u8>>,
+    observer: &Arc<dyn Observer>,
 ) -> Result<(Option<v1::Custody>, Option<PendingBundle>)> {
-    check_options(file)?;
-    let inputs =
-        file.inputs.iter().map(|path| folder::input(path, base)).collect::<Result<Vec<_>>>()?;
+    check_options(spec)?;
+    let inputs = spec
+        .inputs
+        .iter()
+        .map(|path| directory::input(path, base, observer.as_ref()))
+        .collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
-    let in_container = file.image.is_some() || file.has_environment() || file.internet;
-    let plain = file.inputs.iter().all(|path| !base.join(path).is_dir())
+    let in_container = spec.image.is_some() || spec.has_environment() || spec.internet;
+    let plain = spec.inputs.iter().all(|path| !base.join(path).is_dir())
         && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
-    let takes_stdin = file.offers_stdin && tasks == 1 && !file.open && file.runs_program();
-    if file.public && plain && !in_container && !takes_stdin && file.secrets.is_empty() {
+    let takes_stdin = spec.offers_stdin && tasks == 1 && !spec.open && spec.runs_program();
+    if spec.public && plain && !in_container && !takes_stdin && spec.secrets.is_empty() {
         for UploadEntry { path, source, executable, .. } in files {
             let bytes = match source {
                 Source::Explicit(path) | Source::Discovered(path) => text::bytes(&path)?,
@@ -125,58 +101,56 @@ pub(super) fn split_off_bundle(
         }
         return Ok((None, None));
     }
-    check_program(&file.name, program, &files)?;
+    check_program(&spec.name, program, &files)?;
     let mut custody = v1::Custody {
         vault: transfer::random()?.to_vec(),
-        public: file.public,
+        public: spec.public,
         ..Default::default()
     };
     let (argv, env, outputs) =
         (take(&mut program.argv), take(&mut program.env), take(&mut program.outputs));
-    if !file.runs_program() {
+    if !spec.runs_program() {
         // Without a program, nothing would read a bundle.
         return Ok((Some(custody), None));
     }
-    let (secrets, checkpoint) = (secrets(file)?, take(&mut program.checkpoint));
+    let (secrets, checkpoint) = (secrets(spec)?, take(&mut program.checkpoint));
     if !checkpoint.is_empty() {
         CHECKPOINT.clone_into(&mut program.checkpoint);
     }
     Work::Bundle.kind().clone_into(&mut program.kind);
 
-    let found = file.image.as_deref().map(|name| find_image(name, file, base)).transpose()?;
-    let environment = match &file.requirements {
+    let found =
+        spec.image.as_deref().map(|name| find_image(name, spec, base, observer)).transpose()?;
+    let environment = match &spec.requirements {
         Some(path) => Some(environment::of_requirements(path, base)?),
-        None => file.uv.then(|| environment::of_project(base)).transpose()?,
+        None => spec.uv.then(|| environment::of_project(base)).transpose()?,
     };
     let (environment, needed) = environment.unzip();
-    let names_program = !argv.is_empty() || file.entrypoint.is_some();
-    let has_folder = (found.is_some() || environment.is_some()) && names_program && !file.no_folder;
+    let names_program = !argv.is_empty() || spec.entrypoint.is_some();
+    let has_folder = (found.is_some() || environment.is_some()) && names_program && !spec.no_folder;
     if has_folder {
-        let (project_files, omitted) = folder::project_files(
+        let (project_files, omitted) = directory::project_files(
             base,
             found.as_ref().and_then(|(found, _)| found.file.as_deref()),
         )?;
-        output::note(&format!(
-            "uploading the project directory: {}",
-            folder::summary(&project_files)
-        ));
-        omitted.note("not sent");
+        observer.notice(directory::summary(&project_files));
+        omitted.report(observer.as_ref());
         files = overlay(files, project_files);
     }
     let files = overlay(needed.unwrap_or_default(), files);
-    folder::check_count(files.len(), "pack some of them into an archive (`tar`)")?;
+    directory::check_count(files.len(), "pack some of them into an archive (`tar`)")?;
 
     // This is a placeholder: the bundle's hash is known only after its parts are uploaded, but
     // planning happens earlier.
     custody.bundle = vec![0; 32];
     custody.container = in_container;
-    custody.internet = file.internet || environment.is_some();
+    custody.internet = spec.internet || environment.is_some();
     custody.arch = found.as_ref().map(|(found, _)| found.architecture.clone()).unwrap_or_default();
-    let image = found.as_ref().map(|(found, layers)| image_to_wire(file, found, *layers));
+    let image = found.as_ref().map(|(found, layers)| image_to_wire(spec, found, *layers));
     let container = in_container.then_some(v1::Container {
         image,
         environment,
-        internet: file.internet,
+        internet: spec.internet,
         keeps_all: false,
     });
     let salt = transfer::random()?.to_vec();
@@ -191,22 +165,22 @@ pub(super) fn split_off_bundle(
 }
 
 /// Refuses options that contradict each other.
-fn check_options(file: &ArrayFile) -> Result<()> {
-    let of_image = file.platform.is_some()
-        || file.workdir.is_some()
-        || file.layers.is_some()
-        || file.entrypoint.is_some();
-    let of_program = file.has_environment() || file.internet || !file.secrets.is_empty();
-    let reason = if of_image && file.image.is_none() {
+fn check_options(spec: &ArraySpec) -> Result<()> {
+    let of_image = spec.platform.is_some()
+        || spec.workdir.is_some()
+        || spec.layers.is_some()
+        || spec.entrypoint.is_some();
+    let of_program = spec.has_environment() || spec.internet || !spec.secrets.is_empty();
+    let reason = if of_image && spec.image.is_none() {
         "platform, workdir, entrypoint and layers apply only to a container image: name one with \
          --image"
-    } else if file.uv && file.requirements.is_some() {
+    } else if spec.uv && spec.requirements.is_some() {
         "give --requirements or --uv, not both"
-    } else if file.drill.is_some() && file.image.is_some() {
+    } else if spec.drill.is_some() && spec.image.is_some() {
         "a drilling kernel cannot run in an image: give --drill or --image, not both"
-    } else if of_program && !file.runs_program() {
+    } else if of_program && !spec.runs_program() {
         "packages, secrets and internet access require a program: put it after --"
-    } else if file
+    } else if spec
         .workdir
         .as_ref()
         .is_some_and(|path| !path.starts_with('/') || path.contains('\0'))
@@ -262,8 +236,8 @@ fn overlay(mut upper: Vec<UploadEntry>, mut lower: Vec<UploadEntry>) -> Vec<Uplo
 
 /// Reads the values of a job's secrets from the environment and encodes them. Errors avoid echoing
 /// the argument, because the user may have passed a secret value by mistake.
-fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
-    let names: BTreeSet<&String> = file.secrets.iter().collect();
+fn secrets(spec: &ArraySpec) -> Result<Vec<u8>> {
+    let names: BTreeSet<&String> = spec.secrets.iter().collect();
     let mut env = Vec::new();
     for name in names {
         if name.contains('=') {
@@ -287,7 +261,7 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
                      variable NAME"
                 ))
             })?;
-        if file.env.contains_key(name) {
+        if spec.env.contains_key(name) {
             return Err(Error::usage(format!(
                 "{name} is given both as a secret and with --env: use only one of them"
             )));
@@ -309,22 +283,28 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
 }
 
 /// Resolves an image and decides how its layers reach the machines.
-fn find_image(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, Layers)> {
-    let wanted = file.platform.as_deref().map(architecture).transpose()?;
-    let pause = RetrySleep::new(|time, error| {
-        output::note(&format!("Retrying the registry in {:.1} s ({error}).", time.as_secs_f64()));
-        std::thread::sleep(time);
+fn find_image(
+    name: &str,
+    spec: &ArraySpec,
+    base: &Path,
+    observer: &Arc<dyn Observer>,
+) -> Result<(FoundImage, Layers)> {
+    let wanted = spec.platform.as_deref().map(architecture).transpose()?;
+    let observer = Arc::clone(observer);
+    let pause = RetrySleep::new(move |delay, error| {
+        observer.notice(Notice::RegistryRetry { delay, last_error: error.to_string() });
+        std::thread::sleep(delay);
         true
     });
     let lookup = Lookup { pause, ..Lookup::default() };
     let found = FoundImage::find_with(name, base, wanted.unwrap_or(DEFAULT_ARCHITECTURE), &lookup);
     let mut found =
         found.map_err(|error| Error::usage(format!("the image: {error}")).named("bad_image"))?;
-    if let Some(entrypoint) = &file.entrypoint {
+    if let Some(entrypoint) = &spec.entrypoint {
         // As in Docker: the default command was written for the image's own entrypoint.
         (found.defaults.entrypoint, found.defaults.cmd) = (entrypoint.words(), Vec::new());
     }
-    let layers = file.layers.unwrap_or(
+    let layers = spec.layers.unwrap_or(
         if found.public
             && found.repository.as_ref().is_some_and(|named| named.registry == DEFAULT_REGISTRY)
         {
@@ -342,11 +322,11 @@ fn find_image(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, 
         "machines can pull only images that need no registry login: leave out --layers pull to \
          upload the layers with the job"
             .to_owned()
-    } else if file.command.is_empty()
+    } else if spec.command.is_empty()
         && found.defaults.entrypoint.is_empty()
         && found.defaults.cmd.is_empty()
     {
-        let what = if file.entrypoint.is_some() { "an empty --entrypoint" } else { "the image" };
+        let what = if spec.entrypoint.is_some() { "an empty --entrypoint" } else { "the image" };
         format!("{what} names no program: put one after --")
     } else {
         return Ok((found, layers));
@@ -365,7 +345,7 @@ fn architecture(platform: &str) -> Result<&'static str> {
     }
 }
 
-fn image_to_wire(file: &ArrayFile, found: &FoundImage, layers: Layers) -> v1::Image {
+fn image_to_wire(spec: &ArraySpec, found: &FoundImage, layers: Layers) -> v1::Image {
     let matrixai_images::ImageDefaults { entrypoint, cmd, env, user, working_dir } =
         found.defaults.clone();
     let pulled = found.repository.clone().filter(|_| layers == Layers::Pull);
@@ -377,13 +357,13 @@ fn image_to_wire(file: &ArrayFile, found: &FoundImage, layers: Layers) -> v1::Im
         parts: Vec::new(),
     });
     v1::Image {
-        name: file.image.clone().unwrap_or_default(),
+        name: spec.image.clone().unwrap_or_default(),
         digest: found.digest.to_vec(),
         entrypoint,
         cmd,
         env,
         user,
-        working_dir: file.workdir.clone().unwrap_or(working_dir),
+        working_dir: spec.workdir.clone().unwrap_or(working_dir),
         layers: layers.collect(),
         registry,
         repository,

@@ -1,0 +1,113 @@
+//! Reads TOML job files, which hold one array job or a pipeline of them.
+
+use super::{
+    prepare::{PreparedArray, assemble},
+    spec::ArraySpec,
+};
+use crate::{Error, Observer, Result};
+use serde::Deserialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// A job file with several `[[job]]` tables.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ArraysFile {
+    job: Vec<ArraySpec>,
+}
+
+/// Whether a job file describes array jobs. Only those have a `command`, `drill`, `image` or `job`
+/// key.
+pub fn is_array_job_file(text: &str) -> bool {
+    const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
+    match toml::from_str::<toml::Table>(text) {
+        Ok(table) => KEYS.iter().any(|key| table.contains_key(*key)),
+        // For invalid TOML, guess from the lines. The parser for that kind of file then reports the
+        // syntax error.
+        Err(_) => text.lines().any(|line| {
+            KEYS.iter().any(|key| line.trim_start_matches([' ', '[']).starts_with(key))
+        }),
+    }
+}
+
+/// Reads a job file with one or more array jobs, and the files that they name. Each job is returned
+/// after its dependencies. `text` is the content of the file at `path`. This call blocks, like
+/// [`ArraySpec::prepare`].
+///
+/// # Errors
+/// Fails on unknown keys, values out of range, missing files and dependency cycles, naming the
+/// location of each.
+pub fn read_job_file(
+    path: &Path,
+    text: &str,
+    observer: &Arc<dyn Observer>,
+) -> Result<Vec<PreparedArray>> {
+    let invalid =
+        |error: &dyn std::fmt::Display| Error::usage(format!("{}: {error}", path.display()));
+    let several =
+        toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
+    let files = if several {
+        sort_by_dependencies(
+            toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job,
+        )
+        .map_err(|reason| invalid(&reason))?
+    } else {
+        vec![toml::from_str(text).map_err(|error| invalid(&error))?]
+    };
+    if files.is_empty() {
+        return Err(invalid(&"the file contains no job"));
+    }
+    let base = path.parent().unwrap_or(Path::new(""));
+    let positions_by_name: BTreeMap<&str, u32> =
+        files.iter().map(|file| file.name.as_str()).zip(0..).collect();
+    files.iter().map(|file| assemble(file, base, &positions_by_name, observer)).collect()
+}
+
+/// Sorts jobs topologically, otherwise keeping the file's order. An input that another job produces
+/// becomes a `files_of` dependency on that job.
+fn sort_by_dependencies(mut left: Vec<ArraySpec>) -> std::result::Result<Vec<ArraySpec>, String> {
+    let names: BTreeSet<String> = left.iter().map(|file| file.name.clone()).collect();
+    if names.len() < left.len() {
+        return Err("two jobs have the same name".to_owned());
+    }
+    let mut producers: BTreeMap<PathBuf, String> = BTreeMap::new();
+    for file in &left {
+        for output in &file.outputs {
+            if let Some(previous) = producers.insert(output.into(), file.name.clone()) {
+                return Err(format!("{previous} and {} both produce {output}", file.name));
+            }
+        }
+    }
+    for file in &mut left {
+        for input in std::mem::take(&mut file.inputs) {
+            match producers.get(&input).filter(|producer| **producer != file.name) {
+                // With `each_of`, each task already receives the matching task's outputs.
+                Some(producer) if file.each_of.as_ref() == Some(producer) => {}
+                Some(producer) => file.files_of.push(producer.clone()),
+                None => file.inputs.push(input),
+            }
+        }
+        file.files_of.sort_unstable();
+        file.files_of.dedup();
+    }
+    let mut ordered: Vec<ArraySpec> = Vec::with_capacity(left.len());
+    while !left.is_empty() {
+        let known: BTreeSet<&str> = ordered.iter().map(|file| file.name.as_str()).collect();
+        let is_resolved = |name: &String| !names.contains(name) || known.contains(name.as_str());
+        let free = |file: &ArraySpec| {
+            file.after.iter().chain(&file.files_of).chain(&file.each_of).all(is_resolved)
+        };
+        let Some(next) = left.iter().position(free) else {
+            let names: Vec<&str> = left.iter().map(|file| file.name.as_str()).collect();
+            return Err(format!(
+                "these jobs wait for each other: {} (a dependency cycle)",
+                names.join(", ")
+            ));
+        };
+        ordered.push(left.remove(next));
+    }
+    Ok(ordered)
+}

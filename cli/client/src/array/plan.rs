@@ -1,0 +1,119 @@
+//! Submits array jobs in two steps, so that the caller can confirm their cost in between.
+
+use super::{bundle, prepare::PreparedArray, pricing::complete_order};
+use crate::{
+    Client, Error, Result, ask,
+    rpc::{LINKED_REFUSED, refusal},
+};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{self, command::Kind},
+};
+
+/// The name of the refusal for a job whose dependency has already ended in the wrong state.
+const JOB_CLOSED: &str = "job_closed";
+
+/// Array jobs whose rentals have been priced. Nothing has been uploaded or paid for yet.
+#[derive(Debug)]
+#[must_use = "the jobs run only after `submit`"]
+pub struct ArrayPlan {
+    arrays: Vec<PreparedArray>,
+}
+
+/// An array job that the cluster has accepted.
+#[derive(Debug)]
+pub struct SubmittedArray {
+    /// The id of the job, and of its order if it rents machines.
+    pub id: Vec<u8>,
+    /// The job as it was submitted.
+    pub prepared: PreparedArray,
+}
+
+impl Client {
+    /// Checks that the cluster supports these jobs, and derives the price limit and the duration of
+    /// their rentals from the current offers.
+    ///
+    /// # Errors
+    /// Fails if the cluster is too old for a job, or if a job with a budget or the market price
+    /// finds no machine.
+    pub async fn plan_arrays(
+        &self,
+        signer: &Signer,
+        mut arrays: Vec<PreparedArray>,
+    ) -> Result<ArrayPlan> {
+        bundle::check_cluster(self, &arrays).await?;
+        for order in arrays.iter_mut().filter_map(|array| array.command.rent.as_mut()) {
+            complete_order(self, &self.own_account(signer).await?, order).await??;
+        }
+        Ok(ArrayPlan { arrays })
+    }
+
+    /// Asks the scheduler which machines could run each of these array jobs if they were submitted
+    /// together.
+    ///
+    /// # Errors
+    /// Fails if one of the jobs would be refused.
+    pub async fn preview_placement(
+        &self,
+        account: &[u8],
+        arrays: Vec<v1::SubmitArray>,
+    ) -> Result<Vec<v1::ExplainArrayReply>> {
+        let request = v1::PlanArraysRequest { account: account.to_vec(), arrays };
+        let reply = ask!(self, jobs_client::JobsClient.plan_arrays, request.clone())?;
+        match reply.refusal.zip(request.arrays.get(reply.plans.len())) {
+            Some((refused, array)) => Err(array_refusal(&refused, array)),
+            None => Ok(reply.plans),
+        }
+    }
+}
+
+impl ArrayPlan {
+    /// Iterates over the names and orders of the jobs that rent machines. An order's `total_limit`
+    /// is the most that the job can cost, including fees.
+    pub fn rentals(&self) -> impl Iterator<Item = (&str, &v1::PlaceOrder)> {
+        self.arrays
+            .iter()
+            .filter_map(|array| Some((array.command.name.as_str(), array.command.rent.as_ref()?)))
+    }
+
+    /// Uploads the files of the jobs and submits the jobs atomically. The result has one entry per
+    /// job, in the order of the plan.
+    ///
+    /// # Errors
+    /// Fails if an upload fails or a job is refused, and then no job is submitted. After an error
+    /// of the kind [`Unknown`](crate::ErrorKind::Unknown), the jobs may have been submitted.
+    pub async fn submit(self, client: &Client, signer: &Signer) -> Result<Vec<SubmittedArray>> {
+        let mut arrays = self.arrays;
+        for array in &mut arrays {
+            bundle::upload(client, signer, array).await?;
+        }
+        let commands =
+            arrays.iter().map(|array| Kind::SubmitArray(Box::new(array.command.clone()))).collect();
+        let outcomes = client.submit_linked(signer, commands).await?;
+        let mut all = outcomes.iter().zip(&arrays);
+        if let Some((refused, array)) =
+            all.find(|(outcome, _)| outcome.code != 0 && outcome.name != LINKED_REFUSED)
+        {
+            return Err(array_refusal(refused, &array.command));
+        }
+        if outcomes.len() < arrays.len() {
+            return Err(Error::refused("the cluster's reply contains no job id"));
+        }
+        Ok(outcomes
+            .into_iter()
+            .zip(arrays)
+            .map(|(outcome, prepared)| SubmittedArray { id: outcome.id, prepared })
+            .collect())
+    }
+}
+
+/// Builds the error for an array job that was, or would be, refused.
+fn array_refusal(outcome: &v1::Outcome, array: &v1::SubmitArray) -> Error {
+    let error = refusal(outcome).context(&array.name);
+    if outcome.name == JOB_CLOSED {
+        let wanted =
+            if array.after_ending == "failed" { "was completed" } else { "did not complete" };
+        return error.with_detail(format!(": one of the jobs that it depends on {wanted}"));
+    }
+    error
+}

@@ -1,0 +1,121 @@
+//! Converts the options of `run` and `job run` into an array job.
+
+use super::{CliContext, ids::IdKind};
+use crate::args::RunArgs;
+use matrixai_client::{
+    Error, Result,
+    array::{ArraySpec, Entrypoint, PreparedArray, RentalSpec},
+};
+use matrixai_proto::v1;
+use std::path::Path;
+
+/// Builds the array job that the options of `run` describe. With `offers_stdin`, a single task
+/// receives this process's standard input.
+pub(super) async fn prepare(
+    context: &CliContext,
+    args: RunArgs,
+    offers_stdin: bool,
+) -> Result<PreparedArray> {
+    let does_something =
+        args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
+    if args.command.is_empty()
+        && !does_something
+        && std::env::args_os().next_back().is_some_and(|last| last == "--")
+    {
+        return Err(Error::usage("there is no program after --: is a shell variable empty?"));
+    }
+    if args.command.first().is_some_and(String::is_empty) {
+        return Err(Error::usage(
+            "the program's name is empty: put it after --, e.g. -- ./render {index}",
+        ));
+    }
+    let mut each_of = None;
+    if let Some(job) = &args.each_of {
+        each_of = resolve_job_ids(context, std::slice::from_ref(job)).await?.pop();
+    }
+    let (after, files_of) = (
+        resolve_job_ids(context, &args.after).await?,
+        resolve_job_ids(context, &args.files_of).await?,
+    );
+    let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
+    let ArraySpec { name, command, .. } = ArraySpec::new(args.command);
+    // Every field is listed, so that a new key of job files cannot be forgotten here.
+    let spec = ArraySpec {
+        name: args.name.unwrap_or(name),
+        tasks: args.tasks,
+        indices: args.indices,
+        each_line: args.each_line,
+        from_json: args.from_json,
+        command,
+        drill: args.drill,
+        env: args.env.into_iter().collect(),
+        secrets: args.secret,
+        public: args.public,
+        image: args.image,
+        layers: args.layers,
+        platform: args.platform,
+        workdir: args.workdir,
+        entrypoint: args.entrypoint.map(Entrypoint::Program),
+        offers_stdin,
+        requirements: args.requirements,
+        uv: args.uv,
+        internet: args.internet,
+        no_folder: args.no_folder,
+        gpu_memory: args.gpu_memory,
+        inputs: args.input,
+        outputs: args.keep,
+        checkpoint: args.checkpoint.unwrap_or_default(),
+        files_of,
+        each_of,
+        cores: args.cores,
+        gpus: args.gpus,
+        query: args.query.unwrap_or_default(),
+        rent: (args.rent.is_some() || args.budget.is_some()).then(|| RentalSpec {
+            machines: args.rent.unwrap_or(1),
+            price: args.price,
+            total: args.total,
+            budget: args.budget,
+            for_s: args.for_s,
+        }),
+        memory_mib: args.memory_mib,
+        disk_gib: args.disk_gib,
+        time_limit_s: args.time_limit_s,
+        retries: args.retries,
+        stop_after_fails: args.stop_after_fails,
+        priority: args.priority,
+        after,
+        after_ending: args.after_ending,
+        held: args.held,
+        no_copies: args.no_copies,
+        away: args.away,
+        every: args.every.unwrap_or_default(),
+        open: args.open,
+        urgent: args.urgent,
+        grace: args.grace,
+        resources: args.resources,
+        others: args.others,
+        weight: args.weight,
+        per_machine: args.per_machine,
+        gang: args.gang,
+        pin: args.pin,
+        prefer: args.prefer.unwrap_or_default(),
+        within: args.within.unwrap_or_default(),
+        crash_limit: args.crash_limit,
+    };
+    let mut array = spec.prepare(Path::new(""), &crate::terminal::observer())?;
+    if let Some(work) =
+        array.command.program.as_ref().and_then(v1::Program::work).filter(|_| !is_named)
+    {
+        work.kind().clone_into(&mut array.command.name);
+    }
+    Ok(array)
+}
+
+/// Resolves job names and id prefixes to full ids.
+async fn resolve_job_ids(context: &CliContext, jobs: &[String]) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for job in jobs {
+        ids.push(hex::encode(context.resolve_id(IdKind::Job, job).await?));
+    }
+    Ok(ids)
+}
