@@ -1,7 +1,9 @@
 //! The `open` subcommand: serves the web pages on localhost for the current user only, signing with
 //! the user's key file. The user needs neither to accept a certificate nor to trust a server.
 
+mod arrays;
 mod auth;
+mod background;
 mod evaluation;
 mod gateway;
 mod key_holder;

@@ -2,9 +2,13 @@
 //! and results. Each subcommand runs as a child process, because it prints, needs its own working
 //! directory, and may exhaust memory on a large table.
 
+use super::{
+    arrays,
+    background::{Background, Connector},
+};
 use crate::{commands::CliContext, keys};
-use matrixai_client::{Error, ErrorKind, Result, transfer::random};
-use matrixai_pages::{CheckpointFit, LocalAgent, SubcommandFailure};
+use matrixai_client::{Client, Error, ErrorKind, Result, transfer::random};
+use matrixai_pages::{ArrayRequest, CheckpointFit, JobPlan, LocalAgent, SubcommandFailure};
 use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
 use std::{
@@ -18,6 +22,7 @@ use tokio::{process::Command, sync::Semaphore};
 
 /// The maximum number of subcommands that run concurrently.
 const SUBCOMMANDS_MAX: usize = 4;
+const NO_KEY: &str = "there is no key yet";
 
 /// A private temporary directory that is removed on drop.
 #[derive(Debug)]
@@ -49,6 +54,8 @@ pub(super) struct LocalKeyHolder {
     /// The environment variables that pass the cluster and the key to a subcommand.
     environment: Vec<(&'static str, String)>,
     permits: Semaphore,
+    background: Background,
+    connector: Connector,
 }
 
 impl LocalKeyHolder {
@@ -88,7 +95,21 @@ impl LocalKeyHolder {
             scratch,
             environment,
             permits: Semaphore::new(SUBCOMMANDS_MAX),
+            background: Background::new(),
+            connector: Connector::new(context),
         })
+    }
+
+    /// Runs a library call in the background, with a new connection to the cluster and the key.
+    async fn with_client<T: Send + 'static>(
+        &self,
+        call: impl AsyncFnOnce(&Client, &Signer) -> Result<T> + Send + 'static,
+    ) -> Result<T, SubcommandFailure> {
+        let signer = self.signer().ok_or_else(|| SubcommandFailure::Refused(NO_KEY.to_owned()))?;
+        let connector = self.connector.clone();
+        self.background
+            .run(async move || call(&connector.connect(Some(&signer)).await?, &signer).await)
+            .await
     }
 }
 
@@ -112,7 +133,7 @@ impl LocalAgent for LocalKeyHolder {
     }
 
     fn backup(&self, password: &str) -> std::result::Result<String, String> {
-        let signer = self.signer().ok_or("there is no key yet")?;
+        let signer = self.signer().ok_or(NO_KEY)?;
         keys::locked(&signer, password)
             .map(|line| line + "\n")
             .map_err(|error| error.message_with_hint())
@@ -128,6 +149,41 @@ impl LocalAgent for LocalKeyHolder {
 
     fn scratch_dir(&self) -> &Path {
         &self.scratch
+    }
+
+    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, SubcommandFailure> {
+        self.with_client(async move |client, signer| arrays::plan(client, signer, request).await)
+            .await
+    }
+
+    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, SubcommandFailure> {
+        self.with_client(async move |client, signer| arrays::start(client, signer, request).await)
+            .await
+    }
+
+    async fn retry_array(
+        &self,
+        job: Vec<u8>,
+        budget: Option<u128>,
+    ) -> Result<Vec<u8>, SubcommandFailure> {
+        self.with_client(async move |client, signer| {
+            arrays::retry(client, signer, &job, budget).await
+        })
+        .await
+    }
+
+    async fn fetch_outputs(
+        &self,
+        job: v1::Job,
+        directory: PathBuf,
+    ) -> Result<(), SubcommandFailure> {
+        // The outputs of a public job can be read without a key.
+        let (connector, reader) = (self.connector.clone(), self.signer());
+        let fetch = async move || {
+            let client = connector.connect(reader.as_deref()).await?;
+            client.fetch_outputs(&job, &directory, None).await?.check_complete()
+        };
+        self.background.run(fetch).await
     }
 
     async fn run_subcommand(

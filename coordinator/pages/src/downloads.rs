@@ -4,7 +4,7 @@
 use crate::{
     components,
     form::percent_encode,
-    host::LocalAgent,
+    host::{LocalAgent, SubcommandFailure},
     output::OutputReader,
     problem::{PageError, Result},
     request_context::RequestContext,
@@ -24,7 +24,6 @@ use matrixai_proto::{
 };
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use prost::Message as _;
-
 use serde_json::json;
 use std::{
     fs,
@@ -190,7 +189,7 @@ async fn verified_stream(
     }))
 }
 
-/// Fetches a job's result with the command line and archives the directory. A model's proof
+/// Fetches a job's result through the local agent and archives the directory. A model's proof
 /// contains the training data, so it can be left out.
 async fn archive(
     agent: &dyn LocalAgent,
@@ -203,26 +202,11 @@ async fn archive(
         random::<8>().map_err(|error| PageError::internal("name a temporary directory", error))?,
     ));
     fs::create_dir_all(temp_dir.join(name)).map_err(failed)?;
-    let (id, to, file) =
-        (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
-    let arguments: &[&str] = match job.state.as_str() {
-        _ if job.array.is_some() => &["fetch", &id, "--to", &to],
-        "settled" => &["proof", "make", &to, "--job", &id],
-        _ => &["job", "result", &id, "--model", &file],
+    let fetched = match job.array {
+        Some(_) => agent.fetch_outputs(job.clone(), temp_dir.join(name)).await,
+        None => save_model(agent, job, &temp_dir, name).await,
     };
-    let fetched = agent
-        .run_subcommand(
-            &arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(),
-            &temp_dir,
-        )
-        .await;
-    // `job result` writes the complete model and then fails because the job has not settled.
-    let fetched = if arguments[0] == "job" && temp_dir.join(&file).exists() {
-        Ok(())
-    } else {
-        fetched.map(drop)
-    };
-    let (directory, drops_proof) = (name.to_owned(), !with_proof && arguments[0] == "proof");
+    let (directory, drops_proof) = (name.to_owned(), !with_proof && job.state == "settled");
     let packed = web::block(move || {
         let packed = fetched.map(|()| {
             if drops_proof {
@@ -239,6 +223,29 @@ async fn archive(
         .map_err(failed)?;
     let (packed, size) = packed?.map_err(failed)?;
     Ok(self::file(&format!("{name}.tar"), tokio::fs::File::from_std(packed), size))
+}
+
+/// Saves a training job's model in the subdirectory `name`, with its proof if the job has settled.
+async fn save_model(
+    agent: &dyn LocalAgent,
+    job: &v1::Job,
+    temp_dir: &Path,
+    name: &str,
+) -> std::result::Result<(), SubcommandFailure> {
+    let (id, to, file) =
+        (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
+    let arguments: &[&str] = match job.state.as_str() {
+        "settled" => &["proof", "make", &to, "--job", &id],
+        _ => &["job", "result", &id, "--model", &file],
+    };
+    let fetched = agent
+        .run_subcommand(
+            &arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(),
+            temp_dir,
+        )
+        .await;
+    // `job result` writes the complete model and then fails because the job has not settled.
+    if arguments[0] == "job" && temp_dir.join(&file).exists() { Ok(()) } else { fetched.map(drop) }
 }
 
 /// Serves an open local file as a download.

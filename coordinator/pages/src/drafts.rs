@@ -1,10 +1,10 @@
 //! Job submission under `matrixai open`. The browser uploads files into a draft directory, and the
-//! command line plans and starts the job.
+//! local agent plans and starts the job.
 
 use crate::{
     capability::Capabilities,
     form::Form,
-    host::{LocalAgent, SubcommandFailure},
+    host::{JobPlan, LocalAgent, SubcommandFailure},
     job_form::JobFormKind,
     pages::new_job,
     problem::{PageError, Result},
@@ -15,7 +15,7 @@ use crate::{
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{self, market_client::MarketClient};
-use matrixai_protocol::money;
+
 use std::path::{Component, Path, PathBuf};
 use tokio::{fs, io::AsyncWriteExt as _};
 
@@ -68,7 +68,13 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
         ));
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
-    let planned = run(agent, kind.arguments(&form, &data)?, &["--plan"], &work_dir).await?;
+    let planned = if kind.trains() {
+        let report = run(agent, kind.arguments(&form, &data)?, &["--plan"], &work_dir).await?;
+        let text = |key: &str| report[key].as_str().map(str::to_owned);
+        JobPlan { name: text("name"), summary: text("summary").unwrap_or_default() }
+    } else {
+        agent.plan_array(kind.array_request(&form, work_dir)?).await?
+    };
     Ok(response::page(context, &new_job::plan(&form, &planned, &kind.command_line(&form, &data)?)))
 }
 
@@ -77,25 +83,28 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     check_machine(context, &form).await?;
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
-    started(
-        context,
-        &form,
-        JobFormKind::from_form(&form).arguments(&form, &data)?,
-        &["--detach", "--yes"],
-        work_dir,
-    )
-    .await
+    let kind = JobFormKind::from_form(&form);
+    if kind.trains() {
+        let subcommand = kind.arguments(&form, &data)?;
+        return submit_once(context, &form, async move |agent| {
+            let report = run(agent, subcommand, &["--detach", "--yes"], &work_dir).await?;
+            report["job"]
+                .as_str()
+                .and_then(|job| hex::decode(job).ok())
+                .ok_or(SubcommandFailure::Unknown)
+        })
+        .await;
+    }
+    let request = kind.array_request(&form, work_dir)?;
+    submit_once(context, &form, async move |agent| agent.start_array(request).await).await
 }
 
 /// Handles `POST /jobs/ID/retry`.
 pub(crate) async fn retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
-    let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
-    let mut subcommand =
-        vec!["job".to_owned(), "retry".to_owned(), hex::encode(context.id("job").await?)];
-    if !form.text("budget").is_empty() {
-        subcommand.push(format!("--budget={}", money::exact(form.amount("budget")?)));
-    }
-    started(context, &form, (subcommand, Vec::new()), &[], agent.scratch_dir().to_owned()).await
+    signing::local_agent(context)?;
+    let (form, job) = (signing::form(body).await?, context.id("job").await?);
+    let budget = (!form.text("budget").is_empty()).then(|| form.amount("budget")).transpose()?;
+    submit_once(context, &form, async move |agent| agent.retry_array(job, budget).await).await
 }
 
 /// Refuses a job that the machine selected in the form cannot run.
@@ -112,14 +121,13 @@ async fn check_machine(context: &RequestContext, form: &Form) -> Result<()> {
         .check(form)
 }
 
-/// Runs a subcommand that submits a job and redirects to that job. A form that has already
+/// Submits a job and redirects to it. A form that has already
 /// submitted a job, or may have, is not submitted again.
-async fn started(
+async fn submit_once(
     context: &RequestContext,
     form: &Form,
-    subcommand: (Vec<String>, Vec<String>),
-    flags: &'static [&str],
-    work_dir: PathBuf,
+    submit: impl AsyncFnOnce(&dyn LocalAgent) -> std::result::Result<Vec<u8>, SubcommandFailure>
+    + 'static,
 ) -> Result<HttpResponse> {
     let (identity, site) = (form.idempotency_key(context.request.path())?, context.site.clone());
     // Spawn a task, so that the job is still recorded if the browser disconnects.
@@ -128,8 +136,8 @@ async fn started(
         let (None, Some(agent)) = (jobs.get(&identity), site.agent.as_deref()) else {
             return jobs.get(&identity).flatten().ok_or(SubcommandFailure::Unknown);
         };
-        let job = match run(agent, subcommand, flags, &work_dir).await {
-            Ok(report) => report["job"].as_str().map(str::to_owned),
+        let job = match submit(agent).await {
+            Ok(job) => Some(hex::encode(job)),
             Err(SubcommandFailure::Unknown) => None,
             Err(refused) => return Err(refused),
         };
@@ -159,7 +167,7 @@ pub(crate) fn draft_dir(agent: &dyn LocalAgent, draft: &str) -> Result<PathBuf> 
     })?)))
 }
 
-/// Returns the working directory for a job's subcommand and, for a training job, the path of its
+/// Returns the working directory of a job and, for a training job, the path of its
 /// data file. A path entered in the form takes precedence over uploaded files.
 pub(crate) async fn sources(
     agent: &dyn LocalAgent,

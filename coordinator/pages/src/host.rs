@@ -6,7 +6,8 @@ use serde_json::Value;
 use std::{
     fmt,
     future::poll_fn,
-    path::Path,
+    num::NonZeroU32,
+    path::{Path, PathBuf},
     sync::Arc,
     task::{Context, Poll},
 };
@@ -48,6 +49,27 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Returns a private temporary directory that is removed when the program exits.
     fn scratch_dir(&self) -> &Path;
 
+    /// Predicts where an array job would run and what it would cost. Fails if it would be refused.
+    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, SubcommandFailure>;
+
+    /// Uploads the files of an array job and submits it. Returns the job's id.
+    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, SubcommandFailure>;
+
+    /// Reruns the unsuccessful tasks of an array job as a new job, and returns its id. With a
+    /// `budget` in minor units, the new job rents a machine.
+    async fn retry_array(
+        &self,
+        job: Vec<u8>,
+        budget: Option<u128>,
+    ) -> Result<Vec<u8>, SubcommandFailure>;
+
+    /// Downloads all output files of an array job into a directory.
+    async fn fetch_outputs(
+        &self,
+        job: v1::Job,
+        directory: PathBuf,
+    ) -> Result<(), SubcommandFailure>;
+
     /// Runs a `matrixai` subcommand in a directory and returns its `--output json` result.
     async fn run_subcommand(
         &self,
@@ -64,6 +86,53 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
         dataset: &[u8],
         checkpoints: &[(u32, Vec<u8>)],
     ) -> Option<Vec<CheckpointFit>>;
+}
+
+/// An array job as the new-job form describes it. Absent values take the defaults of
+/// `matrixai run`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ArrayRequest {
+    /// The job's public name.
+    pub name: Option<String>,
+    /// The program and its arguments. If this is empty, the image's default command runs.
+    pub command: Vec<String>,
+    /// The container image.
+    pub image: Option<String>,
+    /// The Python requirements file, relative to `directory`.
+    pub requirements: Option<PathBuf>,
+    /// The directory against which relative paths are resolved.
+    pub directory: PathBuf,
+    /// Whether the tasks receive the contents of `directory`.
+    pub uploads_directory: bool,
+    /// The files, directories or patterns to save from each task.
+    pub outputs: Vec<String>,
+    /// The number of tasks.
+    pub tasks: Option<u64>,
+    /// The number of CPU cores per task.
+    pub cores: Option<NonZeroU32>,
+    /// The number of GPUs per task.
+    pub gpus: Option<f64>,
+    /// The spending limit for a rented machine, in minor units. Without one, nothing is rented.
+    pub budget: Option<u128>,
+    /// The query that each machine must match, or an empty string.
+    pub query: String,
+}
+
+impl ArrayRequest {
+    /// Whether the directory must be named as an input. With an image or a requirements file, it is
+    /// uploaded by default.
+    pub const fn needs_directory_as_input(&self) -> bool {
+        self.uploads_directory && self.image.is_none() && self.requirements.is_none()
+    }
+}
+
+/// The description of what starting a job would do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobPlan {
+    /// The name under which the job would be listed.
+    pub name: Option<String>,
+    /// The plan as lines of text.
+    pub summary: String,
 }
 
 /// A model's metrics on a set of rows.

@@ -1,22 +1,16 @@
-//! Converts the new-job form into the command line that submits the job. `matrixai open` runs
-//! exactly this command, so the pages cannot behave differently from it, and a coordinator's pages
-//! display it for copying.
+//! Converts the new-job form into the equivalent command line, which the pages display for copying.
 
 use crate::{
+    array_form,
     form::Form,
+    host::ArrayRequest,
     problem::{PageError, Result},
 };
 use matrixai_protocol::money;
+use std::path::PathBuf;
 
 /// The start of the plan's warning for a job that saves no files.
 pub(crate) const NOTHING_SAVED: &str = "No files will be saved";
-/// Programs that run a script, without their version numbers.
-const INTERPRETERS: [&str; 14] = [
-    "bash", "dash", "deno", "julia", "lua", "node", "perl", "php", "pypy", "python", "Rscript",
-    "ruby", "sh", "zsh",
-];
-/// The maximum length of a job's name, in bytes.
-const NAME_BYTES_MAX: usize = 64;
 
 /// The kinds of job that the form can submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,80 +45,45 @@ impl JobFormKind {
     /// # Errors
     /// Fails if a form field is missing or invalid.
     pub(crate) fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
-        let trains = matches!(self, Self::Table | Self::Language);
-        let budget = if form.text("budget").is_empty() && !trains {
-            String::new()
-        } else {
-            money::exact(form.amount("budget")?)
-        };
-        let machine = if form.text("machine").is_empty() {
-            None
-        } else {
-            Some(hex::encode(form.id("machine")?))
-        };
-        let query = machine.as_ref().map(|id| format!("machine == \"{id}\"")).unwrap_or_default();
-        let machines = if machine.is_some() { "1" } else { form.text("machines") };
-        let field = |name| (name, form.text(name));
-        let command = shlex::split(form.text("command"))
-            .ok_or_else(|| PageError::bad_request("The command has an unclosed quotation mark."))?;
-        let name =
-            Some(form.text("name")).filter(|name| !name.is_empty()).or_else(|| script(&command));
-        let name = ("name", name.unwrap_or_default());
-        let options: &[(&str, &str)] = match self {
-            Self::Image | Self::Folder => &[
-                field("image"),
-                field("requirements"),
-                name,
-                field("tasks"),
-                field("cores"),
-                field("gpus"),
-                ("budget", &budget),
-            ],
-            Self::Table => {
-                &[("data", data), field("label"), name, ("machines", machines), ("total", &budget)]
-            }
-            Self::Language => &[
-                ("data", data),
-                name,
-                field("model"),
-                field("steps"),
-                ("machines", machines),
-                ("total", &budget),
-            ],
-        };
-        let outputs =
-            form.text("keep").split(',').map(|path| ("keep", path.trim())).filter(|_| !trains);
-        let given = options.iter().copied().chain(outputs).chain([("where", query.as_str())]);
-        let given = given.filter(|(_, value)| !value.is_empty());
-        let mut first = vec![if trains { "train" } else { "run" }.to_owned()];
-        first.extend(given.map(|(name, value)| format!("--{name}={value}")));
-        match self {
-            Self::Image if form.text("image").is_empty() => {
-                return Err(PageError::bad_request("Enter an image, such as python:3.12."));
-            }
-            Self::Folder if command.is_empty() => {
-                return Err(PageError::bad_request("Enter the command to run."));
-            }
-            Self::Table if form.text("label").is_empty() => {
-                return Err(PageError::bad_request(
-                    "Enter the target column, which the model will learn to predict.",
-                ));
-            }
-            Self::Image => first.push("--no-folder".to_owned()),
-            // With an image or a requirements file, the directory is uploaded by default.
-            Self::Folder
-                if form.text("image").is_empty() && form.text("requirements").is_empty() =>
-            {
-                first.push("--input=.".to_owned())
-            }
-            Self::Folder | Self::Table | Self::Language => {}
+        if !self.trains() {
+            return self.array_request(form, PathBuf::new()).map(array_form::arguments);
         }
-        let last = if trains || command.is_empty() {
-            Vec::new()
-        } else {
-            ["--".to_owned()].into_iter().chain(command).collect()
+        let (budget, query) =
+            (money::exact(form.amount("budget")?), array_form::machine_query(form)?);
+        if self == Self::Table && form.text("label").is_empty() {
+            return Err(PageError::bad_request(
+                "Enter the target column, which the model will learn to predict.",
+            ));
+        }
+        let field = |name| (name, form.text(name));
+        let options: &[(&str, &str)] = match self {
+            Self::Table => &[field("label"), field("name")],
+            _ => &[field("name"), field("model"), field("steps")],
         };
-        Ok((first, last))
+        let machines = if query.is_empty() { form.text("machines") } else { "1" };
+        let market =
+            [("machines", machines), ("total", budget.as_str()), ("where", query.as_str())];
+        let given = [("data", data)].into_iter().chain(options.iter().copied()).chain(market);
+        let mut first = vec!["train".to_owned()];
+        first.extend(
+            given
+                .filter(|(_, value)| !value.is_empty())
+                .map(|(name, value)| format!("--{name}={value}")),
+        );
+        Ok((first, Vec::new()))
+    }
+
+    /// Whether the form submits a training job instead of an array job.
+    pub(crate) const fn trains(self) -> bool {
+        matches!(self, Self::Table | Self::Language)
+    }
+
+    /// Reads the form of an array job whose paths are relative to `directory`.
+    ///
+    /// # Errors
+    /// Fails if a form field is missing or invalid.
+    pub(crate) fn array_request(self, form: &Form, directory: PathBuf) -> Result<ArrayRequest> {
+        array_form::request(form, directory, self == Self::Folder)
     }
 
     /// Describes, for the plan, which files a program's tasks save. Returns `None` for a training
@@ -169,22 +128,6 @@ impl JobFormKind {
     }
 }
 
-/// Returns the file name of the script that an interpreter runs. Job names are public, so code
-/// passed with `-c` or `-e`, which may contain tokens, is never used as a name.
-fn script(command: &[String]) -> Option<&str> {
-    let (program, arguments) = command.split_first()?;
-    let program = program
-        .rsplit('/')
-        .next()?
-        .trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
-    let script =
-        arguments.iter().find(|word| !["-u", "-m", "-x", "-B", "-O"].contains(&word.as_str()))?;
-    let is_plain = script.chars().all(|letter| letter.is_alphanumeric() || "._-/".contains(letter))
-        && !script.starts_with('-');
-    let name = script.rsplit('/').next().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
-    name.filter(|_| is_plain && INTERPRETERS.contains(&program))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -225,18 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_named_after_its_script_and_never_after_code() {
-        for (command, name) in [
-            ("sh count.sh", Some("count.sh")),
-            ("/usr/bin/python3.12 -u src/train.py --token x", Some("train.py")),
-            ("python -m pytest", Some("pytest")),
-            ("sh -c secret", None),
-            ("node -e secret", None),
-            ("login secret", None),
-            ("python", None),
-        ] {
-            assert_eq!(script(&shlex::split(command).unwrap()), name, "{command}");
-        }
+    fn the_command_line_names_the_job() {
         assert!(command_line("kind=folder&command=sh+a.sh").unwrap().contains("--name=a.sh"));
         assert!(
             command_line("kind=table&label=a&budget=1&name=study")

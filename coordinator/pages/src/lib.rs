@@ -6,6 +6,7 @@
 //! user's key file.
 
 mod actions;
+mod array_form;
 mod assets;
 mod capability;
 mod changes;
@@ -37,7 +38,10 @@ pub mod termination;
 mod units;
 mod widgets;
 
-pub use host::{CheckpointFit, FitMetrics, Gateway, LocalAgent, ServiceChannel, SubcommandFailure};
+pub use host::{
+    ArrayRequest, CheckpointFit, FitMetrics, Gateway, JobPlan, LocalAgent, ServiceChannel,
+    SubcommandFailure,
+};
 pub use pages::owner_controls::WORKER_REPORTS;
 pub use response::{error_response, security_middleware};
 pub use routes::routes;

@@ -4,6 +4,7 @@ use crate::{
     capability::Capabilities,
     components::{self, card, collapsible, heading, note, paragraph, stack},
     form::Form,
+    host::JobPlan,
     html::{Html, Render, html},
     job_form::{JobFormKind, NOTHING_SAVED},
     layout::{Page, Section},
@@ -15,7 +16,6 @@ use crate::{
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
-use serde_json::Value;
 
 /// The default spending limit of a job, in MAI.
 pub(super) const DEFAULT_BUDGET: &str = "1";
@@ -134,9 +134,8 @@ async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
     Ok(Some(Submitted::fetch(context, &job).await.ok_or_else(unreadable)?.form(&job)))
 }
 
-/// Renders a job's plan and the button that starts it. `draft` holds the submitted fields, and
-/// `planned` is the JSON output of `--plan`.
-pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
+/// Renders a job's plan and the button that starts it. `draft` holds the submitted fields.
+pub(crate) fn plan(draft: &Form, planned: &JobPlan, line: &str) -> Page {
     let start = match draft.amount("budget") {
         Ok(budget) => format!("Start for at most {} MAI", money::at_most(budget)),
         Err(_) => "Start".to_owned(),
@@ -152,11 +151,12 @@ pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
             false => paragraph(&saved),
         }
     });
-    let name = planned["name"]
-        .as_str()
+    let name = planned
+        .name
+        .as_ref()
         .map(|name| note(&format!("This job will be publicly listed under the name “{name}”.")));
     let plan = stack([
-        render_summary(planned["summary"].as_str().unwrap_or_default()),
+        render_summary(&planned.summary),
         saved.unwrap_or_default(),
         name.unwrap_or_default(),
         widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
