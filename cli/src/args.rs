@@ -33,8 +33,8 @@ pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
-pub(crate) use table::TableArgs;
-pub(crate) use train::{EXAMPLE_DATA, GenerateArgs, Method, Schedule, TrainArgs, TrainOptions};
+pub(crate) use table::{TableArgs, date_order};
+pub(crate) use train::{GenerateArgs, TrainArgs, TrainOptions};
 pub(crate) use train_market::MarketOptions;
 
 use crate::output::Format;

@@ -1,27 +1,17 @@
-//! The CLI's language model commands: preparing a training job from options and files, running it
-//! locally or on a cluster, and generating text from the saved model.
+//! The command line's language model commands: training locally or on a cluster, merging adapters
+//! and generating text.
 
 pub(crate) mod cluster;
-mod corpus;
-mod estimate;
 pub(crate) mod generator;
-mod hyperparameters;
 mod interrupt;
-pub(crate) mod jobfile;
-mod loading;
 pub(crate) mod local;
+mod memory;
 pub(crate) mod merge;
-mod metadata;
-mod preparation;
-mod pretrained;
-mod rental;
 pub(crate) mod sampling;
-mod selection;
-mod source;
-mod summary;
-mod work;
 
-pub(crate) use crate::args::TrainOptions;
 pub(crate) use generator::generate_sample;
-pub(crate) use metadata::{ModelMetadata, metadata_file_names, output_directory};
-pub(crate) use preparation::{PreparedTraining, prepare};
+
+/// Formats a line of a report, aligned like the summary of a training job.
+fn line(label: &str, text: &str) -> String {
+    format!("{label:<10}{text}")
+}

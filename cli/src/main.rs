@@ -4,7 +4,7 @@ mod args;
 mod commands;
 mod confirm;
 mod error;
-mod jobfile;
+mod inputs;
 mod keys;
 mod language;
 mod local_cluster;

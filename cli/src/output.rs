@@ -94,17 +94,6 @@ pub(crate) fn account_label(id: &[u8]) -> String {
     system_name(id).map_or_else(|| short_id(id), str::to_owned)
 }
 
-/// Formats operations per second with an SI prefix.
-pub(crate) fn speed(ops_per_s: u64) -> String {
-    let rate = ops_per_s as f64;
-    match ops_per_s {
-        0 => "–".to_owned(),
-        1..1_000_000 => format!("{:.1} kop/s", rate / 1e3),
-        1_000_000..1_000_000_000 => format!("{:.1} Mop/s", rate / 1e6),
-        _ => format!("{:.2} Gop/s", rate / 1e9),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,7 @@ pub(crate) use matrixai_client::receipt::to_json as receipt;
 
 use crate::output;
 use matrixai_client::{
-    format::{count, short_id},
+    format::{self, count, short_id},
     money::wire_mai,
     receipt::split_speed,
 };
@@ -135,7 +135,7 @@ fn share_row(share: &v1::Share) -> Vec<String> {
     vec![
         short_id(&share.machine),
         short_id(&share.account),
-        output::speed(split_speed(share)),
+        format::speed(split_speed(share)),
         format!("{:.6}", views::ut(&share.micro_ut)),
         share.tasks.to_string(),
         format!("{:.1} %", f64::from(share.share_e6) / 1e4),

@@ -1,15 +1,14 @@
-//! Reads a table file as text. Parquet files and workbooks are decoded in a resource-limited child
+//! Decodes Parquet files and workbooks in a resource-limited child
 //! process, because their libraries can panic or exhaust memory on damaged files, and this process
 //! could recover from neither.
 
 use crate::output;
-use matrixai_client::{Error, Result, text};
+use matrixai_client::{Error, Result, training::TableDecoder};
 use matrixai_tables::{JsonRows, TableError, TableText};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use std::{
     io::{self, Read as _, Write as _},
-    path::Path,
     process::{Command, ExitCode, Stdio},
 };
 
@@ -26,20 +25,18 @@ const BYTES_PER_CPU_SECOND: u64 = 100_000;
 /// The decoded table, or an error message.
 type Decoded<T = TableText> = std::result::Result<T, String>;
 
-/// Reads a table of any format.
-///
-/// # Errors
-/// Fails if the file is missing, damaged or too large.
-pub(crate) fn read(path: &Path) -> Result<TableText> {
-    let bytes = text::bytes(path)?;
-    let decoded =
-        if TableText::is_binary(&bytes) { decode_in_child(&bytes, None)? } else { decode(&bytes) };
-    decoded.map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
-}
+/// The decoder that starts this program as a child process for each file.
+#[derive(Debug)]
+pub(crate) struct ChildDecoder;
 
-/// Decodes a Parquet file or a workbook into JSON objects, for a language model's examples.
-pub(crate) fn json_rows(bytes: &[u8]) -> Result<Decoded<JsonRows>> {
-    decode_in_child(bytes, Some(AS_JSON_ROWS))
+impl TableDecoder for ChildDecoder {
+    fn table(&self, bytes: &[u8]) -> Result<Decoded> {
+        decode_in_child(bytes, None)
+    }
+
+    fn json_rows(&self, bytes: &[u8]) -> Result<Decoded<JsonRows>> {
+        decode_in_child(bytes, Some(AS_JSON_ROWS))
+    }
 }
 
 /// The child's entry point: reads a file from standard input and writes JSON to standard output.

@@ -1,7 +1,7 @@
 //! The observer through which the client library's notices and progress reach the terminal.
 
 use crate::output;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_client::{
     Client, Notice, Observer, Result, TransferDirection, TransferObserver, format::short_id,
 };
@@ -10,6 +10,9 @@ use std::sync::Arc;
 
 /// The minimum size for showing a progress bar. Smaller transfers end before one could be read.
 const BAR_BYTES_MIN: u64 = 32 << 20;
+
+/// The smallest download of a model's file for which a progress bar is shown.
+const MODEL_BAR_BYTES_MIN: u64 = 4 << 20;
 
 /// An observer that prints notices to standard error and draws progress bars.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +43,19 @@ impl Observer for Terminal {
             Notice::PathsNotSent(_) => output::note(&output::one_line(&notice.to_string())),
             _ => output::note(&notice.to_string()),
         }
+    }
+
+    fn model_download(&self, file: &str, present: u64, bytes: u64) -> Box<dyn TransferObserver> {
+        if bytes < MODEL_BAR_BYTES_MIN {
+            return Box::new(TransferBar(ProgressBar::hidden()));
+        }
+        output::note(&format!("Fetching {file} ({})", HumanBytes(bytes)));
+        let style = ProgressStyle::with_template("{wide_bar} {bytes}, {bytes_per_sec}, {eta} left");
+        let bar = ProgressBar::new(bytes)
+            .with_position(present)
+            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+            .with_finish(ProgressFinish::AndClear);
+        Box::new(TransferBar(bar))
     }
 
     fn transfer(&self, direction: TransferDirection, bytes: u64) -> Box<dyn TransferObserver> {

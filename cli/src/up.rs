@@ -263,7 +263,7 @@ async fn build_outcome(
     ));
     page.push_str(&format!("Folder    {}\n", home.path.display()));
     page.push_str(&format!("Seconds   {seconds:.1} from start to receipt\n"));
-    if matches!(training, DemoJob::Perceptron(job) if job.summary.is_some()) && unmet.is_empty() {
+    if matches!(training, DemoJob::Perceptron(job) if job.summary().is_some()) && unmet.is_empty() {
         page.push_str(&format!("Next      matrixai predict {} FILE.csv\n", model.display()));
     }
     if let DemoJob::Language(file, _) = training

@@ -40,6 +40,17 @@ pub fn bytes(bytes: u64) -> String {
     }
 }
 
+/// Formats operations per second with an SI prefix.
+pub fn speed(ops_per_s: u64) -> String {
+    let rate = ops_per_s as f64;
+    match ops_per_s {
+        0 => "–".to_owned(),
+        1..1_000_000 => format!("{:.1} kop/s", rate / 1e3),
+        1_000_000..1_000_000_000 => format!("{:.1} Mop/s", rate / 1e6),
+        _ => format!("{:.2} Gop/s", rate / 1e9),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,7 @@ pub mod receipt;
 pub mod sizes;
 mod state;
 pub mod text;
+pub mod training;
 pub mod transfer;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};

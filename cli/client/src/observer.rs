@@ -15,6 +15,13 @@ pub trait Observer: fmt::Debug + Send + Sync {
     fn transfer(&self, _direction: TransferDirection, _bytes: u64) -> Box<dyn TransferObserver> {
         Box::new(Silent)
     }
+
+    /// Announces the download of a model's file from the Hugging Face Hub. `present` of its `bytes`
+    /// are already in the cache. The returned observer receives the progress, and is dropped when
+    /// the download ends.
+    fn model_download(&self, _file: &str, _present: u64, _bytes: u64) -> Box<dyn TransferObserver> {
+        Box::new(Silent)
+    }
 }
 
 /// A receiver of the progress of one transfer, which may consist of many files.
@@ -59,6 +66,16 @@ pub enum Notice {
         job: Vec<u8>,
         /// The address that was tried last, and its error.
         last_error: String,
+    },
+    /// A request to the Hugging Face Hub failed temporarily, and is repeated after a pause.
+    HubRetrying {
+        /// A description of the failure and of the pause.
+        reason: String,
+    },
+    /// The Hugging Face Hub was not contacted, so the cached copy of a model is used.
+    HubOffline {
+        /// The model's name.
+        model: String,
     },
     /// The cluster answers again after a [`Notice::Outage`].
     Reconnected,
@@ -125,6 +142,10 @@ impl fmt::Display for Notice {
             ),
             Self::Outage { last_error, .. } => {
                 write!(f, "No coordinator answers ({last_error}). The job is not affected")
+            }
+            Self::HubRetrying { reason } => f.write_str(reason),
+            Self::HubOffline { model } => {
+                write!(f, "Using the cached copy of {model} without contacting the Hub.")
             }
             Self::Reconnected => f.write_str("The cluster answers again."),
             Self::AcknowledgementNotSaved { index, file, reason } => write!(

@@ -2,6 +2,7 @@
 //! job file.
 
 use clap::Args;
+use matrixai_client::training::table::DateOrder;
 
 /// The values of `--dates`.
 pub(super) const DATE_ORDERS: [&str; 2] = ["day-first", "month-first"];
@@ -33,4 +34,9 @@ pub(crate) struct TableArgs {
     /// Order of day and month in dates, if it cannot be detected.
     #[arg(long, value_name = "ORDER", value_parser = DATE_ORDERS)]
     pub(crate) dates: Option<String>,
+}
+
+/// Converts one of [`DATE_ORDERS`].
+pub(crate) fn date_order(value: &str) -> DateOrder {
+    if value == "month-first" { DateOrder::MonthFirst } else { DateOrder::DayFirst }
 }

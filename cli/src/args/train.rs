@@ -1,17 +1,15 @@
-//! The options of `train` and `generate`. The model, data and optimiser options also form the
-//! `[language]` section of a job file.
+//! The options of `train` and `generate`. The model, data and optimiser options have equivalents in
+//! the `[language]` section of a job file.
 
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
-use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use matrixai_client::training::language::{DecaySchedule, LanguageOptions, TuningMethod};
+use std::path::PathBuf;
 
 const DATA: &str = "Data";
 const MODEL: &str = "Model";
 const SCRATCH: &str = "Without a base model";
 const OPTIMISER: &str = "Steps and optimiser (AdamW)";
-/// The prefix of the names of built-in example datasets.
-pub(crate) const EXAMPLE_DATA: &str = "example:";
 
 #[derive(Debug, Args)]
 pub(crate) struct TrainArgs {
@@ -31,30 +29,27 @@ pub(crate) struct TrainArgs {
     #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link"], help_heading = DATA)]
     pub(crate) label: Option<String>,
     #[command(flatten)]
-    pub(crate) wishes: TrainOptions,
+    pub(crate) options: TrainOptions,
     #[command(flatten)]
     pub(crate) market: MarketOptions,
     #[command(flatten)]
     pub(crate) table: super::TableArgs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Method {
     Full,
     Lora,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Schedule {
     Constant,
     Linear,
     Cosine,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct TrainOptions {
     /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
     /// optionally gzipped. example:stories selects a built-in dataset.
@@ -69,7 +64,6 @@ pub(crate) struct TrainOptions {
     pub(crate) sequence: Option<u32>,
     /// Fraction of the examples used as the validation set [default: 0.05].
     #[arg(long = "validation-fraction", visible_alias = "held-back", value_name = "SHARE", help_heading = DATA)]
-    #[serde(alias = "held-back", alias = "validation_fraction", alias = "validation-fraction")]
     pub(crate) held_back: Option<f64>,
     /// Random seed for the initial weights, the validation split and the order of examples.
     #[arg(long, value_name = "N", help_heading = DATA)]
@@ -114,7 +108,6 @@ pub(crate) struct TrainOptions {
     pub(crate) heads: Option<u32>,
     /// Hidden size of the feed-forward layers [default: 8/3 of the width].
     #[arg(long = "ffn-width", visible_alias = "inner", value_name = "N", help_heading = SCRATCH)]
-    #[serde(alias = "ffn_width", alias = "ffn-width")]
     pub(crate) inner: Option<u32>,
     /// Maximum vocabulary size of the tokenizer trained on the text [default: 512 to 8192].
     #[arg(long, value_name = "N", help_heading = SCRATCH)]
@@ -135,14 +128,12 @@ pub(crate) struct TrainOptions {
     pub(crate) epochs: Option<f64>,
     /// Peak learning rate [default: 2e-4 for lora, 5e-5 for full, 0.384 / width from scratch].
     #[arg(long, value_name = "RATE", help_heading = OPTIMISER)]
-    #[serde(alias = "learning-rate")]
     pub(crate) learning_rate: Option<f64>,
     /// Learning rate schedule [default: cosine].
     #[arg(long, value_enum, help_heading = OPTIMISER)]
     pub(crate) schedule: Option<Schedule>,
     /// Learning rate that the schedule decays to [default: 0].
     #[arg(long, value_name = "RATE", help_heading = OPTIMISER)]
-    #[serde(alias = "min-rate")]
     pub(crate) min_rate: Option<f64>,
     /// Number of learning rate warmup steps [default: 5% of all steps, or 0 with a constant
     /// schedule].
@@ -150,7 +141,6 @@ pub(crate) struct TrainOptions {
     pub(crate) warmup: Option<u32>,
     /// Weight decay, applied to all trained weights [default: 0.01].
     #[arg(long, value_name = "NUMBER", help_heading = OPTIMISER)]
-    #[serde(alias = "weight-decay")]
     pub(crate) weight_decay: Option<f64>,
     /// Decay rates of AdamW's first and second moments [default: 0.9,0.999].
     #[arg(long, value_name = "B1,B2", value_delimiter = ',', help_heading = OPTIMISER)]
@@ -200,23 +190,81 @@ pub(crate) struct GenerateArgs {
     pub(crate) threads: Option<u16>,
 }
 
-impl TrainOptions {
-    /// Resolves the paths relative to a job file's directory. A model that is not a directory there
-    /// is left as a Hugging Face name.
-    pub(crate) fn relative_to(self, folder: &Path) -> Self {
-        let resolve = |path: PathBuf| {
-            if path.to_string_lossy().starts_with(EXAMPLE_DATA) { path } else { folder.join(path) }
-        };
-        let model = self.model.map(|name| match folder.join(&name) {
-            path if path.exists() || name.starts_with('.') => path.display().to_string(),
-            _ => name,
+impl From<TrainOptions> for LanguageOptions {
+    fn from(options: TrainOptions) -> Self {
+        // The pattern is exhaustive, so that a new option cannot be forgotten here.
+        let TrainOptions {
+            data,
+            tokens,
+            sequence,
+            held_back: validation_fraction,
+            seed,
+            model,
+            revision,
+            method,
+            rank,
+            alpha,
+            targets,
+            adapter,
+            merge,
+            layers,
+            width,
+            heads,
+            inner: ffn_width,
+            vocabulary,
+            batch,
+            accumulate,
+            steps,
+            epochs,
+            learning_rate,
+            schedule,
+            min_rate,
+            warmup,
+            weight_decay,
+            betas,
+            clip,
+            patience,
+        } = options;
+        let method = method.map(|method| match method {
+            Method::Full => TuningMethod::Full,
+            Method::Lora => TuningMethod::Lora,
+        });
+        let schedule = schedule.map(|schedule| match schedule {
+            Schedule::Constant => DecaySchedule::Constant,
+            Schedule::Linear => DecaySchedule::Linear,
+            Schedule::Cosine => DecaySchedule::Cosine,
         });
         Self {
+            data,
+            tokens,
+            sequence,
+            validation_fraction,
+            seed,
             model,
-            data: self.data.map(resolve),
-            tokens: self.tokens.map(resolve),
-            adapter: self.adapter.map(resolve),
-            ..self
+            revision,
+            method,
+            rank,
+            alpha,
+            targets,
+            adapter,
+            merge,
+            layers,
+            width,
+            heads,
+            ffn_width,
+            vocabulary,
+            batch,
+            accumulate,
+            steps,
+            epochs,
+            learning_rate,
+            schedule,
+            min_rate,
+            warmup,
+            weight_decay,
+            betas,
+            clip,
+            patience,
         }
     }
 }

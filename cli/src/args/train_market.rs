@@ -1,14 +1,11 @@
-//! The rental options for training a language model: options of `train`, and the `[order]` section
-//! of its job file.
+//! The options of `train` that apply to training on a cluster.
 
 use clap::Args;
-use matrixai_client::duration;
-use serde::{Deserialize, Deserializer};
+use matrixai_client::{duration, training::RentalOptions};
 
-#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "On a cluster")]
 #[group(id = "market", multiple = true, conflicts_with = "here")]
-#[serde(default, deny_unknown_fields)]
 pub(crate) struct MarketOptions {
     /// Number of machines that train together; by default up to three of similar speed.
     #[arg(long, value_name = "N")]
@@ -22,11 +19,9 @@ pub(crate) struct MarketOptions {
     /// Maximum rental time, e.g. 2h. When it runs out, the job ends with the rounds completed so
     /// far.
     #[arg(long = "for", value_name = "TIME", value_parser = duration::some_seconds)]
-    #[serde(deserialize_with = "some_time")]
     pub(crate) duration_s: Option<u64>,
     /// Query that each machine must match, e.g. 'cores >= 8'.
     #[arg(long = "where", value_name = "QUERY")]
-    #[serde(rename = "where")]
     pub(crate) query: Option<String>,
     /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by
     /// default chosen from their speed and bandwidth.
@@ -46,27 +41,35 @@ pub(crate) struct MarketOptions {
     pub(crate) outer_momentum: Option<f64>,
     /// Name of the job, visible to everyone; by default the name of the data file.
     #[arg(long, value_name = "NAME")]
-    #[serde(skip)]
     pub(crate) name: Option<String>,
     /// Let everyone read the job's data and models. By default only you and the accounts named with
     /// `job share` can.
     #[arg(long)]
-    #[serde(skip)]
     pub(crate) public: bool,
     /// Dry run: show the plan and its cost without submitting the job.
     #[arg(long)]
-    #[serde(skip)]
     pub(crate) plan: bool,
     /// Exit once the job is submitted. `job result JOB --model FOLDER` downloads the model later.
     #[arg(long)]
-    #[serde(skip)]
     pub(crate) detach: bool,
     /// Reserve the money without asking for confirmation.
     #[arg(long, short)]
-    #[serde(skip)]
     pub(crate) yes: bool,
 }
 
-fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    duration::some_time(from).map(Some)
+impl MarketOptions {
+    /// Returns the options that determine the rental.
+    pub(crate) fn rental(&self) -> RentalOptions {
+        RentalOptions {
+            machines: self.machines,
+            total_limit: self.total_limit.clone(),
+            price_limit: self.price_limit.clone(),
+            duration_s: self.duration_s,
+            query: self.query.clone(),
+            rounds: self.rounds,
+            link_mbit: self.link,
+            outer_rate: self.outer_rate,
+            outer_momentum: self.outer_momentum,
+        }
+    }
 }

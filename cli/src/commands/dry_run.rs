@@ -1,15 +1,16 @@
 //! `run --plan`: shows where a program would run, what it would cost and which files would be
 //! uploaded. Nothing is stored, submitted or paid.
 
-use super::{CliContext, array, market::display::split_speed, plan};
+use super::{CliContext, array, plan};
 use crate::output;
 use indicatif::HumanBytes;
 use matrixai_client::{
     Error, Result,
     array::{DryRun, MarketShortage, PreparedArray, UploadSummary},
     duration::format_approx,
-    format::{count, short_id},
+    format::{self, count, short_id},
     money::{mai, wire_mai},
+    training::split_speed,
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -174,7 +175,7 @@ impl DryRunReport {
 fn describe_machine(machine: &v1::Machine) -> String {
     let memory = HumanBytes(machine.inventory.as_ref().map_or(0, |inventory| inventory.ram_bytes));
     let speed = split_speed(machine)
-        .map(|speed| format!(", measured at {}", output::speed(speed.ops_per_s)));
+        .map(|speed| format!(", measured at {}", format::speed(speed.ops_per_s)));
     format!(
         "{}, {memory} of memory{}",
         super::market::list::cpu_and_gpus(machine),

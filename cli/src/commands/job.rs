@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     args::JobCommand,
-    jobfile::{self, TableJob},
-    language::{self, jobfile::LanguageFile},
+    inputs,
+    language::cluster::{self as training, Submission},
     output,
     result::{self, evaluation},
 };
@@ -22,12 +22,13 @@ use matrixai_client::{
     format::short_id,
     model::{self, Evaluation},
     rpc::refusal,
-    transfer::{Readers, Uploader},
+    training::{
+        job_file_text,
+        language::{LanguageFile, output_directory},
+        table::TableJob,
+    },
 };
-use matrixai_proto::{
-    envelope::Signer,
-    v1::{self, command::Kind},
-};
+use matrixai_proto::v1::{self, command::Kind};
 use matrixai_views as views;
 use serde_json::{Value, json};
 
@@ -67,7 +68,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                      COLUMN`"
                 )));
             }
-            let text = jobfile::text(&file)?;
+            let text = job_file_text(&file)?;
             if is_array_job_file(&text) {
                 let mut arrays = read_job_file(&file, &text, &crate::terminal::observer())?;
                 if let Some(query) = query {
@@ -75,20 +76,21 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 }
                 return array::submit(context, arrays, wait, yes).await;
             }
-            if let Some(mut file) = LanguageFile::read(&file, &text)? {
+            if let Some(mut file) = LanguageFile::parse(&file, &text, &inputs::reader())? {
                 file.order.query = query.or(file.order.query);
-                file.order.detach = !wait;
+
                 // A job file that sets a cost limit counts as confirmation.
-                file.order.yes = yes || file.order.total_limit.is_some();
-                return file.run(context).await;
+                let yes = yes || file.order.total_limit.is_some();
+                let submission = Submission { detach: !wait, yes, ..Submission::default() };
+                return training::run(context, &file, submission).await;
             }
-            let mut job = jobfile::read(&file, &text)?;
+            let mut job = TableJob::from_job_file(&file, &text, &inputs::reader())?;
             if let Some(query) = query {
                 job.order.query = query;
             }
-            job.summary.iter().for_each(|summary| output::note(summary));
+            job.summary().iter().for_each(|summary| output::note(summary));
             let (client, signer) = (context.client().await?, context.signer()?);
-            let id = submit(&client, &signer, &job).await?;
+            let id = job.submit(&client, &signer).await?;
             if !wait {
                 output::show(context.format, &json!({ "job": hex::encode(&id) }), || {
                     format!("submitted job {}", hex::encode(&id))
@@ -117,11 +119,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Explain { job } => plan::explain(context, &job).await,
         JobCommand::Plan { file } => {
-            let text = jobfile::text(&file)?;
-            match LanguageFile::read(&file, &text)? {
-                Some(mut file) => {
-                    file.order.plan = true;
-                    file.run(context).await
+            let text = job_file_text(&file)?;
+            match LanguageFile::parse(&file, &text, &inputs::reader())? {
+                Some(file) => {
+                    let submission = Submission { plan_only: true, ..Submission::default() };
+                    training::run(context, &file, submission).await
                 }
                 None => plan::plan(context, &file, &text).await,
             }
@@ -145,13 +147,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if let Some(path) = model {
                 if is_language(&job) {
-                    let folder = language::output_directory(Some(&path), &job.name)?;
+                    let folder = output_directory(Some(&path), &job.name)?;
                     let job = if JobState::of(&job).is_open() {
                         watch_progress(&client, &job.id).await?
                     } else {
                         job
                     };
-                    return language::cluster::save_results(context, &client, &job, &folder).await;
+                    return training::save_results(context, &client, &job, &folder).await;
                 }
                 artifact::write(&path, &model::download_safetensors(&client, &job).await?)?;
                 if JobState::of(&job).is_open() {
@@ -221,19 +223,6 @@ async fn apply_to_jobs(
             all().map(line).collect::<Vec<_>>().join("\n")
         },
     )
-}
-
-/// Uploads a training job's data, submits the job and returns its id.
-pub(crate) async fn submit(client: &Client, signer: &Signer, job: &TableJob) -> Result<Vec<u8>> {
-    let readers = Readers::of_training(client, job.public).await?;
-    Uploader { client, signer, readers }.put(&job.data).await?;
-    let command = v1::SubmitTraining {
-        name: job.name.clone(),
-        spec: Some(job.spec.clone()),
-        order: Some(job.order.clone()),
-        vault: readers.vault(),
-    };
-    client.submit_one(signer, Kind::SubmitTraining(command)).await
 }
 
 fn is_language(job: &v1::Job) -> bool {

@@ -18,13 +18,15 @@ use crate::{
 use capabilities::Capabilities;
 use display::{offer_value, offers_table, optional_amount, quantiles, quantiles_row};
 use matrixai_client::{
-    Error, Result, ask, duration,
+    Error, Result, ask, duration, format,
     money::{mai, parse_mai},
     sizes,
 };
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::calendar;
-use matrixai_protocol::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
+use matrixai_protocol::{
+    calendar,
+    money::{CORE_OPS_PER_S, CORE_PRICE, default_price},
+};
 use serde_json::{Value, json};
 
 pub(crate) async fn run(context: &CliContext, subcommand: MarketCommand) -> Result<()> {
@@ -238,7 +240,7 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
         let head = ["MAI/h for this speed", "machines", "10 %", "25 %", "50 %", "75 %", "90 %"];
         let rows = [quantiles_row("asked now", &asked), quantiles_row("agreed recently", &agreed)];
         let table = output::table(&head, &rows);
-        let speed = output::speed(reply.speed);
+        let speed = format::speed(reply.speed);
         match &suggested {
             Some(price) => format!(
                 "{table}\nA machine that computes {speed} is worth about {price} MAI an hour."
@@ -250,7 +252,7 @@ async fn suggest(context: &CliContext, machine: &str) -> Result<()> {
                  explain` shows how the offer compares.",
                 mai(default_price(reply.speed)),
                 mai(CORE_PRICE),
-                output::speed(CORE_OPS_PER_S)
+                format::speed(CORE_OPS_PER_S)
             ),
         }
     });

@@ -1,15 +1,16 @@
 //! `job explain` and `job plan`: where array jobs run or would run, and why one is waiting.
 
 use super::{CliContext, array, ids::IdKind, lists, order, progress::progress};
-use crate::{jobfile, output, result};
+use crate::{inputs, output, result};
 use matrixai_client::{
-    Client, Error, JobState, Result,
+    Client, JobState, Result,
     array::{
         ArrayForecast, DurationEstimate, MARKET_PRICE, RentalForecast, is_array_job_file,
         read_job_file,
     },
     format::short_id,
     money::wire_mai,
+    training::table::TableJob,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
@@ -120,14 +121,8 @@ pub(super) async fn running(context: &CliContext, client: &Client, job: Vec<u8>)
 /// Implements `job plan FILE`.
 pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Result<()> {
     if !is_array_job_file(text) {
-        let job = jobfile::read(file, text)?;
-        if let Some(summary) = &job.table {
-            return super::train::show_plan(context, &job, summary).await;
-        }
-        return Err(Error::usage(
-            "only array jobs and training on tables can be planned: `market list` shows what this \
-             job could rent, and after submission `job explain` shows why it waits",
-        ));
+        let job = TableJob::from_job_file(file, text, &inputs::reader())?;
+        return super::train::plan_job(context, &job).await;
     }
     let arrays = read_job_file(file, text, &crate::terminal::observer())?;
     let (client, signer) = (context.client().await?, context.signer()?);

@@ -6,7 +6,11 @@ use crate::{
     args::{PowerCommand, PowerPolicyArgs},
     output::{self, Format},
 };
-use matrixai_client::{Error, Result, ask, format::short_id, text};
+use matrixai_client::{
+    Error, Result, ask,
+    format::{self, short_id},
+    text,
+};
 use matrixai_proto::v1;
 use matrixai_protocol::power::{UT, after_hour, from_micro};
 use matrixai_views as views;
@@ -95,7 +99,7 @@ async fn show(context: &CliContext, id: Option<String>) -> Result<()> {
             ut(of.drilling_micro_ut),
             ut(of.training_micro_ut),
             describe(reply.policy.as_ref()),
-            output::speed(of.ops_per_s),
+            format::speed(of.ops_per_s),
             views::ut(&of.total_micro_ut),
         );
         if !reply.machines.is_empty() {
@@ -132,7 +136,7 @@ fn row(of: &v1::Contribution) -> Vec<String> {
         of.rank.to_string(),
         hex::encode(&of.id),
         format!("{:.6}", ut(of.power_micro_ut)),
-        output::speed(of.ops_per_s),
+        format::speed(of.ops_per_s),
         format!("{:.6}", views::ut(&of.total_micro_ut)),
         of.machines.to_string(),
         short_id(&of.owner),

@@ -6,7 +6,7 @@ use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{
     Client, Result,
-    format::{count, short_id},
+    format::{self, count, short_id},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -59,7 +59,7 @@ fn machines(job: &v1::Job) -> String {
             standing => standing,
         };
         let (machine, done) = (short_id(&share.machine), count(share.tasks, "segment"));
-        format!("  machine {machine}  {:>12}  {done} done, {activity}", output::speed(share.speed))
+        format!("  machine {machine}  {:>12}  {done} done, {activity}", format::speed(share.speed))
     };
     job.shares.iter().take(MACHINES_SHOWN).map(line).collect::<Vec<_>>().join("\n")
 }

@@ -1,11 +1,8 @@
 //! `train`: trains a language model locally or on a cluster, or with `--label` a model on a table.
 
-mod estimate;
-mod market;
-mod plan;
 mod table;
 
-pub(super) use plan::show_plan;
+pub(super) use table::plan_job;
 
 use super::CliContext;
 use crate::{

@@ -1,85 +1,90 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
-use super::{
-    PreparedTraining, output_directory, prepare,
-    rental::{RentalPlan, with_shared_batch},
-    selection::{Candidate, MachineSelection},
-    work::{self, TrainingCost},
-};
 use crate::{
-    args::{MarketOptions, TrainArgs},
-    commands::{CliContext, market::display::split_speed, progress},
-    confirm, output, proof, result,
+    args::TrainArgs,
+    commands::{CliContext, progress},
+    confirm, inputs, output, proof, result,
 };
 use matrixai_client::{
-    Client, Error, Result, ask,
-    format::{count, short_id},
-    money, transfer,
+    Client, Error, Result,
+    format::short_id,
+    money::mai,
+    training::language::{LanguageFile, output_directory},
 };
-use matrixai_language::rounds::delta;
-use matrixai_proto::{
-    envelope::Signer,
-    v1::{self, command::Kind},
-};
-use matrixai_protocol::language::LanguageSpec;
+use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::json;
-use std::{path::Path, sync::LazyLock};
+use std::path::Path;
 
-/// The number of offers from which machines are selected, taken in order of price per unit of
-/// speed.
-const OFFERS_CONSIDERED: u32 = 100;
-/// The number of rounds whose checkpoints and deltas must fit on a member's disk. A long training
-/// job has about this many rounds.
-const ROUNDS_STORED: u64 = 34;
-/// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
-/// Home connections take several times as long.
-const NEARBY_ROUND_TRIP_US: u64 = 2_000;
-
-/// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first
-/// machine with the same CPU model is offered.
-static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
+/// The options that determine what the command line does with a planned job.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Submission<'a> {
+    /// Whether to print the plan without submitting the job.
+    pub(crate) plan_only: bool,
+    /// Whether to exit once the job is submitted.
+    pub(crate) detach: bool,
+    /// Whether to skip the confirmation prompt.
+    pub(crate) yes: bool,
+    /// The output directory.
+    pub(crate) out: Option<&'a Path>,
+}
 
 /// Runs `matrixai train` without `--here`.
 pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
-    // Connect first, so that a connection error appears before a download that may take minutes.
-    let (client, signer) = (context.client().await?, context.signer()?);
-    let mut prepared = tokio::task::block_in_place(|| prepare(&args.wishes))?;
-    prepared.name = args.market.name.clone().unwrap_or(prepared.name);
-    run(context, (&client, &signer), &prepared, &args.market, args.out.as_deref()).await
+    let TrainArgs { options, market, out, .. } = args;
+    let file = LanguageFile {
+        name: market.name.clone(),
+        public: market.public,
+        prompt: String::new(),
+        language: options.into(),
+        order: market.rental(),
+    };
+    let submission = Submission {
+        plan_only: market.plan,
+        detach: market.detach,
+        yes: market.yes,
+        out: out.as_deref(),
+    };
+    run(context, &file, submission).await
 }
 
 /// Prints the plan and its cost, asks for confirmation, runs the training job and writes the output
 /// directory.
 pub(crate) async fn run(
     context: &CliContext,
-    (client, signer): (&Client, &Signer),
-    prepared: &PreparedTraining,
-    options: &MarketOptions,
-    out: Option<&Path>,
+    file: &LanguageFile,
+    submission: Submission<'_>,
 ) -> Result<()> {
-    let rental = plan(client, signer, prepared, options).await?;
-    let summary =
-        [prepared.summary.clone(), rental.summary_lines(options.public)].concat().join("\n");
-    if options.plan {
-        let mut value = rental.to_json();
-        value["name"] = json!(prepared.name);
-        value["summary"] = json!(summary);
-        value["examples"] = json!(prepared.tokens.training_len());
-        value["tokens"] = json!(prepared.tokens.tokens());
+    // Connect first, so that a connection error appears before a download that may take minutes.
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let job = tokio::task::block_in_place(|| file.prepare(&inputs::reader()))?;
+    let plan = job.plan(&client, &signer, &file.order).await?;
+    let summary = job.summary_with(&plan);
+    if submission.plan_only {
+        let value = json!({
+            "machines": plan.order.machines,
+            "rounds": plan.spec.rounds,
+            "batch": plan.spec.batch,
+            "steps_per_round": plan.spec.steps_per_round,
+            "replayed": plan.replayed_segments(),
+            "expected_s": plan.expected_s,
+            "expected_cost": mai(plan.expected_cost),
+            "duration_s": plan.order.duration_s,
+            "total_limit": mai(plan.reserved),
+            "name": job.name,
+            "summary": summary,
+            "examples": job.tokens().training_len(),
+            "tokens": job.tokens().tokens(),
+        });
         output::show(context.format, &value, || summary);
         return Ok(());
     }
-    let directory = (!options.detach).then(|| output_directory(out, &prepared.name)).transpose()?;
-    directory.iter().try_for_each(|directory| prepared.metadata.check(directory))?;
-    confirm::announce(&summary, options.yes)?;
-    follow_job(
-        context,
-        client,
-        &submit(client, signer, prepared, &rental, options.public).await?,
-        directory.as_deref(),
-    )
-    .await
+    let directory =
+        (!submission.detach).then(|| output_directory(submission.out, &job.name)).transpose()?;
+    directory.iter().try_for_each(|directory| job.metadata().check(directory))?;
+    confirm::announce(&summary, submission.yes)?;
+    let id = job.submit(&client, &signer, &plan).await?;
+    follow_job(context, &client, &id, directory.as_deref()).await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only
@@ -137,105 +142,5 @@ pub(crate) async fn save_results(
     context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {
         let (page, conditions) = (result::receipt_text(job), proven.conditions.trim_end());
         format!("{page}{conditions}\nModel     {}\nNext      matrixai {next}", directory.display())
-    })
-}
-
-/// Selects machines from those currently offered to this buyer and plans their rental.
-pub(crate) async fn plan(
-    client: &Client,
-    buyer: &Signer,
-    prepared: &PreparedTraining,
-    options: &MarketOptions,
-) -> Result<RentalPlan> {
-    let language = prepared.spec.language().expect("a language model is prepared");
-    let account = client.own_account(buyer).await?;
-    let mut requirements = requirements(language, prepared.spec.dataset_bytes);
-    if let Some(price) = &options.price_limit {
-        requirements.push_str(&format!(" && price <= {}", money::mai(money::parse_mai(price)?)));
-    }
-    if let Some(query) = &options.query {
-        requirements = format!("({query}) && {requirements}");
-    }
-    let query =
-        format!("{requirements} && fma == \"yes\" && owner != \"{}\"", hex::encode(&account));
-    let search = v1::SearchOffersRequest {
-        query,
-        per_page: OFFERS_CONSIDERED,
-        buyer: account,
-        ..Default::default()
-    };
-    let listings =
-        ask!(client, market_client::MarketClient.search_offers, search.clone())?.listings;
-    let offered: Vec<Candidate> = listings.iter().filter_map(candidate).collect();
-    let found = count(offered.len() as u64, "measured machine");
-    let selection = MachineSelection::select(offered, options.machines).ok_or_else(|| {
-        let wanted = count(options.machines.unwrap_or(2).max(2).into(), "machine");
-        Error::refused(format!(
-            "the job needs {wanted} from at least two other owners, but the market has {found} \
-             with {requirements}: see `matrixai market list`, or train on this machine with --here"
-        ))
-        .named("no_machines")
-    })?;
-    let options = MarketOptions { query: Some(requirements), ..options.clone() };
-    let policy = ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
-    let single_machine = match prepared.uses_default_steps {
-        true => with_shared_batch(&prepared.spec, selection.machines),
-        false => prepared.spec.clone(),
-    };
-    let work = TrainingCost::of(language, work::counted_share(&prepared.tokens));
-    RentalPlan::of(&single_machine, &work, selection, &options, policy.fee_bp)
-}
-
-/// Uploads the dataset, the model metadata and any weights that are not on the Hugging Face Hub,
-/// then submits the job and returns its id.
-pub(crate) async fn submit(
-    client: &Client,
-    buyer: &Signer,
-    prepared: &PreparedTraining,
-    rental: &RentalPlan,
-    public: bool,
-) -> Result<Vec<u8>> {
-    let readers = transfer::Readers::of_training(client, public).await?;
-    let store = transfer::Uploader { client, signer: buyer, readers };
-    store.put(&prepared.tokens.to_bytes()).await?;
-    for path in &prepared.files {
-        let bytes = std::fs::read(path)
-            .map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
-        store.put(&bytes).await?;
-    }
-    let mut spec = v1::TrainingSpec::from(&rental.spec);
-    spec.language.get_or_insert_default().papers =
-        store.put(&prepared.metadata.to_bytes()).await?.into();
-    let command = v1::SubmitTraining {
-        name: prepared.name.clone(),
-        spec: Some(spec),
-        order: Some(rental.order.clone()),
-        vault: readers.vault(),
-    };
-    client.submit_one(buyer, Kind::SubmitTraining(command)).await
-}
-
-/// Returns a market query for the memory and disk space that each member needs.
-fn requirements(language: &LanguageSpec, dataset_bytes: u64) -> String {
-    let kept = ROUNDS_STORED * (8 * language.trainable_parameters() + 3 * delta::bytes(language));
-    let [ram, disk] =
-        [language.memory_bytes(), language.start_bytes() + kept].map(|bytes| bytes + dataset_bytes);
-    format!("ram >= {}GiB && disk >= {}GiB", ram.div_ceil(1 << 30), disk.div_ceil(1 << 30))
-}
-
-fn candidate(listing: &v1::Listing) -> Option<Candidate> {
-    let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
-    let speed = split_speed(machine)?;
-    let has_local_cpu = machine
-        .inventory
-        .as_ref()
-        .is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
-    let price = money::units(&offer.price_per_hour);
-    (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
-        owner: offer.owner.clone(),
-        price,
-        speed: speed.ops_per_s,
-        gain: has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
-        is_nearby: (1..=NEARBY_ROUND_TRIP_US).contains(&machine.round_trip_us),
     })
 }

@@ -1,7 +1,8 @@
 //! Generates text from a saved model, one token at a time.
 
-use super::{loading, pretrained::Pretrained, sampling::Sampler};
-use matrixai_client::{Error, Result};
+use super::{memory, sampling::Sampler};
+use crate::inputs;
+use matrixai_client::{Error, Result, training::language::Pretrained};
 use matrixai_language::transformer::{KvCache, Transformer};
 use matrixai_protocol::language::SEQUENCE_MAX;
 use matrixai_texts::{
@@ -59,16 +60,14 @@ pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> 
 
 impl Generator {
     pub(crate) fn open(name: &str, revision: Option<&str>, threads: Option<u16>) -> Result<Self> {
-        let saved = Pretrained::open(Some(name), revision, None)?;
+        let saved = Pretrained::open(Some(name), revision, None, &inputs::reader())?;
         let tokenizer = saved.tokenizer()?;
         // Memory is needed for the f32 weights, their packed copy for matrix products, and the
         // half-precision file.
-        loading::check_memory(10 * saved.decoder.parameters(), "use a smaller model")?;
-        let (model, context) = (
-            loading::load_saved(&saved, threads)?,
-            saved.decoder.positions.min(SEQUENCE_MAX) as usize,
-        );
-        Ok(Self { model, tokenizer, vocabulary: saved.decoder.vocabulary, context })
+        memory::check_memory(10 * saved.decoder().parameters(), "use a smaller model")?;
+        let (model, context) =
+            (saved.load(threads)?, saved.decoder().positions.min(SEQUENCE_MAX) as usize);
+        Ok(Self { model, tokenizer, vocabulary: saved.decoder().vocabulary, context })
     }
 
     /// Tokenizes a prompt with the model's chat template. The text is treated as plain text to

@@ -1,10 +1,14 @@
 //! Trains a language model on the local machine, as a single segment of a job whose id and beacon
 //! are zero.
 
-use super::{corpus, interrupt::Interrupt, loading, metadata, preparation, summary::line};
-use crate::{args::TrainArgs, output};
+use super::{interrupt::Interrupt, line, memory};
+use crate::{args::TrainArgs, inputs, output};
 use indicatif::{ProgressBar, ProgressStyle};
-use matrixai_client::{Error, Result, duration, format::count};
+use matrixai_client::{
+    Error, Result, duration,
+    format::count,
+    training::language::{LanguageJob, LanguageOptions, local_output_directory},
+};
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{merkle, run::TrainingRun},
@@ -52,32 +56,27 @@ struct BestCheckpoint {
 }
 
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
-    let directory =
-        metadata::local_output_directory(args.out.as_deref(), &corpus::name(&args.wishes)?)?;
-    let prepared = preparation::prepare_if(&args.wishes, &check_memory)?;
-    prepared.metadata.check(&directory)?;
-    output::note(&prepared.summary.join("\n"));
+    let options = LanguageOptions::from(args.options.clone());
+    let directory = local_output_directory(args.out.as_deref(), &options.job_name()?)?;
+    let prepared = LanguageJob::prepare_if(&options, &inputs::reader(), &check_memory)?;
+    prepared.metadata().check(&directory)?;
+    output::note(&prepared.summary());
 
-    let context = Context { spec: prepared.spec, job: [0; 20], beacon: [0; 32] };
-    let training_run = TrainingRun::new(&context, &prepared.tokens);
-    let mut model = loading::load(
-        training_run.language,
-        &prepared.start,
-        &training_run.weights_seed(),
-        args.threads,
-    )?;
+    let context = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
+    let training_run = TrainingRun::new(&context, prepared.tokens());
+    let mut model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
     let steps = TrainingProgress::run(training_run, &mut model, &Interrupt::catch()?);
     let mut value = json!({
         "losses": steps.losses,
         "tokens_per_s": steps.tokens_per_s(),
         "parameters": training_run.language.trainable_parameters(),
         "model_parameters": training_run.language.decoder.parameters(),
-        "examples": prepared.tokens.training_len(),
+        "examples": prepared.tokens().training_len(),
         "tokens": steps.tokens,
         "steps": steps.weights_step,
         "seconds": steps.time.as_secs_f64(),
         "held_back_loss": steps.validation_loss,
-        "summary": prepared.summary.join("\n"),
+        "summary": prepared.summary(),
     });
     if steps.diverged {
         let reason = format!(
@@ -90,7 +89,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
             verdict: Err(Error::refused(reason).named("diverged")),
         });
     }
-    prepared.metadata.write(&model, &directory)?;
+    prepared.metadata().write(&model, &directory)?;
     let (root, directory) = (
         hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)),
         directory.display().to_string(),
@@ -98,7 +97,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let mut page = steps.lines(training_run.spec.steps_per_round);
     page.extend([line("Root", &root), line("Saved", &directory)]);
     page.extend(
-        args.wishes
+        options
             .tokens
             .is_none()
             .then(|| line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""))),
@@ -106,7 +105,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     value["root"] = json!(root);
     value["model_path"] = json!(directory);
     let verdict = if steps.interrupted {
-        let option = if training_run.language.lora.is_some() && !args.wishes.merge {
+        let option = if training_run.language.lora.is_some() && !options.merge {
             "--adapter"
         } else {
             "--model"
@@ -128,7 +127,7 @@ fn check_memory(language: &LanguageSpec) -> Result<()> {
     // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
     // and deltas. A local run needs only one, for the best weights or the saved file.
     let bytes = language.memory_bytes() - 3 * 4 * language.trainable_parameters();
-    loading::check_memory(
+    memory::check_memory(
         bytes,
         "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
     )

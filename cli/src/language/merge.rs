@@ -1,21 +1,17 @@
 //! Merges a saved adapter into its base model without training: `train --adapter FOLDER --merge`.
 
-use super::{
-    hyperparameters, loading,
-    local::LocalOutcome,
-    metadata::{self, ModelMetadata},
-    pretrained::Pretrained,
-    summary::line,
+use super::{line, local::LocalOutcome, memory};
+use crate::{args::TrainArgs, inputs, output};
+use matrixai_client::{
+    Error, Result,
+    training::language::{LanguageOptions, Pretrained, local_output_directory},
 };
-use crate::{args::TrainArgs, output};
-use matrixai_client::{Error, Result};
-use matrixai_texts::tokenizer::TOKENIZER;
 use serde_json::json;
 use std::path::PathBuf;
 
 /// Whether the options ask for a merge and for no training.
 pub(crate) fn is_requested(args: &TrainArgs) -> bool {
-    let options = &args.wishes;
+    let options = &args.options;
     let has_no_data = options.data.is_none() && options.tokens.is_none();
     options.merge
         && options.epochs.is_none()
@@ -24,44 +20,42 @@ pub(crate) fn is_requested(args: &TrainArgs) -> bool {
 
 /// Merges the adapter. A merge always runs locally, since it involves no training steps.
 pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
-    let options = &args.wishes;
+    let options = LanguageOptions::from(args.options.clone());
     let no_adapter = || {
         Error::usage(
             "there is nothing to merge: name an adapter with --adapter, or train one with --data",
         )
     };
-    if !hyperparameters::has_base(options) {
+    if !options.has_base_model() {
         return Err(no_adapter());
     }
     let saved = Pretrained::open(
         options.model.as_deref(),
         options.revision.as_deref(),
         options.adapter.as_deref(),
+        &inputs::reader(),
     )?;
-    let (adapter, lora) = saved.adapter.as_ref().ok_or_else(no_adapter)?;
-    hyperparameters::lora(options, saved.decoder.family, Some(lora))?;
+    let adapter = saved.adapter_name().ok_or_else(no_adapter)?;
+    saved.check_adapter(&options)?;
     let directory = args.out.clone().unwrap_or_else(|| {
-        let name = PathBuf::from(adapter.to_string());
+        let name = PathBuf::from(&adapter);
         format!("{}-merged", name.file_name().unwrap_or_default().to_string_lossy()).into()
     });
-    let directory = metadata::local_output_directory(Some(&directory), "")?;
-    let mut page = vec![line("Merge", &format!("{adapter} into {}, without training", saved.base))];
+    let directory = local_output_directory(Some(&directory), "")?;
+    let mut page =
+        vec![line("Merge", &format!("{adapter} into {}, without training", saved.name()))];
     page.extend(options.data.as_ref().or(options.tokens.as_ref()).map(|data| {
         line("Note", &format!("{} is not read, because --steps is 0", data.display()))
     }));
-    let mut value = json!({ "steps": 0, "model_parameters": saved.decoder.parameters() });
+    let mut value = json!({ "steps": 0, "model_parameters": saved.decoder().parameters() });
     if args.market.plan {
         return Ok(LocalOutcome { value, page: page.join("\n"), verdict: Ok(()) });
     }
     output::note(&page.join("\n"));
-    let mut texts = saved.texts.clone();
-    if texts.contains_key(TOKENIZER) {
-        saved.tokenizer()?.save_eos_ids(&mut texts);
-    }
+    let metadata = saved.merged_metadata()?;
     // The merged weights and their file need memory beside the loaded model.
-    loading::check_memory(18 * saved.decoder.parameters(), "merge on a machine with more memory")?;
-    ModelMetadata::new(texts, None)?
-        .write(&loading::load_saved(&saved, args.threads)?, &directory)?;
+    memory::check_memory(18 * saved.decoder().parameters(), "merge on a machine with more memory")?;
+    metadata.write(&saved.load(args.threads)?, &directory)?;
     let directory = directory.display().to_string();
     value["model_path"] = json!(directory);
     let page = [

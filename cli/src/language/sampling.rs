@@ -1,8 +1,7 @@
 //! Samples the next token with temperature and nucleus (top-p) sampling (Holtzman et al., arXiv
 //! 1904.09751).
 
-use super::hyperparameters::check_range;
-use matrixai_client::Result;
+use matrixai_client::{Error, Result};
 use matrixai_protocol::{philox::Draw, sha256};
 
 /// Tokens whose log-probability is more than this far below the best token's are dropped, so that
@@ -17,8 +16,11 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     pub(crate) fn new(temperature: f64, top_p: f64, seed: u64) -> Result<Self> {
-        check_range("temperature", temperature, 0.0, 100.0)?;
-        check_range("top-p", top_p, 0.0, 1.0)?;
+        for (option, value, max) in [("temperature", temperature, 100.0), ("top-p", top_p, 1.0)] {
+            if !(0.0..=max).contains(&value) {
+                return Err(Error::usage(format!("--{option} is {value}, and must be 0 to {max}")));
+            }
+        }
         Ok(Self {
             temperature,
             top_p,

@@ -5,8 +5,11 @@ use super::{
     directory::{ModelDirectory, RECEIPT, evidence_path, unproven},
     readme::Usage,
 };
-use crate::language::{ModelMetadata, metadata_file_names};
-use matrixai_client::{Error, ErrorKind, Result, model::Evaluation};
+use matrixai_client::{
+    Error, ErrorKind, Result,
+    model::Evaluation,
+    training::language::{ModelMetadata, metadata_file_names},
+};
 use matrixai_hub::Hub;
 use matrixai_proof::audit::{
     EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError,

@@ -2,8 +2,8 @@
 //! each go to three sampled machines.
 
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
-use crate::commands::{drill, lists, market};
-use matrixai_client::{Client, Error, Result, format::short_id};
+use crate::commands::{drill, lists};
+use matrixai_client::{Client, Error, Result, format::short_id, training::split_speed};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
 use std::time::{Duration, Instant};
@@ -117,11 +117,8 @@ pub(super) async fn keep_measuring(
         return Ok(());
     }
     let known = fetch_machines(client, machines).await?;
-    let speeds: Vec<u64> = known
-        .iter()
-        .filter_map(market::display::split_speed)
-        .map(|speed| speed.ops_per_s)
-        .collect();
+    let speeds: Vec<u64> =
+        known.iter().filter_map(split_speed).map(|speed| speed.ops_per_s).collect();
     publish(
         client,
         participants,

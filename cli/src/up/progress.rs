@@ -1,7 +1,8 @@
 //! Progress bars on standard error. If that is not a terminal, one line is logged per step instead.
 
-use crate::{commands::market, output};
+use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
+use matrixai_client::{format, training::split_speed};
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use std::{
@@ -86,14 +87,14 @@ impl Progress {
 
 fn measured(kernel: Kernel, (taken, all): (u32, u32), machines: &[v1::Machine]) -> String {
     let mut speeds: Vec<u64> =
-        machines.iter().filter_map(market::display::split_speed).map(|of| of.ops_per_s).collect();
+        machines.iter().filter_map(split_speed).map(|of| of.ops_per_s).collect();
     speeds.sort_unstable_by(|left, right| right.cmp(left));
     let shown = match speeds[..] {
         [] => String::new(),
         [fastest, .., slowest] if speeds.len() > SPEEDS_SHOWN => {
-            format!("; {} to {}", output::speed(fastest), output::speed(slowest))
+            format!("; {} to {}", format::speed(fastest), format::speed(slowest))
         }
-        _ => format!("; {}", speeds.into_iter().map(output::speed).collect::<Vec<_>>().join(", ")),
+        _ => format!("; {}", speeds.into_iter().map(format::speed).collect::<Vec<_>>().join(", ")),
     };
     format!("measuring {kernel}: {taken} of {all} samples{shown}")
 }

@@ -1,13 +1,14 @@
 //! Selects what `up` trains on: the digits example, a table, or a job file.
 
-use crate::{
-    args::UpArgs,
-    commands::job,
-    jobfile::{self, TableJob},
-    language::{PreparedTraining, cluster, jobfile::LanguageFile},
-    output,
+use crate::{args::UpArgs, inputs, output};
+use matrixai_client::{
+    Client, Error, Result,
+    training::{
+        job_file_text,
+        language::{LanguageFile, LanguageJob},
+        table::TableJob,
+    },
 };
-use matrixai_client::{Client, Error, Result};
 use matrixai_proto::envelope::Signer;
 
 /// The minimum number of workers: one computes, another replays for the proof, and a drilling work
@@ -23,54 +24,54 @@ const EQUAL_CORES: [f64; 3] = [1.0; 3];
 #[derive(Debug)]
 pub(super) enum DemoJob {
     Perceptron(Box<TableJob>),
-    Language(Box<LanguageFile>, Box<PreparedTraining>),
+    Language(Box<LanguageFile>, Box<LanguageJob>),
 }
 
 impl DemoJob {
     /// Returns the training job that the arguments select, and the cores of each worker.
     pub(super) fn from_args(args: &UpArgs) -> Result<(Self, Vec<f64>)> {
+        let reader = inputs::reader();
         let file = args
             .job
             .as_ref()
-            .map(|path| jobfile::text(path).map(|text| (path, text)))
+            .map(|path| job_file_text(path).map(|text| (path, text)))
             .transpose()?;
         if let Some((path, text)) = &file
-            && let Some(mut file) = LanguageFile::read(path, text)?
+            && let Some(mut file) = LanguageFile::parse(path, text, &reader)?
         {
             let workers = workers(args, EQUAL_CORES)?;
             file.order.machines = file.order.machines.or(Some(workers.len() as u32));
             file.order.rounds = args.rounds.or(file.order.rounds);
             file.language.seed = args.seed.or(file.language.seed);
-            let prepared = file.prepare()?;
-            output::note(&prepared.summary.join("\n"));
+            let prepared = tokio::task::block_in_place(|| file.prepare(&reader))?;
+            output::note(&prepared.summary());
             return Ok((Self::Language(Box::new(file), Box::new(prepared)), workers));
         }
         let workers = workers(args, UNEQUAL_CORES)?;
         let mut job = match (&file, &args.csv) {
-            (Some((path, text)), _) => jobfile::read(path, text)?,
-            (None, Some(path)) => jobfile::from_csv(path, args.label.as_deref())?,
-            (None, None) => jobfile::assemble(
-                &jobfile::parse(jobfile::DIGITS_TOML)?,
-                jobfile::DIGITS_CSV_GZ.to_vec(),
-            )?,
+            (Some((path, text)), _) => TableJob::from_job_file(path, text, &reader)?,
+            (None, Some(path)) => TableJob::from_table(path, args.label.as_deref(), &reader)?,
+            (None, None) => TableJob::digits_example()?,
         };
+        // The summary describes the job as its file defines it, before the overrides below.
+        let summary = job.summary();
         job.order.machines = workers.len() as u32;
         job.spec.seed = args.seed.unwrap_or(job.spec.seed);
         if let Some(rounds) = args.rounds {
             job.spec.rounds = rounds;
-            jobfile::check(&job.spec, &job.data)?;
+            job.validate()?;
         }
-        job.summary.iter().for_each(|summary| output::note(summary));
+        summary.iter().for_each(|summary| output::note(summary));
         Ok((Self::Perceptron(Box::new(job)), workers))
     }
 
     /// Submits the job and returns its id.
     pub(super) async fn submit(&self, client: &Client, buyer: &Signer) -> Result<Vec<u8>> {
         match self {
-            Self::Perceptron(perceptron) => job::submit(client, buyer, perceptron).await,
+            Self::Perceptron(perceptron) => perceptron.submit(client, buyer).await,
             Self::Language(file, prepared) => {
-                let rental = cluster::plan(client, buyer, prepared, &file.order).await?;
-                cluster::submit(client, buyer, prepared, &rental, file.order.public).await
+                let rental = prepared.plan(client, buyer, &file.order).await?;
+                prepared.submit(client, buyer, &rental).await
             }
         }
     }

@@ -16,6 +16,7 @@ use std::{
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
+    sync::Arc,
     time::SystemTime,
 };
 
@@ -46,8 +47,8 @@ impl Hub {
 
     /// Sets a callback that receives a message for the user before each retry delay.
     #[must_use]
-    pub fn with_retry_notifier(mut self, notify: fn(&str)) -> Self {
-        self.remote.on_pause = notify;
+    pub fn with_retry_notifier(mut self, notify: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.remote.on_pause = Arc::new(notify);
         self
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Remote {
     pub(crate) retries: u32,
     pub(crate) first_pause: Duration,
     /// The callback that receives a message for the user before each retry delay.
-    pub(crate) on_pause: fn(&str),
+    pub(crate) on_pause: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 /// The metadata that the Hub reports for a file.
@@ -95,7 +95,7 @@ impl Remote {
             offline,
             retries: retry::RETRIES_MAX,
             first_pause: retry::FIRST_PAUSE,
-            on_pause: |_| (),
+            on_pause: Arc::new(|_| ()),
         }
     }
 

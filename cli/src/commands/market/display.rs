@@ -7,14 +7,6 @@ use matrixai_protocol::calendar;
 use matrixai_views as views;
 use serde_json::{Value, json};
 
-/// The kernel whose speed is used to split training jobs and to compare machines.
-const SPLIT_KERNEL: &str = "fgemm";
-
-/// Returns a machine's measured speed for `SPLIT_KERNEL`.
-pub(crate) fn split_speed(machine: &v1::Machine) -> Option<&v1::Speed> {
-    machine.speeds.iter().find(|speed| speed.kernel == SPLIT_KERNEL)
-}
-
 fn prices(of: &v1::PriceQuantiles) -> [Option<String>; 5] {
     [&of.p10, &of.p25, &of.p50, &of.p75, &of.p90].map(|price| optional_amount(price))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     capabilities::Capabilities,
-    display::{optional_amount, reliability_text, rent_text, split_speed, terms_text},
+    display::{optional_amount, reliability_text, rent_text, terms_text},
 };
 use crate::{
     args::ListArgs,
@@ -11,8 +11,9 @@ use crate::{
 };
 use matrixai_client::{
     Result, ask,
-    format::{count, short_id},
+    format::{self, count, short_id},
     money::wire_mai,
+    training::split_speed,
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -214,7 +215,7 @@ fn speed(machine: &v1::Machine) -> String {
         |speed| {
             format!(
                 "{}{}",
-                output::speed(speed.ops_per_s),
+                format::speed(speed.ops_per_s),
                 if speed.provisional { ", provisional" } else { "" }
             )
         },

@@ -2,7 +2,10 @@
 
 use super::ClusterView;
 use crate::output;
-use matrixai_client::{JobState, format::short_id};
+use matrixai_client::{
+    JobState,
+    format::{self, short_id},
+};
 use matrixai_proto::v1;
 use ratatui::{
     Frame,
@@ -193,7 +196,7 @@ fn machine_cells(machine: &v1::Machine) -> Vec<String> {
         short_id(&machine.id),
         machine.status.clone(),
         if machine.class.is_empty() { "unmeasured".to_owned() } else { machine.class.clone() },
-        output::speed(speed(machine)),
+        format::speed(speed(machine)),
         format!("{:.1} ut/d", machine.power_micro_ut as f64 / 1e6),
         format!("{} ms", machine.round_trip_us.div_ceil(1_000)),
     ]

@@ -1,70 +1,134 @@
 //! `train --label`: trains on a table without a job file, from the summary through to the directory
 //! with the model and its proof.
 
-use super::{
-    market::{MarketSnapshot, OWNERS_MIN},
-    plan::TablePlan,
-};
 use crate::{
-    args::{MarketOptions, TableArgs, TrainArgs, TrainOptions},
-    commands::{CliContext, job},
-    confirm, jobfile,
-    language::{cluster, output_directory},
+    args::{TableArgs, TrainArgs, TrainOptions, date_order},
+    commands::CliContext,
+    confirm, inputs,
+    language::cluster,
     output, proof,
 };
-use matrixai_client::{Error, Result, format::short_id};
+use matrixai_client::{
+    Error, Result,
+    format::short_id,
+    money::{mai, wire_mai},
+    training::{
+        language::output_directory,
+        table::{
+            MarketSnapshot, PlannedMachine, PredictionTask, TableJob, TableJobOptions, TablePlan,
+        },
+    },
+};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// How long to wait for a coordinator. The wait is short, because a table can also be planned
+/// without a cluster.
+const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -> Result<()> {
-    let TrainOptions { data, seed, .. } = &args.wishes;
-    if args.wishes != (TrainOptions { data: data.clone(), seed: *seed, ..TrainOptions::default() })
+    let TrainOptions { data, seed, .. } = &args.options;
+    if args.options != (TrainOptions { data: data.clone(), seed: *seed, ..TrainOptions::default() })
     {
         let reason = "with --label, the model and optimiser options do not apply: set them in a \
                       job file instead";
         return Err(Error::usage(reason));
     }
-    let table = data.as_deref().unwrap_or(Path::new(""));
-    let market =
-        MarketSnapshot::fetch(context, args.market.query.as_deref().unwrap_or_default()).await?;
-    // On a small market, use the owners that are available instead of waiting for the default
-    // number.
-    let available_owners = market
-        .as_ref()
-        .and_then(MarketSnapshot::owners)
-        .filter(|count| (OWNERS_MIN..jobfile::DEFAULT_MACHINES).contains(count));
-    let options = MarketOptions {
-        machines: args.market.machines.or(available_owners),
-        ..args.market.clone()
-    };
-    let mut job = jobfile::from_label(table, label, settings(&args.table, &options, *seed)?)?;
-    job.public = args.market.public;
-    job.name = args.market.name.clone().unwrap_or(job.name);
-    let plan = TablePlan::of(
-        &job,
-        job.table.as_ref().expect("a job with a label is read as a table"),
-        market.as_ref(),
-    )?;
-    let folder =
-        (!args.market.detach).then(|| result_folder(args.out.as_deref(), &job.name)).transpose();
+    let mut options = options(args, label);
+    let market = market(context, args.market.query.as_deref().unwrap_or_default()).await?;
+    market.iter().for_each(|market| options.fit_to_market(market));
+    let job = TableJob::from_options(&options, &inputs::reader())?;
+    let plan = job.plan(market.as_ref())?;
+    let directory =
+        (!args.market.detach).then(|| result_directory(args.out.as_deref(), &job.name)).transpose();
     if args.market.plan {
         // This is only a note, because the job may later be started with --detach, which needs no
         // directory.
-        folder.err().iter().for_each(|error| output::note(&format!("Before it starts: {error:#}")));
-        return plan.show(context);
+        directory
+            .err()
+            .iter()
+            .for_each(|error| output::note(&format!("Before it starts: {error:#}")));
+        return show_plan(context, &job, plan);
     }
-    let (client, signer, folder) = (context.client().await?, context.signer()?, folder?);
-    plan.verdict?;
-    confirm::announce(&plan.text, args.market.yes)?;
-    let id = job::submit(&client, &signer, &job).await?;
-    cluster::follow_job(context, &client, &id, folder.as_deref()).await
+    let (client, signer, directory) = (context.client().await?, context.signer()?, directory?);
+    plan.refusal.map_or(Ok(()), Err)?;
+    confirm::announce(&plan.summary, args.market.yes)?;
+    let id = job.submit(&client, &signer).await?;
+    cluster::follow_job(context, &client, &id, directory.as_deref()).await
+}
+
+/// Implements `job plan FILE` for a table.
+pub(crate) async fn plan_job(context: &CliContext, job: &TableJob) -> Result<()> {
+    // A job that cannot be planned fails here, without waiting for a cluster.
+    job.plan(None)?;
+    let market = market(context, &job.order.query).await?;
+    show_plan(context, job, job.plan(market.as_ref())?)
+}
+
+/// Fetches the market. Returns `None` if there is no key, or if no coordinator answers soon.
+async fn market(context: &CliContext, query: &str) -> Result<Option<MarketSnapshot>> {
+    let Ok(signer) = context.signer() else { return Ok(None) };
+    let Ok(Ok(client)) = tokio::time::timeout(CONNECT_WAIT, context.client()).await else {
+        return Ok(None);
+    };
+    MarketSnapshot::fetch(&client, &signer, query).await
+}
+
+/// Prints the plan, and fails as submitting would.
+fn show_plan(context: &CliContext, job: &TableJob, plan: TablePlan) -> Result<()> {
+    let machine = |machine: &PlannedMachine| {
+        json!({
+            "machine": hex::encode(&machine.id),
+            "owner": hex::encode(&machine.owner),
+            "price_per_hour": mai(machine.price_per_hour),
+            "speed": machine.ops_per_s,
+        })
+    };
+    let value = json!({
+        "name": job.name,
+        "summary": plan.summary,
+        "notes": plan.notes,
+        "machines": job.order.machines,
+        "places": plan.machines.iter().map(machine).collect::<Vec<_>>(),
+        "expected_s": plan.expected_s,
+        "duration_s": job.order.duration_s,
+        "expected_cost": plan.expected_cost.map(mai),
+        "total_limit": wire_mai(&job.order.total_limit),
+        "has_machines": plan.has_machines,
+    });
+    context.print_result(value, plan.refusal.map_or(Ok(()), Err), || plan.summary)
+}
+
+fn options(args: &TrainArgs, label: &str) -> TableJobOptions {
+    let TableArgs { task, missing, leave_out, keep, verbatim, decimal, dates } = args.table.clone();
+    TableJobOptions {
+        data: args.options.data.clone().unwrap_or_default(),
+        label: label.to_owned(),
+        name: args.market.name.clone(),
+        public: args.market.public,
+        task: task.map(|task| match task.as_str() {
+            "regression" => PredictionTask::Regression,
+            _ => PredictionTask::Classification,
+        }),
+        missing,
+        leave_out,
+        keep,
+        verbatim,
+        decimal: decimal.and_then(|sign| sign.chars().next()),
+        dates: dates.as_deref().map(date_order),
+        seed: args.options.seed,
+        rental: args.market.rental(),
+    }
 }
 
 /// Chooses the output directory. An existing model there was paid for, so it is never replaced.
-fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
-    let folder =
+fn result_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
+    let directory =
         out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
-    let earlier = match proof::job_of(&folder) {
+    let earlier = match proof::job_of(&directory) {
         Some(job) => {
             format!(
                 "the model of job {}, and a model that was paid for is never overwritten",
@@ -73,46 +137,14 @@ fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
         }
         None if ["config.json", "adapter_config.json"]
             .iter()
-            .any(|file| folder.join(file).exists()) =>
+            .any(|file| directory.join(file).exists()) =>
         {
             "a language model, which a model of a table does not replace".to_owned()
         }
-        None => return output_directory(Some(&folder), name),
+        None => return output_directory(Some(&directory), name),
     };
     Err(Error::usage(format!(
         "{} holds {earlier}: move it away, or choose another directory (--out)",
-        folder.display()
+        directory.display()
     )))
-}
-
-/// Builds the job file that is equivalent to these options, without the table's path and label.
-fn settings(table: &TableArgs, market: &MarketOptions, seed: Option<u64>) -> Result<toml::Table> {
-    let part = |entries: serde_json::Value| {
-        let given = entries.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-        given.map(|(key, value)| (key.clone(), value.clone())).collect::<serde_json::Map<_, _>>()
-    };
-    let MarketOptions {
-        machines,
-        total_limit,
-        price_limit,
-        duration_s,
-        query,
-        rounds,
-        outer_rate,
-        outer_momentum,
-        ..
-    } = market;
-    let TableArgs { task, missing, leave_out, keep, verbatim, decimal, dates } = table;
-    let file = json!({
-        "data": part(json!({
-            "task": task, "missing": missing, "leave_out": leave_out, "keep": keep, "verbatim": verbatim, "decimal": decimal,
-            "dates": dates.as_ref().map(|order| order.replace('-', " ")),
-        })),
-        "training": part(json!({ "rounds": rounds, "outer_rate": outer_rate, "outer_momentum": outer_momentum, "seed": seed })),
-        "order": part(json!({
-            "machines": machines, "price_limit": price_limit, "duration_s": duration_s, "where": query,
-            "total_limit": total_limit.as_deref().unwrap_or(jobfile::DEFAULT_TOTAL_LIMIT),
-        })),
-    });
-    serde_json::from_value(file).map_err(|error| Error::usage(format!("--seed or --for: {error}")))
 }

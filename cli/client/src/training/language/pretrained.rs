@@ -1,8 +1,13 @@
 //! A pretrained model, optionally with a LoRA adapter. Opening it reads only its config and
 //! tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
 
-use super::source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource};
-use matrixai_client::{Error, Result};
+use super::{
+    hyperparameters,
+    metadata::ModelMetadata,
+    options::LanguageOptions,
+    source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource},
+};
+use crate::{Error, Result, training::InputReader};
 use matrixai_protocol::language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX};
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
@@ -19,8 +24,9 @@ use std::path::{Path, PathBuf};
 pub(super) const TOKENIZER_FILES: [&str; 6] =
     [TOKENIZER, TOKENIZER_CONFIG, SPECIAL_TOKENS, TEMPLATE, "vocab.json", "merges.txt"];
 
+/// A saved model, in a local directory or on the Hugging Face Hub, optionally with a LoRA adapter.
 #[derive(Debug)]
-pub(super) struct Pretrained {
+pub struct Pretrained {
     pub(super) base: ModelSource,
     pub(super) decoder: Decoder,
     /// The model's LoRA adapter. Its `start` file is not known until the weights are downloaded.
@@ -32,7 +38,7 @@ pub(super) struct Pretrained {
 
 /// The local paths of a training job's initial weights.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct InitialWeightFiles {
+pub(super) struct InitialWeightFiles {
     pub(super) base: Vec<PathBuf>,
     pub(super) adapter: Option<PathBuf>,
 }
@@ -40,23 +46,27 @@ pub(crate) struct InitialWeightFiles {
 impl Pretrained {
     /// Opens a model. `model` may be an adapter's directory, and may be omitted if `adapter` is
     /// given, because an adapter names its base model.
-    pub(super) fn open(
+    ///
+    /// # Errors
+    /// Fails if the model cannot be found, or if its config describes an unsupported model.
+    pub fn open(
         model: Option<&str>,
         revision: Option<&str>,
         adapter: Option<&Path>,
+        reader: &InputReader,
     ) -> Result<Self> {
         let is_adapter =
-            |name: &&str| adapter.is_none() && Path::new(name).join(ADAPTER_CONFIG).is_file();
+            |name: &&str| adapter.is_none() && reader.resolve(name).join(ADAPTER_CONFIG).is_file();
         let (model, adapter) = model
             .filter(is_adapter)
             .map_or((model, adapter), |directory| (None, Some(Path::new(directory))));
-        let adapter = adapter.map(saved_adapter).transpose()?;
+        let adapter = adapter.map(|directory| saved_adapter(directory, reader)).transpose()?;
         let base = match (model, &adapter) {
-            (Some(name), _) => ModelSource::open(name, revision)?,
+            (Some(name), _) => ModelSource::open(name, revision, reader)?,
             (
                 None,
                 Some((source, AdapterConfig { base: Some(name), revision: adapter_revision, .. })),
-            ) => ModelSource::open(name, revision.or(adapter_revision.as_deref()))
+            ) => ModelSource::open(name, revision.or(adapter_revision.as_deref()), reader)
                 .map_err(|error| error.context(format_args!("the base model of {source}")))?,
             (None, _) => {
                 return Err(Error::usage(
@@ -109,10 +119,49 @@ impl Pretrained {
 
     /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of
     /// a training job use the same date.
-    pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
+    ///
+    /// # Errors
+    /// Fails if the tokenizer files are missing or unsupported.
+    pub fn tokenizer(&self) -> Result<ModelTokenizer> {
         let tokenizer = ModelTokenizer::new(&self.texts)
             .map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
+    }
+
+    /// Returns the model's architecture.
+    pub const fn decoder(&self) -> &Decoder {
+        &self.decoder
+    }
+
+    /// Returns the base model's Hugging Face name, or the absolute path of its directory.
+    pub fn name(&self) -> String {
+        self.base.to_string()
+    }
+
+    /// Returns the absolute path of the adapter's directory, if the model has an adapter.
+    pub fn adapter_name(&self) -> Option<String> {
+        self.adapter.as_ref().map(|(source, _)| source.to_string())
+    }
+
+    /// Checks the LoRA options against the model's adapter.
+    ///
+    /// # Errors
+    /// Fails if the method, rank, alpha or targets contradict the adapter.
+    pub fn check_adapter(&self, options: &LanguageOptions) -> Result<()> {
+        let saved = self.adapter.as_ref().map(|(_, lora)| lora);
+        hyperparameters::lora(options, self.decoder.family, saved).map(drop)
+    }
+
+    /// Returns the metadata for saving the model with its adapter merged into the weights.
+    ///
+    /// # Errors
+    /// Fails if the config or the tokenizer files are invalid.
+    pub fn merged_metadata(&self) -> Result<ModelMetadata> {
+        let mut texts = self.texts.clone();
+        if texts.contains_key(TOKENIZER) {
+            self.tokenizer()?.save_eos_ids(&mut texts);
+        }
+        ModelMetadata::new(texts, None)
     }
 
     /// Downloads and hashes the weight files, and records them in `spec`.
@@ -131,8 +180,8 @@ impl Pretrained {
     }
 }
 
-fn saved_adapter(directory: &Path) -> Result<(ModelSource, AdapterConfig)> {
-    let source = ModelSource::directory(directory)?;
+fn saved_adapter(directory: &Path, reader: &InputReader) -> Result<(ModelSource, AdapterConfig)> {
+    let source = ModelSource::directory(directory, reader)?;
     let json = source.text(ADAPTER_CONFIG)?.ok_or_else(|| {
         source
             .file_error(ADAPTER_CONFIG, "the file is missing, so this is not an adapter directory")

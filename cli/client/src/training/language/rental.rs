@@ -6,19 +6,19 @@ use super::{
     selection::MachineSelection,
     work::TrainingCost,
 };
-use crate::{args::MarketOptions, jobfile::millionths, output};
-use matrixai_client::{
+use crate::{
     Error, Result, duration,
-    format::count,
+    format::{count, speed},
     money::{mai, parse_mai},
+    training::{RentalOptions, millionths},
 };
 use matrixai_language::rounds::delta;
 use matrixai_proto::v1;
 use matrixai_protocol::{
     language::{LanguageSpec, spot_checks},
+    money::estimated_cost,
     spec::{Model, ROUNDS_MAX, STEPS_PER_ROUND_MAX, TrainingSpec},
 };
-use serde_json::{Value, json};
 
 /// Rounds are sized for machines that train this many times as fast as their `fgemm` speed, which
 /// is measured without fused multiply-add.
@@ -47,18 +47,22 @@ const DURATION_FACTOR: u64 = 3;
 const RENTAL_S_MIN: u64 = 600;
 /// The fraction of the slowest member's speed that the order requires, since measured speeds vary.
 const REQUIRED_SPEED_FRACTION: f64 = 0.7;
-const HOUR_S: u128 = 3_600;
-const BP: u128 = 10_000;
 
+/// The machines, rounds, time and cost of a language model's training job, as planned by
+/// [`LanguageJob::plan`](super::LanguageJob::plan).
 #[derive(Debug, Clone)]
-pub(crate) struct RentalPlan {
-    pub(crate) spec: TrainingSpec,
-    pub(crate) order: v1::OrderTerms,
+pub struct RentalPlan {
+    /// The specification, with the steps distributed over the machines and rounds.
+    pub spec: TrainingSpec,
+    /// The terms of the order that rents the machines.
+    pub order: v1::OrderTerms,
+    /// The expected duration, in seconds.
+    pub expected_s: u64,
+    /// The expected cost in minor units, including fees.
+    pub expected_cost: u128,
+    /// The amount that submitting the job reserves, in minor units. The unused part is refunded.
+    pub reserved: u128,
     selection: MachineSelection,
-    expected_s: u64,
-    /// The expected cost in minor units, including fees. `reserved` is the amount of the hold.
-    expected_cost: u128,
-    reserved: u128,
 }
 
 impl RentalPlan {
@@ -68,15 +72,16 @@ impl RentalPlan {
         single_machine: &TrainingSpec,
         work: &TrainingCost,
         selection: MachineSelection,
-        options: &MarketOptions,
+        options: &RentalOptions,
         fee_bp: u32,
     ) -> Result<Self> {
         let language = single_machine.language().expect("a language model's training");
         let step_s = |speed: u64| {
             language.example_ops() as f64 * f64::from(single_machine.batch) / speed as f64
         };
-        let link_s =
-            |bytes: u64| bytes as f64 * 8e-6 / f64::from(options.link.unwrap_or(LINK_MBIT).max(1));
+        let link_s = |bytes: u64| {
+            bytes as f64 * 8e-6 / f64::from(options.link_mbit.unwrap_or(LINK_MBIT).max(1))
+        };
         let transfer_s = link_s(delta::bytes(language) * u64::from(selection.machines));
         let shortest_s = SEGMENT_S_MIN.max(SEGMENT_OVER_TRANSFER * transfer_s);
         let shortest = (FMA_GAIN_MAX * shortest_s / step_s(selection.slowest)).ceil() as u32;
@@ -86,15 +91,13 @@ impl RentalPlan {
             Error::usage(format!("a cluster cannot run this training: {error}"))
         })?;
 
-        let expected = Estimate::of(&spec, work, &selection, options.link);
+        let expected = Estimate::of(&spec, work, &selection, options.link_mbit);
         let expected_s = expected.seconds as u64;
-        let worst_s = expected_s
-            .max(Estimate::of(&spec, work, &selection.worst_case(), options.link).seconds as u64);
+        let worst_s = expected_s.max(
+            Estimate::of(&spec, work, &selection.worst_case(), options.link_mbit).seconds as u64,
+        );
         let with_fee = |price: u128, seconds: u64| {
-            price
-                .saturating_mul(seconds.into())
-                .saturating_mul(BP + u128::from(fee_bp))
-                .div_ceil(HOUR_S * BP)
+            estimated_cost(price.saturating_mul(u128::from(seconds) * 1_000), fee_bp)
         };
         let expected_cost = with_fee(expected.price_seconds, 1);
 
@@ -139,7 +142,7 @@ impl RentalPlan {
     }
 
     /// Returns the summary that the user sees before funds are reserved.
-    pub(crate) fn summary_lines(&self, public: bool) -> Vec<String> {
+    pub(super) fn summary_lines(&self, public: bool) -> Vec<String> {
         let Self { spec, selection, .. } = self;
         let (time, rent) = (
             duration::format_approx(self.expected_s),
@@ -152,7 +155,7 @@ impl RentalPlan {
             format!(
                 "Machines  {} of {} or more; each: {rounds} of {steps} of {}",
                 selection.machines,
-                output::speed(selection.slowest),
+                speed(selection.slowest),
                 count(spec.batch.into(), "example")
             ),
             format!(
@@ -179,19 +182,9 @@ impl RentalPlan {
         ]
     }
 
-    /// Returns the summary as JSON.
-    pub(crate) fn to_json(&self) -> Value {
-        json!({
-            "machines": self.selection.machines,
-            "rounds": self.spec.rounds,
-            "batch": self.spec.batch,
-            "steps_per_round": self.spec.steps_per_round,
-            "replayed": replayed_segments(&self.spec),
-            "expected_s": self.expected_s,
-            "expected_cost": mai(self.expected_cost),
-            "duration_s": self.order.duration_s,
-            "total_limit": mai(self.reserved),
-        })
+    /// Returns the number of segments that other owners' machines replay for the proof of training.
+    pub fn replayed_segments(&self) -> u64 {
+        replayed_segments(&self.spec)
     }
 }
 
@@ -240,7 +233,7 @@ fn split_into_rounds(
     language: &LanguageSpec,
     machines: u32,
     shortest: u32,
-    options: &MarketOptions,
+    options: &RentalOptions,
 ) -> Result<TrainingSpec> {
     let steps = language.schedule.steps.div_ceil(machines);
     let rounds = options.rounds.unwrap_or_else(|| {

@@ -5,12 +5,12 @@
 //! least two owners, however few machines it rents.
 
 use super::estimate::Rate;
-use crate::commands::{CliContext, market::display::split_speed};
-use matrixai_client::{
-    Client, Error, Result, ask,
+use crate::{
+    Client, Error, Result, Signer, ask,
     format::count,
     money::{mai, units, wire_mai},
     text,
+    training::split_speed,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
@@ -31,7 +31,7 @@ const PARAMETER_BYTES: u64 = 16;
 
 /// The market as one buyer sees it now.
 #[derive(Debug)]
-pub(super) struct MarketSnapshot {
+pub struct MarketSnapshot {
     /// Offers that fit the order's query.
     fitting: Offers,
     /// Offers regardless of the query, since a machine that only replays need not fit it.
@@ -60,18 +60,14 @@ pub(super) struct Candidate {
 }
 
 impl MarketSnapshot {
-    /// Fetches the market's current state. Returns `None` if there is no key, or if no coordinator
-    /// answers soon.
+    /// Fetches the offers that match an order's query, and the buyer's balance. Returns `None` if
+    /// no coordinator answers within five seconds, because a job can also be planned without a
+    /// market.
     ///
     /// # Errors
     /// Fails if the coordinator rejects the query.
-    pub(super) async fn fetch(context: &CliContext, query: &str) -> Result<Option<Self>> {
-        let Ok(signer) = context.signer() else { return Ok(None) };
-        let Ok(Ok(client)) = tokio::time::timeout(ANSWER_WAIT, context.client()).await else {
-            return Ok(None);
-        };
-        let request =
-            async { Self::query(&client, client.own_account(&signer).await?, query).await };
+    pub async fn fetch(client: &Client, signer: &Signer, query: &str) -> Result<Option<Self>> {
+        let request = async { Self::query(client, client.own_account(signer).await?, query).await };
         match tokio::time::timeout(ANSWER_WAIT, request).await {
             Ok(Ok(market)) => Ok(Some(market)),
             Ok(Err(error)) if error.name() == "invalid_argument" => Err(error),

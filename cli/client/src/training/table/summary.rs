@@ -1,6 +1,6 @@
 //! The one-screen summary that is shown before training on a table starts.
 
-use matrixai_client::{
+use crate::{
     duration::format_approx,
     money::{mai, wire_mai},
 };
@@ -13,26 +13,26 @@ const NOTES_MAX: usize = 12;
 
 /// How a table was read, and the model that is trained on it.
 #[derive(Debug, Clone)]
-pub(crate) struct Summary {
+pub(super) struct Summary {
     lines: Vec<String>,
     /// All notes on the table; the text has only the first ones.
-    pub(crate) notes: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 /// The time and cost estimate of a training job. Machines and cost are known only when market data
 /// is available.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct TrainingEstimate {
+pub(super) struct TrainingEstimate {
     /// One line of description per machine.
-    pub(crate) machines: Vec<String>,
-    pub(crate) expected_s: u64,
+    pub(super) machines: Vec<String>,
+    pub(super) expected_s: u64,
     /// The expected cost, in minor units.
-    pub(crate) expected_cost: Option<u128>,
+    pub(super) expected_cost: Option<u128>,
 }
 
 impl Summary {
     /// Renders the table and the model, followed by machines, time and cost.
-    pub(crate) fn text(&self, order: &v1::OrderTerms, estimate: &TrainingEstimate) -> String {
+    pub(super) fn text(&self, order: &v1::OrderTerms, estimate: &TrainingEstimate) -> String {
         let mut lines = self.lines.clone();
         let mut line = |head: &str, text: &str| lines.push(labelled_line(head, text));
         line("machines", &format!("{}, each with a different owner", order.machines));

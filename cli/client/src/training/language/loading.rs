@@ -1,8 +1,10 @@
-//! Loads a model into local memory, after checking that it fits.
+//! Loads a model's weights into local memory.
 
-use super::pretrained::{InitialWeightFiles, Pretrained};
-use indicatif::HumanBytes;
-use matrixai_client::{Error, ErrorKind, Result, text};
+use super::{
+    preparation::LanguageJob,
+    pretrained::{InitialWeightFiles, Pretrained},
+};
+use crate::{Error, Result, text};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::{
     Hash,
@@ -12,26 +14,34 @@ use matrixai_protocol::{
 };
 use std::path::PathBuf;
 
-/// Fails early if `bytes` exceeds the free memory, rather than being killed by the OOM killer
-/// later. `advice` tells the user how to reduce memory use.
-pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
-    match matrixai_worker::free_bytes() {
-        // Zero means that the operating system does not report free memory.
-        free if free == 0 || bytes <= free => Ok(()),
-        free => {
-            let (bytes, free) = (HumanBytes(bytes), HumanBytes(free));
-            Err(Error::new(
-                ErrorKind::Local,
-                format!("this needs about {bytes} of memory, but only {free} are free: {advice}"),
-            )
-            .named("memory"))
-        }
+impl LanguageJob {
+    /// Loads the job's initial model, for training on this machine. `seed` initialises the weights
+    /// that no file provides, and `threads` defaults to one per CPU core.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be read or does not match the model's config.
+    pub fn load_model(&self, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
+        load(self.language(), &self.initial_weights, seed, threads)
     }
 }
 
-/// Loads a model. `seed` initialises the weights that no file provides. `threads` defaults to one
-/// per CPU core.
-pub(super) fn load(
+impl Pretrained {
+    /// Downloads the weights if necessary, and loads the model with its adapter. `threads` defaults
+    /// to one per CPU core.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be fetched or does not match the model's config.
+    pub fn load(&self, threads: Option<u16>) -> Result<Transformer> {
+        let mut spec = untrained_spec(
+            self.decoder.clone(),
+            self.adapter.as_ref().map(|(_, lora)| lora.clone()),
+        );
+        let files = self.fetch_into(&mut spec)?;
+        load(&spec, &files, &[0; 32], threads)
+    }
+}
+
+fn load(
     spec: &LanguageSpec,
     files: &InitialWeightFiles,
     seed: &Hash,
@@ -50,14 +60,6 @@ pub(super) fn load(
         threads,
     )
     .map_err(|error| Error::usage(format!("the model's weights cannot be used: {error}")))
-}
-
-/// Loads a saved model and its adapter for generation or merging.
-pub(super) fn load_saved(saved: &Pretrained, threads: Option<u16>) -> Result<Transformer> {
-    let mut spec =
-        untrained_spec(saved.decoder.clone(), saved.adapter.as_ref().map(|(_, lora)| lora.clone()));
-    let files = saved.fetch_into(&mut spec)?;
-    load(&spec, &files, &[0; 32], threads)
 }
 
 /// Builds the spec of a model that will not be trained. Its training settings are the smallest

@@ -1,7 +1,7 @@
 //! The keys of a job file for training on a table. The defaults of optional keys are applied in
-//! `jobfile.rs`.
+//! `spec.rs`.
 
-use matrixai_client::duration::time;
+use crate::duration::time;
 use matrixai_tables::{DateOrder, LabelColumn, PredictionTask, SettingStyle, TableOptions};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use std::path::PathBuf;
@@ -9,148 +9,148 @@ use std::path::PathBuf;
 /// The job file for training an MLP (multilayer perceptron) on a table.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct JobFile {
+pub(super) struct JobFile {
     /// The job's name, which is visible to everyone. The default is the name of the data file.
-    pub(crate) name: Option<String>,
+    pub(super) name: Option<String>,
     /// Whether everyone may read the job's data and models. Jobs are private by default.
     #[serde(default)]
-    pub(crate) public: bool,
+    pub(super) public: bool,
     /// The `[data]` section: the table and how to read it.
-    pub(crate) data: DataSection,
+    pub(super) data: DataSection,
     /// The optional `[model]` section: the shape of the MLP.
     #[serde(default)]
-    pub(crate) model: ModelSection,
+    pub(super) model: ModelSection,
     /// The optional `[training]` section: hyperparameters, whose fractions may have up to six
     /// decimals.
     #[serde(default)]
-    pub(crate) training: TrainingSection,
+    pub(super) training: TrainingSection,
     /// The `[order]` section: the machines to rent and the cost limits.
-    pub(crate) order: OrderSection,
+    pub(super) order: OrderSection,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DataSection {
+pub(super) struct DataSection {
     /// The path of the table, relative to the job file.
-    pub(crate) file: PathBuf,
+    pub(super) file: PathBuf,
     /// Every n-th row belongs to the validation set and is never trained on. The default is 5.
-    pub(crate) validate_every: Option<u32>,
+    pub(super) validate_every: Option<u32>,
     /// The number of feature columns of a plain file, which is a headerless CSV of integers with
     /// the label last. A plain file needs `features`, `classes` and `scale`; without all three, the
     /// file is read as a general table, using `label` and the keys after it.
-    pub(crate) features: Option<u32>,
+    pub(super) features: Option<u32>,
     /// The number of classes of a plain file.
-    pub(crate) classes: Option<u32>,
+    pub(super) classes: Option<u32>,
     /// The number by which the features of a plain file are divided.
-    pub(crate) scale: Option<u32>,
+    pub(super) scale: Option<u32>,
     /// The column to predict: its name, or its number counted from 1.
     #[serde(default, deserialize_with = "label")]
-    pub(crate) label: Option<LabelColumn>,
+    pub(super) label: Option<LabelColumn>,
     /// `"classification"` or `"regression"`. By default the task is inferred from the label's
     /// values.
-    pub(crate) task: Option<PredictionTask>,
+    pub(super) task: Option<PredictionTask>,
     /// The decimal separator, `"."` or `","`, if it cannot be detected.
     #[serde(default, deserialize_with = "decimal")]
-    pub(crate) decimal: Option<char>,
+    pub(super) decimal: Option<char>,
     /// The order of day and month in dates, `"day first"` or `"month first"`, if it cannot be
     /// detected.
     #[serde(default, deserialize_with = "dates")]
-    pub(crate) dates: Option<DateOrder>,
+    pub(super) dates: Option<DateOrder>,
     /// Columns to use as features even if they look like counters or identifiers.
     #[serde(default)]
-    pub(crate) keep: Vec<String>,
+    pub(super) keep: Vec<String>,
     /// Columns not to use as features.
     #[serde(default)]
-    pub(crate) leave_out: Vec<String>,
+    pub(super) leave_out: Vec<String>,
     /// Texts to treat as missing values, in addition to NA, null and similar.
     #[serde(default)]
-    pub(crate) missing: Vec<String>,
+    pub(super) missing: Vec<String>,
     /// Columns to read as categories exactly as written, so that case matters and NA is a value.
     #[serde(default)]
-    pub(crate) verbatim: Vec<String>,
+    pub(super) verbatim: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ModelSection {
+pub(super) struct ModelSection {
     /// The widths of the hidden (ReLU) layers, for example `[192, 64]`. The default is one layer of
     /// 64 to 256 units depending on the table, or of 64 for a plain file.
-    pub(crate) hidden: Option<Vec<u32>>,
+    pub(super) hidden: Option<Vec<u32>>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TrainingSection {
+pub(super) struct TrainingSection {
     /// The learning rate of each virtual worker's SGD. The default is 0.02, or 0.05 for a plain
     /// file.
-    pub(crate) learning_rate: Option<f64>,
+    pub(super) learning_rate: Option<f64>,
     /// The momentum of SGD. The default is 0.9, or 0 for a plain file.
-    pub(crate) momentum: Option<f64>,
+    pub(super) momentum: Option<f64>,
     /// The weight decay. The default is 0.001, or 0 for a plain file.
-    pub(crate) weight_decay: Option<f64>,
+    pub(super) weight_decay: Option<f64>,
     /// The norm to which gradients are clipped, where 0 disables clipping. The default is 1, or 0
     /// for a plain file.
-    pub(crate) clip_norm: Option<f64>,
+    pub(super) clip_norm: Option<f64>,
     /// The batch size, in rows. The default is 32.
-    pub(crate) batch: Option<u32>,
+    pub(super) batch: Option<u32>,
     /// The number of virtual workers: fixed partitions of the job, each with its own data and seed,
     /// that are distributed over the machines. The default depends on the table's size, and is 12
     /// for a plain file.
-    pub(crate) virtual_workers: Option<u32>,
+    pub(super) virtual_workers: Option<u32>,
     /// The number of rounds, after each of which the virtual workers' weight changes are averaged.
     /// The default is 10, or 12 for a plain file.
-    pub(crate) rounds: Option<u32>,
+    pub(super) rounds: Option<u32>,
     /// The number of SGD steps that each virtual worker takes per round. The default depends on the
     /// table's size, and is 100 for a plain file.
-    pub(crate) steps_per_round: Option<u32>,
+    pub(super) steps_per_round: Option<u32>,
     /// The learning rate of the outer Nesterov step, which applies the mean weight change of a
     /// round (DiLoCo). The default is 1.
-    pub(crate) outer_rate: Option<f64>,
+    pub(super) outer_rate: Option<f64>,
     /// The momentum of the outer step. The default is 0.
-    pub(crate) outer_momentum: Option<f64>,
+    pub(super) outer_momentum: Option<f64>,
     /// The target accuracy on the validation set, from 0 (the default) to 1.
-    pub(crate) target: Option<f64>,
+    pub(super) target: Option<f64>,
     /// The random seed. The default is 0.
     #[serde(default)]
-    pub(crate) seed: u64,
+    pub(super) seed: u64,
     /// The number of randomly sampled segments that are replayed for the proof of training, in
     /// addition to the first and the last. The default is 1.
-    pub(crate) spot_checks: Option<u32>,
+    pub(super) spot_checks: Option<u32>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct OrderSection {
+pub(super) struct OrderSection {
     /// The number of machines to rent, all or none. The default is 3.
-    pub(crate) machines: Option<u32>,
+    pub(super) machines: Option<u32>,
     /// The maximum price per machine, in MAI per hour, as a string so that no digit is lost. The
     /// default spreads `total_limit` over the whole rental.
-    pub(crate) price_limit: Option<String>,
+    pub(super) price_limit: Option<String>,
     /// The maximum total cost, in MAI, including fees, as a string such as `"1.5"`.
-    pub(crate) total_limit: String,
+    pub(super) total_limit: String,
     /// The maximum rental time, in seconds or as text such as `"2h"`. The default is five times the
     /// estimated training time, between 10 minutes and one day.
     #[serde(default, deserialize_with = "some_time")]
-    pub(crate) duration_s: Option<u64>,
+    pub(super) duration_s: Option<u64>,
     /// The time after which the job is closed and refunded if no machines were found, in seconds or
     /// as text. The default is 120 s.
     #[serde(default, deserialize_with = "time")]
-    pub(crate) start_deadline_s: u64,
+    pub(super) start_deadline_s: u64,
     /// A query that each machine must match, for example `where = "cores >= 2"`. By default any
     /// machine matches.
     #[serde(default, rename = "where")]
-    pub(crate) query: String,
+    pub(super) query: String,
 }
 
 impl DataSection {
     /// Whether the data is a plain file: a headerless CSV of integers.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(super) fn is_plain(&self) -> bool {
         self.features.is_some() || self.classes.is_some() || self.scale.is_some()
     }
 
     /// Returns the options for reading the table. If no label is set, reading fails with an error
     /// that lists the columns.
-    pub(crate) fn table_options(&self, seed: u64, style: SettingStyle) -> TableOptions {
+    pub(super) fn table_options(&self, seed: u64, style: SettingStyle) -> TableOptions {
         let label = self.label.clone().unwrap_or_else(|| LabelColumn::Named(String::new()));
         let default = TableOptions::of(label);
         TableOptions {

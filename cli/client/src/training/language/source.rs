@@ -1,8 +1,6 @@
 //! Locates a model's files in a local directory or on the Hugging Face Hub.
 
-use crate::output;
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use matrixai_client::{Error, ErrorKind, Result, text};
+use crate::{Error, ErrorKind, Notice, Observer, Result, text, training::InputReader};
 use matrixai_hub::{Hub, HubError, HubRevision};
 use matrixai_protocol::{
     language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
@@ -13,20 +11,20 @@ use std::{
     collections::BTreeSet,
     fmt, fs,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 pub(super) const WEIGHTS: &str = "model.safetensors";
 pub(super) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(super) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
-/// The smallest download, in bytes, for which a progress bar is shown.
-const PROGRESS_BYTES_MIN: u64 = 4 << 20;
 
 #[derive(Debug)]
 pub(super) enum ModelSource {
     /// A local directory, by its canonical path.
     Directory(PathBuf),
-    Hub(HubRevision),
+    /// A model on the Hub, and the observer of its downloads.
+    Hub(HubRevision, Arc<dyn Observer>),
 }
 
 /// A safetensors file and its local path.
@@ -38,24 +36,28 @@ pub(super) struct LocalFile {
 
 impl ModelSource {
     /// Opens the local directory `name` if it exists, and otherwise the Hub model of that name.
-    pub(super) fn open(name: &str, revision: Option<&str>) -> Result<Self> {
+    pub(super) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
         let model = HubModel { name: name.to_owned(), revision: "main".to_owned() };
-        if Path::new(name).exists() || model.validate().is_err() {
-            return Self::directory(Path::new(name));
+        if reader.resolve(name).exists() || model.validate().is_err() {
+            return Self::directory(Path::new(name), reader);
         }
         let model = HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model };
-        let revision =
-            Hub::from_environment().with_retry_notifier(output::note).revision(&model).map_err(
-                |error| hub_error(&format!("{name} is not a local directory, and"), &error),
-            )?;
+        let observer = Arc::clone(&reader.observer);
+        let notify =
+            move |reason: &str| observer.notice(Notice::HubRetrying { reason: reason.to_owned() });
+        let revision = Hub::from_environment()
+            .with_retry_notifier(notify)
+            .revision(&model)
+            .map_err(|error| hub_error(&format!("{name} is not a local directory, and"), &error))?;
         if revision.is_offline() {
-            output::note(&format!("Using the cached copy of {name} without contacting the Hub."));
+            reader.observer.notice(Notice::HubOffline { model: name.to_owned() });
         }
-        Ok(Self::Hub(revision))
+        Ok(Self::Hub(revision, Arc::clone(&reader.observer)))
     }
 
-    pub(super) fn directory(path: &Path) -> Result<Self> {
-        let directory = fs::canonicalize(path).ok().filter(|directory| directory.is_dir());
+    pub(super) fn directory(path: &Path, reader: &InputReader) -> Result<Self> {
+        let directory =
+            fs::canonicalize(reader.resolve(path)).ok().filter(|directory| directory.is_dir());
         let file_error = || {
             format!(
                 "{} is not a directory: name the directory that contains the model's or adapter's \
@@ -70,7 +72,7 @@ impl ModelSource {
     pub(super) fn revision(&self) -> Option<&str> {
         match self {
             Self::Directory(_) => None,
-            Self::Hub(revision) => Some(&revision.model().revision),
+            Self::Hub(revision, _) => Some(&revision.model().revision),
         }
     }
 
@@ -78,7 +80,9 @@ impl ModelSource {
     /// there is one.
     pub(super) fn public(&self, file: &ModelFile) -> Option<HubModel> {
         match self {
-            Self::Hub(revision) if revision.is_public(&file.name) => Some(revision.model().clone()),
+            Self::Hub(revision, _) if revision.is_public(&file.name) => {
+                Some(revision.model().clone())
+            }
             _ => None,
         }
     }
@@ -131,7 +135,7 @@ impl ModelSource {
             sha256: sha256(&[&bytes]),
             bytes: bytes.len() as u64,
         };
-        if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
+        if matches!(self, Self::Hub(revision, _) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
             let blob = fs::canonicalize(&path).unwrap_or(path);
             return Err(Error::local(
@@ -148,20 +152,21 @@ impl ModelSource {
     }
 
     fn path(&self, name: &str, bytes_max: u64) -> Result<Option<PathBuf>> {
-        let revision = match self {
+        let (revision, observer) = match self {
             Self::Directory(directory) => {
                 return Ok(Some(directory.join(name)).filter(|path| path.exists()));
             }
-            Self::Hub(revision) => revision,
+            Self::Hub(revision, observer) => (revision, observer),
         };
-        let mut bar = None;
+        let mut download = None;
         let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
-            if bytes >= PROGRESS_BYTES_MIN {
-                bar.get_or_insert_with(|| download_bar(name, downloaded, bytes))
-                    .set_position(downloaded);
-            }
+            let (progress, reported) = download.get_or_insert_with(|| {
+                (observer.model_download(name, downloaded, bytes), downloaded)
+            });
+            // The position goes back if the server restarts an interrupted download.
+            progress.transferred(downloaded.saturating_sub(*reported));
+            *reported = downloaded.max(*reported);
         });
-        bar.iter().for_each(ProgressBar::finish_and_clear);
         path.map_err(|error| hub_error(&format!("{self}/{name}:"), &error))
     }
 }
@@ -171,18 +176,9 @@ impl fmt::Display for ModelSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(directory) => directory.display().fmt(f),
-            Self::Hub(revision) => revision.model().name.fmt(f),
+            Self::Hub(revision, _) => revision.model().name.fmt(f),
         }
     }
-}
-
-/// Creates a download progress bar, which is drawn only on a terminal.
-fn download_bar(name: &str, downloaded: u64, bytes: u64) -> ProgressBar {
-    output::note(&format!("Fetching {name} ({})", HumanBytes(bytes)));
-    let style = ProgressStyle::with_template("{wide_bar} {bytes}, {bytes_per_sec}, {eta} left");
-    ProgressBar::new(bytes)
-        .with_position(downloaded)
-        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 fn hub_error(subject: &str, error: &HubError) -> Error {

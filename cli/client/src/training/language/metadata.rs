@@ -6,7 +6,7 @@ use super::{
     pretrained::{Pretrained, TOKENIZER_FILES},
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, WEIGHTS},
 };
-use matrixai_client::{Error, Result};
+use crate::{Error, Result};
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::language::Lora;
 use matrixai_texts::{
@@ -28,7 +28,7 @@ const PAID_FOR: &str =
 /// All files of an output directory except the weights. They describe a LoRA adapter if they
 /// include an adapter config, and a full model otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ModelMetadata(ModelTextFiles);
+pub struct ModelMetadata(ModelTextFiles);
 
 impl ModelMetadata {
     /// Builds the metadata from a model's config and tokenizer files. If `adapter` is given, only
@@ -55,13 +55,16 @@ impl ModelMetadata {
     }
 
     /// Serialises the metadata as a JSON object that maps file names to contents.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(&self.0).expect("texts by names are JSON")
     }
 
     /// Parses serialised metadata. The job's submitter controls these bytes, so only known file
     /// names are accepted.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if the bytes are not a JSON object of known files.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let texts = serde_json::from_slice::<ModelTextFiles>(bytes).ok();
         let known = texts.filter(|texts| {
             texts.keys().all(|name| metadata_file_names().any(|known| known == name))
@@ -75,7 +78,7 @@ impl ModelMetadata {
     }
 
     /// Returns the name and contents of each file of the output directory, including the weights.
-    pub(crate) fn files(&self, model: &Transformer) -> Vec<(String, Vec<u8>)> {
+    pub fn files(&self, model: &Transformer) -> Vec<(String, Vec<u8>)> {
         let weights = if self.0.contains_key(ADAPTER_CONFIG) {
             (ADAPTER_WEIGHTS.to_owned(), model.to_safetensors())
         } else {
@@ -89,7 +92,10 @@ impl ModelMetadata {
     }
 
     /// Rejects an output directory in which an adapter would overwrite its own base model.
-    pub(crate) fn check(&self, directory: &Path) -> Result<()> {
+    ///
+    /// # Errors
+    /// Fails if the directory is the base model.
+    pub fn check(&self, directory: &Path) -> Result<()> {
         let base =
             self.0.get(ADAPTER_CONFIG).and_then(|json| AdapterConfig::parse(json).ok()?.base);
         if base.is_some_and(|base| {
@@ -101,7 +107,10 @@ impl ModelMetadata {
     }
 
     /// Writes the output directory. An earlier result stays intact until all new files are on disk.
-    pub(crate) fn write(&self, model: &Transformer, directory: &Path) -> Result<()> {
+    ///
+    /// # Errors
+    /// Fails if the directory is in use or cannot be written.
+    pub fn write(&self, model: &Transformer, directory: &Path) -> Result<()> {
         self.check(directory)?;
         let (earlier, files) = (earlier_files(directory)?, self.files(model));
         replace(directory, &earlier, &files).map_err(|error| {
@@ -116,7 +125,10 @@ impl ModelMetadata {
 
 /// Returns the output directory after checking that it is writable and is new, empty or holds an
 /// earlier result. The directory is not created yet.
-pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
+///
+/// # Errors
+/// Fails if the directory holds other files or cannot be written.
+pub fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory =
         out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
     let failed = |error: io::Error| Error::local(&format!("write {}", directory.display()), error);
@@ -145,7 +157,10 @@ pub(crate) fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf
 
 /// Returns the output directory for a local run. Such a result has no proof, so it must not replace
 /// a model that was paid for.
-pub(super) fn local_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
+///
+/// # Errors
+/// Fails like [`output_directory`], and if the directory holds a receipt.
+pub fn local_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory = output_directory(out, name)?;
     if directory.join(RECEIPT).exists() {
         Err(directory_in_use(&directory, PAID_FOR))
@@ -159,7 +174,7 @@ fn directory_in_use(directory: &Path, reason: &str) -> Error {
 }
 
 /// Returns the file names that model metadata may contain.
-pub(crate) fn metadata_file_names() -> impl Iterator<Item = &'static str> {
+pub fn metadata_file_names() -> impl Iterator<Item = &'static str> {
     TOKENIZER_FILES.into_iter().chain([CONFIG, GENERATION_CONFIG, ADAPTER_CONFIG])
 }
 

@@ -123,7 +123,7 @@ pub(super) fn replayed_segments(spec: &TrainingSpec) -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::language::work::tests::llama;
+    use crate::training::language::work::tests::llama;
 
     /// Estimates five rounds of two members with three replays, on machines of (price, seconds for
     /// a segment).

@@ -1,8 +1,7 @@
 //! Formats the summary that describes a training job before it starts.
 
 use super::{corpus::Corpus, pretrained::Pretrained, work};
-use indicatif::HumanCount;
-use matrixai_client::format::count;
+use crate::format::count;
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::language::{E12, LanguageSpec, RateDecay, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};
@@ -65,9 +64,9 @@ pub(super) fn data_lines(
 ) -> Vec<String> {
     let answers = match work::loss_tokens(tokens) {
         all if all == tokens.tokens() => String::new(),
-        some => format!(" ({} in answers)", HumanCount(some)),
+        some => format!(" ({} in answers)", with_separators(some)),
     };
-    let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(HumanCount);
+    let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(with_separators);
     let sizes = format!(
         "{trained_on} with {inputs} tokens{answers}; {} for validation",
         tokens.validation_len()
@@ -125,7 +124,8 @@ pub(super) fn steps_line(schedule: &RateSchedule, batch: u32, examples: usize) -
         RateDecay::Linear => "linear",
         RateDecay::Cosine => "cosine",
     };
-    let (steps, rate) = (HumanCount(schedule.steps.into()), schedule.peak_e12 as f64 / E12 as f64);
+    let (steps, rate) =
+        (with_separators(schedule.steps.into()), schedule.peak_e12 as f64 / E12 as f64);
     line(
         "Steps",
         &format!(
@@ -137,8 +137,29 @@ pub(super) fn steps_line(schedule: &RateSchedule, batch: u32, examples: usize) -
 
 fn parameters(number: u64) -> String {
     if number < 100_000 {
-        format!("{} parameters", HumanCount(number))
+        format!("{} parameters", with_separators(number))
     } else {
         format!("{:.1} M parameters", number as f64 / 1e6)
+    }
+}
+
+/// Formats a number with commas between groups of three digits.
+fn with_separators(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", with_separators(thousands), number % 1_000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digits_are_grouped_in_threes() {
+        assert_eq!(
+            [0, 999, 1_000, 12_034_005].map(with_separators),
+            ["0", "999", "1,000", "12,034,005"]
+        );
     }
 }

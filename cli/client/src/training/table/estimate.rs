@@ -3,7 +3,7 @@
 //! Machines are paid for the time that their segments take, not for the whole rental. The expected
 //! cost is therefore far below the spending limit, which is only reserved.
 
-use matrixai_protocol::{spec::TrainingSpec, split::largest_remainder};
+use matrixai_protocol::{money::estimated_cost, spec::TrainingSpec, split::largest_remainder};
 
 /// Billed time of a segment besides its arithmetic: fetching the weights, storing the delta and
 /// reporting it.
@@ -12,8 +12,6 @@ const SEGMENT_OVERHEAD_MS: u128 = 100;
 const ROUND_OVERHEAD_MS: u128 = 200;
 /// Time for matching, for the two beacons and for the verdict.
 const START_AND_END_MS: u128 = 2_000;
-const HOUR_MS: u128 = 3_600_000;
-const BASIS_POINTS: u128 = 10_000;
 
 /// The speed and price of a machine, which are all that the estimate needs.
 #[derive(Debug, Clone, Copy)]
@@ -53,9 +51,7 @@ impl Estimate {
         }
         let all_ms =
             START_AND_END_MS + u128::from(spec.rounds) * (round_ms + ROUND_OVERHEAD_MS) + replay_ms;
-        let cost = price_ms
-            .saturating_mul(BASIS_POINTS + u128::from(fee_bp))
-            .div_ceil(HOUR_MS * BASIS_POINTS);
+        let cost = estimated_cost(price_ms, fee_bp);
         let step = 10u128.pow(cost.checked_ilog10().unwrap_or(0).saturating_sub(1));
         Self {
             seconds: u64::try_from(all_ms.div_ceil(1_000)).unwrap_or(u64::MAX),
@@ -68,15 +64,13 @@ impl Estimate {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::jobfile::{self, DIGITS_CSV_GZ, DIGITS_TOML};
+    use crate::training::table::TableJob;
     use matrixai_protocol::spec::{Model, PerceptronSpec};
 
     #[test]
     fn segments_replays_and_the_fee_are_paid_for() {
-        let digits =
-            jobfile::assemble(&jobfile::parse(DIGITS_TOML).unwrap(), DIGITS_CSV_GZ.to_vec())
-                .unwrap();
-        let base = matrixai_client::convert::spec(&digits.spec).unwrap();
+        let digits = TableJob::digits_example().unwrap();
+        let base = crate::convert::spec(&digits.spec).unwrap();
         // A segment is 6 × 100 × 10 × 100 × 1,000 operations: 600 ms on these machines, and 700 ms
         // with its overhead.
         let spec = TrainingSpec {

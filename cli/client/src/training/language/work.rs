@@ -160,13 +160,13 @@ fn fastest_s<T>(mut run: impl FnMut() -> Option<T>) -> Option<f64> {
 #[allow(clippy::unwrap_used)]
 pub(super) mod tests {
     use super::*;
-    use crate::language::loading::untrained_spec;
+    use crate::training::language::loading::untrained_spec;
     use matrixai_protocol::language::{E12, Family, Lora};
     use matrixai_texts::config::ModelConfig;
 
     /// Builds a Llama spec from (layers, width, heads, KV heads, feed-forward width, vocabulary
     /// size), with examples of `mean_tokens` tokens.
-    pub(in crate::language) fn llama(
+    pub(in crate::training::language) fn llama(
         shape: [u32; 6],
         lora: bool,
         mean_tokens: u32,

@@ -1,11 +1,8 @@
 //! Reads the training data, choosing the format from the file's extension.
 
-use crate::{
-    args::{EXAMPLE_DATA, TrainOptions},
-    tablefile,
-};
+use super::options::{EXAMPLE_DATA, LanguageOptions};
+use crate::{Error, Result, text, training::InputReader};
 use flate2::read::MultiGzDecoder;
-use matrixai_client::{Error, Result, text};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_tables::{TEXT_BYTES_MAX, TableText};
 use matrixai_texts::{
@@ -40,7 +37,7 @@ pub(super) struct Corpus {
 }
 
 impl Corpus {
-    pub(super) fn read(options: &TrainOptions) -> Result<Self> {
+    pub(super) fn read(options: &LanguageOptions, reader: &InputReader) -> Result<Self> {
         let path = path(options)?;
         let title = path.display().to_string();
         match title.strip_prefix(EXAMPLE_DATA).filter(|_| options.tokens.is_none()) {
@@ -58,10 +55,7 @@ impl Corpus {
                 "there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"
             ))),
             None => {
-                let mut bytes = match path == Path::new(STANDARD_INPUT) {
-                    true => text::limited(path, std::io::stdin().lock(), TEXT_BYTES_MAX)?,
-                    false => text::bytes_of(path, TEXT_BYTES_MAX)?,
-                };
+                let mut bytes = text::bytes_of(&reader.resolve(path), TEXT_BYTES_MAX)?;
                 let hash = sha256(&[&bytes]);
                 if bytes.starts_with(&[0x1f, 0x8b]) {
                     bytes =
@@ -75,7 +69,7 @@ impl Corpus {
                     )
                 } else {
                     let file = if TableText::is_binary(&bytes) {
-                        rows(&bytes)?
+                        rows(&bytes, reader)?
                     } else {
                         records(path, bytes)
                     };
@@ -96,17 +90,7 @@ impl Corpus {
     }
 }
 
-/// Returns the job's default name, which is the data file's name without extensions.
-pub(super) fn name(options: &TrainOptions) -> Result<String> {
-    let stem =
-        without_gz_extension(path(options)?).file_stem().unwrap_or_default().to_string_lossy();
-    Ok(text::job_name(
-        stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT),
-        "text",
-    ))
-}
-
-fn path(options: &TrainOptions) -> Result<&Path> {
+fn path(options: &LanguageOptions) -> Result<&Path> {
     let missing = || {
         Error::usage(format!(
             "no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"
@@ -123,8 +107,8 @@ fn without_gz_extension(path: &Path) -> &Path {
 
 /// Reads the examples of a Parquet file or a workbook. The inner error describes a problem with the
 /// content.
-fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
-    Ok(tablefile::json_rows(bytes)?.and_then(|rows| {
+fn rows(bytes: &[u8], reader: &InputReader) -> Result<std::result::Result<DataFile, String>> {
+    Ok(reader.decoder.json_rows(bytes)?.and_then(|rows| {
         let mut file = DataFile::of_rows(&rows.lines).map_err(with_label_hint)?;
         rows.other_sheets
             .iter()
@@ -169,5 +153,20 @@ fn decode_text(bytes: Vec<u8>) -> std::result::Result<String, String> {
         Ok(text) if !text.contains('\0') => Ok(text),
         Err(reason) if !zeros => Err(reason),
         _ => Err("this is not a text file: save it as .txt, .jsonl, .csv or .parquet".to_owned()),
+    }
+}
+
+impl LanguageOptions {
+    /// Returns the job's default name, which is the data file's name without extensions.
+    ///
+    /// # Errors
+    /// Fails if the options name no data.
+    pub fn job_name(&self) -> Result<String> {
+        let stem =
+            without_gz_extension(path(self)?).file_stem().unwrap_or_default().to_string_lossy();
+        Ok(text::job_name(
+            stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT),
+            "text",
+        ))
     }
 }

@@ -1,8 +1,8 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option
 //! names, and supplies defaults for the rest.
 
-use crate::args::{Method, Schedule, TrainOptions};
-use matrixai_client::{Error, Result};
+use super::options::{DecaySchedule, LanguageOptions, TuningMethod};
+use crate::{Error, Result};
 use matrixai_protocol::{
     language::{
         AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX,
@@ -26,7 +26,7 @@ const VALIDATION_EXAMPLES_MAX: usize = 256;
 const RATE_BY_WIDTH: f64 = 0.384;
 
 /// Rejects options that are invalid regardless of the model and data files.
-pub(super) fn check(options: &TrainOptions) -> Result<()> {
+pub(super) fn check(options: &LanguageOptions) -> Result<()> {
     if options.steps == Some(0) {
         return Err(Error::usage(
             "--steps must be 1 or more; 0 is allowed only with `train --adapter FOLDER --merge`",
@@ -48,7 +48,7 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         ("rank", whole(options.rank), 1.0, RANK_MAX.into()),
         ("vocabulary", whole(options.vocabulary), fewest_tokens.into(), VOCABULARY_MAX.into()),
         ("epochs", options.epochs, 0.001, 100_000.0),
-        ("validation-fraction", options.held_back, 0.0, 0.9),
+        ("validation-fraction", options.validation_fraction, 0.0, 0.9),
         ("alpha", options.alpha, 0.001, 65_536.0),
         ("learning-rate", options.learning_rate, 1e-12, 10.0),
         ("min-rate", options.min_rate, 0.0, 10.0),
@@ -59,14 +59,15 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
     ] {
         value.map_or(Ok(()), |value| check_range(option, value, min, max))?;
     }
-    let sized = [options.layers, options.width, options.heads, options.inner, options.vocabulary]
-        .iter()
-        .any(Option::is_some);
+    let sized =
+        [options.layers, options.width, options.heads, options.ffn_width, options.vocabulary]
+            .iter()
+            .any(Option::is_some);
     let adapted = options.rank.is_some()
         || options.alpha.is_some()
         || options.targets.is_some()
         || options.merge;
-    let base = has_base(options);
+    let base = options.has_base_model();
     let conflicts = [
         (
             options.steps.is_some() && options.epochs.is_some(),
@@ -82,16 +83,16 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
              scratch: a base model has its own dimensions",
         ),
         (
-            !base && (adapted || options.method == Some(Method::Lora)),
+            !base && (adapted || options.method == Some(TuningMethod::Lora)),
             "LoRA adapters need a base model: name one with --model",
         ),
         (!base && options.revision.is_some(), "--revision needs --model"),
         (
-            adapted && options.method == Some(Method::Full),
+            adapted && options.method == Some(TuningMethod::Full),
             "--rank, --alpha, --targets and --merge require --method lora",
         ),
         (
-            options.tokens.is_some() && options.held_back > Some(0.0),
+            options.tokens.is_some() && options.validation_fraction > Some(0.0),
             "--tokens supplies a single batch, so it cannot have a validation set: omit \
              --validation-fraction",
         ),
@@ -102,7 +103,7 @@ pub(super) fn check(options: &TrainOptions) -> Result<()> {
         .map_or(Ok(()), |(_, reason)| Err(Error::usage(reason)))
 }
 
-pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
+fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {
@@ -110,17 +111,13 @@ pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Resul
     }
 }
 
-pub(super) fn has_base(options: &TrainOptions) -> bool {
-    options.model.is_some() || options.adapter.is_some()
-}
-
 /// Returns the number of examples per optimiser step, including gradient accumulation.
-pub(super) fn batch(options: &TrainOptions) -> u32 {
+pub(super) fn batch(options: &LanguageOptions) -> u32 {
     options.batch.unwrap_or(DEFAULT_BATCH) * options.accumulate.unwrap_or(1)
 }
 
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
-pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result<u32> {
+pub(super) fn sequence(options: &LanguageOptions, base: Option<&Decoder>) -> Result<u32> {
     match (options.sequence, base.map(|decoder| decoder.positions)) {
         (Some(sequence), Some(max)) if sequence > max => Err(Error::usage(format!(
             "--sequence is {sequence}, but the model's context length is {max} tokens"
@@ -132,8 +129,8 @@ pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result
 }
 
 /// Returns the size of the validation set for a dataset of `examples` examples (at least 1).
-pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result<usize> {
-    let validation_size = match options.held_back {
+pub(super) fn validation_size(options: &LanguageOptions, examples: usize) -> Result<usize> {
+    let validation_size = match options.validation_fraction {
         _ if options.tokens.is_some() => 0,
         Some(fraction) => ((examples as f64 * fraction).round() as usize)
             .max(usize::from(fraction > 0.0))
@@ -151,13 +148,13 @@ pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result
 /// Returns the LoRA configuration for a base model of this family, or `None` for full fine-tuning.
 /// `saved` is the configuration of an existing adapter.
 pub(super) fn lora(
-    options: &TrainOptions,
+    options: &LanguageOptions,
     family: Family,
     saved: Option<&Lora>,
 ) -> Result<Option<Lora>> {
     match (options.method, saved) {
-        (Some(Method::Full), None) => return Ok(None),
-        (Some(Method::Full), Some(_)) => {
+        (Some(TuningMethod::Full), None) => return Ok(None),
+        (Some(TuningMethod::Full), Some(_)) => {
             return Err(Error::usage(
                 "an existing adapter can only be trained with --method lora; use --merge to save \
                  a full model",
@@ -186,7 +183,7 @@ pub(super) fn lora(
     Ok(Some(lora))
 }
 
-pub(super) fn optimiser(options: &TrainOptions) -> AdamW {
+pub(super) fn optimiser(options: &LanguageOptions) -> AdamW {
     let mut adam = AdamW::default();
     if let Some(&[first, second]) = options.betas.as_deref() {
         (adam.beta1_e12, adam.beta2_e12) = (e12(first), e12(second));
@@ -198,15 +195,17 @@ pub(super) fn optimiser(options: &TrainOptions) -> AdamW {
 
 /// Returns the number of steps and the learning rate schedule for `examples` training examples.
 pub(super) fn schedule(
-    options: &TrainOptions,
+    options: &LanguageOptions,
     decoder: &Decoder,
     examples: usize,
 ) -> Result<RateSchedule> {
     // A small dataset is repeated until there are enough steps, but the number of epochs is limited
     // to avoid overfitting.
     let (rate, steps_enough, epochs_max) = match options.method {
-        _ if !has_base(options) => (RATE_BY_WIDTH / f64::from(decoder.width.max(64)), 2000.0, 10.0),
-        Some(Method::Full) => (5e-5, 200.0, 3.0),
+        _ if !options.has_base_model() => {
+            (RATE_BY_WIDTH / f64::from(decoder.width.max(64)), 2000.0, 10.0)
+        }
+        Some(TuningMethod::Full) => (5e-5, 200.0, 3.0),
         _ => (2e-4, 200.0, 3.0),
     };
     let steps_per_epoch = examples as f64 / f64::from(batch(options));
@@ -214,10 +213,10 @@ pub(super) fn schedule(
     // The epsilon prevents a rounding error in the quotient from adding a step.
     let steps = options.steps.unwrap_or(((epochs * steps_per_epoch - 1e-6).ceil() as u32).max(1));
     check_range("steps", steps.into(), 1.0, STEPS_MAX.into())?;
-    let (decline, warmup) = match options.schedule.unwrap_or(Schedule::Cosine) {
-        Schedule::Constant => (RateDecay::Constant, 0),
-        Schedule::Linear => (RateDecay::Linear, steps / 20),
-        Schedule::Cosine => (RateDecay::Cosine, steps / 20),
+    let (decline, warmup) = match options.schedule.unwrap_or(DecaySchedule::Cosine) {
+        DecaySchedule::Constant => (RateDecay::Constant, 0),
+        DecaySchedule::Linear => (RateDecay::Linear, steps / 20),
+        DecaySchedule::Cosine => (RateDecay::Cosine, steps / 20),
     };
     let (peak, floor) = (options.learning_rate.unwrap_or(rate), options.min_rate.unwrap_or(0.0));
     let warmup_steps = options.warmup.unwrap_or(warmup);

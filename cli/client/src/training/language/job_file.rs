@@ -1,0 +1,92 @@
+//! The job file for training a language model, which has the sections `[language]` and `[order]`.
+
+use super::{options::LanguageOptions, preparation::LanguageJob};
+use crate::{
+    Error, Result,
+    training::{InputReader, RentalOptions},
+};
+use serde::Deserialize;
+use std::path::Path;
+
+/// A parsed job file for training a language model.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LanguageFile {
+    /// The job's name, which is visible to everyone. The default is the name of the data file.
+    pub name: Option<String>,
+    /// Whether everybody may read the job's data and models.
+    #[serde(default)]
+    pub public: bool,
+    /// The prompt that `matrixai up` passes to the trained model.
+    #[serde(default)]
+    pub prompt: String,
+    /// The `[language]` section: the data, the model and the hyperparameters.
+    pub language: LanguageOptions,
+    /// The optional `[order]` section: the machines to rent and the spending limits.
+    #[serde(default)]
+    pub order: RentalOptions,
+}
+
+impl LanguageFile {
+    /// Parses the text of the job file at `path`, and resolves its paths against the file's
+    /// directory. Returns `None` if the text is another kind of job file or is not TOML.
+    ///
+    /// # Errors
+    /// Fails on unknown keys and on values of the wrong type.
+    pub fn parse(path: &Path, text: &str, reader: &InputReader) -> Result<Option<Self>> {
+        if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
+            return Ok(None);
+        }
+        let file: Self = toml::from_str(text)
+            .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
+        let directory = path.parent().unwrap_or(Path::new(""));
+        Ok(Some(Self { language: file.language.relative_to(directory, reader), ..file }))
+    }
+
+    /// Prepares the job that this file describes. This call blocks.
+    ///
+    /// # Errors
+    /// Fails like [`LanguageJob::prepare`].
+    pub fn prepare(&self, reader: &InputReader) -> Result<LanguageJob> {
+        let job = LanguageJob::prepare(&self.language, reader)?;
+        Ok(LanguageJob { name: self.name.clone().unwrap_or(job.name), public: self.public, ..job })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<Option<LanguageFile>> {
+        LanguageFile::parse(Path::new("jobs/job.toml"), text, &InputReader::new(""))
+    }
+
+    #[test]
+    fn every_spelling_of_a_key_is_accepted() {
+        for (fraction, width) in [
+            ("held_back", "inner"),
+            ("held-back", "ffn-width"),
+            ("validation_fraction", "ffn_width"),
+            ("validation-fraction", "inner"),
+        ] {
+            let text = format!(
+                "[language]\ndata = 'a.txt'\n{fraction} = 0.25\n{width} = 96\n[order]\nlink = \
+                 10\nwhere = 'cores > 1'\nduration_s = '2h'"
+            );
+            let LanguageFile { language, order, .. } = parse(&text).unwrap().unwrap();
+            assert_eq!((language.validation_fraction, language.ffn_width), (Some(0.25), Some(96)));
+            assert_eq!(language.data.unwrap(), Path::new("jobs/a.txt"));
+            assert_eq!(
+                (order.link_mbit, order.query.as_deref(), order.duration_s),
+                (Some(10), Some("cores > 1"), Some(7_200))
+            );
+        }
+    }
+
+    #[test]
+    fn other_job_files_are_not_claimed_and_unknown_keys_are_named() {
+        assert!(parse("[data]\nfile = 'a.csv'").unwrap().is_none());
+        assert!(parse("[language]\n[order]\nyes = true").unwrap_err().message().contains("`yes`"));
+    }
+}

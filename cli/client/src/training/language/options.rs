@@ -1,0 +1,147 @@
+//! The options of training a language model, which are also the `[language]` section of a job file.
+
+use crate::training::InputReader;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+
+/// The prefix of the names of built-in example datasets.
+pub(super) const EXAMPLE_DATA: &str = "example:";
+
+/// The weights that fine-tuning changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TuningMethod {
+    /// All weights are trained.
+    Full,
+    /// Only low-rank adapters (LoRA) are trained.
+    Lora,
+}
+
+/// The course of the learning rate after the warmup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DecaySchedule {
+    /// The rate stays at its peak.
+    Constant,
+    /// The rate falls linearly to its minimum.
+    Linear,
+    /// The rate falls to its minimum along half a cosine wave.
+    Cosine,
+}
+
+/// The data, model and hyperparameters of training a language model. Only `data` is required.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LanguageOptions {
+    /// The training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
+    /// optionally gzipped. `example:stories` selects a built-in dataset.
+    pub data: Option<PathBuf>,
+    /// A file with one fixed batch of token ids, one per line, which replaces `data`.
+    pub tokens: Option<PathBuf>,
+    /// The maximum sequence length in tokens. The default is 512, or 128 without a base model.
+    pub sequence: Option<u32>,
+    /// The fraction of the examples that forms the validation set. The default is 0.05.
+    #[serde(
+        rename = "held_back",
+        alias = "held-back",
+        alias = "validation_fraction",
+        alias = "validation-fraction"
+    )]
+    pub validation_fraction: Option<f64>,
+    /// The random seed for the initial weights, the validation split and the order of examples.
+    pub seed: Option<u64>,
+
+    /// The base model to fine-tune: a directory or a Hugging Face model name. Without it, a small
+    /// model is trained from scratch.
+    pub model: Option<String>,
+    /// The branch, tag or commit of the Hugging Face model. The default is `main`.
+    pub revision: Option<String>,
+    /// The weights to train. The default is LoRA if there is a base model.
+    pub method: Option<TuningMethod>,
+    /// The rank of the LoRA adapters. The default is 16.
+    pub rank: Option<u32>,
+    /// The LoRA alpha, which scales the adapters' output by alpha / rank. The default is 32.
+    pub alpha: Option<f64>,
+    /// The layers that get LoRA adapters, such as `q_proj`. The default is all linear layers except
+    /// the output head.
+    pub targets: Option<Vec<String>>,
+    /// The directory of a saved LoRA adapter from which training continues.
+    pub adapter: Option<PathBuf>,
+    /// Whether to save the full model, with the adapters merged into its weights.
+    pub merge: bool,
+
+    /// The number of transformer layers of a new model. The default is 3 to 6, depending on the
+    /// amount of text.
+    pub layers: Option<u32>,
+    /// The hidden size of a new model. The default is 128 to 384.
+    pub width: Option<u32>,
+    /// The number of attention heads of a new model. The default is width / 32.
+    pub heads: Option<u32>,
+    /// The hidden size of a new model's feed-forward layers. The default is 8/3 of the width.
+    #[serde(rename = "inner", alias = "ffn_width", alias = "ffn-width")]
+    pub ffn_width: Option<u32>,
+    /// The maximum vocabulary size of a new model's tokenizer. The default is 512 to 8192.
+    pub vocabulary: Option<u32>,
+
+    /// The batch size in examples. The default is 4.
+    pub batch: Option<u32>,
+    /// The number of batches per optimiser step (gradient accumulation).
+    pub accumulate: Option<u32>,
+    /// The total number of optimiser steps. The default is one epoch, or several for a small
+    /// dataset.
+    pub steps: Option<u32>,
+    /// The number of passes over the examples, as an alternative to `steps`.
+    pub epochs: Option<f64>,
+    /// The peak learning rate. The default is 2e-4 for LoRA, 5e-5 for full fine-tuning, and 0.384 /
+    /// width for a new model.
+    #[serde(alias = "learning-rate")]
+    pub learning_rate: Option<f64>,
+    /// The learning rate schedule. The default is cosine decay.
+    pub schedule: Option<DecaySchedule>,
+    /// The learning rate to which the schedule decays. The default is 0.
+    #[serde(alias = "min-rate")]
+    pub min_rate: Option<f64>,
+    /// The number of warmup steps. The default is 5% of all steps, or 0 with a constant schedule.
+    pub warmup: Option<u32>,
+    /// The weight decay of all trained weights. The default is 0.01.
+    #[serde(alias = "weight-decay")]
+    pub weight_decay: Option<f64>,
+    /// The decay rates of AdamW's first and second moments. The defaults are 0.9 and 0.999.
+    pub betas: Option<Vec<f64>>,
+    /// The norm to which gradients are clipped. By default they are not clipped.
+    pub clip: Option<f64>,
+    /// The number of evaluations without a lower validation loss after which training stops early.
+    pub patience: Option<u32>,
+}
+
+impl LanguageOptions {
+    /// Whether training starts from a pretrained model instead of from scratch.
+    pub fn has_base_model(&self) -> bool {
+        self.model.is_some() || self.adapter.is_some()
+    }
+
+    /// Resolves the paths relative to a job file's directory. A model that is not a directory there
+    /// is left as a Hugging Face name.
+    pub(super) fn relative_to(self, directory: &Path, reader: &InputReader) -> Self {
+        let resolve = |path: PathBuf| {
+            if path.to_string_lossy().starts_with(EXAMPLE_DATA) {
+                path
+            } else {
+                directory.join(path)
+            }
+        };
+        let model = self.model.map(|name| match directory.join(&name) {
+            path if reader.resolve(&path).exists() || name.starts_with('.') => {
+                path.display().to_string()
+            }
+            _ => name,
+        });
+        Self {
+            model,
+            data: self.data.map(resolve),
+            tokens: self.tokens.map(resolve),
+            adapter: self.adapter.map(resolve),
+            ..self
+        }
+    }
+}

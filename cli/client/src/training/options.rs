@@ -1,0 +1,39 @@
+//! The options for renting a training job's machines, which are also the `[order]` section of a
+//! language model's job file.
+
+use crate::duration;
+use serde::{Deserialize, Deserializer};
+
+/// The machines, spending limits and DiLoCo settings of a training job. Every field is optional.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RentalOptions {
+    /// The number of machines that train together. The default is up to three.
+    pub machines: Option<u32>,
+    /// The maximum total cost including fees, as a decimal amount of MAI such as `"1.5"`.
+    pub total_limit: Option<String>,
+    /// The maximum price per machine and hour, as a decimal amount of MAI.
+    pub price_limit: Option<String>,
+    /// The maximum rental time in seconds. When it runs out, the job ends with the rounds completed
+    /// so far.
+    #[serde(deserialize_with = "some_time")]
+    pub duration_s: Option<u64>,
+    /// A query that each machine must match, such as `cores >= 8`.
+    #[serde(rename = "where")]
+    pub query: Option<String>,
+    /// The number of rounds, after each of which the machines synchronise their weights.
+    pub rounds: Option<u32>,
+    /// The assumed bandwidth of the machines in Mbit/s, for a language model only. The default
+    /// is 50.
+    #[serde(rename = "link")]
+    pub link_mbit: Option<u32>,
+    /// The learning rate of the outer optimiser, which merges the machines' weights after each
+    /// round. A rate of 1 without momentum averages them.
+    pub outer_rate: Option<f64>,
+    /// The momentum of the outer optimiser.
+    pub outer_momentum: Option<f64>,
+}
+
+fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    duration::some_time(from).map(Some)
+}

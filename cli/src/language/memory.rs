@@ -1,0 +1,21 @@
+//! Checks that a model fits into the free memory of this machine.
+
+use indicatif::HumanBytes;
+use matrixai_client::{Error, ErrorKind, Result};
+
+/// Fails early if `bytes` exceeds the free memory, rather than being killed by the OOM killer
+/// later. `advice` tells the user how to reduce memory use.
+pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
+    match matrixai_worker::free_bytes() {
+        // Zero means that the operating system does not report free memory.
+        free if free == 0 || bytes <= free => Ok(()),
+        free => {
+            let (bytes, free) = (HumanBytes(bytes), HumanBytes(free));
+            Err(Error::new(
+                ErrorKind::Local,
+                format!("this needs about {bytes} of memory, but only {free} are free: {advice}"),
+            )
+            .named("memory"))
+        }
+    }
+}
