@@ -126,7 +126,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 acknowledgements: cli.acknowledgements,
             };
             if let Subcommands::Open { no_browser, port } = subcommand {
-                return open::run(runtime, context, cli.tls_ca, (port, !no_browser))
+                return open::run(runtime, context, (port, !no_browser))
                     .map(|()| ExitCode::SUCCESS);
             }
             return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(

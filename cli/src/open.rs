@@ -7,6 +7,7 @@ mod background;
 mod evaluation;
 mod gateway;
 mod key_holder;
+mod training;
 
 use crate::{commands::CliContext, output};
 use actix_web::{
@@ -24,7 +25,7 @@ use serde_json::json;
 use std::{
     fs, io,
     net::{Ipv4Addr, TcpListener},
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
 };
 use tokio::{
@@ -35,15 +36,15 @@ use tokio::{
 /// Programs that open a URL in the user's browser on Linux desktops, WSL and macOS.
 const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
 
-/// Serves the pages until the process is interrupted. `ca` is the `--tls-ca` file.
+/// Serves the pages until the process is interrupted.
 pub(crate) fn run(
     runtime: Runtime,
     context: CliContext,
-    ca: Option<PathBuf>,
+
     (port, browser): (u16, bool),
 ) -> Result<()> {
     let scratch = ScratchDir::new()?;
-    let key_holder = LocalKeyHolder::new(&context, ca, scratch.0.clone())?;
+    let key_holder = LocalKeyHolder::new(&context, scratch.0.clone())?;
     let remote = ClientGateway::new(runtime.block_on(context.client())?, runtime.handle().clone());
     let failed = |error| Error::local(&format!("listen at 127.0.0.1:{port}"), error);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(failed)?;

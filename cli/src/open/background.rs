@@ -5,7 +5,7 @@
 
 use crate::commands::CliContext;
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer};
-use matrixai_pages::SubcommandFailure;
+use matrixai_pages::AgentError;
 use matrixai_transport::Dialer;
 use std::{path::PathBuf, sync::Arc, thread};
 use tokio::{
@@ -40,7 +40,7 @@ impl Background {
     pub(super) async fn run<T: Send + 'static>(
         &self,
         call: impl AsyncFnOnce() -> Result<T> + Send + 'static,
-    ) -> Result<T, SubcommandFailure> {
+    ) -> Result<T, AgentError> {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         let (mut sender, receiver) = oneshot::channel();
         let work = move || {
@@ -63,7 +63,7 @@ impl Background {
         };
         let started = thread::Builder::new().name("pages-call".to_owned()).spawn(work);
         started.map_err(|error| failure(&Error::local("start a thread", error)))?;
-        receiver.await.map_err(|_| SubcommandFailure::Unknown)?.map_err(|error| failure(&error))
+        receiver.await.map_err(|_| AgentError::Unknown)?.map_err(|error| failure(&error))
     }
 }
 
@@ -88,11 +88,11 @@ impl Connector {
 }
 
 /// Converts an error for the pages. Its hint is left out, because it refers to the command line.
-fn failure(error: &Error) -> SubcommandFailure {
+fn failure(error: &Error) -> AgentError {
     match error.kind() {
-        ErrorKind::Unknown => SubcommandFailure::Unknown,
+        ErrorKind::Unknown => AgentError::Unknown,
         ErrorKind::Refused | ErrorKind::Usage | ErrorKind::Unreachable | ErrorKind::Local => {
-            SubcommandFailure::Refused(error.message().to_owned())
+            AgentError::Refused(error.message().to_owned())
         }
     }
 }
@@ -126,8 +126,8 @@ mod tests {
     async fn errors_reach_the_pages_without_their_hints() {
         let fail = async |error: Error| Background::new().run::<()>(async move || Err(error)).await;
         let refused = fail(Error::refused("no machine").with_hint(": see `market list`")).await;
-        assert!(matches!(refused, Err(SubcommandFailure::Refused(text)) if text == "no machine"));
+        assert!(matches!(refused, Err(AgentError::Refused(text)) if text == "no machine"));
         let unknown = fail(Error::new(ErrorKind::Unknown, "no reply")).await;
-        assert!(matches!(unknown, Err(SubcommandFailure::Unknown)));
+        assert!(matches!(unknown, Err(AgentError::Unknown)));
     }
 }

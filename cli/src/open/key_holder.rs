@@ -1,28 +1,25 @@
-//! The backend of the pages of `open`, which holds the key and runs `matrixai` subcommands for jobs
-//! and results. Each subcommand runs as a child process, because it prints, needs its own working
-//! directory, and may exhaust memory on a large table.
+//! The backend of the pages of `open`, which holds the key and calls the client library for jobs
+//! and results.
 
 use super::{
     arrays,
     background::{Background, Connector},
+    training,
 };
 use crate::{commands::CliContext, keys};
-use matrixai_client::{Client, Error, ErrorKind, Result, transfer::random};
-use matrixai_pages::{ArrayRequest, CheckpointFit, JobPlan, LocalAgent, SubcommandFailure};
+use matrixai_client::{Client, Error, Result, transfer::random};
+use matrixai_pages::{
+    AgentError, ArrayRequest, CheckpointFit, JobPlan, LocalAgent, PredictedTable, TrainingRequest,
+};
 use matrixai_proto::{envelope::Signer, v1};
-use serde_json::Value;
 use std::{
     fs,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf, absolute},
-    process::Stdio,
     sync::{Arc, OnceLock},
 };
-use tokio::{process::Command, sync::Semaphore};
 
-/// The maximum number of subcommands that run concurrently.
-const SUBCOMMANDS_MAX: usize = 4;
-const NO_KEY: &str = "there is no key yet";
+pub(super) const NO_KEY: &str = "there is no key yet";
 
 /// A private temporary directory that is removed on drop.
 #[derive(Debug)]
@@ -51,50 +48,22 @@ pub(super) struct LocalKeyHolder {
     key_file: PathBuf,
     signer: OnceLock<Arc<Signer>>,
     scratch: PathBuf,
-    /// The environment variables that pass the cluster and the key to a subcommand.
-    environment: Vec<(&'static str, String)>,
-    permits: Semaphore,
     background: Background,
     connector: Connector,
 }
 
 impl LocalKeyHolder {
-    pub(super) fn new(context: &CliContext, ca: Option<PathBuf>, scratch: PathBuf) -> Result<Self> {
-        let to_absolute = |path: &Path| {
-            absolute(path).map_err(|error| Error::local("determine the working directory", error))
+    pub(super) fn new(context: &CliContext, scratch: PathBuf) -> Result<Self> {
+        let key_file = absolute(&context.key)
+            .map_err(|error| Error::local("determine the working directory", error))?;
+        let signer = match key_file.exists() {
+            true => OnceLock::from(Arc::new(keys::read(&key_file)?)),
+            false => OnceLock::new(),
         };
-        let (key_file, signer) = (to_absolute(&context.key)?, OnceLock::new());
-        let mut environment = vec![
-            ("MATRIXAI_CLUSTER", context.cluster.join(",")),
-            ("MATRIXAI_KEY", key_file.display().to_string()),
-        ];
-        environment.extend(
-            ca.as_deref()
-                .map(to_absolute)
-                .transpose()?
-                .map(|ca| ("MATRIXAI_TLS_CA", ca.display().to_string())),
-        );
-        if key_file.exists() {
-            let key = Arc::new(keys::read(&key_file)?);
-            // A child process cannot prompt for the password, so it gets a copy of the key
-            // encrypted with a random password that is never written to disk.
-            if keys::is_locked(&key_file) {
-                let (copy, password) = (scratch.join("key"), hex::encode(random()?));
-                fs::write(&copy, keys::locked(&key, &password)?)
-                    .map_err(|error| Error::local("copy the key", error))?;
-                environment.extend([
-                    ("MATRIXAI_KEY", copy.display().to_string()),
-                    ("MATRIXAI_PASSWORD", password),
-                ]);
-            }
-            signer.get_or_init(|| key);
-        }
         Ok(Self {
             key_file,
             signer,
             scratch,
-            environment,
-            permits: Semaphore::new(SUBCOMMANDS_MAX),
             background: Background::new(),
             connector: Connector::new(context),
         })
@@ -104,11 +73,23 @@ impl LocalKeyHolder {
     async fn with_client<T: Send + 'static>(
         &self,
         call: impl AsyncFnOnce(&Client, &Signer) -> Result<T> + Send + 'static,
-    ) -> Result<T, SubcommandFailure> {
-        let signer = self.signer().ok_or_else(|| SubcommandFailure::Refused(NO_KEY.to_owned()))?;
+    ) -> Result<T, AgentError> {
+        let signer = self.signer().ok_or_else(|| AgentError::Refused(NO_KEY.to_owned()))?;
         let connector = self.connector.clone();
         self.background
             .run(async move || call(&connector.connect(Some(&signer)).await?, &signer).await)
+            .await
+    }
+
+    /// Runs a library call that only reads in the background. The results of a public job can be
+    /// read without a key.
+    async fn with_reader<T: Send + 'static>(
+        &self,
+        call: impl AsyncFnOnce(&Client) -> Result<T> + Send + 'static,
+    ) -> Result<T, AgentError> {
+        let (connector, reader) = (self.connector.clone(), self.signer());
+        self.background
+            .run(async move || call(&connector.connect(reader.as_deref()).await?).await)
             .await
     }
 }
@@ -151,71 +132,59 @@ impl LocalAgent for LocalKeyHolder {
         &self.scratch
     }
 
-    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, SubcommandFailure> {
+    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, AgentError> {
         self.with_client(async move |client, signer| arrays::plan(client, signer, request).await)
             .await
     }
 
-    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, SubcommandFailure> {
+    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, AgentError> {
         self.with_client(async move |client, signer| arrays::start(client, signer, request).await)
             .await
     }
 
-    async fn retry_array(
-        &self,
-        job: Vec<u8>,
-        budget: Option<u128>,
-    ) -> Result<Vec<u8>, SubcommandFailure> {
+    async fn retry_array(&self, job: Vec<u8>, budget: Option<u128>) -> Result<Vec<u8>, AgentError> {
         self.with_client(async move |client, signer| {
             arrays::retry(client, signer, &job, budget).await
         })
         .await
     }
 
-    async fn fetch_outputs(
+    async fn fetch_outputs(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError> {
+        self.with_reader(async move |client| {
+            client.fetch_outputs(&job, &directory, None).await?.check_complete()
+        })
+        .await
+    }
+
+    async fn plan_training(&self, request: TrainingRequest) -> Result<JobPlan, AgentError> {
+        let (connector, signer) = (self.connector.clone(), self.signer());
+        let plan = async move || {
+            let client = connector.connect(signer.as_deref()).await?;
+            training::plan(&client, signer.as_deref(), request).await
+        };
+        self.background.run(plan).await
+    }
+
+    async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError> {
+        self.with_client(async move |client, signer| training::start(client, signer, request).await)
+            .await
+    }
+
+    async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError> {
+        self.with_reader(async move |client| training::save_model(client, &job, &directory).await)
+            .await
+    }
+
+    async fn predict(
         &self,
         job: v1::Job,
         directory: PathBuf,
-    ) -> Result<(), SubcommandFailure> {
-        // The outputs of a public job can be read without a key.
-        let (connector, reader) = (self.connector.clone(), self.signer());
-        let fetch = async move || {
-            let client = connector.connect(reader.as_deref()).await?;
-            client.fetch_outputs(&job, &directory, None).await?.check_complete()
-        };
-        self.background.run(fetch).await
-    }
-
-    async fn run_subcommand(
-        &self,
-        arguments: &[String],
-        folder: &Path,
-    ) -> std::result::Result<Value, SubcommandFailure> {
-        let _permit = self.permits.acquire().await;
-        let mut subcommand = Command::new("/proc/self/exe");
-        subcommand
-            .args(["--output", "json"])
-            .args(arguments)
-            .current_dir(folder)
-            .envs(self.environment.clone());
-        // `run` forwards its standard input to the task, and the terminal of `open` is not meant
-        // for any job.
-        let ran =
-            subcommand.stdin(Stdio::null()).kill_on_drop(true).output().await.map_err(|error| {
-                SubcommandFailure::Refused(format!("start the command: {error}"))
-            })?;
-        let written = String::from_utf8_lossy(&ran.stdout);
-        let reply: Value = serde_json::from_str(written.lines().next_back().unwrap_or_default())
-            .unwrap_or_default();
-        match (ran.status.code(), reply["error"]["text"].as_str()) {
-            (Some(0), _) => Ok(reply),
-            (Some(code), Some(reason))
-                if code != i32::from(crate::error::exit_code(ErrorKind::Unknown)) =>
-            {
-                Err(SubcommandFailure::Refused(strip_terminal_advice(reason)))
-            }
-            _ => Err(SubcommandFailure::Unknown),
-        }
+        table: PathBuf,
+    ) -> Result<PredictedTable, AgentError> {
+        self.with_reader(async move |client| {
+            training::predict(client, &job, directory, &table).await
+        })
+        .await
     }
 
     fn evaluate(
@@ -226,11 +195,4 @@ impl LocalAgent for LocalKeyHolder {
     ) -> Option<Vec<CheckpointFit>> {
         super::evaluation::of(spec, dataset, checkpoints)
     }
-}
-
-/// Removes the parts of an error message that only help on a terminal: the usage text and the
-/// suggested job file line.
-fn strip_terminal_advice(reason: &str) -> String {
-    let reason = reason.split("\n\n").next().unwrap_or_default();
-    reason.split(" Add to [data]: label").next().unwrap_or_default().to_owned()
 }

@@ -96,7 +96,7 @@ pub(crate) fn machine_query(form: &Form) -> Result<String> {
 }
 
 /// Parses an optional numeric field.
-fn number<T: FromStr>(form: &Form, name: &str) -> Result<Option<T>> {
+pub(crate) fn number<T: FromStr>(form: &Form, name: &str) -> Result<Option<T>> {
     let invalid = || {
         PageError::bad_request(format!("“{}” is not a valid number of {name}.", form.text(name)))
     };

@@ -4,7 +4,7 @@
 use crate::{
     components,
     form::percent_encode,
-    host::{LocalAgent, SubcommandFailure},
+    host::LocalAgent,
     output::OutputReader,
     problem::{PageError, Result},
     request_context::RequestContext,
@@ -204,7 +204,7 @@ async fn archive(
     fs::create_dir_all(temp_dir.join(name)).map_err(failed)?;
     let fetched = match job.array {
         Some(_) => agent.fetch_outputs(job.clone(), temp_dir.join(name)).await,
-        None => save_model(agent, job, &temp_dir, name).await,
+        None => agent.save_model(job.clone(), temp_dir.join(name)).await,
     };
     let (directory, drops_proof) = (name.to_owned(), !with_proof && job.state == "settled");
     let packed = web::block(move || {
@@ -223,29 +223,6 @@ async fn archive(
         .map_err(failed)?;
     let (packed, size) = packed?.map_err(failed)?;
     Ok(self::file(&format!("{name}.tar"), tokio::fs::File::from_std(packed), size))
-}
-
-/// Saves a training job's model in the subdirectory `name`, with its proof if the job has settled.
-async fn save_model(
-    agent: &dyn LocalAgent,
-    job: &v1::Job,
-    temp_dir: &Path,
-    name: &str,
-) -> std::result::Result<(), SubcommandFailure> {
-    let (id, to, file) =
-        (hex::encode(&job.id), format!("./{name}"), format!("./{name}/model.safetensors"));
-    let arguments: &[&str] = match job.state.as_str() {
-        "settled" => &["proof", "make", &to, "--job", &id],
-        _ => &["job", "result", &id, "--model", &file],
-    };
-    let fetched = agent
-        .run_subcommand(
-            &arguments.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(),
-            temp_dir,
-        )
-        .await;
-    // `job result` writes the complete model and then fails because the job has not settled.
-    if arguments[0] == "job" && temp_dir.join(&file).exists() { Ok(()) } else { fetched.map(drop) }
 }
 
 /// Serves an open local file as a download.

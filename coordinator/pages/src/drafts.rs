@@ -4,7 +4,7 @@
 use crate::{
     capability::Capabilities,
     form::Form,
-    host::{JobPlan, LocalAgent, SubcommandFailure},
+    host::{AgentError, LocalAgent},
     job_form::JobFormKind,
     pages::new_job,
     problem::{PageError, Result},
@@ -15,7 +15,6 @@ use crate::{
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{self, market_client::MarketClient};
-
 use std::path::{Component, Path, PathBuf};
 use tokio::{fs, io::AsyncWriteExt as _};
 
@@ -69,9 +68,7 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
     let planned = if kind.trains() {
-        let report = run(agent, kind.arguments(&form, &data)?, &["--plan"], &work_dir).await?;
-        let text = |key: &str| report[key].as_str().map(str::to_owned);
-        JobPlan { name: text("name"), summary: text("summary").unwrap_or_default() }
+        agent.plan_training(kind.training_request(&form, work_dir, &data)?).await?
     } else {
         agent.plan_array(kind.array_request(&form, work_dir)?).await?
     };
@@ -85,15 +82,9 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
     let kind = JobFormKind::from_form(&form);
     if kind.trains() {
-        let subcommand = kind.arguments(&form, &data)?;
-        return submit_once(context, &form, async move |agent| {
-            let report = run(agent, subcommand, &["--detach", "--yes"], &work_dir).await?;
-            report["job"]
-                .as_str()
-                .and_then(|job| hex::decode(job).ok())
-                .ok_or(SubcommandFailure::Unknown)
-        })
-        .await;
+        let request = kind.training_request(&form, work_dir, &data)?;
+        return submit_once(context, &form, async move |agent| agent.start_training(request).await)
+            .await;
     }
     let request = kind.array_request(&form, work_dir)?;
     submit_once(context, &form, async move |agent| agent.start_array(request).await).await
@@ -126,37 +117,25 @@ async fn check_machine(context: &RequestContext, form: &Form) -> Result<()> {
 async fn submit_once(
     context: &RequestContext,
     form: &Form,
-    submit: impl AsyncFnOnce(&dyn LocalAgent) -> std::result::Result<Vec<u8>, SubcommandFailure>
-    + 'static,
+    submit: impl AsyncFnOnce(&dyn LocalAgent) -> std::result::Result<Vec<u8>, AgentError> + 'static,
 ) -> Result<HttpResponse> {
     let (identity, site) = (form.idempotency_key(context.request.path())?, context.site.clone());
     // Spawn a task, so that the job is still recorded if the browser disconnects.
     let job = actix_web::rt::spawn(async move {
         let mut jobs = site.started.lock().await;
         let (None, Some(agent)) = (jobs.get(&identity), site.agent.as_deref()) else {
-            return jobs.get(&identity).flatten().ok_or(SubcommandFailure::Unknown);
+            return jobs.get(&identity).flatten().ok_or(AgentError::Unknown);
         };
         let job = match submit(agent).await {
             Ok(job) => Some(hex::encode(job)),
-            Err(SubcommandFailure::Unknown) => None,
+            Err(AgentError::Unknown) => None,
             Err(refused) => return Err(refused),
         };
         jobs.insert(identity, job.clone());
-        job.ok_or(SubcommandFailure::Unknown)
+        job.ok_or(AgentError::Unknown)
     });
     let job = job.await.map_err(|error| PageError::internal("start the job", error))??;
     Ok(response::redirect(&context.request, &format!("/jobs/{job}")))
-}
-
-async fn run(
-    agent: &dyn LocalAgent,
-    (first, last): (Vec<String>, Vec<String>),
-    flags: &[&str],
-    work_dir: &Path,
-) -> std::result::Result<serde_json::Value, SubcommandFailure> {
-    let arguments: Vec<String> =
-        first.into_iter().chain(flags.iter().map(|flag| (*flag).to_owned())).chain(last).collect();
-    agent.run_subcommand(&arguments, work_dir).await
 }
 
 /// Returns the directory of a draft, whose id is 32 hexadecimal digits.

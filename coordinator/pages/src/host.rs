@@ -2,7 +2,6 @@
 //! pages.
 
 use matrixai_proto::{envelope::Signer, v1};
-use serde_json::Value;
 use std::{
     fmt,
     future::poll_fn,
@@ -50,32 +49,36 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     fn scratch_dir(&self) -> &Path;
 
     /// Predicts where an array job would run and what it would cost. Fails if it would be refused.
-    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, SubcommandFailure>;
+    async fn plan_array(&self, request: ArrayRequest) -> Result<JobPlan, AgentError>;
 
     /// Uploads the files of an array job and submits it. Returns the job's id.
-    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, SubcommandFailure>;
+    async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, AgentError>;
 
     /// Reruns the unsuccessful tasks of an array job as a new job, and returns its id. With a
     /// `budget` in minor units, the new job rents a machine.
-    async fn retry_array(
-        &self,
-        job: Vec<u8>,
-        budget: Option<u128>,
-    ) -> Result<Vec<u8>, SubcommandFailure>;
+    async fn retry_array(&self, job: Vec<u8>, budget: Option<u128>) -> Result<Vec<u8>, AgentError>;
 
     /// Downloads all output files of an array job into a directory.
-    async fn fetch_outputs(
+    async fn fetch_outputs(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
+
+    /// Reads a training job's data, and predicts its machines, time and cost. Fails if the job
+    /// would be refused.
+    async fn plan_training(&self, request: TrainingRequest) -> Result<JobPlan, AgentError>;
+
+    /// Uploads the data of a training job and submits it. Returns the job's id.
+    async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError>;
+
+    /// Writes a training job's model into a directory, with its proof if the job has settled.
+    async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
+
+    /// Applies the newest model of a table's training job to a table, whose path is relative to
+    /// `directory`.
+    async fn predict(
         &self,
         job: v1::Job,
         directory: PathBuf,
-    ) -> Result<(), SubcommandFailure>;
-
-    /// Runs a `matrixai` subcommand in a directory and returns its `--output json` result.
-    async fn run_subcommand(
-        &self,
-        arguments: &[String],
-        directory: &Path,
-    ) -> Result<Value, SubcommandFailure>;
+        table: PathBuf,
+    ) -> Result<PredictedTable, AgentError>;
 
     /// Evaluates checkpoints of a tabular model, each given as a round and its weights, on the data
     /// set. Returns `None` if they do not match the specification. This call blocks while it
@@ -126,6 +129,54 @@ impl ArrayRequest {
     }
 }
 
+/// A training job as the new-job form describes it. Absent values take the defaults of
+/// `matrixai train`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrainingRequest {
+    /// The job's public name.
+    pub name: Option<String>,
+    /// The directory against which relative paths are resolved.
+    pub directory: PathBuf,
+    /// The path of the training data.
+    pub data: PathBuf,
+    /// The model to train.
+    pub model: RequestedModel,
+    /// The number of machines.
+    pub machines: Option<u32>,
+    /// The spending limit, in minor units.
+    pub budget: u128,
+    /// The query that each machine must match.
+    pub query: Option<String>,
+}
+
+/// The kind of model that a [`TrainingRequest`] trains, with its settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RequestedModel {
+    /// A model that predicts a column of a table.
+    Table {
+        /// The column's name, or its number counted from 1.
+        label: String,
+    },
+    /// A language model.
+    Language {
+        /// The model to fine-tune. Without one, a small model is trained from scratch.
+        base: Option<String>,
+        /// The number of optimiser steps.
+        steps: Option<u32>,
+    },
+}
+
+/// A table with a model's predictions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PredictedTable {
+    /// The table as CSV, with the predictions in an additional column.
+    pub csv: String,
+    /// The number of predicted rows.
+    pub rows: u64,
+    /// The descriptions of values that the model could not use.
+    pub warnings: Vec<String>,
+}
+
 /// The description of what starting a job would do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobPlan {
@@ -161,12 +212,12 @@ pub struct CheckpointFit {
     pub validation: FitMetrics,
 }
 
-/// The reason why a subcommand failed.
+/// The reason why a request to the [`LocalAgent`] failed.
 #[derive(Debug)]
-pub enum SubcommandFailure {
-    /// The subcommand changed nothing. The string is the message for the user.
+pub enum AgentError {
+    /// The request changed nothing. The string is the message for the user.
     Refused(String),
-    /// The outcome is unknown: the subcommand's request may have been executed.
+    /// The outcome is unknown: the request may have been executed.
     Unknown,
 }
 

@@ -3,10 +3,10 @@
 use crate::{
     array_form,
     form::Form,
-    host::ArrayRequest,
+    host::{ArrayRequest, TrainingRequest},
     problem::{PageError, Result},
+    training_form,
 };
-use matrixai_protocol::money;
 use std::path::PathBuf;
 
 /// The start of the plan's warning for a job that saves no files.
@@ -44,33 +44,12 @@ impl JobFormKind {
     ///
     /// # Errors
     /// Fails if a form field is missing or invalid.
-    pub(crate) fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
+    fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
         if !self.trains() {
             return self.array_request(form, PathBuf::new()).map(array_form::arguments);
         }
-        let (budget, query) =
-            (money::exact(form.amount("budget")?), array_form::machine_query(form)?);
-        if self == Self::Table && form.text("label").is_empty() {
-            return Err(PageError::bad_request(
-                "Enter the target column, which the model will learn to predict.",
-            ));
-        }
-        let field = |name| (name, form.text(name));
-        let options: &[(&str, &str)] = match self {
-            Self::Table => &[field("label"), field("name")],
-            _ => &[field("name"), field("model"), field("steps")],
-        };
-        let machines = if query.is_empty() { form.text("machines") } else { "1" };
-        let market =
-            [("machines", machines), ("total", budget.as_str()), ("where", query.as_str())];
-        let given = [("data", data)].into_iter().chain(options.iter().copied()).chain(market);
-        let mut first = vec!["train".to_owned()];
-        first.extend(
-            given
-                .filter(|(_, value)| !value.is_empty())
-                .map(|(name, value)| format!("--{name}={value}")),
-        );
-        Ok((first, Vec::new()))
+        let request = self.training_request(form, PathBuf::new(), data)?;
+        Ok((training_form::arguments(request), Vec::new()))
     }
 
     /// Whether the form submits a training job instead of an array job.
@@ -84,6 +63,19 @@ impl JobFormKind {
     /// Fails if a form field is missing or invalid.
     pub(crate) fn array_request(self, form: &Form, directory: PathBuf) -> Result<ArrayRequest> {
         array_form::request(form, directory, self == Self::Folder)
+    }
+
+    /// Reads the form of a training job whose data is at `data`, relative to `directory`.
+    ///
+    /// # Errors
+    /// Fails if a form field is missing or invalid.
+    pub(crate) fn training_request(
+        self,
+        form: &Form,
+        directory: PathBuf,
+        data: &str,
+    ) -> Result<TrainingRequest> {
+        training_form::request(form, directory, data, self == Self::Table)
     }
 
     /// Describes, for the plan, which files a program's tasks save. Returns `None` for a training

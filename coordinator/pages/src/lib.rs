@@ -35,12 +35,13 @@ mod signing;
 mod site;
 mod submitted;
 pub mod termination;
+mod training_form;
 mod units;
 mod widgets;
 
 pub use host::{
-    ArrayRequest, CheckpointFit, FitMetrics, Gateway, JobPlan, LocalAgent, ServiceChannel,
-    SubcommandFailure,
+    AgentError, ArrayRequest, CheckpointFit, FitMetrics, Gateway, JobPlan, LocalAgent,
+    PredictedTable, RequestedModel, ServiceChannel, TrainingRequest,
 };
 pub use pages::owner_controls::WORKER_REPORTS;
 pub use response::{error_response, security_middleware};

@@ -1,5 +1,5 @@
-//! Predictions for an uploaded table under `matrixai open`: the pages fetch the model and run
-//! `matrixai predict`.
+//! Predictions for an uploaded table under `matrixai open`, which the local agent computes with the
+//! job's model.
 
 use crate::{
     components::{self, card, heading, paragraph, stack},
@@ -17,10 +17,8 @@ use matrixai_proto::{
     envelope::random,
     v1::{self, jobs_client::JobsClient},
 };
-use std::path::absolute;
 use tokio::fs;
 
-const MODEL: &str = "model.safetensors";
 const PREDICTIONS: &str = "predictions.csv";
 
 /// Handles `POST /jobs/ID/predict`.
@@ -36,46 +34,17 @@ pub(crate) async fn predict(context: &RequestContext, body: Payload) -> Result<H
     }
     let failed = |error| PageError::internal("make the predictions", error);
     let (source_dir, table) = drafts::sources(agent, &form, form.text("once")).await?;
-    let table = absolute(source_dir.join(table)).map_err(failed)?.display().to_string();
+    let predicted = agent.predict(job.clone(), source_dir, table.into()).await?;
     let name = hex::encode(
         random::<16>().map_err(|error| PageError::internal("name a temporary directory", error))?,
     );
     let directory = drafts::draft_dir(agent, &name)?;
     fs::create_dir_all(&directory).await.map_err(failed)?;
+    fs::write(directory.join(PREDICTIONS), predicted.csv).await.map_err(failed)?;
 
-    let fetch = ["job", "result", &hex::encode(&job.id), "--model", MODEL].map(str::to_owned);
-    // For an unverified training job, `job result` writes the model and then fails because the job
-    // has not settled.
-    if let Err(failure) = agent.run_subcommand(&fetch, &directory).await
-        && !directory.join(MODEL).exists()
-    {
-        return Err(failure.into());
-    }
-    let predicted = agent
-        .run_subcommand(
-            &["predict", MODEL, &table, "--to", PREDICTIONS].map(str::to_owned),
-            &directory,
-        )
-        .await;
-    fs::remove_file(directory.join(MODEL)).await.map_err(failed)?;
-    let predicted = predicted.map_err(|failure| {
-        // Remove the upload's temporary directory from the message, since it means nothing to the
-        // user.
-        let PageError { status, message: sentence } = failure.into();
-        PageError { status, message: sentence.replace(&format!("{}/", source_dir.display()), "") }
-    })?;
-
-    let notes = predicted["warnings"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|warning| warning["text"].as_str());
     let result = stack([
-        paragraph(&format!(
-            "The model has predicted {}.",
-            units::count(predicted["rows"].as_u64().unwrap_or(0), "row")
-        )),
-        notes.map(|note| paragraph(&components::prose(note))).collect::<Html>(),
+        paragraph(&format!("The model has predicted {}.", units::count(predicted.rows, "row"))),
+        predicted.warnings.iter().map(|note| paragraph(&components::prose(note))).collect::<Html>(),
         html(
             "<p><a class=\"button\" href=\"/predictions/{}\" download>Download the \
              predictions</a></p>",

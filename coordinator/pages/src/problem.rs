@@ -1,6 +1,6 @@
 //! The error type of request handlers, with a message for the visitor.
 
-use crate::host::SubcommandFailure;
+use crate::host::AgentError;
 use actix_web::http::StatusCode;
 use tonic::{Code, Status};
 
@@ -57,11 +57,11 @@ impl From<Status> for PageError {
     }
 }
 
-impl From<SubcommandFailure> for PageError {
-    fn from(failure: SubcommandFailure) -> Self {
+impl From<AgentError> for PageError {
+    fn from(failure: AgentError) -> Self {
         match failure {
-            SubcommandFailure::Refused(reason) => Self::bad_request(sentence(&reason)),
-            SubcommandFailure::Unknown => Self {
+            AgentError::Refused(reason) => Self::bad_request(sentence(&reason)),
+            AgentError::Unknown => Self {
                 status: StatusCode::SERVICE_UNAVAILABLE,
                 message: "The network did not respond, so it is unknown whether the request \
                           succeeded. If the page Jobs does not show it within five minutes, it \

@@ -1,0 +1,136 @@
+//! Plans and starts the training jobs of the pages, saves their models and predicts with them.
+
+use super::key_holder::NO_KEY;
+use crate::{commands::progress::describe_end, proof, tablefile::ChildDecoder};
+use matrixai_client::{
+    Client, Error, JobState, Result, Signer,
+    model::download_safetensors,
+    money::mai,
+    training::{
+        InputReader, RentalOptions,
+        language::{LanguageJob, LanguageOptions, RentalPlan},
+        table::{MarketSnapshot, PredictOptions, TableJob, TableJobOptions, TableModel},
+    },
+    v1,
+};
+use matrixai_pages::{JobPlan, PredictedTable, RequestedModel, TrainingRequest};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+const MODEL_FILE: &str = "model.safetensors";
+
+/// A training job whose data has been read, and which the cluster is expected to accept.
+enum PlannedJob {
+    Table { job: Box<TableJob>, summary: String },
+    Language { job: Box<LanguageJob>, plan: Box<RentalPlan> },
+}
+
+/// Returns the plan of a job, or the refusal that starting it would get.
+pub(super) async fn plan(
+    client: &Client,
+    signer: Option<&Signer>,
+    request: TrainingRequest,
+) -> Result<JobPlan> {
+    Ok(match prepare(client, signer, request).await? {
+        PlannedJob::Table { job, summary } => JobPlan { name: Some(job.name), summary },
+        PlannedJob::Language { job, plan } => {
+            JobPlan { summary: job.summary_with(&plan), name: Some(job.name) }
+        }
+    })
+}
+
+/// Starts a job and returns its id.
+pub(super) async fn start(
+    client: &Client,
+    signer: &Signer,
+    request: TrainingRequest,
+) -> Result<Vec<u8>> {
+    match prepare(client, Some(signer), request).await? {
+        PlannedJob::Table { job, .. } => job.submit(client, signer).await,
+        PlannedJob::Language { job, plan } => job.submit(client, signer, &plan).await,
+    }
+}
+
+/// Writes a settled job's model and proof into a directory. Before that, or after a failure, only
+/// the newest weights of a table's model are available.
+pub(super) async fn save_model(client: &Client, job: &v1::Job, directory: &Path) -> Result<()> {
+    let state = JobState::of(job);
+    if state.is_success() {
+        return proof::make(client, job, directory).await.map(drop);
+    }
+    if job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
+        let reason =
+            if state.is_open() { "the job is still running".to_owned() } else { describe_end(job) };
+        return Err(Error::refused(format!("there is no model, since {reason}")));
+    }
+    let path = directory.join(MODEL_FILE);
+    fs::write(&path, download_safetensors(client, job).await?)
+        .map_err(|error| Error::local(&format!("write {}", path.display()), error))
+}
+
+/// Applies a job's newest model to a table, whose path is relative to `directory`.
+pub(super) async fn predict(
+    client: &Client,
+    job: &v1::Job,
+    directory: PathBuf,
+    table: &Path,
+) -> Result<PredictedTable> {
+    let model = TableModel::from_safetensors(&download_safetensors(client, job).await?)?;
+    let predictions =
+        model.predict(table, &PredictOptions::default(), false, &reader(directory))?;
+    let rows = predictions.values.len() as u64;
+    let (csv, warnings) = predictions.into_csv();
+    let warnings = warnings.into_iter().map(|warning| warning.text).collect();
+    Ok(PredictedTable { csv, rows, warnings })
+}
+
+/// Reads a job's data and plans the job. A table can be planned without a key.
+async fn prepare(
+    client: &Client,
+    signer: Option<&Signer>,
+    request: TrainingRequest,
+) -> Result<PlannedJob> {
+    let TrainingRequest { name, directory, data, model, machines, budget, query } = request;
+    let reader = reader(directory);
+    let rental = RentalOptions {
+        machines,
+        total_limit: Some(mai(budget)),
+        query,
+        ..RentalOptions::default()
+    };
+    match model {
+        RequestedModel::Table { label } => {
+            let query = rental.query.as_deref().unwrap_or_default();
+            let market = match signer {
+                Some(signer) => MarketSnapshot::fetch(client, signer, query).await?,
+                None => None,
+            };
+            let mut options =
+                TableJobOptions { data, label, name, rental, ..TableJobOptions::default() };
+            market.iter().for_each(|market| options.fit_to_market(market));
+            let job = Box::new(TableJob::from_options(&options, &reader)?);
+            let plan = job.plan(market.as_ref())?;
+            plan.refusal.map_or(Ok(PlannedJob::Table { job, summary: plan.summary }), Err)
+        }
+        RequestedModel::Language { base, steps } => {
+            let signer = signer.ok_or_else(|| Error::usage(NO_KEY))?;
+            let options = LanguageOptions {
+                data: Some(data),
+                model: base,
+                steps,
+                ..LanguageOptions::default()
+            };
+            let mut job = Box::new(LanguageJob::prepare(&options, &reader)?);
+            job.name = name.unwrap_or(job.name);
+            let plan = Box::new(job.plan(client, signer, &rental).await?);
+            Ok(PlannedJob::Language { job, plan })
+        }
+    }
+}
+
+/// Returns a reader that never prompts, and that keeps a damaged upload from crashing the server.
+fn reader(directory: PathBuf) -> InputReader {
+    InputReader::new(directory).with_decoder(ChildDecoder)
+}
