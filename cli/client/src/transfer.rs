@@ -1,12 +1,12 @@
 //! Chunked, resumable uploads and downloads of artifacts, addressed by SHA-256.
 
 mod attempts;
-pub mod packing;
+pub(crate) mod packing;
 mod progress;
-pub mod saving;
+pub(crate) mod saving;
 mod upload_cache;
 
-pub use progress::TransferProgress;
+pub(crate) use progress::TransferProgress;
 
 use crate::{Client, Error, Result};
 use attempts::Attempts;
@@ -24,7 +24,7 @@ use tonic::{Status, transport::Channel};
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
-pub const OR_PUBLIC: &str =
+pub(crate) const OR_PUBLIC: &str =
     ", or let everybody read this job with --public (`public = true` in a job file)";
 
 /// The audience that may read an uploaded artifact.
@@ -66,7 +66,7 @@ impl Readers {
     }
 }
 
-pub fn vault(custody: &v1::Custody) -> Result<Vault> {
+pub(crate) fn vault(custody: &v1::Custody) -> Result<Vault> {
     custody
         .vault
         .as_slice()

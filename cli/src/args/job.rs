@@ -11,7 +11,7 @@ use matrixai_client::{
 };
 use matrixai_protocol::array::Resources;
 use matrixai_worker::config::parse_resources;
-use std::{collections::BTreeSet, path::PathBuf};
+use std::path::PathBuf;
 
 /// The first of the help headings that group the options of `run`.
 const TASK_HEADING: &str = "What runs";
@@ -245,7 +245,7 @@ pub(crate) struct RunArgs {
     pub(crate) resources: Resources,
     /// Alternative resource request for a task, e.g. cores=16,weight=2; may be repeated. Each
     /// machine runs the mix of alternatives with the highest total weight.
-    #[arg(long = "or", value_name = "NAME=AMOUNT,...", value_parser = parse_variant, help_heading = PLACEMENT_HEADING)]
+    #[arg(long = "or", value_name = "NAME=AMOUNT,...", value_parser = str::parse::<ResourceVariant>, help_heading = PLACEMENT_HEADING)]
     pub(crate) others: Vec<ResourceVariant>,
     /// Score of the main resource request relative to the --or alternatives, from 1 to 1000.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000), help_heading = PLACEMENT_HEADING)]
@@ -445,33 +445,6 @@ fn parse_env_var(text: &str) -> Result<(String, String), String> {
     parts
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .ok_or_else(|| "expected NAME=VALUE".to_owned())
-}
-
-/// Parses a value of `--or`, such as `cores=16,weight=2`. Names other than `cores`, `gpus` and
-/// `weight` are custom resources.
-fn parse_variant(text: &str) -> Result<ResourceVariant, String> {
-    let mut variant =
-        ResourceVariant { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
-    let mut names = BTreeSet::new();
-    for part in text.split(',').map(str::trim) {
-        let invalid = || {
-            format!("{part:?}: expected comma-separated NAME=AMOUNT pairs, e.g. cores=16,weight=2")
-        };
-        let (name, amount) =
-            part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(invalid)?;
-        if !names.insert(name) {
-            return Err(format!("{name} is given twice"));
-        }
-        match name {
-            "gpus" => variant.gpus = amount.parse().map_err(|_| invalid())?,
-            "cores" => variant.cores = amount.parse().map_err(|_| invalid())?,
-            "weight" => variant.weight = amount.parse().map_err(|_| invalid())?,
-            _ => {
-                variant.resources.insert(name.to_owned(), amount.parse().map_err(|_| invalid())?);
-            }
-        }
-    }
-    Ok(variant)
 }
 
 fn layers_parser() -> impl TypedValueParser<Value = Layers> {

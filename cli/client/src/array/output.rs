@@ -134,6 +134,7 @@ fn contains_index(indices: &[u8], task: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
 
     #[test]
     fn an_index_must_match_a_whole_line() {

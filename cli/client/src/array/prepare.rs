@@ -227,7 +227,7 @@ pub(super) fn assemble(
 
 /// Normalises an output path: `./out/` becomes `out`, and `.` becomes `*`. An absolute path is left
 /// unchanged, to be refused later.
-fn normalise_output_path(path: &str) -> String {
+pub(super) fn normalise_output_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     match parts.is_empty() {
         _ if path.is_empty() || path.starts_with('/') => path.to_owned(),
@@ -267,7 +267,7 @@ fn with_disk(resources: &Resources, disk_gib: u32) -> Vec<v1::Resource> {
     v1::Resource::all(&combined)
 }
 
-fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form> {
+pub(super) fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form> {
     let (gpus_e2, resources) = (gpus_e2(variant.gpus)?, with_disk(&variant.resources, disk_gib));
     Ok(v1::Form { cores: variant.cores, gpus_e2, resources, weight: variant.weight })
 }

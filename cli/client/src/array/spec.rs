@@ -7,7 +7,11 @@ use crate::{
 use matrixai_proto::v1;
 use matrixai_protocol::array::Resources;
 use serde::{Deserialize, Deserializer};
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    str::FromStr,
+};
 
 /// The description of an array job, which runs one program once for each task index. The fields are
 /// the keys of a job file.
@@ -232,6 +236,40 @@ pub struct ResourceVariant {
     /// The score of this request relative to the others. The default is 1.
     #[serde(default = "one")]
     pub weight: u32,
+}
+
+/// Parses a list such as `cores=16,weight=2`. Names other than `cores`, `gpus` and `weight` are
+/// custom resources.
+impl FromStr for ResourceVariant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut variant = Self { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
+        let mut names = BTreeSet::new();
+        for part in text.split(',').map(str::trim) {
+            let invalid = || {
+                format!(
+                    "{part:?}: expected comma-separated NAME=AMOUNT pairs, e.g. cores=16,weight=2"
+                )
+            };
+            let (name, amount) =
+                part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(invalid)?;
+            if !names.insert(name) {
+                return Err(format!("{name} is given twice"));
+            }
+            match name {
+                "gpus" => variant.gpus = amount.parse().map_err(|_| invalid())?,
+                "cores" => variant.cores = amount.parse().map_err(|_| invalid())?,
+                "weight" => variant.weight = amount.parse().map_err(|_| invalid())?,
+                _ => {
+                    variant
+                        .resources
+                        .insert(name.to_owned(), amount.parse().map_err(|_| invalid())?);
+                }
+            }
+        }
+        Ok(variant)
+    }
 }
 
 const fn one() -> u32 {

@@ -1,8 +1,12 @@
 //! Tests of parsing and validating array job files.
 #![allow(clippy::unwrap_used)]
-use super::*;
+use super::{
+    prepare::{normalise_output_path, variant_to_wire},
+    *,
+};
 use crate::{Observer, Result, Silent};
-use std::{fs, path::Path, sync::Arc};
+use matrixai_protocol::sha256;
+use std::{fs, path::Path, str::FromStr, sync::Arc};
 
 fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
     let observer: Arc<dyn Observer> = Arc::new(Silent);
@@ -99,12 +103,16 @@ fn resource_variants_are_parsed() {
         (5, 1, 7_200, 16)
     );
     let variant =
-        variant_to_wire(&parse_variant("cores=16, gpus=0.5,licence=2").unwrap(), 0).unwrap();
+        variant_to_wire(&ResourceVariant::from_str("cores=16, gpus=0.5,licence=2").unwrap(), 0)
+            .unwrap();
     assert_eq!(
         (variant.cores, variant.gpus_e2, variant.weight, variant.resources[0].amount),
         (16, 50, 1, 2)
     );
-    assert!(parse_variant("cores").is_err() && parse_variant("cores=x").is_err());
+    assert!(
+        ResourceVariant::from_str("cores").is_err()
+            && ResourceVariant::from_str("cores=x").is_err()
+    );
 }
 
 #[test]

@@ -24,18 +24,18 @@ const CLAIM_CONCURRENCY: usize = 16;
 
 /// A file, directory or symlink to place in the tasks' working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UploadEntry {
+pub(crate) struct UploadEntry {
     /// The path relative to the tasks' working directory.
-    pub path: String,
-    pub source: Source,
+    pub(crate) path: String,
+    pub(crate) source: Source,
     /// The size when the file was scanned. If the file grows later, only this much is sent.
-    pub bytes: u64,
-    pub executable: bool,
+    pub(crate) bytes: u64,
+    pub(crate) executable: bool,
 }
 
 /// The source of an entry's contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     /// A file that the user named, which must still be readable at upload time.
     Explicit(PathBuf),
     /// A file found in the project directory, which is skipped if it has disappeared.
@@ -52,7 +52,7 @@ pub enum Source {
 type Reader = Box<dyn Read + Send>;
 
 impl UploadEntry {
-    pub const fn is_file(&self) -> bool {
+    pub(crate) const fn is_file(&self) -> bool {
         !matches!(self.source, Source::Folder | Source::Link(_))
     }
 
@@ -83,7 +83,7 @@ impl UploadEntry {
 }
 
 /// Uploads files: small ones packed together, then each large one separately.
-pub async fn files(
+pub(crate) async fn files(
     store: &Uploader<'_>,
     files: &[UploadEntry],
     transfer: &TransferProgress,
@@ -131,7 +131,7 @@ pub async fn files(
 }
 
 /// Stores the blob of one of an image's layers.
-pub async fn layer(
+pub(crate) async fn layer(
     store: &Uploader<'_>,
     image: &Arc<FoundImage>,
     index: usize,

@@ -10,12 +10,12 @@ use std::sync::{
 /// A shared handle through which the files of one transfer report their progress. The default
 /// handle reports to nobody.
 #[derive(Debug, Clone)]
-pub struct TransferProgress(Arc<dyn TransferObserver>);
+pub(crate) struct TransferProgress(Arc<dyn TransferObserver>);
 
 impl TransferProgress {
     /// Announces a transfer to the client's observer. The transfer ends when all handles are
     /// dropped.
-    pub fn start(client: &Client, direction: TransferDirection, bytes: u64) -> Self {
+    pub(crate) fn start(client: &Client, direction: TransferDirection, bytes: u64) -> Self {
         Self(client.observer().transfer(direction, bytes).into())
     }
 

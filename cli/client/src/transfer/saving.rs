@@ -16,7 +16,7 @@ use std::{
 const READ_BYTES: usize = 1 << 20;
 
 /// Downloads a file to `path`, replacing an existing one.
-pub async fn save(
+pub(crate) async fn save(
     client: &Client,
     file: &OutputFile,
     path: &Path,
