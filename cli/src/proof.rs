@@ -1,21 +1,56 @@
-//! Creates a model directory with its proof of training from a cluster, and shows and verifies it
-//! offline. `matrixai-proof` checks everything that can be recomputed; facts that only the ledger
-//! knows rest on the coordinators' signatures.
+//! Renders proofs of training and the results of their verification.
 
-mod attestation;
-mod directory;
-mod make;
-mod model;
-mod plot;
-mod readme;
-mod receipt;
-mod settlement;
+mod conditions;
 mod show;
-mod transcript;
-mod verify;
 
-pub(crate) use attestation::TrustAnchor;
-pub(crate) use make::{job_of, make};
-pub(crate) use receipt::read_receipt_file;
+pub(crate) use matrixai_client::proof::job_of;
 pub(crate) use show::show;
-pub(crate) use verify::{ReplayDepth, Verification};
+
+use crate::{output, result::evaluation};
+use matrixai_client::{
+    Client, Result,
+    proof::{self, CheckFinding, SavedProof, Verification},
+};
+use matrixai_proto::v1;
+use serde_json::Value;
+use std::path::Path;
+
+/// A saved proof, prepared for printing.
+#[derive(Debug)]
+pub(crate) struct ProofReport {
+    /// The contents of `receipt.json`.
+    pub(crate) value: Value,
+    /// The evaluation and the proof's conditions as text, to be printed below the receipt.
+    pub(crate) conditions: String,
+}
+
+/// Writes the model and proof of a settled training job into a directory.
+pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<ProofReport> {
+    let SavedProof { receipt, evaluation } = proof::make(client, job, directory).await?;
+    let conditions = match output::is_fitted() {
+        true => format!(
+            "Checks    {}\n          `matrixai proof show {}`\n",
+            conditions::summary(&receipt),
+            directory.display()
+        ),
+        false => format!("\n{}\n", conditions::table(&receipt)),
+    };
+    let evaluation = evaluation.as_ref().map(evaluation::text).unwrap_or_default();
+    Ok(ProofReport { value: receipt, conditions: evaluation + &conditions })
+}
+
+/// Renders the findings of a verification.
+pub(crate) fn verification_text(found: &Verification) -> String {
+    let ids = [("Cluster", &found.cluster_id), ("Job", &found.job)];
+    let mut lines: Vec<String> =
+        ids.iter().filter_map(|(name, id)| Some(format!("{name:9}{}", id.as_ref()?))).collect();
+    for (title, checks) in [("\nConfirmed", &found.confirmed), ("\nNot checked", &found.unchecked)]
+    {
+        lines.extend((!checks.is_empty()).then(|| title.to_owned()));
+        lines.extend(
+            checks.iter().map(|CheckFinding { check, text }| format!("  {check:12}{text}")),
+        );
+    }
+    lines.extend(found.holds.then(|| "\nThe proof holds.".to_owned()));
+    lines.join("\n")
+}

@@ -41,6 +41,13 @@ impl Observer for Terminal {
                 short_id(job)
             )),
             Notice::PathsNotSent(_) => output::note(&output::one_line(&notice.to_string())),
+            Notice::TooFewSignatures(error) => output::note(&format!(
+                "Run `matrixai proof make` again to collect more signatures. With the current \
+                 ones, {error:#}."
+            )),
+            Notice::Replaying { .. } | Notice::Recomputing { .. } => {
+                output::hint(&notice.to_string())
+            }
             _ => output::note(&notice.to_string()),
         }
     }

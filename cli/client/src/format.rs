@@ -51,6 +51,18 @@ pub fn speed(ops_per_s: u64) -> String {
     }
 }
 
+/// Formats a statistic with about four significant digits.
+pub fn statistic(value: f64) -> String {
+    let decimals = match value.abs() {
+        0.0 => return "0".to_owned(),
+        1e-3..1.0 => 4,
+        1.0..100.0 => 3,
+        100.0..1e6 => 1,
+        _ => return format!("{value:.1e}"),
+    };
+    format!("{value:.decimals$}").trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

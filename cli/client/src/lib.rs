@@ -15,6 +15,7 @@ pub mod lists;
 pub mod model;
 pub mod money;
 mod observer;
+pub mod proof;
 pub mod receipt;
 pub mod sizes;
 mod state;

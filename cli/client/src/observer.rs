@@ -1,5 +1,6 @@
 //! The events that the library reports while it works. The library itself never prints.
 
+use crate::{Error, format::count};
 use std::{fmt, path::PathBuf, time::Duration};
 
 /// A receiver of notices and progress. Every method has a default that ignores its event.
@@ -88,6 +89,18 @@ pub enum Notice {
         /// The cause of the failure.
         reason: String,
     },
+    /// A proof was saved, but the signatures that could be collected do not suffice to verify it.
+    TooFewSignatures(Error),
+    /// The verification of a proof starts to replay the sampled segments.
+    Replaying {
+        /// The number of segments.
+        segments: u64,
+    },
+    /// The verification of a proof starts to recompute the whole training.
+    Recomputing {
+        /// The number of segments.
+        segments: u64,
+    },
     /// An acknowledgement was saved, but a third party cannot verify that a coordinator signed it.
     AcknowledgementUnprovable,
     /// The project directory will be uploaded with a job.
@@ -153,6 +166,13 @@ impl fmt::Display for Notice {
                 "no acknowledgement of entry {index} was added to {}: {reason}",
                 file.display()
             ),
+            Self::TooFewSignatures(error) => write!(f, "the proof needs more signatures: {error}"),
+            Self::Replaying { segments } => {
+                write!(f, "Replaying {} …", count(*segments, "segment"))
+            }
+            Self::Recomputing { segments } => {
+                write!(f, "Recomputing {} …", count(*segments, "segment"))
+            }
             Self::AcknowledgementUnprovable => f.write_str(
                 "the acknowledgement is signed by a key that is not listed in the genesis or in \
                  any handover",

@@ -1,13 +1,12 @@
 //! The `proof` subcommands, which download, show and verify proofs of training.
 
 use super::{CliContext, ids::IdKind};
-use crate::{
-    args::ProofCommand,
-    output,
-    proof::{self, ReplayDepth, TrustAnchor, Verification},
-    result,
+use crate::{args::ProofCommand, output, proof, result, terminal::Terminal};
+use matrixai_client::{
+    Error, Result,
+    format::short_id,
+    proof::{ReplayDepth, TrustAnchor, Verification},
 };
-use matrixai_client::{Error, Result, format::short_id};
 use std::path::Path;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
@@ -24,8 +23,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
                 existing(&folder)?,
                 &TrustAnchor { cluster_id, coordinators },
                 depth,
+                &Terminal,
             );
-            context.print_result(found.value(), verdict, || found.text())
+            context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
         }
     }
 }

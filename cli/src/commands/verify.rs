@@ -1,9 +1,9 @@
 //! `verify`: checks a receipt or an auditor's proof using only the file itself.
 
 use super::{CliContext, block::receipt};
-use crate::{args::VerifyArgs, output, proof};
+use crate::{args::VerifyArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use matrixai_client::{Error, Result};
+use matrixai_client::{Error, Result, proof};
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;
 use serde_json::{Value, json};

@@ -1,30 +1,18 @@
 //! Implements `proof show`, which prints a model directory's claims with a plot, without verifying
 //! them.
 
-use super::{
-    attestation::SignedRecord,
-    directory::{ModelDirectory, PICTURE},
-    plot::Plot,
-    receipt, transcript,
-};
+use super::conditions;
 use crate::output::{self, Format};
-use matrixai_client::{Result, format::count};
-use matrixai_proof::audit;
+use matrixai_client::{Result, format::count, proof::ProofClaims};
 use serde_json::json;
 use std::path::Path;
 
 pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
-    let directory = ModelDirectory(path.to_owned());
-    let (mut value, signed) = (receipt::read(&directory)?, SignedRecord::read(&directory)?);
-    let job = signed.job()?;
-    let transcript = transcript::of(signed.cluster_id(), &job)?;
-    let (spec, curves) =
-        (&transcript.context.spec, audit::curves(&transcript, &directory.evidence())?);
-    let plot = Plot::new(&curves, spec.language().is_some());
+    let claims = ProofClaims::read(path)?;
+    let ProofClaims { job, transcript, curves, .. } = &claims;
+    let (spec, mut value) = (&transcript.context.spec, claims.receipt.clone());
     // A read-only directory is still shown, only without saving the plot.
-    let plot_path = directory
-        .write(PICTURE, plot.svg().as_bytes())
-        .map(|()| path.join(PICTURE).display().to_string());
+    let plot_path = claims.save_plot().map(|path| path.display().to_string());
     let lines = [
         format!("Job       {} {:?}", hex::encode(&job.id), job.name),
         format!("Cluster   {}", hex::encode(transcript.cluster_id)),
@@ -36,8 +24,8 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
             transcript.replays.len(),
             count(spec.segments(), "segment")
         ),
-        plot.text(),
-        receipt::conditions_text(&value),
+        claims.plot().text(),
+        conditions::table(&value),
         format!(
             "Picture   {}",
             plot_path.clone().unwrap_or_else(|error| error.message_with_hint())

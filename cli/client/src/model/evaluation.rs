@@ -20,7 +20,7 @@ use std::{cmp::Reverse, time::Duration};
 const DOWNLOAD_WAIT: Duration = Duration::from_secs(10);
 
 /// The evaluation of an MLP on the validation rows of its dataset.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Evaluation {
     /// The ledger's accuracy is R², for which always predicting the mean scores 0.
     Regression,
@@ -34,7 +34,7 @@ pub enum Evaluation {
 }
 
 /// The number of validation rows that belong to a class, are predicted as it, and are both.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClassCounts {
     /// The label of the class.
     pub name: String,

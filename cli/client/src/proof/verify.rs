@@ -1,4 +1,4 @@
-//! Implements `proof verify`, which checks a model directory's claims in order of increasing cost
+//! Checks a model directory's claims in order of increasing cost
 //! and stops at the first false one.
 
 use super::{
@@ -7,8 +7,7 @@ use super::{
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
-use crate::output;
-use matrixai_client::{Result, format::count, model::Evaluation};
+use crate::{Notice, Observer, Result, format::count, model::Evaluation};
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
@@ -20,56 +19,62 @@ use std::path::Path;
 
 /// How many segments the verification recomputes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReplayDepth {
+pub enum ReplayDepth {
+    /// No segment is recomputed, so the replays are trusted on the strength of their signatures.
     Nothing,
+    /// The segments that the cluster sampled for replay are recomputed.
     Challenged,
+    /// The whole training is recomputed.
     Everything,
+}
+
+/// The outcome of one check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CheckFinding {
+    /// The name of the check, such as `signatures`.
+    pub check: &'static str,
+    /// A description of what the check confirmed, or of why it was skipped.
+    pub text: String,
 }
 
 /// The findings of the checks that have run.
 #[derive(Debug, Default)]
-pub(crate) struct Verification {
-    cluster_id: Option<String>,
-    job: Option<String>,
-    /// The name and finding of each check that passed.
-    confirmed: Vec<(&'static str, String)>,
-    unchecked: Vec<(&'static str, String)>,
-    holds: bool,
+pub struct Verification {
+    /// The id of the cluster that signed the record, in hex, once it has been read.
+    pub cluster_id: Option<String>,
+    /// The id of the job, in hex, once it has been read.
+    pub job: Option<String>,
+    /// The checks that passed.
+    pub confirmed: Vec<CheckFinding>,
+    /// The claims that were not checked.
+    pub unchecked: Vec<CheckFinding>,
+    /// Whether no check failed.
+    pub holds: bool,
 }
 
 impl Verification {
-    /// Verifies a directory. Returns the findings, and the error if the proof is invalid.
-    pub(crate) fn of(
+    /// Verifies a directory without contacting a cluster. Returns the findings, and an error named
+    /// `unproven` if the proof is invalid. The call blocks while it recomputes segments.
+    pub fn of(
         directory: &Path,
         anchor: &TrustAnchor,
         depth: ReplayDepth,
+        observer: &dyn Observer,
     ) -> (Self, Result<()>) {
         let mut found = Self::default();
-        let verdict = found.run(&ModelDirectory(directory.to_owned()), anchor, depth);
+        let verdict = found.run(&ModelDirectory(directory.to_owned()), anchor, depth, observer);
         (Self { holds: verdict.is_ok(), ..found }, verdict)
     }
 
-    pub(crate) fn value(&self) -> Value {
-        let [confirmed, unchecked] =
-            [&self.confirmed, &self.unchecked].map(|all| Value::from_iter(all.iter().cloned()));
+    /// Returns the findings as the JSON object that `matrixai proof verify` prints.
+    pub fn to_json(&self) -> Value {
+        let [confirmed, unchecked] = [&self.confirmed, &self.unchecked].map(|all| {
+            Value::from_iter(all.iter().map(|found| (found.check, found.text.as_str())))
+        });
         json!({
             "holds": self.holds, "cluster_id": self.cluster_id, "job": self.job,
             "confirmed": confirmed, "not_checked": unchecked,
         })
-    }
-
-    pub(crate) fn text(&self) -> String {
-        let ids = [("Cluster", &self.cluster_id), ("Job", &self.job)];
-        let mut lines: Vec<String> =
-            ids.iter().filter_map(|(name, id)| Some(format!("{name:9}{}", id.as_ref()?))).collect();
-        for (title, checks) in
-            [("\nConfirmed", &self.confirmed), ("\nNot checked", &self.unchecked)]
-        {
-            lines.extend((!checks.is_empty()).then(|| title.to_owned()));
-            lines.extend(checks.iter().map(|(name, found)| format!("  {name:12}{found}")));
-        }
-        lines.extend(self.holds.then(|| "\nThe proof holds.".to_owned()));
-        lines.join("\n")
     }
 
     fn run(
@@ -77,6 +82,7 @@ impl Verification {
         directory: &ModelDirectory,
         anchor: &TrustAnchor,
         depth: ReplayDepth,
+        observer: &dyn Observer,
     ) -> Result<()> {
         let claimed = receipt::read(directory)?;
         let (job, transcript) = self.check_ledger(&SignedRecord::read(directory)?, anchor)?;
@@ -97,14 +103,16 @@ impl Verification {
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
-        self.check_training(&transcript, model.auditor(), depth)?;
+        self.check_training(&transcript, model.auditor(), depth, observer)?;
         let others = directory
             .names()?
             .into_iter()
             .filter(|name| !names.contains(name) && name != RECEIPT && name != EVIDENCE);
         let others: Vec<String> = others.map(|name| name.escape_debug().to_string()).collect();
         for (kind, names) in [("fields", Vec::from_iter(fields)), ("files", others)] {
-            self.unchecked.extend((!names.is_empty()).then(|| (kind, names.join(", "))));
+            self.unchecked.extend(
+                (!names.is_empty()).then(|| CheckFinding { check: kind, text: names.join(", ") }),
+            );
         }
         if anchor.cluster_id.is_none() && anchor.coordinators.is_empty() {
             self.skip(
@@ -180,6 +188,7 @@ impl Verification {
         transcript: &Transcript,
         auditor: &mut dyn ProofAuditor,
         depth: ReplayDepth,
+        observer: &dyn Observer,
     ) -> Result<()> {
         let spec = &transcript.context.spec;
         auditor.check_metrics()?;
@@ -201,7 +210,7 @@ impl Verification {
                 ),
             );
         } else {
-            output::hint(&format!("Replaying {challenged} …"));
+            observer.notice(Notice::Replaying { segments: transcript.replays.len() as u64 });
             audit::replay(transcript, auditor)?;
             self.confirm(
                 "replays",
@@ -209,7 +218,7 @@ impl Verification {
             );
         }
         if depth == ReplayDepth::Everything {
-            output::hint(&format!("Recomputing {all} …"));
+            observer.notice(Notice::Recomputing { segments: spec.segments() });
             auditor.recompute()?;
             self.confirm(
                 "training",
@@ -225,10 +234,10 @@ impl Verification {
     }
 
     fn confirm(&mut self, check: &'static str, found: impl Into<String>) {
-        self.confirmed.push((check, found.into()));
+        self.confirmed.push(CheckFinding { check, text: found.into() });
     }
 
     fn skip(&mut self, check: &'static str, reason: impl Into<String>) {
-        self.unchecked.push((check, reason.into()));
+        self.unchecked.push(CheckFinding { check, text: reason.into() });
     }
 }

@@ -2,7 +2,7 @@
 //! the directory also holds the training data.
 
 use super::directory::ModelDirectory;
-use matrixai_client::Result;
+use crate::Result;
 use matrixai_tables::{PredictionTask, Recipe};
 
 const README: &str = "README.md";
@@ -12,7 +12,7 @@ const TITLE: &str = "# A model trained with MatrixAI\n";
 /// An upper bound on the size of a generated README, even with the maximum number of columns and
 /// classes.
 const README_BYTES_MAX: u64 = 16 << 20;
-const PYTHON_PROGRAM: &str = include_str!("../../../deploy/examples/predict.py");
+const PYTHON_PROGRAM: &str = include_str!("../../../../deploy/examples/predict.py");
 
 /// The kind of model that a directory holds.
 #[derive(Debug, Clone, Copy)]

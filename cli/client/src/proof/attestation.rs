@@ -6,14 +6,14 @@
 //! verifying user must name the keys to trust.
 
 use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
+use crate::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use matrixai_client::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
-use matrixai_coordinator::bootstrap::cluster_id;
 use matrixai_proto::{
     envelope::{self, ATTESTATION},
     v1::{self, jobs_client::JobsClient},
 };
 use matrixai_protocol::Hash;
+use matrixai_state::ids::cluster_id;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -34,11 +34,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The facts about a cluster that the verifying user knows independently of the model directory.
 #[derive(Debug, Default)]
-pub(crate) struct TrustAnchor {
-    pub(crate) cluster_id: Option<Hash>,
+pub struct TrustAnchor {
+    /// The id of the cluster that the proof must come from.
+    pub cluster_id: Option<Hash>,
     /// The node keys to trust in place of those in the genesis. If the list is empty, the genesis
     /// keys are trusted.
-    pub(crate) coordinators: Vec<Hash>,
+    pub coordinators: Vec<Hash>,
 }
 
 #[derive(Debug)]
@@ -134,10 +135,8 @@ impl SignedRecord {
         if 2 * signers > trusted.len() {
             return Ok(signed);
         }
-        Err(unproven(format!(
-            "{signed}, which is not a majority; if other coordinators have replaced them, name \
-             those with --coordinator"
-        )))
+        Err(unproven(format!("{signed}, which is not a majority"))
+            .with_hint("; if other coordinators have replaced them, name those with --coordinator"))
     }
 
     fn add(&mut self, envelope: &v1::Envelope) {

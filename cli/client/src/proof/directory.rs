@@ -1,7 +1,7 @@
 //! Reads and writes the files of a model directory. The directory is untrusted, so every read has a
 //! size limit and a missing file fails verification.
 
-use matrixai_client::{Error, Result};
+use crate::{Error, Result};
 use matrixai_proof::audit::EvidenceFile;
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use std::{

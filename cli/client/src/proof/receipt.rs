@@ -2,8 +2,7 @@
 //! against the proof.
 
 use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
-use crate::{output, result};
-use matrixai_client::{Error, Result, format::count, model::Evaluation};
+use crate::{Error, Result, model::Evaluation};
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -33,7 +32,7 @@ pub(super) fn of(
         let statistics: Value = condition.statistics.iter().map(statistic).collect();
         json!({ "name": name, "about": about, "statistics": statistics, "verdict": condition.verdict.as_str() })
     };
-    let mut receipt = result::receipt(job);
+    let mut receipt = crate::receipt::to_json(job);
     receipt["conditions"] = conditions.iter().map(condition).collect();
     if let Some(evaluation) = evaluation {
         receipt[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
@@ -46,14 +45,17 @@ pub(super) fn read(directory: &ModelDirectory) -> Result<Value> {
 }
 
 /// Reads a receipt from a standalone file.
-pub(crate) fn read_receipt_file(file: &Path) -> Result<Value> {
+///
+/// # Errors
+/// Fails if the file cannot be read, is not a JSON object, or has a field twice.
+pub fn read_receipt_file(file: &Path) -> Result<Value> {
     let mut text = Vec::new();
     let read =
         File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|error| Error::usage(format!("{} cannot be read: {error}", file.display())))?;
     let name = file.display().to_string();
-    let text = matrixai_client::text::utf8(text)
-        .map_err(|_| unproven(format!("`{name}` is not a text file")))?;
+    let text =
+        crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is not a text file")))?;
     parse(&name, text.as_bytes())
 }
 
@@ -78,81 +80,6 @@ pub(super) fn check(mut found: Value, mut proven: Value) -> Result<BTreeSet<Stri
     strip(&mut proven, seconds);
     difference("", Some(&found), Some(&proven))
         .map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
-}
-
-/// Formats a receipt's conditions as a table.
-pub(super) fn conditions_text(receipt: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let format_statistic =
-        |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), format_statistic);
-    let mut rows = Vec::new();
-    for condition in list(&receipt["conditions"]) {
-        let mut title = format!("{} {}", text(&condition["name"]), text(&condition["about"]));
-        let (verdict, statistics) = (text(&condition["verdict"]), list(&condition["statistics"]));
-        if statistics.is_empty() {
-            rows.push([&title, "", "", "", &verdict].map(str::to_owned).to_vec());
-        }
-        for one in statistics {
-            let threshold =
-                format!("{} {}", text(&one["comparison"]), format_statistic(&one["threshold"]));
-            let verdict =
-                if verdict == "failed" && one["holds"] == true { "holds" } else { &verdict };
-            rows.push(vec![
-                std::mem::take(&mut title),
-                text(&one["name"]),
-                format_statistic(&one["value"]),
-                threshold,
-                verdict.into(),
-            ]);
-        }
-    }
-    let mut table =
-        output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
-    if list(&receipt["conditions"]).iter().any(|condition| condition["verdict"] == "failed") {
-        let replayed = count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
-        table.push_str(&format!(
-            "A statistical condition failed, but only a replay mismatch rejects a proof, and \
-             there was none in {replayed}.\n"
-        ));
-    }
-    table
-}
-
-/// Summarises a receipt's conditions in one line. Conditions that cannot be evaluated do not count
-/// against the job.
-pub(super) fn conditions_summary(receipt: &Value) -> String {
-    let named = |verdicts: &[&str]| {
-        let conditions = list(&receipt["conditions"]).iter();
-        let of_these = conditions
-            .filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
-        of_these.filter_map(|condition| condition["name"].as_str()).collect::<Vec<_>>().join(" ")
-    };
-    let groups = [
-        ("failed", named(&["failed"])),
-        ("hold", named(&["holds"])),
-        ("do not apply", named(&["too few", "not applicable"])),
-    ];
-    let parts = groups
-        .iter()
-        .filter(|(_, names)| !names.is_empty())
-        .map(|(verdict, names)| format!("{verdict}: {names}"));
-    parts.collect::<Vec<_>>().join("; ")
-}
-
-/// Formats a statistic with about four significant digits.
-pub(super) fn format_statistic(value: f64) -> String {
-    let decimals = match value.abs() {
-        0.0 => return "0".to_owned(),
-        1e-3..1.0 => 4,
-        1.0..100.0 => 3,
-        100.0..1e6 => 1,
-        _ => return format!("{value:.1e}"),
-    };
-    format!("{value:.decimals$}").trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Counts the fields of a JSON text by counting the colons outside strings.

@@ -1,7 +1,7 @@
 //! Plots the loss, step size and distance to the final weights of a training job, for the terminal
 //! and as SVG. Every axis starts at zero.
 
-use super::receipt::format_statistic;
+use crate::format;
 use matrixai_proof::Curves;
 
 /// The size of a terminal panel in characters. Three panels fit into 80 columns.
@@ -17,8 +17,11 @@ const STYLE: &str = "text{font:12px \
                      111}line{stroke:#ddd}polyline{fill:none;stroke-width:2;stroke-linejoin:round}";
 const COLOURS: [&str; 2] = ["#1f5fbf", "#b45309"];
 
-pub(super) struct Plot<'a>([Panel<'a>; 3]);
+/// The curves of a training job in three panels: loss, step size and distance to the final weights.
+#[derive(Debug)]
+pub struct Plot<'a>([Panel<'a>; 3]);
 
+#[derive(Debug)]
 struct Panel<'a> {
     title: &'static str,
     rounds: &'a [u32],
@@ -48,7 +51,8 @@ impl<'a> Plot<'a> {
         ])
     }
 
-    pub(super) fn text(&self) -> String {
+    /// Draws the panels side by side with block characters, in 80 columns.
+    pub fn text(&self) -> String {
         let panels = self.0.each_ref().map(Panel::lines);
         let line = |row: usize| {
             panels.each_ref().map(|lines| format!("{:COLUMNS$}", lines[row])).join("   ")
@@ -56,7 +60,8 @@ impl<'a> Plot<'a> {
         (0..panels[0].len()).map(|row| line(row).trim_end().to_owned() + "\n").collect()
     }
 
-    pub(super) fn svg(&self) -> String {
+    /// Draws the panels as an SVG document.
+    pub fn svg(&self) -> String {
         let width = PANEL_WIDTH * self.0.len();
         let mut svg = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} 250' \
@@ -92,7 +97,7 @@ impl Panel<'_> {
         };
         let ends = self.values.first().zip(self.values.last());
         let ends = ends.map(|(first, last)| {
-            format!("{} → {}", format_statistic(*first), format_statistic(*last))
+            format!("{} → {}", format::statistic(*first), format::statistic(*last))
         });
         let axis = self.rounds.first().zip(self.rounds.last());
         let axis = axis.map(|(first, last)| {
@@ -107,7 +112,7 @@ impl Panel<'_> {
         let last = self.rounds.last().map_or(1, |&last| last.max(1));
         let mut svg = format!("<text class='title' y='-20'>{}</text>\n", self.title);
         for part in [0.0, 0.5, 1.0] {
-            let (y, label) = (PLOT_HEIGHT * (1.0 - part), format_statistic(top * part));
+            let (y, label) = (PLOT_HEIGHT * (1.0 - part), format::statistic(top * part));
             svg += &format!("<line x2='{PLOT_WIDTH}' y1='{y}' y2='{y}'/>\n");
             svg += &format!("<text x='-8' y='{}' text-anchor='end'>{label}</text>\n", y + 4.0);
         }

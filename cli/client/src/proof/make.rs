@@ -1,5 +1,4 @@
-//! Implements `proof make`, which downloads the model and proof of a settled training job into a
-//! directory.
+//! Downloads the model and proof of a settled training job into a directory.
 
 use super::{
     attestation::{SignedRecord, TrustAnchor},
@@ -8,8 +7,7 @@ use super::{
     plot::Plot,
     readme, receipt, settlement, transcript,
 };
-use crate::output;
-use matrixai_client::{Client, Error, Result, convert, format::short_id};
+use crate::{Client, Error, Notice, Result, convert, format::short_id, model::Evaluation};
 use matrixai_proof::audit::{self, EvidenceFile, Transcript};
 use matrixai_proto::v1;
 use serde_json::Value;
@@ -18,26 +16,27 @@ use std::path::Path;
 /// The maximum number of concurrent downloads.
 const FETCHES_MAX: usize = 4;
 
+/// The result of [`make`].
 #[derive(Debug)]
-pub(crate) struct ProvenReceipt {
-    /// The contents of `receipt.json`.
-    pub(crate) value: Value,
-    /// The evaluation and the proof's conditions as text, to be printed below the receipt.
-    pub(crate) conditions: String,
+pub struct SavedProof {
+    /// The contents of `receipt.json`, which include the proof's conditions.
+    pub receipt: Value,
+    /// The evaluation of an MLP. A language model has none.
+    pub evaluation: Option<Evaluation>,
 }
 
 /// Returns the id of the job named in a directory's receipt.
-pub(crate) fn job_of(directory: &Path) -> Option<Vec<u8>> {
+pub fn job_of(directory: &Path) -> Option<Vec<u8>> {
     convert::id(receipt::read(&ModelDirectory(directory.to_owned())).ok()?["job"].as_str()?).ok()
 }
 
 /// Writes the model, proof, plot and receipt of a settled training job into a directory. Evidence
 /// files that are already present are not downloaded again.
-pub(crate) async fn make(
-    client: &Client,
-    job: &v1::Job,
-    directory: &Path,
-) -> Result<ProvenReceipt> {
+///
+/// # Errors
+/// Fails with the name `no_proof` unless the job is a settled training job. Also fails if the
+/// client's key may not read the job, or if the directory holds an unrelated model.
+pub async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<SavedProof> {
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
         let reason = format!(
@@ -49,10 +48,7 @@ pub(crate) async fn make(
     let (directory, signed) =
         (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
     if let Err(error) = signed.check(&TrustAnchor::default()) {
-        output::note(&format!(
-            "Run `matrixai proof make` again to collect more signatures. With the current ones, \
-             {error:#}."
-        ));
+        client.observer().notice(Notice::TooFewSignatures(error));
     }
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
     fetch(client, &directory, &transcript.data()).await?;
@@ -72,15 +68,7 @@ pub(crate) async fn make(
     let (value, evaluation) =
         writing.await.map_err(|error| Error::local("write the model", error))??;
     directory.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
-    let conditions = match output::is_fitted() {
-        true => format!(
-            "Checks    {}\n          `matrixai proof show {}`\n",
-            receipt::conditions_summary(&value),
-            directory.0.display()
-        ),
-        false => format!("\n{}\n", receipt::conditions_text(&value)),
-    };
-    Ok(ProvenReceipt { conditions: evaluation + &conditions, value })
+    Ok(SavedProof { receipt: value, evaluation })
 }
 
 async fn fetch(
@@ -94,12 +82,12 @@ async fn fetch(
     directory.write(&evidence_path(evidence_file), &client.download(&evidence_file.sha256).await?)
 }
 
-/// Writes the model, its README and the plot. Returns the receipt and the evaluation as text.
+/// Writes the model, its README and the plot. Returns the receipt and the evaluation.
 fn write_model(
     directory: &ModelDirectory,
     job: &v1::Job,
     transcript: &Transcript,
-) -> Result<(Value, String)> {
+) -> Result<(Value, Option<Evaluation>)> {
     let evidence = directory.evidence();
     let mut model = ProvenModel::open(directory, transcript, &evidence, HubAccess::Online)?;
     model.write(directory)?;
@@ -110,8 +98,5 @@ fn write_model(
         Plot::new(&curves, transcript.context.spec.language().is_some()).svg().as_bytes(),
     )?;
     let evaluation = model.evaluation();
-    Ok((
-        receipt::of(job, &conditions, evaluation),
-        evaluation.map(crate::result::evaluation::text).unwrap_or_default(),
-    ))
+    Ok((receipt::of(job, &conditions, evaluation), evaluation.cloned()))
 }

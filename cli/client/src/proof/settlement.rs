@@ -2,7 +2,7 @@
 //! payments, the machines' shares and the verifier assignments.
 
 use super::directory::unproven;
-use matrixai_client::{Result, format::short_id, money::wire_mai};
+use crate::{Result, format::short_id, money::wire_mai};
 use matrixai_proof::audit::Transcript;
 use matrixai_proto::v1;
 use matrixai_protocol::spec::E6;

@@ -5,7 +5,7 @@ use super::{
     directory::{ModelDirectory, RECEIPT, evidence_path, unproven},
     readme::Usage,
 };
-use matrixai_client::{
+use crate::{
     Error, ErrorKind, Result,
     model::Evaluation,
     training::language::{ModelMetadata, metadata_file_names},

@@ -1,0 +1,24 @@
+//! Proofs of training. [`make`] downloads a settled job's model and proof into a directory, and
+//! [`Verification::of`] verifies that directory offline.
+//!
+//! `matrixai-proof` checks everything that can be recomputed. Facts that only the ledger knows rest
+//! on the coordinators' signatures.
+
+mod attestation;
+mod claims;
+mod directory;
+mod make;
+mod model;
+mod plot;
+mod readme;
+mod receipt;
+mod settlement;
+mod transcript;
+mod verify;
+
+pub use attestation::TrustAnchor;
+pub use claims::ProofClaims;
+pub use make::{SavedProof, job_of, make};
+pub use plot::Plot;
+pub use receipt::read_receipt_file;
+pub use verify::{CheckFinding, ReplayDepth, Verification};
