@@ -115,7 +115,23 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 10] = [
+    let forbidden: [(&str, &[&str]); 12] = [
+        // The client library contains no server and no user interface.
+        (
+            "matrixai-client",
+            &[
+                "matrixai-coordinator",
+                "matrixai-worker",
+                "matrixai-pages",
+                "matrixai-consensus",
+                "actix-web",
+                "raft",
+                "clap",
+                "indicatif",
+                "ratatui",
+            ],
+        ),
+        ("matrixai-views", &["matrixai-coordinator", "matrixai-client"]),
         ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
         ("matrixai-protocol", &["tokio", "tonic", "matrixai-proto", "raft", "sled"]),
         (

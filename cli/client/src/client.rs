@@ -48,7 +48,10 @@ const WAIT_NOTICE_AFTER: Duration = Duration::from_secs(3);
 const EXPIRY_MS: u64 = 300_000;
 /// Metadata key under which a read states its consistency level.
 const CONSISTENCY_KEY: &str = "matrixai-consistency";
-/// A connection to a cluster's coordinators.
+/// A connection to a cluster's coordinators, created with [`Client::builder`].
+///
+/// Clones share the underlying connections. The client holds no key for spending: every method that
+/// changes the cluster's state takes a [`Signer`].
 #[derive(Debug, Clone)]
 pub struct Client {
     addresses: Vec<String>,
@@ -85,7 +88,7 @@ impl Client {
         let consistency = AsciiMetadataValue::from_static("linearizable");
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
-        let (keeps_private, reader, time) = (false, None, CachedLedgerTime::default());
+
         let mut client = Self {
             addresses,
             channels,
@@ -95,9 +98,9 @@ impl Client {
             has_connected: false,
             consistency,
             dialer,
-            supports_private_jobs: keeps_private,
-            reader,
-            time,
+            supports_private_jobs: false,
+            reader: None,
+            time: CachedLedgerTime::default(),
             acknowledgements: None,
             observer,
         };
@@ -122,7 +125,11 @@ impl Client {
         Ok(self)
     }
 
-    /// Sets the consistency level of reads. The coordinators validate the value.
+    /// Sets the consistency level of reads: `linearizable` (the default), `bounded:MS` or `stale`.
+    /// The coordinators validate the value.
+    ///
+    /// # Errors
+    /// Fails if the text contains characters that gRPC metadata cannot carry.
     pub fn with_consistency(mut self, consistency: &str) -> Result<Self> {
         self.consistency = consistency.parse().map_err(|_| {
             Error::usage(format!(
@@ -175,7 +182,10 @@ impl Client {
         self.addresses.iter().position(|of| of == address)
     }
 
-    /// A lazily connected channel to host:port.
+    /// Returns a lazily connected channel to `host:port`.
+    ///
+    /// # Errors
+    /// Fails like [`rpc::channel`].
     pub fn channel(&self, address: &str) -> Result<Channel> {
         match self.position(address).and_then(|position| self.channels.get(position)) {
             Some(known) => Ok(known.clone()),
@@ -185,6 +195,9 @@ impl Client {
 
     /// Returns the ledger time. A coordinator that is up to date is preferred, but after
     /// `WAIT_NOTICE_AFTER` any answer is accepted.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
     pub async fn ledger_ms(&self) -> Result<u64> {
         let started = Instant::now();
         let status = self.read(|channel| async move {
@@ -204,11 +217,18 @@ impl Client {
     }
 
     /// Signs and submits commands, and returns one outcome per command.
+    ///
+    /// # Errors
+    /// Fails like [`Self::submit_envelope`]. A refused command is not an error, but an outcome with
+    /// a non-zero code, which [`rpc::refusal`] converts into one.
     pub async fn submit(&self, signer: &Signer, commands: Vec<Kind>) -> Result<Vec<v1::Outcome>> {
         self.submit_batch(signer, commands, false).await
     }
 
     /// Submits commands atomically, so that either all or none take effect.
+    ///
+    /// # Errors
+    /// Fails like [`Self::submit`].
     pub async fn submit_linked(
         &self,
         signer: &Signer,
@@ -245,6 +265,9 @@ impl Client {
 
     /// Submits one command and returns the id of the object that it created (empty if none). A
     /// refusal is returned as an error.
+    ///
+    /// # Errors
+    /// Fails like [`Self::submit_envelope`], and with the refusal's name if the command is refused.
     pub async fn submit_one(&self, signer: &Signer, command: Kind) -> Result<Vec<u8>> {
         let outcomes = self.submit(signer, vec![command]).await?;
         let outcome = outcomes

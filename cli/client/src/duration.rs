@@ -4,6 +4,9 @@
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// Parses a duration into seconds. A plain number means seconds.
+///
+/// # Errors
+/// Returns a message if the text is not a whole number with a known unit, or if it overflows.
 pub fn seconds(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -23,6 +26,9 @@ pub fn seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration like [`seconds`], but rejects zero.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn some_seconds(text: &str) -> Result<u64, String> {
     match seconds(text)? {
         0 => Err("the duration must be greater than zero".to_owned()),
@@ -31,28 +37,43 @@ pub fn some_seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration like [`seconds`] into a `u32`, which holds up to 136 years.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn short_seconds(text: &str) -> Result<u32, String> {
     u32::try_from(seconds(text)?).map_err(|_| "the duration is too long".to_owned())
 }
 
 /// Parses a duration into seconds. A plain number means minutes, for the options that are named
 /// after that unit.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn minutes(text: &str) -> Result<u64, String> {
     with_default_unit(text, "min")
 }
 
 /// Parses a duration into seconds. A plain number means hours.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn hours(text: &str) -> Result<u64, String> {
     with_default_unit(text, "h")
 }
 
 /// Parses a duration into days, rounded up. A plain number means days.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn days(text: &str) -> Result<u32, String> {
     let days = with_default_unit(text, "d")?.div_ceil(86_400);
     u32::try_from(days).map_err(|_| "the duration is too long".to_owned())
 }
 
 /// Parses a duration such as `200ms` or `5s` into milliseconds. A plain number means milliseconds.
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn milliseconds(text: &str) -> Result<u64, String> {
     match text.strip_suffix("ms").unwrap_or(text).parse() {
         Ok(milliseconds) => Ok(milliseconds),
@@ -121,21 +142,33 @@ fn deserialize_duration<'de, D: Deserializer<'de>, T>(
 }
 
 /// Deserialises a duration with [`seconds`].
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     deserialize_duration(from, seconds)
 }
 
 /// Deserialises a duration with [`some_seconds`].
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     deserialize_duration(from, some_seconds)
 }
 
 /// Deserialises a duration with [`short_seconds`].
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     deserialize_duration(from, short_seconds)
 }
 
 /// Deserialises an optional duration with [`short_time`].
+///
+/// # Errors
+/// Fails like [`seconds`].
 pub fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     short_time(from).map(Some)
 }

@@ -4,6 +4,9 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
 /// Parses a size into bytes. A plain number means bytes.
+///
+/// # Errors
+/// Returns a message if the text is not a whole number with a known unit, or if it overflows.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let (digits, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
@@ -29,11 +32,17 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a size into MiB, rounded up. A plain number means MiB.
+///
+/// # Errors
+/// Fails like [`bytes`].
 pub fn mebibytes(text: &str) -> Result<u64, String> {
     in_units(text, MIB)
 }
 
 /// Parses a size into GiB, rounded up. A plain number means GiB.
+///
+/// # Errors
+/// Fails like [`bytes`].
 pub fn gibibytes(text: &str) -> Result<u32, String> {
     u32::try_from(in_units(text, GIB)?)
         .map_err(|_| format!("{text} is larger than any machine's capacity"))

@@ -17,11 +17,17 @@ const STANDARD_INPUT: &str = "-";
 const BOM: char = '\u{feff}';
 
 /// Reads a whole file for upload. A file that is too large is refused without being read.
+///
+/// # Errors
+/// Fails like [`bytes_of`].
 pub fn bytes(path: &Path) -> Result<Vec<u8>> {
     bytes_of(path, ARTIFACT_BYTES_MAX)
 }
 
 /// Reads a possibly compressed training table for upload, converting UTF-16 to UTF-8.
+///
+/// # Errors
+/// Fails like [`bytes_of`], and on invalid UTF-16.
 pub fn table(path: &Path) -> Result<Vec<u8>> {
     let bytes = bytes(path)?;
     if !bytes.starts_with(&[0xff, 0xfe]) && !bytes.starts_with(&[0xfe, 0xff]) {
@@ -32,13 +38,19 @@ pub fn table(path: &Path) -> Result<Vec<u8>> {
         .map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
 }
 
-/// The text of a file, or of the standard input for `-`.
+/// Reads the text of a file, or of the standard input for `-`.
+///
+/// # Errors
+/// Fails like [`bytes_of`] and [`utf8`].
 pub fn read(path: &Path, bytes_max: u64) -> Result<String> {
     utf8(bytes_of(path, bytes_max)?)
         .map_err(|reason| Error::usage(format!("{}: {reason}", path.display())))
 }
 
-/// The bytes of a file, or of the standard input for `-`.
+/// Reads the bytes of a file, or of the standard input for `-`.
+///
+/// # Errors
+/// Fails if the file cannot be read, is a directory, or exceeds the size limit.
 pub fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     if path == Path::new(STANDARD_INPUT) {
         return limited(path, io::stdin().lock(), bytes_max);
@@ -59,6 +71,9 @@ pub fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
 
 /// Reads at most `bytes_max` bytes, and fails if there are more. This also works for pipes, whose
 /// size is not known in advance.
+///
+/// # Errors
+/// Fails if reading fails or the limit is exceeded.
 pub fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = from.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes);

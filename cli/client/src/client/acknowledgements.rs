@@ -27,6 +27,9 @@ pub struct AcknowledgementLine {
 }
 
 /// Requests a signed acknowledgement from one coordinator.
+///
+/// # Errors
+/// Returns the reason if the coordinator refuses or does not answer in time.
 pub async fn request_acknowledgement(
     channel: &Channel,
     request: v1::AcknowledgeRequest,

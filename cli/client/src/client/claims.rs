@@ -42,6 +42,9 @@ impl Client {
     }
 
     /// Signs an envelope that expires a few minutes after the current ledger time.
+    ///
+    /// # Errors
+    /// Fails if the ledger time is not cached and the cluster is unreachable.
     pub async fn seal(
         &self,
         signer: &Signer,
@@ -64,6 +67,9 @@ impl Client {
 
     /// Signs a claim that identifies the reader of an artifact or of a job's tasks; `None` if the
     /// client has no key.
+    ///
+    /// # Errors
+    /// Fails like [`Self::seal`].
     pub async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
         let Some(signer) = &self.reader else { return Ok(None) };
         let payload = v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() }.encode_to_vec();

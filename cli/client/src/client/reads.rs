@@ -42,11 +42,14 @@ type Failures = Vec<(usize, Status)>;
 impl Client {
     /// Makes reads retry through any outage, because the command follows a job that keeps running
     /// meanwhile.
-    pub fn follow_through_outages(&self, job: &[u8]) {
+    pub(crate) fn follow_through_outages(&self, job: &[u8]) {
         self.outage.job.get_or_init(|| job.to_vec());
     }
 
     /// Returns the status of the first coordinator that answers, which is tried first from then on.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
     pub async fn status(&self) -> Result<v1::GetStatusReply> {
         let call = |channel| async move {
             v1::cluster_client::ClusterClient::new(channel)
@@ -74,7 +77,11 @@ impl Client {
         }
     }
 
-    /// Calls a read on one coordinator after the other until one answers.
+    /// Calls a read on one coordinator after the other until one answers. [`ask!`](crate::ask) is
+    /// the short form.
+    ///
+    /// # Errors
+    /// Fails if a coordinator refuses the request, or if none answers in time.
     pub async fn read<T, F, Fut>(&self, call: F) -> Result<T>
     where
         F: Fn(Channel) -> Fut,

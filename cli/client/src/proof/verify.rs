@@ -53,8 +53,12 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// Verifies a directory without contacting a cluster. Returns the findings, and an error named
-    /// `unproven` if the proof is invalid. The call blocks while it recomputes segments.
+    /// Verifies a directory without contacting a cluster. The call blocks while it recomputes
+    /// segments.
+    ///
+    /// # Errors
+    /// The findings are returned in any case. The second value is an error named `unproven` if the
+    /// proof is invalid, or `no_base_model` if the base model is not on this machine.
     pub fn of(
         directory: &Path,
         anchor: &TrustAnchor,
