@@ -13,6 +13,7 @@ mod harness;
 mod isolation;
 mod kills;
 mod language_models;
+mod library;
 mod monitoring;
 mod neighbours;
 mod newcomer;

@@ -1,5 +1,33 @@
-//! The client library of MatrixAI: connecting to a cluster, signing commands, transferring
-//! artifacts and following jobs.
+//! The client library of MatrixAI, a decentralised compute market and job scheduler.
+//!
+//! The library submits jobs, follows them, reads their results and verifies proofs of training. The
+//! `matrixai` command is built on it. `docs/use/client-library.md` is the guide.
+//!
+//! # Where to start
+//!
+//! | Task | Items |
+//! |---|---|
+//! | Connect and sign | [`Client::builder`], [`keys`], [`Signer`] |
+//! | Run a program | [`array`](mod@array) |
+//! | Train a model | [`training`] |
+//! | Find and follow a job | [`Client::resolve_id`], [`Client::follow`], [`JobState`] |
+//! | Save and verify results | [`proof`], [`receipt`], [`model`] |
+//! | Use any other command or read | [`Client::submit_one`], [`ask!`], [`v1`], [`rpc`], [`transfer`] |
+//! | Parse and format values | [`convert`], [`duration`], [`format`](mod@format), [`money`], [`sizes`], [`text`] |
+//!
+//! # Conventions
+//!
+//! - The library never prints, prompts or exits. It reports to an [`Observer`] instead.
+//! - Planning a job spends nothing, so a caller can ask for confirmation before it submits.
+//! - Every failure is an [`Error`] with a stable kind and name.
+//! - Retries are safe, because the cluster executes each signed envelope at most once.
+//! - Asynchronous functions need a Tokio runtime. Functions that block for long say so.
+//! - Ids are byte strings, and amounts of money are minor units (10^9 per MAI) unless they are
+//!   documented as decimal MAI.
+//!
+//! # Example
+//!
+#![doc = concat!("```no_run\n", include_str!("../examples/run_array.rs"), "```")]
 
 pub mod array;
 mod cache;
