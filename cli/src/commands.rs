@@ -18,7 +18,7 @@ mod enrol;
 pub(crate) mod fetch;
 pub(crate) mod foreground;
 pub(crate) mod generate;
-pub(crate) mod ids;
+mod ids;
 pub(crate) mod job;
 pub(crate) mod listing;
 
@@ -44,8 +44,6 @@ pub(crate) mod top;
 pub(crate) mod train;
 pub(crate) mod verify;
 mod waiting;
-
-pub(crate) use matrixai_client::lists;
 
 use crate::{
     error, keys,

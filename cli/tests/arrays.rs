@@ -6,7 +6,7 @@ mod resources;
 
 use crate::harness::{Cluster, PROGRAM, Process};
 use serde_json::Value;
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 pub(crate) const KEY: &str = "me.key";
 

@@ -9,6 +9,7 @@ mod account;
 pub mod acknowledgements;
 mod builder;
 mod claims;
+mod lists;
 mod order;
 mod reads;
 pub mod rpc;

@@ -161,7 +161,7 @@ pub fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 ///
 /// # Errors
 /// Fails like [`seconds`].
-pub fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
     deserialize_duration(from, short_seconds)
 }
 
@@ -169,7 +169,9 @@ pub fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
 ///
 /// # Errors
 /// Fails like [`seconds`].
-pub fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<u32>, D::Error> {
     short_time(from).map(Some)
 }
 

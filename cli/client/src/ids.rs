@@ -3,7 +3,6 @@
 use crate::{
     Client, Error, JobState, Result, Signer, convert,
     format::{short_id, system_name},
-    lists,
 };
 use matrixai_proto::v1;
 
@@ -78,12 +77,12 @@ impl Client {
             return convert::id(text);
         }
         if kind.may_be_system_name(text) && !is_prefix(text) {
-            let accounts = lists::accounts(self).await?.accounts;
+            let accounts = self.list_accounts().await?.accounts;
             let named = accounts.into_iter().find(|account| system_name(&account.id) == Some(text));
             return named.map_or_else(|| convert::id(text), |account| Ok(account.id));
         }
         if let Some(signer) = signer.filter(|_| kind.is_job()) {
-            let jobs = lists::jobs(self, self.own_account(signer).await?, JOBS_SEARCHED).await?;
+            let jobs = self.list_jobs(self.own_account(signer).await?, JOBS_SEARCHED).await?;
             if let Some(id) = select_by_name(kind, text, &jobs)? {
                 return Ok(id);
             }
@@ -105,46 +104,46 @@ fn is_prefix(text: &str) -> bool {
 
 async fn list_ids(client: &Client, kind: IdKind, signer: Option<&Signer>) -> Result<Vec<Vec<u8>>> {
     Ok(match kind {
-        IdKind::Job | IdKind::OpenJob => lists::jobs(client, Vec::new(), JOBS_SEARCHED)
+        IdKind::Job | IdKind::OpenJob => client
+            .list_jobs(Vec::new(), JOBS_SEARCHED)
             .await?
             .into_iter()
             .map(|row| row.id)
             .collect(),
-        IdKind::Machine => lists::machines(client).await?.into_iter().map(|row| row.id).collect(),
-        IdKind::Offer => lists::offers(client, true).await?.into_iter().map(|row| row.id).collect(),
-        IdKind::Order => lists::orders(client, Vec::new(), true)
+        IdKind::Machine => client.list_machines().await?.into_iter().map(|row| row.id).collect(),
+        IdKind::Offer => client.list_offers(true).await?.into_iter().map(|row| row.id).collect(),
+        IdKind::Order => client
+            .list_orders(Vec::new(), true)
             .await?
             .orders
             .into_iter()
             .map(|row| row.id)
             .collect(),
-        IdKind::Agreement => lists::orders(client, Vec::new(), true)
+        IdKind::Agreement => client
+            .list_orders(Vec::new(), true)
             .await?
             .agreements
             .into_iter()
             .map(|row| row.id)
             .collect(),
         IdKind::Account => {
-            lists::accounts(client).await?.accounts.into_iter().map(|row| row.id).collect()
+            client.list_accounts().await?.accounts.into_iter().map(|row| row.id).collect()
         }
-        IdKind::Unit => lists::units(client, UNITS_SEARCHED)
-            .await?
-            .units
-            .into_iter()
-            .map(|row| row.id)
-            .collect(),
+        IdKind::Unit => {
+            client.drilling(UNITS_SEARCHED).await?.units.into_iter().map(|row| row.id).collect()
+        }
         IdKind::Proposal => {
-            lists::policy(client).await?.proposals.into_iter().map(|row| row.id).collect()
+            client.policy().await?.proposals.into_iter().map(|row| row.id).collect()
         }
         IdKind::Hold => {
             let signer = signer.ok_or_else(|| Error::usage("a key is needed to search holds"))?;
             let account = client.own_account(signer).await?;
-            lists::holds(client, account).await?.into_iter().map(|row| row.id).collect()
+            client.list_holds(account).await?.into_iter().map(|row| row.id).collect()
         }
         IdKind::Contributor => {
-            let machines = lists::machines(client).await?.into_iter().map(|row| row.id);
+            let machines = client.list_machines().await?.into_iter().map(|row| row.id);
             machines
-                .chain(lists::accounts(client).await?.accounts.into_iter().map(|row| row.id))
+                .chain(client.list_accounts().await?.accounts.into_iter().map(|row| row.id))
                 .collect()
         }
     })

@@ -39,7 +39,6 @@ mod follow;
 pub mod format;
 pub mod ids;
 pub mod keys;
-pub mod lists;
 pub mod model;
 pub mod money;
 mod observer;

@@ -30,6 +30,7 @@ pub(crate) const OR_PUBLIC: &str =
 /// The audience that may read an uploaded artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readers {
+    /// The artifact is public.
     Everybody,
     /// The artifact's current readers, if the signer is one of them; otherwise everybody.
     Unchanged,
@@ -41,7 +42,7 @@ pub enum Readers {
 
 impl Readers {
     /// Returns the readers of a job's inputs.
-    pub fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
+    pub(crate) fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
         custody
             .filter(|custody| !custody.public)
             .map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Vault))
@@ -49,7 +50,7 @@ impl Readers {
 
     /// Returns the readers for a training job that is about to be submitted, with a new vault if it
     /// is private.
-    pub async fn of_training(client: &Client, public: bool) -> Result<Self> {
+    pub(crate) async fn of_training(client: &Client, public: bool) -> Result<Self> {
         if public {
             return Ok(Self::Everybody);
         }
@@ -58,7 +59,7 @@ impl Readers {
     }
 
     /// Returns the vault in its wire form, which is empty for none.
-    pub fn vault(self) -> Vec<u8> {
+    pub(crate) fn vault(self) -> Vec<u8> {
         match self {
             Self::Everybody | Self::Unchanged => Vec::new(),
             Self::Vault(vault) | Self::MachinesOf(vault) => vault.to_vec(),
@@ -75,16 +76,19 @@ pub(crate) fn vault(custody: &v1::Custody) -> Result<Vault> {
 }
 
 /// Returns 16 random bytes, for a vault id or a salt.
+///
+/// # Errors
+/// Fails if the system's random number generator fails.
 pub fn random() -> Result<[u8; 16]> {
     envelope::random().map_err(|error| Error::local("generate random bytes", error))
 }
 
 /// The client, signer and audience with which artifacts are uploaded.
 #[derive(Debug, Clone, Copy)]
-pub struct Uploader<'a> {
-    pub client: &'a Client,
-    pub signer: &'a Signer,
-    pub readers: Readers,
+pub(crate) struct Uploader<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) signer: &'a Signer,
+    pub(crate) readers: Readers,
 }
 
 enum PutError {
@@ -94,7 +98,7 @@ enum PutError {
 
 impl Uploader<'_> {
     /// Stores bytes on a quorum of coordinators and returns their SHA-256.
-    pub async fn put(&self, bytes: &[u8]) -> Result<Hash> {
+    pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Hash> {
         if bytes.len() as u64 > ARTIFACT_BYTES_MAX {
             let (bytes, max_mib) = (bytes.len(), ARTIFACT_BYTES_MAX >> 20);
             return Err(Error::usage(format!(
@@ -204,6 +208,15 @@ impl Uploader<'_> {
 }
 
 impl Client {
+    /// Stores bytes as an artifact on a quorum of coordinators, and returns their SHA-256 hash.
+    ///
+    /// # Errors
+    /// Fails if the bytes exceed the maximum artifact size, or if the cluster refuses the upload or
+    /// is unreachable.
+    pub async fn upload(&self, signer: &Signer, bytes: &[u8], readers: Readers) -> Result<Hash> {
+        Uploader { client: self, signer, readers }.put(bytes).await
+    }
+
     /// Downloads an artifact into memory and checks its SHA-256 hash.
     ///
     /// # Errors

@@ -9,10 +9,11 @@ pub(crate) mod statement;
 
 pub(crate) use faucet::faucet;
 
-use super::{CliContext, ids::IdKind, lists};
+use super::CliContext;
 use crate::{args::AccountCommand, confirm, output};
 use matrixai_client::{
     Result,
+    ids::IdKind,
     money::{parse_mai, units, wire_mai},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -107,7 +108,7 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
 
 async fn list(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    let reply = lists::accounts(&client).await?;
+    let reply = client.list_accounts().await?;
     let sum: u128 =
         reply.accounts.iter().map(|account| units(&account.balance) + units(&account.held)).sum();
     let minted = units(&reply.minted).saturating_sub(units(&reply.burned));

@@ -1,7 +1,7 @@
 //! The `admin` subcommands. Every change is a proposal in the log, which is executed once enough
 //! administrators have approved it. If the threshold is one, the proposal is executed immediately.
 
-use super::{CliContext, drill, ids::IdKind, power};
+use super::{CliContext, drill, power};
 use crate::{
     args::{AdminCommand, LimitsArgs, MoneyActionArgs},
     confirm, output,
@@ -9,7 +9,7 @@ use crate::{
 use matrixai_client::{
     Client, Error, Result,
     format::{count, short_id},
-    lists::policy,
+    ids::IdKind,
     money::{parse_mai, wire_mai},
 };
 use matrixai_proto::v1::{self, admin_action, command::Kind};
@@ -27,7 +27,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
                 context.signer()?,
                 context.resolve_id(IdKind::Proposal, &proposal).await?,
             );
-            let open = policy(&client).await?.proposals;
+            let open = client.policy().await?.proposals;
             let action =
                 open.into_iter().find(|row| row.id == proposal).and_then(|row| row.action?.kind);
             if let Some(action) =
@@ -164,7 +164,7 @@ pub(crate) async fn propose(context: &CliContext, action: admin_action::Kind) ->
 /// Prints whether a proposal was executed or still needs approvals. A proposal that is no longer
 /// open was executed.
 async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Result<()> {
-    let policy = policy(client).await?;
+    let policy = client.policy().await?;
     let open = policy.proposals.iter().find(|row| row.id == id);
     let value = match open {
         None => json!({ "result": "executed", "proposal": hex::encode(id) }),
@@ -204,7 +204,7 @@ async fn limits(context: &CliContext, args: LimitsArgs) -> Result<admin_action::
 }
 
 async fn list(context: &CliContext) -> Result<()> {
-    let policy = policy(&context.client().await?).await?;
+    let policy = context.client().await?.policy().await?;
     let ids = |ids: &[Vec<u8>]| ids.iter().map(hex::encode).collect::<Vec<_>>();
     let value = json!({
         "threshold": policy.admin_threshold, "admins": ids(&policy.admins), "operators": ids(&policy.operators),

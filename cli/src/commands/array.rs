@@ -2,9 +2,7 @@
 //! results.
 
 use super::{
-    CliContext, checkpoint,
-    ids::IdKind,
-    order,
+    CliContext, checkpoint, order,
     output_printer::OutputStream,
     outputs, plan,
     progress::{describe_end, watch_progress},
@@ -22,6 +20,7 @@ use matrixai_client::{
     array::{NewTasks, PreparedArray, bundle_hash, is_budget, succeeded, task_index},
     duration,
     format::{count, short_id},
+    ids::IdKind,
     money::wire_mai,
 };
 use matrixai_proto::{
@@ -238,8 +237,10 @@ fn check_succeeded(job: &v1::Job) -> Result<()> {
             hex::encode(&job.id)
         ));
     }
-    match job.state.as_str() {
-        "failed" | "cancelled" => Err(Error::refused(reason).named(job.state.clone())),
+    match JobState::of(job) {
+        JobState::Failed | JobState::Cancelled => {
+            Err(Error::refused(reason).named(job.state.clone()))
+        }
         _ => Ok(()),
     }
 }
@@ -254,7 +255,7 @@ pub(crate) fn print(context: &CliContext, job: &v1::Job) {
 pub(super) fn state(job: &v1::Job) -> &str {
     match &job.array {
         Some(array) if JobState::of(job).is_open() && array.held => "held",
-        Some(array) if job.state == "running" && array.leased == 0 => "waiting",
+        Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
         _ => &job.state,
     }
 }

@@ -5,10 +5,7 @@ use crate::{
     args::ArtifactCommand,
     output::{self, Format},
 };
-use matrixai_client::{
-    Error, Result, convert, text,
-    transfer::{Readers, Uploader},
-};
+use matrixai_client::{Error, Result, convert, text, transfer::Readers};
 use serde_json::json;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Result<()> {
@@ -17,12 +14,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
         ArtifactCommand::Put { file } => {
             let bytes = text::bytes(&file)?;
             // Uploading a private file again must not make it public.
-            let store = Uploader {
-                client: &client,
-                signer: &context.signer()?,
-                readers: Readers::Unchanged,
-            };
-            let hash = hex::encode(store.put(&bytes).await?);
+            let hash =
+                hex::encode(client.upload(&context.signer()?, &bytes, Readers::Unchanged).await?);
             output::show(context.format, &json!({ "sha256": hash, "bytes": bytes.len() }), || {
                 hash.clone()
             });

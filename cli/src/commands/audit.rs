@@ -4,7 +4,7 @@
 pub(super) mod live;
 pub(super) mod replay;
 
-use super::{CliContext, lists};
+use super::CliContext;
 use crate::{
     args::{AuditArgs, AuditCommand},
     output, result,
@@ -44,7 +44,7 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
     let genesis =
         ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?;
     write(folder, "genesis.bin", &genesis.genesis)?;
-    let accounts = lists::accounts(client).await?;
+    let accounts = client.list_accounts().await?;
     write(folder, "accounts.json", accounts_value(&accounts).to_string().as_bytes())?;
     let listed = ask!(
         client,

@@ -3,11 +3,12 @@
 pub(crate) mod dispute;
 pub(crate) mod receipt;
 
-use super::{CliContext, artifact, ids::IdKind};
+use super::{CliContext, artifact};
 use crate::{args::BlockCommand, output, result};
 use matrixai_client::{
     Client, Error, Result, ask,
     format::{count, short_id},
+    ids::IdKind,
     money::wire_mai,
 };
 use matrixai_proto::v1;

@@ -6,11 +6,12 @@ mod gpu;
 mod local;
 pub(crate) mod program;
 
-use super::{CliContext, admin, ids::IdKind, lists};
+use super::{CliContext, admin};
 use crate::{args::DrillCommand, output};
 use matrixai_client::{
     Error, Result, ask,
     format::short_id,
+    ids::IdKind,
     money::{parse_mai, wire_mai},
     sizes,
 };
@@ -58,7 +59,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: DrillCommand) -> Resul
             let campaign = v1::PublishCampaign { adaptive, reward, program, ..campaign };
             // With a threshold of one, the campaign is published directly and the command returns
             // its id. A higher threshold or a privately funded campaign needs a proposal.
-            if !paid && lists::policy(&context.client().await?).await?.admin_threshold <= 1 {
+            if !paid && context.client().await?.policy().await?.admin_threshold <= 1 {
                 return context.submit(Kind::PublishCampaign(campaign), "published campaign").await;
             }
             admin::propose(context, v1::admin_action::Kind::PublishCampaign(campaign)).await
@@ -117,7 +118,7 @@ pub(crate) fn campaign(
 }
 
 async fn status(context: &CliContext, units: u32) -> Result<()> {
-    let reply = lists::units(&context.client().await?, units).await?;
+    let reply = context.client().await?.drilling(units).await?;
     let value = json!({
         "beat": reply.beat,
         "beacon": hex::encode(&reply.beacon),

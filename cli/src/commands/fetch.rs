@@ -1,13 +1,14 @@
 //! Downloads the output files of an array job's tasks, for `job fetch` and automatically after
 //! `run`.
 
-use super::{CliContext, ids::IdKind};
+use super::CliContext;
 use crate::{args::FetchArgs, output};
 use indicatif::HumanBytes;
 use matrixai_client::{
     Client, Result,
     array::{BACKUP_DIR, FetchedOutputs},
     format::{count, entries, short_id},
+    ids::IdKind,
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};

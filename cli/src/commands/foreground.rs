@@ -13,7 +13,7 @@ use crate::{
     stdin::{self, Forwarder, Spool},
 };
 use matrixai_client::{
-    Client, Error, Result,
+    Client, Error, JobState, Result,
     array::{PreparedArray, has_outputs, succeeded, task_index},
     format::short_id,
 };
@@ -193,7 +193,9 @@ async fn first_failed(client: &Client, job: &v1::Job) -> Result<Option<v1::TaskR
 
 /// Returns the exit status that the program would have had locally: that of the first failed task.
 fn status_of(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> u8 {
-    let Some(task) = failed else { return if job.state == "completed" { 0 } else { FAILED } };
+    let Some(task) = failed else {
+        return if JobState::of(job) == JobState::Completed { 0 } else { FAILED };
+    };
     let code = u8::try_from(task.code).unwrap_or(FAILED);
     match task.end.as_str() {
         "exited" => code,
@@ -208,7 +210,9 @@ fn status_of(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> u8 {
 /// Describes a failure that the program's own output and exit status do not already explain.
 fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<String> {
     let tasks = job.array.as_ref().map_or(0, |array| array.tasks);
-    let Some(task) = failed else { return (job.state != "completed").then(|| describe_end(job)) };
+    let Some(task) = failed else {
+        return (JobState::of(job) != JobState::Completed).then(|| describe_end(job));
+    };
     let how = match task.end.as_str() {
         "exited" if tasks == 1 => return None,
         "exited" => format!("ended with status {}", task.code),

@@ -1,9 +1,7 @@
 //! Resolves the ids that users type, connecting to the cluster only if that is necessary.
 
-pub(crate) use matrixai_client::ids::{DIGITS_MIN, IdKind};
-
 use super::CliContext;
-use matrixai_client::{Result, convert};
+use matrixai_client::{Result, convert, ids::IdKind};
 
 impl CliContext {
     /// Resolves a full id, a prefix or a name. Anything but a full id is looked up in the cluster.

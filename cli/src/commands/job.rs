@@ -2,9 +2,7 @@
 //! receipts.
 
 use super::{
-    CliContext, array, artifact, cluster, fetch,
-    ids::IdKind,
-    listing, outputs, plan,
+    CliContext, array, artifact, cluster, fetch, listing, outputs, plan,
     progress::{describe_end, progress, watch_progress},
     retry, spot_check,
 };
@@ -20,6 +18,7 @@ use matrixai_client::{
     array::{is_array_job_file, read_job_file},
     ask,
     format::short_id,
+    ids::IdKind,
     model::{self, Evaluation},
     rpc::refusal,
     training::{
@@ -234,7 +233,7 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     if job.array.is_some() {
         return array::show(context, job);
     }
-    let is_ok = JobState::of(job).is_open() || job.state == "settled";
+    let is_ok = JobState::of(job).is_open() || JobState::of(job) == JobState::Settled;
     let verdict = if is_ok {
         Ok(())
     } else {

@@ -2,7 +2,7 @@
 
 use super::{CliContext, array, checkpoint::age};
 use crate::{output, result};
-use matrixai_client::{Client, JobState, Result, format::short_id, lists};
+use matrixai_client::{Client, JobState, Result, format::short_id};
 use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::Value;
@@ -14,7 +14,7 @@ const LISTED_MAX: u32 = 1_000;
 pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
     let client = context.client().await?;
     let owner = client.own_account(&context.signer()?).await?;
-    let mut jobs = lists::jobs(&client, owner, LISTED_MAX).await?;
+    let mut jobs = client.list_jobs(owner, LISTED_MAX).await?;
     jobs.retain(|job| all || !JobState::of(job).is_over());
     if jobs.is_empty() && !all {
         output::hint(
@@ -40,7 +40,7 @@ pub(crate) async fn list(
     // Search further back when filtering, because a waiting job may be older than many closed ones.
     let examined = if state.is_some() { LISTED_MAX.max(limit) } else { limit };
     let mut jobs =
-        lists::jobs(&client, if mine { owner.clone() } else { Vec::new() }, examined).await?;
+        client.list_jobs(if mine { owner.clone() } else { Vec::new() }, examined).await?;
     if state.is_some() && jobs.len() >= examined as usize {
         output::hint(&format!("only the newest {examined} jobs were searched"));
     }

@@ -1,8 +1,8 @@
 //! The `machine` subcommands, with which an owner manages machines remotely.
 
-use super::{CliContext, enrol, ids::IdKind, lists, market::list, revoke};
+use super::{CliContext, enrol, market::list, revoke};
 use crate::{args::MachineCommand, output};
-use matrixai_client::{Result, ask};
+use matrixai_client::{Result, ask, ids::IdKind};
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
 
@@ -76,7 +76,7 @@ async fn list_own(context: &CliContext) -> Result<()> {
     };
     let machines =
         ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
-    list::show(context, &machines, &lists::offers(&client, false).await?);
+    list::show(context, &machines, &client.list_offers(false).await?);
     if machines.is_empty() {
         output::hint(
             "This account has no machine. `matrixai market list` shows the machines that others \

@@ -6,11 +6,7 @@ pub(crate) mod display;
 mod explain_offer;
 pub(super) mod list;
 
-use super::{
-    CliContext,
-    ids::{self, IdKind},
-    lists, order, revoke,
-};
+use super::{CliContext, order, revoke};
 use crate::{
     args::{MarketCommand, OfferCommand},
     confirm, output,
@@ -19,6 +15,7 @@ use capabilities::Capabilities;
 use display::{offer_value, offers_table, optional_amount, quantiles, quantiles_row};
 use matrixai_client::{
     Error, Result, ask, duration, format,
+    ids::{self, IdKind},
     money::{mai, parse_mai},
     sizes,
 };
@@ -263,7 +260,7 @@ async fn offers(context: &CliContext, mine: bool, all: bool) -> Result<()> {
     let offers = if mine {
         own_offers(context, all).await?
     } else {
-        lists::offers(&context.client().await?, all).await?
+        context.client().await?.list_offers(all).await?
     };
     let values: Vec<Value> = offers.iter().map(offer_value).collect();
     output::show(context.format, &Value::Array(values), || offers_table(&offers));

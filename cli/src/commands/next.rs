@@ -1,6 +1,6 @@
 //! Suggests next steps in a few lines, for a user who runs `matrixai` without arguments.
 
-use super::{CliContext, array, lists};
+use super::{CliContext, array};
 use crate::output;
 use matrixai_client::{
     Client, ErrorKind, JobState, Result,
@@ -87,9 +87,7 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     {
         let reason = match &job.array {
             Some(_) => {
-                lists::explain_array(client, &v1::ExplainArrayRequest { job: job.id.clone() })
-                    .await?
-                    .reason
+                client.explain_array(&v1::ExplainArrayRequest { job: job.id.clone() }).await?.reason
             }
             None => job.reason.clone(),
         };
@@ -98,7 +96,7 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     let request = v1::ListMachinesRequest { owner: account.id.clone(), ..Default::default() };
     let machines =
         ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
-    let offers = lists::offers(client, false).await?;
+    let offers = client.list_offers(false).await?;
     let sellers: BTreeSet<_> =
         offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();
     let can_train = sellers.len() >= 2;

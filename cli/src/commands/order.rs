@@ -4,8 +4,6 @@ mod ending;
 
 use super::{
     CliContext,
-    ids::IdKind,
-    lists,
     market::capabilities::{self, Capabilities},
 };
 use crate::{
@@ -17,6 +15,7 @@ use matrixai_client::{
     array::{MARKET_PRICE, RENTERS},
     ask, duration,
     format::{count, short_id},
+    ids::IdKind,
     money::{parse_mai, units, wire_mai},
 };
 use matrixai_proto::{
@@ -177,7 +176,7 @@ async fn warn_about_unusable_machines(client: &Client, agreements: &[v1::Agreeme
     if agreements.is_empty() {
         return;
     }
-    let machines = lists::machines(client).await.unwrap_or_default();
+    let machines = client.list_machines().await.unwrap_or_default();
     for row in agreements {
         let found = machines.iter().find(|machine| machine.id == row.machine).map(Capabilities::of);
         let Some(capabilities) = found.filter(|capabilities| !capabilities.programs) else {
@@ -248,7 +247,7 @@ async fn change_agreement(
 }
 
 async fn own_orders(client: &Client, signer: &Signer) -> Result<v1::ListOrdersReply> {
-    lists::orders(client, client.own_account(signer).await?, true).await
+    client.list_orders(client.own_account(signer).await?, true).await
 }
 
 /// Returns how many machines an order rented, including replacements for lost ones, and their total
@@ -335,7 +334,7 @@ async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
         true => Vec::new(),
         false => client.own_account(&context.signer()?).await?,
     };
-    let reply = lists::orders(&client, account, all).await?;
+    let reply = client.list_orders(account, all).await?;
     let offline = offline_machines(&client, &reply.agreements).await?;
     let is_offline = |row: &v1::Agreement| is_active(row) && offline.contains(&row.machine);
     let agreement = |row: &v1::Agreement| {
@@ -384,7 +383,7 @@ async fn offline_machines(
     if !agreements.iter().any(is_active) {
         return Ok(BTreeSet::new());
     }
-    let machines = lists::machines(client).await?;
+    let machines = client.list_machines().await?;
     Ok(machines
         .into_iter()
         .filter(|machine| machine.status == "offline")

@@ -6,8 +6,6 @@
 
 use super::{
     CliContext,
-    ids::IdKind,
-    lists,
     output_printer::{OutputPrinter, OutputStream},
 };
 use crate::{
@@ -17,6 +15,7 @@ use crate::{
 use matrixai_client::{
     Client, JobState, Result,
     array::{OutputChunk, OutputEvent, StreamOptions, TaskStream, task_index},
+    ids::IdKind,
 };
 use matrixai_proto::v1::{self, OutputPart};
 use std::io::IsTerminal as _;
@@ -138,7 +137,7 @@ async fn show_running(
         None if !JobState::of(job).is_open() => return Ok(()),
         None => {
             let request = v1::ExplainArrayRequest { job: job.id.clone() };
-            let leases = lists::explain_array(client, &request).await?.leases;
+            let leases = client.explain_array(&request).await?.leases;
             let positions = leases
                 .iter()
                 .flat_map(|lease| lease.first..lease.first.saturating_add(lease.tasks));

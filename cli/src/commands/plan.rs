@@ -1,6 +1,6 @@
 //! `job explain` and `job plan`: where array jobs run or would run, and why one is waiting.
 
-use super::{CliContext, array, ids::IdKind, lists, order, progress::progress};
+use super::{CliContext, array, order, progress::progress};
 use crate::{inputs, output, result};
 use matrixai_client::{
     Client, JobState, Result,
@@ -9,6 +9,7 @@ use matrixai_client::{
         read_job_file,
     },
     format::short_id,
+    ids::IdKind,
     money::wire_mai,
     training::table::TableJob,
 };
@@ -23,14 +24,14 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
     let request = v1::ExplainArrayRequest { job: context.resolve_id(IdKind::Job, job).await? };
     let job = client.job(&request.job).await?;
     if job.array.is_none() {
-        if job.state == "waiting" {
+        if JobState::of(&job) == JobState::Waiting {
             // A training job's order has the same id as the job.
             return order::explain(context, &hex::encode(&job.id)).await;
         }
         output::show(context.format, &result::receipt(&job), || progress(&job));
         return Ok(());
     }
-    let reply = lists::explain_array(&client, &request).await?;
+    let reply = client.explain_array(&request).await?;
     if !JobState::of(&job).is_open() {
         array::print(context, &client.with_bundle_fields(job).await);
         failure_lines(&reply).iter().for_each(|line| output::note(line));
@@ -89,7 +90,7 @@ fn failures(reply: &v1::ExplainArrayReply) -> Value {
 
 /// Implements `job tasks --running JOB`, which lists the job's current leases.
 pub(super) async fn running(context: &CliContext, client: &Client, job: Vec<u8>) -> Result<()> {
-    let reply = lists::explain_array(client, &v1::ExplainArrayRequest { job }).await?;
+    let reply = client.explain_array(&v1::ExplainArrayRequest { job }).await?;
     let value = |lease: &v1::TaskLease| {
         json!({
             "machine": hex::encode(&lease.machine), "first": lease.first, "tasks": lease.tasks, "since_ms": lease.since_ms,

@@ -1,7 +1,7 @@
 //! The `power` subcommands: contributions of computing power, and a local calculation of effective
 //! power from earned credit.
 
-use super::{CliContext, ids::IdKind};
+use super::CliContext;
 use crate::{
     args::{PowerCommand, PowerPolicyArgs},
     output::{self, Format},
@@ -9,6 +9,7 @@ use crate::{
 use matrixai_client::{
     Error, Result, ask,
     format::{self, short_id},
+    ids::IdKind,
     text,
 };
 use matrixai_proto::v1;

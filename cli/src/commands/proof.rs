@@ -1,10 +1,11 @@
 //! The `proof` subcommands, which download, show and verify proofs of training.
 
-use super::{CliContext, ids::IdKind};
+use super::CliContext;
 use crate::{args::ProofCommand, output, proof, result, terminal::Terminal};
 use matrixai_client::{
     Error, Result,
     format::short_id,
+    ids::IdKind,
     proof::{ReplayDepth, TrustAnchor, Verification},
 };
 use std::path::Path;

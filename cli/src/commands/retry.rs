@@ -1,8 +1,8 @@
 //! `job retry`: resubmits the unsuccessful tasks of an array job as a new job.
 
-use super::{CliContext, array, ids::IdKind, lists, plan};
+use super::{CliContext, array, plan};
 use crate::output;
-use matrixai_client::Result;
+use matrixai_client::{Result, ids::IdKind};
 use matrixai_proto::v1;
 
 pub(crate) async fn run(
@@ -19,7 +19,7 @@ pub(crate) async fn run(
     }
     // Mention the machines on which the job failed, because the retry prefers others if there are
     // any.
-    let known = lists::explain_array(&client, &v1::ExplainArrayRequest { job: job.id }).await?;
+    let known = client.explain_array(&v1::ExplainArrayRequest { job: job.id }).await?;
     plan::failure_lines(&known).iter().for_each(|line| output::note(line));
     array::submit(context, vec![retry_job], wait, false).await
 }

@@ -1,8 +1,8 @@
 //! Revocation of a machine, for `machine revoke` and `offer revoke`.
 
-use super::{CliContext, ids::IdKind};
+use super::CliContext;
 use crate::{args::RevokeArgs, confirm};
-use matrixai_client::Result;
+use matrixai_client::{Result, ids::IdKind};
 use matrixai_proto::v1::{self, command::Kind};
 
 /// Revokes a machine permanently. On a terminal, the user first confirms the full id that a prefix

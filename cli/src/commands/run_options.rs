@@ -1,10 +1,11 @@
 //! Converts the options of `run` and `job run` into an array job.
 
-use super::{CliContext, ids::IdKind};
+use super::CliContext;
 use crate::args::RunArgs;
 use matrixai_client::{
     Error, Result,
     array::{ArraySpec, Entrypoint, PreparedArray, RentalSpec},
+    ids::IdKind,
 };
 use matrixai_proto::v1;
 use std::path::Path;

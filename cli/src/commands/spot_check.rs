@@ -1,7 +1,7 @@
 //! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the
 //! results.
 
-use super::{CliContext, lists, progress::watch_progress};
+use super::{CliContext, progress::watch_progress};
 use crate::output;
 use matrixai_client::{
     Client, Error, ErrorKind, JobState, Result, array::task_index, ask, format::short_id,
@@ -46,7 +46,7 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     if by_machine.is_empty() {
         return Err(Error::refused("none of the sampled tasks has a reported result"));
     }
-    let machines = lists::machines(&client).await?;
+    let machines = client.list_machines().await?;
     let mut arrays = Vec::new();
     for (machine, sampled) in &by_machine {
         let owner = machines

@@ -3,7 +3,7 @@
 
 mod screen;
 
-use super::{CliContext, lists};
+use super::CliContext;
 use crate::output::{self, Format};
 use matrixai_client::{Client, Error, JobState, Result, ask};
 use matrixai_proto::v1;
@@ -139,7 +139,7 @@ fn events(client: Client, applied: u64) -> mpsc::Receiver<v1::Event> {
 impl ClusterView {
     async fn refresh(&mut self, client: &Client) -> Result<()> {
         self.status = client.status().await?;
-        self.machines = lists::machines(client).await?;
+        self.machines = client.list_machines().await?;
         // Sort busy machines first, then by speed.
         let rank = |machine: &v1::Machine| match machine.status.as_str() {
             "rented" => 0,

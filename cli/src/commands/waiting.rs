@@ -3,7 +3,7 @@
 
 mod rental;
 
-use super::{CliContext, lists};
+use super::CliContext;
 use crate::output;
 use matrixai_client::{Client, Error, Result, format::short_id, money::wire_mai};
 use matrixai_proto::v1::{self, command::Kind};
@@ -151,9 +151,7 @@ fn describe_rental_limit(order: &v1::PlaceOrder, nearly: &str) -> String {
 /// Fetches the scheduler's explanation for a job. A failure gives an empty one, since the job
 /// proceeds regardless.
 async fn explain_job(client: &Client, job: &[u8]) -> v1::ExplainArrayReply {
-    lists::explain_array(client, &v1::ExplainArrayRequest { job: job.to_vec() })
-        .await
-        .unwrap_or_default()
+    client.explain_array(&v1::ExplainArrayRequest { job: job.to_vec() }).await.unwrap_or_default()
 }
 
 /// Runs `work` until it finishes or the user presses Ctrl-C. Ctrl-C exits this process and leaves

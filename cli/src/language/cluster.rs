@@ -6,7 +6,7 @@ use crate::{
     confirm, inputs, output, proof, result,
 };
 use matrixai_client::{
-    Client, Error, Result,
+    Client, Error, JobState, Result,
     format::short_id,
     money::mai,
     training::language::{LanguageFile, output_directory},
@@ -117,7 +117,7 @@ pub(crate) async fn save_results(
     job: &v1::Job,
     directory: &Path,
 ) -> Result<()> {
-    if job.state != "settled" {
+    if JobState::of(job) != JobState::Settled {
         let refusal =
             Error::refused(format!("there is no model, since {}", progress::describe_end(job)));
         return context.print_result(

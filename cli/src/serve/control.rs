@@ -4,7 +4,6 @@
 
 use crate::{
     args::WorkerCommand,
-    commands::lists,
     output::{self, Format},
 };
 use matrixai_client::{Error, Result, ask, format::short_id, money::wire_mai, rpc};
@@ -112,7 +111,7 @@ fn rental(data: &Path, ca: Option<&PathBuf>) -> Option<v1::Agreement> {
         let row = ask!(client, market_client::MarketClient.explain_machine, request.clone())
             .ok()?
             .machine?;
-        let running = lists::orders(&client, row.owner, false).await.ok()?.agreements;
+        let running = client.list_orders(row.owner, false).await.ok()?.agreements;
         running
             .into_iter()
             .find(|row| row.machine == machine && row.closed.is_empty() && !row.waits)

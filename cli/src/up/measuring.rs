@@ -2,7 +2,7 @@
 //! each go to three sampled machines.
 
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
-use crate::commands::{drill, lists};
+use crate::commands::drill;
 use matrixai_client::{Client, Error, Result, format::short_id, training::split_speed};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
@@ -98,7 +98,7 @@ pub(super) async fn hold_off_fixed_units(
     participants: &Participants,
     unit: UnitSize,
 ) -> Result<()> {
-    let campaigns = lists::units(client, 1).await?.campaigns;
+    let campaigns = client.drilling(1).await?.campaigns;
     if campaigns.iter().any(|campaign| campaign.interval_ms > 0 && campaign.drawn < campaign.units)
     {
         return Ok(());
@@ -112,7 +112,7 @@ pub(super) async fn keep_measuring(
     participants: &Participants,
     machines: &[String],
 ) -> Result<()> {
-    let campaigns = lists::units(client, 1).await?.campaigns;
+    let campaigns = client.drilling(1).await?.campaigns;
     if campaigns.iter().any(|of| of.interval_ms == BACKGROUND_INTERVAL_MS && of.drawn < of.units) {
         return Ok(());
     }
@@ -151,7 +151,7 @@ async fn publish(
 
 /// Whether all units of a campaign have their verdict.
 async fn is_decided(client: &Client, id: &[u8]) -> Result<bool> {
-    let reply = lists::units(client, UNITS_LISTED).await?;
+    let reply = client.drilling(UNITS_LISTED).await?;
     let is_open = |unit: &v1::Unit| {
         unit.campaign == id && matches!(&*unit.state, "open" | "revealing" | "checking")
     };
@@ -176,7 +176,7 @@ fn samples_missing(machines: &[v1::Machine], kernel: Kernel) -> Vec<u32> {
 }
 
 async fn fetch_machines(client: &Client, machines: &[String]) -> Result<Vec<v1::Machine>> {
-    let all = lists::machines(client).await?;
+    let all = client.list_machines().await?;
     Ok(all.into_iter().filter(|machine| machines.contains(&hex::encode(&machine.id))).collect())
 }
 

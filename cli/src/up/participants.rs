@@ -1,7 +1,7 @@
 //! The accounts of the demo, each with its own key: an operator, a buyer, and one trainer per
 //! worker.
 
-use crate::{commands::lists, keys};
+use crate::keys;
 use matrixai_client::{Client, Error, Result, convert, money};
 use matrixai_proto::{
     envelope::Signer,
@@ -69,7 +69,7 @@ impl Participants {
     /// Ends rentals that an earlier run on the same `--data` left on the trainers' machines,
     /// because the training job needs all of them.
     pub(super) async fn end_rentals(&self, client: &Client, machines: &[String]) -> Result<()> {
-        let known = lists::machines(client).await?;
+        let known = client.list_machines().await?;
         for ((_, trainer), id) in self.trainers.iter().zip(machines) {
             let rented = known
                 .iter()
@@ -91,7 +91,7 @@ impl Participants {
         limits: &[f64],
     ) -> Result<()> {
         let now_ms = client.ledger_ms().await?;
-        let open_offers = lists::offers(client, false).await?;
+        let open_offers = client.list_offers(false).await?;
         for (number, ((_, trainer), (machine, limit))) in
             self.trainers.iter().zip(machines.iter().zip(limits)).enumerate()
         {

@@ -32,7 +32,7 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
         }
     };
     require(
-        !JobState::of(job).is_open() && job.state == "settled",
+        !JobState::of(job).is_open() && JobState::of(job) == JobState::Settled,
         format!("the job is {} ({})", job.state, job.reason),
     );
     let proof = job.proof.clone().unwrap_or_default();

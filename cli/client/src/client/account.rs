@@ -7,6 +7,10 @@ use matrixai_protocol::ids::account_id;
 impl Client {
     /// Returns the account that a key signs for: the account that it opened, or the one whose key
     /// it replaced.
+    ///
+    /// # Errors
+    /// No error is returned at present. If the account cannot be read, its id is derived from the
+    /// key.
     pub async fn own_account(&self, signer: &Signer) -> Result<Vec<u8>> {
         let key = signer.public_key();
         let request = v1::GetAccountRequest { account: key.to_vec() };

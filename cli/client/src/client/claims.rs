@@ -70,14 +70,14 @@ impl Client {
     ///
     /// # Errors
     /// Fails like [`Self::seal`].
-    pub async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
+    pub(crate) async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
         let Some(signer) = &self.reader else { return Ok(None) };
         let payload = v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() }.encode_to_vec();
         self.seal(signer, envelope::READ, payload).await.map(Some)
     }
 
     /// Builds the error for a read that the cluster denied.
-    pub fn denial(&self, status: &Status) -> Error {
+    pub(crate) fn denial(&self, status: &Status) -> Error {
         let keyless =
             if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
         Error::refused(status.message()).with_hint(keyless).named("permission_denied")

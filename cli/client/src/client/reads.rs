@@ -64,7 +64,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails only if permission is denied, which retrying would not change.
-    pub async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
+    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
     where
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {

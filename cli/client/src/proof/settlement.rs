@@ -2,13 +2,14 @@
 //! payments, the machines' shares and the verifier assignments.
 
 use super::directory::unproven;
-use crate::{Result, format::short_id, money::wire_mai};
+use crate::{JobState, Result, format::short_id, money::wire_mai};
 use matrixai_proof::audit::Transcript;
 use matrixai_proto::v1;
 use matrixai_protocol::spec::E6;
 
 pub(super) fn is_accepted(job: &v1::Job) -> bool {
-    job.state == "settled" && job.proof.as_ref().is_some_and(|proof| proof.verdict == "accepted")
+    JobState::of(job) == JobState::Settled
+        && job.proof.as_ref().is_some_and(|proof| proof.verdict == "accepted")
 }
 
 /// Checks that the escrow balances, and returns the equation as text.

@@ -24,7 +24,7 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
         .await;
     let account = client.own_account(&signer).await?;
     if let Err(error) = drawn {
-        if error.message_with_hint().contains(DAILY_LIMIT_REFUSAL)
+        if error.name() == DAILY_LIMIT_REFUSAL
             && let Ok(limit_text) = describe_limit(&client, &account).await
         {
             return Err(error.with_detail(format!(": {limit_text}")));

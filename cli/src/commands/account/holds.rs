@@ -1,12 +1,10 @@
 //! Two-phase transfers: money is reserved for another account, which then collects or declines it.
 
 use super::selection::select_account;
-use crate::{
-    commands::{CliContext, ids::IdKind, lists},
-    output,
-};
+use crate::{commands::CliContext, output};
 use matrixai_client::{
     Result,
+    ids::IdKind,
     money::{parse_mai, wire_mai},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -51,7 +49,7 @@ pub(super) async fn void(context: &CliContext, hold: &str) -> Result<()> {
 
 pub(super) async fn list(context: &CliContext, account: Option<String>) -> Result<()> {
     let (client, account) = select_account(context, account).await?;
-    let holds = lists::holds(&client, account).await?;
+    let holds = client.list_holds(account).await?;
     let values: Vec<Value> = holds.iter().map(value).collect();
     output::show(context.format, &Value::Array(values), || {
         let rows: Vec<Vec<String>> = holds.iter().map(row).collect();

@@ -1,10 +1,7 @@
 //! Key rotation, key recovery, key backup, and the choice of the account that receives earnings.
 
-use crate::{
-    commands::{CliContext, ids::IdKind},
-    confirm, keys, output,
-};
-use matrixai_client::{Client, Error, Result, ask, convert};
+use crate::{commands::CliContext, confirm, keys, output};
+use matrixai_client::{Client, Error, Result, ask, convert, ids::IdKind};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},

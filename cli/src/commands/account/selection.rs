@@ -1,7 +1,7 @@
 //! Determines which account a subcommand applies to.
 
-use crate::commands::{CliContext, ids::IdKind};
-use matrixai_client::{Client, Result};
+use crate::commands::CliContext;
+use matrixai_client::{Client, Result, ids::IdKind};
 
 /// Connects and returns the named account, or by default the account of the key file.
 pub(super) async fn select_account(

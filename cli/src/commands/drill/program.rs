@@ -97,9 +97,7 @@ pub(super) async fn store(
     let measured = MeasuredProgram::read(file, threads(0))?;
     let unit = measured.unit(rows)?;
     let (client, signer) = (&context.client().await?, &context.signer()?);
-    let hash = transfer::Uploader { client, signer, readers: transfer::Readers::Everybody }
-        .put(&measured.bytes)
-        .await?;
+    let hash = client.upload(signer, &measured.bytes, transfer::Readers::Everybody).await?;
     Ok((unit.params().to_vec(), hash.to_vec()))
 }
 

@@ -2,7 +2,7 @@
 
 use super::display::{offer_value, offers_table};
 use crate::{
-    commands::{CliContext, lists, order},
+    commands::{CliContext, order},
     output,
 };
 use matrixai_client::{Result, ask, format::short_id, money::wire_mai};
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 /// Prints the available offers and the waiting orders, best first.
 pub(super) async fn book(context: &CliContext, limit: usize) -> Result<()> {
     let client = context.client().await?;
-    let mut offers = lists::offers(&client, false).await?;
-    let mut orders = lists::orders(&client, Vec::new(), false).await?.orders;
+    let mut offers = client.list_offers(false).await?;
+    let mut orders = client.list_orders(Vec::new(), false).await?.orders;
     let (offered, wanted) = (offers.len(), orders.len());
     offers.truncate(limit);
     orders.truncate(limit);

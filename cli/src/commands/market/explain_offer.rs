@@ -1,11 +1,8 @@
 //! `offer explain`: how an offer compares with waiting orders and competing offers.
 
 use super::display::{optional_amount, quantiles, quantiles_row};
-use crate::{
-    commands::{CliContext, ids::IdKind},
-    output,
-};
-use matrixai_client::{Result, ask, format::short_id, money::wire_mai};
+use crate::{commands::CliContext, output};
+use matrixai_client::{Result, ask, format::short_id, ids::IdKind, money::wire_mai};
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use serde_json::json;

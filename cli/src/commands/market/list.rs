@@ -4,11 +4,7 @@ use super::{
     capabilities::Capabilities,
     display::{optional_amount, reliability_text, rent_text, terms_text},
 };
-use crate::{
-    args::ListArgs,
-    commands::{CliContext, lists},
-    output,
-};
+use crate::{args::ListArgs, commands::CliContext, output};
 use matrixai_client::{
     Result, ask,
     format::{self, count, short_id},
@@ -138,7 +134,7 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
 /// offered.
 pub(super) async fn all(context: &CliContext) -> Result<()> {
     let client = context.client().await?;
-    show(context, &lists::machines(&client).await?, &lists::offers(&client, false).await?);
+    show(context, &client.list_machines().await?, &client.list_offers(false).await?);
     Ok(())
 }
 

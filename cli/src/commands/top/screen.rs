@@ -220,10 +220,10 @@ fn job_cells(job: &v1::Job) -> Vec<String> {
 }
 
 fn job_colour(job: &v1::Job) -> Color {
-    match job.state.as_str() {
-        "failed" | "rejected" | "expired" => Color::Red,
-        "settled" | "completed" | "cancelled" => Color::DarkGray,
-        "waiting" => Color::Yellow,
+    match JobState::of(job) {
+        JobState::Failed | JobState::Rejected | JobState::Expired => Color::Red,
+        JobState::Settled | JobState::Completed | JobState::Cancelled => Color::DarkGray,
+        JobState::Waiting => Color::Yellow,
         _ => Color::Green,
     }
 }

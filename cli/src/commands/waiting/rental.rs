@@ -1,7 +1,6 @@
 //! The state of the machines rented for a job. It supplements the scheduler's reason for a wait,
 //! which knows nothing of budgets or of normal startup delays.
 
-use crate::commands::lists;
 use matrixai_client::{Client, money::units};
 use matrixai_proto::v1;
 
@@ -34,7 +33,7 @@ impl RentalPhase {
     pub(super) async fn of(client: &Client, job: &[u8]) -> Self {
         let read = async {
             let owner = client.job(job).await?.owner;
-            let book = lists::orders(client, owner, true).await?;
+            let book = client.list_orders(owner, true).await?;
             Ok::<_, matrixai_client::Error>(Self::classify(job, &book, client.ledger_ms().await?))
         };
         read.await.unwrap_or(Self::Other)

@@ -1,0 +1,113 @@
+//! Lists of the cluster's objects. These reads need no key.
+
+use crate::{Client, Result, ask};
+use matrixai_proto::v1;
+
+impl Client {
+    /// Fetches up to `limit` of an account's jobs, newest first, or those of all accounts if
+    /// `owner` is empty.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_jobs(&self, owner: Vec<u8>, limit: u32) -> Result<Vec<v1::Job>> {
+        let request = v1::ListJobsRequest { owner, limit, ..Default::default() };
+        Ok(ask!(self, jobs_client::JobsClient.list_jobs, request)?.jobs)
+    }
+
+    /// Fetches the cluster's policy, with its administrators and open proposals.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn policy(&self) -> Result<v1::GetPolicyReply> {
+        ask!(self, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})
+    }
+
+    /// Fetches all machines of the cluster.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_machines(&self) -> Result<Vec<v1::Machine>> {
+        let request = v1::ListMachinesRequest::default();
+        Ok(ask!(self, market_client::MarketClient.list_machines, request.clone())?.machines)
+    }
+
+    /// Fetches the cluster's open offers, or with `all` also the closed ones.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_offers(&self, all: bool) -> Result<Vec<v1::Offer>> {
+        let request = v1::ListOffersRequest { all, owner: Vec::new() };
+        Ok(ask!(self, market_client::MarketClient.list_offers, request.clone())?.offers)
+    }
+
+    /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is
+    /// empty.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_orders(&self, account: Vec<u8>, all: bool) -> Result<v1::ListOrdersReply> {
+        let request = v1::ListOrdersRequest { account, all };
+        ask!(self, market_client::MarketClient.list_orders, request.clone())
+    }
+
+    /// Fetches all open holds placed by or for an account, page by page.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_holds(&self, account: Vec<u8>) -> Result<Vec<v1::Hold>> {
+        const PAGE: u32 = 1_000;
+        let mut holds: Vec<v1::Hold> = Vec::new();
+        loop {
+            let after = holds.last().map(|hold| hold.id.clone()).unwrap_or_default();
+            let request = v1::ListHoldsRequest { account: account.clone(), after, limit: PAGE };
+            let page =
+                ask!(self, accounts_client::AccountsClient.list_holds, request.clone())?.holds;
+            let last = (page.len() as u32) < PAGE;
+            holds.extend(page);
+            if last {
+                return Ok(holds);
+            }
+        }
+    }
+
+    /// Fetches all accounts of the cluster, page by page.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_accounts(&self) -> Result<v1::ListAccountsReply> {
+        const PAGE: u32 = 1_000;
+        let mut merged = v1::ListAccountsReply::default();
+        loop {
+            let after =
+                merged.accounts.last().map(|account| account.id.clone()).unwrap_or_default();
+            let request = v1::ListAccountsRequest { after, limit: PAGE };
+            let page = ask!(self, accounts_client::AccountsClient.list_accounts, request.clone())?;
+            let last = (page.accounts.len() as u32) < PAGE;
+            merged.accounts.extend(page.accounts);
+            (merged.minted, merged.burned, merged.index, merged.now_ms) =
+                (page.minted, page.burned, page.index, page.now_ms);
+            if last {
+                return Ok(merged);
+            }
+        }
+    }
+
+    /// Fetches the beacon, the campaigns, and the newest `units` work units.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn drilling(&self, units: u32) -> Result<v1::GetDrillingReply> {
+        ask!(self, drilling_client::DrillingClient.get_drilling, v1::GetDrillingRequest { units })
+    }
+
+    /// Fetches where an array job runs, which machines could run it, and why it is waiting.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn explain_array(
+        &self,
+        request: &v1::ExplainArrayRequest,
+    ) -> Result<v1::ExplainArrayReply> {
+        ask!(self, jobs_client::JobsClient.explain_array, request.clone())
+    }
+}
