@@ -35,7 +35,6 @@ pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use train::{GenerateArgs, TrainArgs, TrainOptions};
-pub(crate) use train_market::MarketOptions;
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};

@@ -23,7 +23,11 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
     let predictions = model.predict(&args.table, &options, args.probabilities, &reader)?;
     if args.to.is_none() && format == Format::Json {
         let warnings = report(&predictions.warnings);
-        let mut value = json!({ "label": model.label(), "predictions": predictions.values, "warnings": warnings });
+        let mut value = json!({
+            "label": model.label(),
+            "predictions": predictions.values,
+            "warnings": warnings,
+        });
         if args.probabilities {
             value["classes"] = json!(model.classes());
             value["probabilities"] = json!(predictions.probabilities);

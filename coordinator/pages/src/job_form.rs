@@ -44,7 +44,7 @@ impl JobFormKind {
     ///
     /// # Errors
     /// Fails if a form field is missing or invalid.
-    fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
+    pub(crate) fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
         if !self.trains() {
             return self.array_request(form, PathBuf::new()).map(array_form::arguments);
         }
