@@ -59,7 +59,10 @@ impl TableJob {
     /// cannot be planned.
     pub fn plan(&self, market: Option<&MarketSnapshot>) -> Result<TablePlan> {
         let table = self.table.as_ref().ok_or_else(|| {
-            Error::usage("only array jobs and training on tables can be planned").with_hint(": `market list` shows what this job could rent, and after submission `job explain` shows why it waits")
+            Error::usage("only array jobs and training on tables can be planned").with_hint(
+                ": `market list` shows what this job could rent, and after submission \
+                 `job explain` shows why it waits",
+            )
         })?;
         let (spec, order) = (convert::spec(&self.spec)?, &self.order);
         let refusal = market::check_terms(&self.name, order)
