@@ -42,7 +42,10 @@ def comments() -> Iterator[Item]:
 
 def errors() -> Iterator[Item]:
     for match, source in rust_matches(ERROR):
-        yield re.sub(r"\\\n\s*", "", match[1]), source
+        text = re.sub(r"\\\n\s*", "", match[1])
+        # A template without words of its own only passes another message on.
+        if re.search("[A-Za-z]", re.sub(r"\{[^}]*\}", "", text)):
+            yield text, source
 
 
 def help_lines() -> Iterator[Item]:

@@ -258,7 +258,7 @@ impl Population {
         self.envelope_of(self.keys[from], commands)
     }
 
-    /// Builds an envelope from an arbitrary key, using the next command ID.
+    /// Builds an envelope with the given public key, the next command id and a dummy signature.
     pub fn envelope_of(&mut self, key: [u8; 32], commands: Vec<v1::Command>) -> Vec<u8> {
         self.command_id += 1;
         v1::Envelope {

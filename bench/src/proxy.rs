@@ -194,7 +194,7 @@ mod tests {
         let mut bytes = [0; 4];
         tokio::time::timeout(Duration::from_millis(100), stream.read_exact(&mut bytes))
             .await
-            .is_ok()
+            .is_ok_and(|read| read.is_ok())
     }
 
     #[tokio::test]

@@ -278,7 +278,12 @@ pub(crate) struct CoordinatorArgs {
     /// Fetch the current member list from these coordinators at startup (comma-separated
     /// host:port). Use this when all members that this coordinator knows were replaced while it was
     /// offline, so that it rejects the current ones.
-    #[arg(long = "members-from", visible_alias = "introduce", value_delimiter = ',')]
+    #[arg(
+        long = "members-from",
+        visible_alias = "introduce",
+        value_name = "ADDRESSES",
+        value_delimiter = ','
+    )]
     pub(crate) introduce: Vec<String>,
     /// TLS certificate of this coordinator (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_key")]
@@ -335,7 +340,7 @@ pub(crate) struct WorkerArgs {
     /// default. For programs, see --cores.
     #[arg(long)]
     pub(crate) cpu_limit: Option<f64>,
-    /// Fraction of each GPU's time that drilling may use, above 0 and at most 1, e.g. 0.5.
+    /// Fraction of each GPU's time that drilling (benchmarks) may use, from 0.01 to 1, e.g. 0.5.
     #[arg(long)]
     pub(crate) gpu_limit: Option<f64>,
     /// Total CPU cores that the tasks of array jobs may use; all by default.
@@ -348,7 +353,7 @@ pub(crate) struct WorkerArgs {
     #[arg(long, value_name = "NAME=AMOUNT")]
     pub(crate) resources: Option<String>,
     /// Host name or address at which other machines of a gang job reach this one; by default the
-    /// address that the coordinators see.
+    /// local address of the worker's connection to the coordinators.
     #[arg(long)]
     pub(crate) host: Option<String>,
     /// Accounts that may run programs outside containers: none (the default), owner, or renters

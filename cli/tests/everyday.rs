@@ -112,7 +112,7 @@ fn ctrl_c_leaves_the_job_running(cluster: &Cluster) {
     let mut notes = BufReader::new(waiting.stderr.take().unwrap());
     let mut reason = String::new();
     notes.read_line(&mut reason).unwrap();
-    assert!(reason.contains("waits: None of 1 machines has what a task needs"), "{reason}");
+    assert!(reason.contains("waits: No machine has what a task needs"), "{reason}");
     let reported = Command::new("kill").args(["-INT", &waiting.id().to_string()]).status().unwrap();
     assert!(reported.success());
     let mut rest = String::new();

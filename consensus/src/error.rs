@@ -66,7 +66,7 @@ pub enum Error {
         index: u64,
     },
     /// raft-rs refused a call.
-    #[error("raft: {0}")]
+    #[error("the Raft library reported an error: {0}")]
     Raft(#[from] raft::Error),
     /// The node has stopped after an earlier failure.
     #[error("the node stopped after an earlier failure")]

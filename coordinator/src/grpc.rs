@@ -72,10 +72,10 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GrpcError {
     /// The reflection descriptors failed to load, which indicates a build error.
-    #[error("gRPC reflection: {0}")]
+    #[error("cannot set up gRPC reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
     /// The server stopped with an error.
-    #[error("gRPC server: {0}")]
+    #[error("the gRPC server failed: {0}")]
     Serve(#[from] tonic::transport::Error),
 }
 

@@ -69,10 +69,10 @@ pub enum Error {
         error: io::Error,
     },
     /// The certificates cannot be used.
-    #[error("TLS: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Tls(#[from] TlsError),
     /// The artifact store cannot be used.
-    #[error("artifacts: {0}")]
+    #[error("cannot open the artifact store: {0}")]
     Artifacts(String),
     /// Logging or tracing cannot be set up.
     #[error(transparent)]

@@ -78,7 +78,7 @@ pub enum GpuError {
     #[error(transparent)]
     Stopped(#[from] Stopped),
     /// No working GPU has passed the known-answer tests for this kernel.
-    #[error("no GPU here computes {0}")]
+    #[error("no GPU of this machine supports the kernel {0}")]
     None(Kernel),
     /// The CUDA driver returned an error.
     #[error("the CUDA driver reports: {0}")]

@@ -28,7 +28,7 @@ pub enum BadMessage {
         wanted: usize,
     },
     /// A resource appears twice in one list.
-    #[error("a resource is named twice")]
+    #[error("the job lists the same resource twice")]
     Twice,
     /// A field does not contain one of its allowed values.
     #[error("{0} is missing or is not one of the values listed in language.proto")]

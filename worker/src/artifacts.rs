@@ -50,7 +50,7 @@ pub(crate) enum ArtifactError {
     TooLarge { artifact: String, found: u64, limit: u64 },
     #[error(transparent)]
     Disk(#[from] IdentityError),
-    #[error("sign a request: {0}")]
+    #[error("cannot sign a request: {0}")]
     Signature(#[from] SignatureError),
 }
 

@@ -39,9 +39,9 @@ pub enum BadAssignment {
     Message(#[from] BadMessage),
     #[error(transparent)]
     Workload(#[from] WorkloadError),
-    #[error("the training's {0}")]
+    #[error("the training job is invalid: {0}")]
     Spec(#[from] SpecError),
-    #[error("the array's {0}")]
+    #[error("the array job is invalid: {0}")]
     Array(#[from] ArrayError),
     #[error("{0} is out of the job's range")]
     Range(&'static str),

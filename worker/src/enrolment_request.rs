@@ -66,7 +66,7 @@ async fn request_enrolment(
                     .to_owned()
             }
             Ok(Err(status)) => format!("{}: {}", status.code(), status.message()),
-            Err(_) => format!("no answer for {} ms", call_timeout.as_millis()),
+            Err(_) => format!("the coordinator did not answer for {} ms", call_timeout.as_millis()),
         };
         if reason != last_reason && !reason.is_empty() {
             tracing::warn!(

@@ -86,7 +86,7 @@ pub enum IdentityError {
         theirs: String,
     },
     /// The machine key could not be generated or is invalid.
-    #[error("create a machine key: {0}")]
+    #[error("cannot create a machine key: {0}")]
     Key(#[from] SignatureError),
 }
 

@@ -40,7 +40,7 @@ const KEY_BYTES_MAX: usize = 512;
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// A database operation failed.
-    #[error("{operation} the journal: {source}")]
+    #[error("cannot {operation} the journal: {source}")]
     Sled {
         /// The operation that failed, as a verb phrase.
         operation: &'static str,

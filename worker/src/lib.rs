@@ -111,7 +111,7 @@ pub enum Error {
     #[error(transparent)]
     Address(#[from] matrixai_transport::AddressError),
     /// The CA certificate could not be loaded.
-    #[error("TLS: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Tls(#[from] matrixai_transport::TlsError),
     /// The address or certificate of the metrics endpoint is unusable.
     #[error(transparent)]

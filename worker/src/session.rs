@@ -50,7 +50,7 @@ const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 pub(crate) enum SessionError {
     #[error("failed to connect: {0}")]
     Dial(#[from] tonic::transport::Error),
-    #[error("no answer for {} ms", .0.as_millis())]
+    #[error("the coordinator did not answer for {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("{}: {}", .0.code(), .0.message())]
     Status(#[from] Status),
@@ -66,7 +66,7 @@ pub(crate) enum SessionError {
     Closed,
     #[error("the coordinator is not reading this worker's messages")]
     Stuck,
-    #[error("sign a hello: {0}")]
+    #[error("cannot sign the session's first message: {0}")]
     Signature(#[from] SignatureError),
     #[error(transparent)]
     Enrolment(#[from] IdentityError),

@@ -29,7 +29,7 @@ pub(crate) enum SubmitError {
     Refused { name: String, detail: String },
     #[error("no leading coordinator could be reached: {0}")]
     Unanswered(Status),
-    #[error("sign a command: {0}")]
+    #[error("cannot sign a command: {0}")]
     Signature(#[from] SignatureError),
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn submit(
         Batch { commands: vec![Command { kind: Some(command) }], linked: false }.encode_to_vec();
     // Reuse one envelope for every attempt, so that the command is applied only once.
     let envelope = sealer.commands(random()?, batch);
-    let mut last = Status::unavailable("no coordinator is known");
+    let mut last = Status::unavailable("no coordinator address is known");
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     for _ in 0..ROUNDS_MAX {
         for coordinator in coordinators.preferred_first() {

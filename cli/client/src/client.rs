@@ -319,7 +319,13 @@ impl Client {
                     last = status.message().to_owned();
                 }
                 Err(_) => {
-                    (last, sent) = (format!("no answer in {} s", CALL_TIMEOUT.as_secs()), true)
+                    (last, sent) = (
+                        format!(
+                            "the coordinator did not answer within {} s",
+                            CALL_TIMEOUT.as_secs()
+                        ),
+                        true,
+                    )
                 }
             }
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -116,7 +116,7 @@ pub(crate) struct LimitsArgs {
     /// Maximum burst of commands; required with --rate.
     #[arg(long, default_value_t = 0)]
     pub(crate) burst: u32,
-    /// Maximum number of open offers and jobs; 0 means no limit.
+    /// Maximum number of open offers, orders and jobs; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub(crate) open_max: u32,
     /// Maximum total size of the artifacts that each coordinator accepts from the account, e.g.

@@ -60,7 +60,7 @@ pub(crate) struct AuditBlockArgs {
     /// Block file written by `block show --out`.
     pub(crate) file: PathBuf,
     /// Read the log from a directory written by `audit export` instead of from the cluster.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) export: Option<PathBuf>,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct AuditorArgs {
     #[arg(long, value_name = "SNAPSHOT")]
     pub(crate) from: Option<PathBuf>,
     /// Directory to write proofs of misbehaviour to.
-    #[arg(long, value_name = "FOLDER", default_value = ".")]
+    #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) out: PathBuf,
     /// Exit after catching up with the log.
     #[arg(long)]

@@ -156,7 +156,7 @@ pub(crate) struct EconomyArgs {
     /// epoch is eight beacon rounds.
     #[arg(long, requires = "halving_epochs")]
     pub(crate) emission: Option<String>,
-    /// Number of epochs after which the emission halves.
+    /// Number of epochs after which the emission halves; required with `--emission`.
     #[arg(long, default_value_t = 0)]
     pub(crate) halving_epochs: u64,
     /// Share of the emission for the subsidy budget, in basis points.

@@ -14,12 +14,12 @@ use matrixai_worker::config::parse_resources;
 use std::path::PathBuf;
 
 /// The first of the help headings that group the options of `run`.
-const TASK_HEADING: &str = "What runs";
+const TASK_HEADING: &str = "Program and tasks";
 const CONTAINER_HEADING: &str = "Image and packages";
-const PLACEMENT_HEADING: &str = "Where";
-const RENTAL_HEADING: &str = "Money";
+const PLACEMENT_HEADING: &str = "Resources and placement";
+const RENTAL_HEADING: &str = "Renting machines";
 const FILES_HEADING: &str = "Files";
-const SCHEDULING_HEADING: &str = "When";
+const SCHEDULING_HEADING: &str = "Scheduling and time limits";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -203,7 +203,7 @@ pub(crate) struct RunArgs {
     pub(crate) image: Option<String>,
     /// Choose whether machines pull the image's layers from its registry or receive a copy with the
     /// job. By default, only public Docker Hub images are pulled.
-    #[arg(long, value_name = "HOW", value_parser = layers_parser(), requires = "image", help_heading = CONTAINER_HEADING)]
+    #[arg(long, value_name = "MODE", value_parser = layers_parser(), requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) layers: Option<Layers>,
     /// Platform of the image: linux/amd64 (the default) or linux/arm64.
     #[arg(long, requires = "image", help_heading = CONTAINER_HEADING)]
@@ -316,7 +316,7 @@ pub(crate) struct RunArgs {
     /// Checkpoint directory inside each task's working directory, whose files are uploaded while
     /// the task runs. If the task restarts, on any machine, the files are restored to
     /// $MATRIXAI_CHECKPOINT.
-    #[arg(long, value_name = "FOLDER", requires = "program", help_heading = FILES_HEADING)]
+    #[arg(long, value_name = "DIR", requires = "program", help_heading = FILES_HEADING)]
     pub(crate) checkpoint: Option<String>,
     /// Start after this job has completed, and place the output files of all its tasks in each
     /// task's working directory; may be repeated.
@@ -433,7 +433,7 @@ pub(crate) struct OutputArgs {
 pub(crate) struct FetchArgs {
     pub(crate) job: String,
     /// Destination directory; by default the current directory. Existing files are overwritten.
-    #[arg(short = 'o', long, value_name = "FOLDER")]
+    #[arg(short = 'o', long, value_name = "DIR")]
     pub(crate) to: Option<PathBuf>,
     /// Download only the files of the task with this index.
     #[arg(long)]

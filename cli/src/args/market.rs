@@ -230,7 +230,7 @@ pub(crate) struct OrderArgs {
     pub(crate) machines: u32,
     /// Start as soon as this many machines are available, and add the others as they appear. With
     /// 0, the order is filled completely or not at all.
-    #[arg(long = "min-machines", visible_alias = "least", default_value_t = 0)]
+    #[arg(long = "min-machines", visible_alias = "least", value_name = "N", default_value_t = 0)]
     pub(crate) least: u32,
     /// Maximum price per machine, in MAI per hour, or "market" for the current price at which
     /// enough machines are available. An existing offer is taken at its asking price; an offer that
@@ -277,6 +277,6 @@ pub(crate) struct OrderArgs {
     pub(crate) any_programs: bool,
     /// Choose the machines with the highest value of this expression instead of the cheapest, e.g.
     /// 'speed.fgemm / price'. --total must cover all machines at --price.
-    #[arg(long, value_name = "NUMBER", default_value = "")]
+    #[arg(long, value_name = "EXPRESSION", default_value = "", hide_default_value = true)]
     pub(crate) prefer: String,
 }

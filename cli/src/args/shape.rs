@@ -64,9 +64,9 @@ const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
     ("offer", "Offer id, or a unique prefix of it"),
     ("order", "Order id, or a unique prefix of it"),
     ("agreement", "Agreement id, or a unique prefix of it"),
-    ("unit", "Work unit id, or a unique prefix of it"),
-    ("units", "Number of work units"),
-    ("redundancy", "Number of machines that compute each work unit"),
+    ("unit", "Id of the benchmark work unit, or a unique prefix of it"),
+    ("units", "Number of benchmark work units to publish or to list"),
+    ("redundancy", "Number of machines that compute each benchmark work unit"),
     ("device", "Implementation that computes the digest"),
 ];
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 const DATA: &str = "Data";
 const MODEL: &str = "Model";
-const SCRATCH: &str = "Without a base model";
+const SCRATCH: &str = "Training from scratch";
 const OPTIMISER: &str = "Steps and optimiser (AdamW)";
 
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub(crate) struct TrainArgs {
     pub(crate) here: bool,
     /// Output directory; by default the data file's name followed by -model. An existing directory
     /// is replaced only if it holds an earlier language model.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     /// Number of threads for --here; by default one per CPU core. The result does not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024))]
@@ -63,7 +63,7 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) sequence: Option<u32>,
     /// Fraction of the examples used as the validation set [default: 0.05].
-    #[arg(long = "validation-fraction", visible_alias = "held-back", value_name = "SHARE", help_heading = DATA)]
+    #[arg(long = "validation-fraction", visible_alias = "held-back", value_name = "FRACTION", help_heading = DATA)]
     pub(crate) held_back: Option<f64>,
     /// Random seed for the initial weights, the validation split and the order of examples.
     #[arg(long, value_name = "N", help_heading = DATA)]
@@ -71,7 +71,7 @@ pub(crate) struct TrainOptions {
 
     /// Base model to fine-tune: a directory or a Hugging Face model name. Without it, a small model
     /// is trained from scratch.
-    #[arg(long, value_name = "FOLDER_OR_NAME", help_heading = MODEL)]
+    #[arg(long, value_name = "DIR_OR_NAME", help_heading = MODEL)]
     pub(crate) model: Option<String>,
     /// Branch, tag or commit of the Hugging Face model [default: main].
     #[arg(long, help_heading = MODEL)]
@@ -90,7 +90,7 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = MODEL)]
     pub(crate) targets: Option<Vec<String>>,
     /// Continue from a LoRA adapter saved by PEFT or by `train`.
-    #[arg(long, value_name = "FOLDER", help_heading = MODEL)]
+    #[arg(long, value_name = "DIR", help_heading = MODEL)]
     pub(crate) adapter: Option<PathBuf>,
     /// Save the full model with the adapters merged into its weights. With --adapter and no data,
     /// merge that adapter without training.
@@ -157,7 +157,7 @@ pub(crate) struct TrainOptions {
 #[derive(Debug, Args)]
 pub(crate) struct GenerateArgs {
     /// Directory of a model or a LoRA adapter, or a Hugging Face model name.
-    #[arg(value_name = "FOLDER_OR_NAME")]
+    #[arg(value_name = "DIR_OR_NAME")]
     pub(crate) model: String,
     /// Prompt text; `-` reads standard input. A model with a chat template answers it, and any
     /// other model continues it. Without a prompt or piped input, the model generates text from
@@ -180,7 +180,7 @@ pub(crate) struct GenerateArgs {
     pub(crate) temperature: f64,
     /// Nucleus sampling: sample only from the most likely tokens whose probabilities add up to this
     /// fraction.
-    #[arg(long, value_name = "SHARE", default_value_t = 0.9)]
+    #[arg(long, value_name = "FRACTION", default_value_t = 0.9)]
     pub(crate) top_p: f64,
     /// Random seed, for reproducible output; by default different on every run.
     #[arg(long, value_name = "N")]

@@ -4,7 +4,7 @@ use clap::Args;
 use matrixai_client::{duration, training::RentalOptions};
 
 #[derive(Debug, Clone, Default, Args)]
-#[command(next_help_heading = "On a cluster")]
+#[command(next_help_heading = "Machines and cost")]
 #[group(id = "market", multiple = true, conflicts_with = "here")]
 pub(crate) struct MarketOptions {
     /// Number of machines that train together; by default up to three of similar speed.
@@ -37,7 +37,7 @@ pub(crate) struct MarketOptions {
     #[arg(long, value_name = "RATE")]
     pub(crate) outer_rate: Option<f64>,
     /// Momentum of the outer optimiser, e.g. 0.9.
-    #[arg(long, value_name = "SHARE")]
+    #[arg(long, value_name = "FRACTION")]
     pub(crate) outer_momentum: Option<f64>,
     /// Name of the job, visible to everyone; by default the name of the data file.
     #[arg(long, value_name = "NAME")]

@@ -79,7 +79,7 @@ async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<LogFollower
     let found = *auditor.state().cluster_id();
     if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != found) {
         return Err(Error::refused(format!(
-            "this is cluster {}, not {}",
+            "the coordinators belong to cluster {}, not to the expected cluster {}",
             hex::encode(found),
             hex::encode(wanted)
         )));

@@ -85,7 +85,11 @@ fn memwalk_params_for(kernel: &str, fills: &str) -> Result<Vec<u32>> {
             "only memwalk fills memory, so --fills applies to no other kernel".to_owned(),
         ));
     }
-    let bytes = sizes::bytes(fills).map_err(|reason| Error::usage(format!("--fills: {reason}")))?;
+    let bytes = sizes::bytes(fills).map_err(|reason| {
+        Error::usage(format!(
+            "--fills needs an amount of memory for the benchmark to fill: {reason}"
+        ))
+    })?;
     let workload = Workload::filling(bytes);
     let workload = workload
         .ok_or_else(|| Error::usage(format!("--fills {fills}: memwalk cannot fill that amount")))?;

@@ -22,7 +22,7 @@ pub(super) async fn run(
     let (client, signer) = (context.client().await?, context.signer()?);
     let owner = client.own_account(&signer).await?;
     let invitation = hex::decode(invitation)
-        .map_err(|error| Error::usage(format!("the invitation: {error}")))?;
+        .map_err(|error| Error::usage(format!("the invitation is invalid: {error}")))?;
     let request = v1::ListKnocksRequest { owner, invitation };
     let (started, prefix) = (Instant::now(), machine.unwrap_or_default().to_ascii_lowercase());
     let mut waiting = loop {

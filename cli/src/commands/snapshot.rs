@@ -66,9 +66,9 @@ impl Backup {
     /// Creates an empty, uniquely named temporary file beside the destination.
     fn begin(destination: &Path, force: bool) -> Result<Self> {
         check_destination(destination, force)?;
-        let name = destination
-            .file_name()
-            .ok_or_else(|| Error::usage(format!("{} names no file", destination.display())))?;
+        let name = destination.file_name().ok_or_else(|| {
+            Error::usage(format!("{} is not a valid file name", destination.display()))
+        })?;
         let suffix = envelope::random::<8>()
             .map_err(|error| Error::local("generate a random file name", error))?;
         let unfinished = destination.with_file_name(format!(

@@ -124,8 +124,9 @@ impl<'a> Forwarder<'a> {
         let last =
             coordinators.iter().position(|(address, _)| Some(*address) == self.address.get());
         coordinators.rotate_left(last.unwrap_or(0));
-        let (address, channel) =
-            coordinators.first().ok_or_else(|| Status::unavailable("no coordinator is known"))?;
+        let (address, channel) = coordinators
+            .first()
+            .ok_or_else(|| Status::unavailable("no coordinator address is known"))?;
         let payload = ReadClaim { subject: self.job.to_vec(), job: Vec::new() }.encode_to_vec();
         let claim = self.client.seal(self.signer, STDIN_WRITE, payload).await;
         let claim = Some(claim.map_err(|error| Status::unavailable(error.message_with_hint()))?);

@@ -168,7 +168,7 @@ impl Site {
             };
             first.get_or_insert(status);
         }
-        Err(first.unwrap_or_else(|| Status::unavailable("no coordinator is known")))
+        Err(first.unwrap_or_else(|| Status::unavailable("no coordinator address is known")))
     }
 
     /// Starts an artifact download as a stale read. `prepare` is called for each coordinator tried.

@@ -128,7 +128,7 @@ impl ArchiveFetcher {
     async fn fetch(&self, from: u64, epoch: u64, hash: Hash) -> Result<(), String> {
         let channel = self.links.channel(from).ok_or("there is no connection to the peer")?;
         let mut client = PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let timed_out = |_| "the peer timed out".to_owned();
+        let timed_out = |_| "the peer coordinator did not answer in time".to_owned();
         let refused = |status: tonic::Status| format!("{}: {}", status.code(), status.message());
         let request = FetchSegmentRequest { claim: Some(self.links.claim(from)), epoch };
         let opened =

@@ -52,7 +52,7 @@ pub(super) enum PeerError {
     Absent,
     #[error("{}", status.message())]
     Refused { status: Status },
-    #[error("the peer timed out")]
+    #[error("the peer coordinator did not answer in time")]
     Timeout,
     #[error("the peer sent no size, or one above the limit")]
     Size,

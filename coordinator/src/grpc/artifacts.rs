@@ -262,7 +262,9 @@ async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
     let timed_out = |_| Status::deadline_exceeded("the upload did not send its header in time");
     let message =
         tokio::time::timeout(HEADER_TIMEOUT, messages.message()).await.map_err(timed_out)??;
-    message.ok_or_else(|| Status::invalid_argument("the upload is empty"))
+    message.ok_or_else(|| {
+        Status::invalid_argument("the upload stream ended before its header arrived")
+    })
 }
 
 /// Authorises an upload by an account or a machine of this cluster. The claim names the artifact,

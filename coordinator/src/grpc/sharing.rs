@@ -37,7 +37,7 @@ impl Sharing for SharingService {
         let KnockRequest { owner, invitation, enrolment } = request.into_inner();
         let invited = invited(&owner, &invitation)?;
         let enrolment =
-            enrolment.ok_or_else(|| Status::invalid_argument("the enrolment is missing"))?;
+            enrolment.ok_or_else(|| Status::invalid_argument("the request has no enrolment"))?;
         let key = validate_enrolment(&enrolment)?;
         // A stale view is enough, because the worker repeats its request every second.
         let state = self.shared.stale_view()?;
@@ -118,7 +118,7 @@ fn validate_enrolment(enrolment: &EnrolMachine) -> Result<Key, Status> {
     let Some(Inventory { cpu_model, cores, isa, ram_bytes, gpus, os, region, .. }) =
         &enrolment.inventory
     else {
-        return Err(Status::invalid_argument("the inventory is missing"));
+        return Err(Status::invalid_argument("the enrolment has no hardware inventory"));
     };
     let mut texts =
         [cpu_model, os, region].into_iter().chain(isa).chain(gpus.iter().map(|gpu| &gpu.model));

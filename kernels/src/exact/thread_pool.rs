@@ -154,8 +154,8 @@ impl PoolScope<'_> {
         let (tiles, panels) = (out.rows().div_ceil(TILE_ROWS), out.columns().div_ceil(LANES));
         let (mut down, mut across) =
             (out.rows().div_ceil(ROWS_MAX), out.columns().div_ceil(COLUMNS_MAX));
-        // Give every thread the same number of tasks. Split by columns while each task keeps four
-        // panels, and by rows otherwise.
+        // Make at least one task per thread. Split by columns if rows are few or each task keeps
+        // four panels, and by rows otherwise.
         if across.next_multiple_of(threads) * 4 <= panels || tiles < threads {
             across = across.next_multiple_of(threads).min(panels);
         } else {

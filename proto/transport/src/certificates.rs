@@ -48,7 +48,7 @@ pub struct NodeTlsFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("read {path}: {error}")]
+    #[error("cannot read {path}: {error}")]
     Read {
         /// The path of the file.
         path: PathBuf,

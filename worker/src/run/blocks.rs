@@ -102,7 +102,7 @@ async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)
 }
 
 async fn write(job: &Job, elected: &BlockHeader, check: NewBlockCheck) -> Result<(), Failure> {
-    let mut last = Failure::internal("no coordinator is known");
+    let mut last = Failure::internal("no coordinator address is known");
     for coordinator in job.env.coordinators.preferred_first() {
         match recompute_block(job, &coordinator, elected, check).await {
             Ok((header, secret)) => {

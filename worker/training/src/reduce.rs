@@ -15,13 +15,15 @@ use crate::{Context, init};
 /// The reason why a round's deltas do not yield a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReduceError {
-    #[error("{found} deltas for {expected} virtual workers")]
+    #[error(
+        "the round has {found} deltas, but needs one for each of its {expected} virtual workers"
+    )]
     Count { found: u32, expected: u32 },
     #[error("the delta of virtual worker {v} has {found} values, but the model has {expected}")]
     Length { v: u32, found: u64, expected: u64 },
     #[error("the delta of virtual worker {v} holds NaN or infinity")]
     NotFinite { v: u32 },
-    #[error("the checkpoint itself overflowed")]
+    #[error("the outer optimiser step produced NaN or infinite weights")]
     Overflow,
 }
 

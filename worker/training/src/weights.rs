@@ -37,17 +37,17 @@ pub struct WrongLength {
 
 /// The error for a model that could not be encoded as safetensors.
 #[derive(Debug, Error)]
-#[error("encode model as safetensors: {0}")]
+#[error("cannot encode the model as safetensors: {0}")]
 pub struct ExportError(#[from] safetensors::SafeTensorError);
 
 /// The reason why a file is not a valid MatrixAI MLP model.
 #[derive(Debug, Error)]
 pub enum ImportError {
-    #[error("read the model as safetensors: {0}")]
+    #[error("cannot read the model as safetensors: {0}")]
     File(#[from] safetensors::SafeTensorError),
     #[error("the file does not describe its model (metadata `{ABOUT_KEY}` is missing)")]
     About,
-    #[error("the model's shape: {0}")]
+    #[error("the model's shape is invalid: {0}")]
     Spec(#[from] matrixai_protocol::spec::SpecError),
     #[error("tensor `{0}` is missing or has the wrong shape")]
     Tensor(String),

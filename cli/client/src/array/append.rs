@@ -49,7 +49,7 @@ impl Client {
                 return Err(Error::usage(lines::EMPTY));
             }
             if tasks.is_some_and(|tasks| tasks > lines) {
-                return Err(Error::usage(format!("there are only {lines} lines")));
+                return Err(Error::usage(format!("the task list has only {lines} lines")));
             }
             tasks = tasks.or(Some(lines));
             let readers = Readers::of_job(array.custody.as_ref())?;
@@ -58,7 +58,7 @@ impl Client {
         }
         append.tasks = match tasks {
             Some(tasks) => u32::try_from(tasks)
-                .map_err(|_| Error::usage(format!("{tasks} tasks are too many")))?,
+                .map_err(|_| Error::usage(format!("{tasks} tasks exceed the limit for one job")))?,
             None if new.last => 0,
             None => {
                 return Err(Error::usage(

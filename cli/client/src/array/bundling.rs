@@ -298,8 +298,9 @@ fn find_image(
     });
     let lookup = Lookup { pause, ..Lookup::default() };
     let found = FoundImage::find_with(name, base, wanted.unwrap_or(DEFAULT_ARCHITECTURE), &lookup);
-    let mut found =
-        found.map_err(|error| Error::usage(format!("the image: {error}")).named("bad_image"))?;
+    let mut found = found.map_err(|error| {
+        Error::usage(format!("cannot use the container image: {error}")).named("bad_image")
+    })?;
     if let Some(entrypoint) = &spec.entrypoint {
         // As in Docker: the default command was written for the image's own entrypoint.
         (found.defaults.entrypoint, found.defaults.cmd) = (entrypoint.words(), Vec::new());

@@ -178,7 +178,10 @@ impl Client {
             let Ok(finished) = timeout(hedge_after, running.next()).await else { continue };
             let Some((position, reply)) = finished else { return Err(failures) };
             let late = |_| {
-                Err(Status::deadline_exceeded(format!("no answer in {} s", CALL_TIMEOUT.as_secs())))
+                Err(Status::deadline_exceeded(format!(
+                    "the coordinator did not answer within {} s",
+                    CALL_TIMEOUT.as_secs()
+                )))
             };
             match reply.unwrap_or_else(late) {
                 Err(status) if is_transient(&status) => failures.push((position, status)),

@@ -74,8 +74,12 @@ pub(super) fn entries(
 /// Forwards one coordinator's entries from `next` to the end of its log, or until the receiver is
 /// dropped.
 async fn export(channel: &Channel, next: &mut u64, sender: &Sender) -> Result<(), Status> {
-    let timed_out =
-        |_| Status::deadline_exceeded(format!("no answer in {} s", RPC_TIMEOUT.as_secs()));
+    let timed_out = |_| {
+        Status::deadline_exceeded(format!(
+            "the coordinator did not answer within {} s",
+            RPC_TIMEOUT.as_secs()
+        ))
+    };
     let mut cluster =
         ClusterClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let request = ExportLogRequest { from_index: *next, to_index: 0 };

@@ -103,7 +103,7 @@ impl SnapshotTasks {
             let request =
                 FetchSnapshotRequest { claim, index, bytes, sha256: hash.to_vec(), offset };
             let mut client = PeerClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            let timed_out = |_| "the peer timed out".to_owned();
+            let timed_out = |_| "the peer coordinator did not answer in time".to_owned();
             let refused =
                 |status: tonic::Status| format!("{}: {}", status.code(), status.message());
             let opened =

@@ -266,11 +266,11 @@ impl State {
             let reason = preemption::describe_wait(self, row.id).or_else(limited).or_else(gang);
             let failed = trials::describe_barred(self, row.id);
             let busy = || {
-                format!(
-                    "All {} machines that can run it are busy{}.{failed}",
-                    eligibility.eligible,
-                    describe_drilling(self, row)
-                )
+                let subject = match eligibility.eligible {
+                    1 => "The only machine that can run it is".to_owned(),
+                    all => format!("All {all} machines that can run it are"),
+                };
+                format!("{subject} busy{}.{failed}", describe_drilling(self, row))
             };
             Some(reason.unwrap_or_else(busy))
         })
@@ -325,21 +325,26 @@ impl State {
                     }),
                 },
                 (all, 0, ..) => {
-                    format!("None of {all} machines runs {}.", describe_forbidden(self, row))
+                    format!("{} runs {}.", none_of(all), describe_forbidden(self, row))
                 }
                 (_, all, 0, ..) => {
                     format!(
-                        "None of {all} machines has what a task needs: {}.",
+                        "{} has what a task needs: {}.",
+                        none_of(all),
                         describe_shortfall(self, &row.requirements())
                     )
                 }
                 (_, _, all, 0, _) => unavailable::describe(self, &row.requirements())
                     .unwrap_or_else(|| {
                         format!(
-                            "None of {all} machines that are large enough matches its query: {}.",
+                            "{} with enough capacity matches its query: {}.",
+                            none_of(all),
                             row.query
                         )
                     }),
+                (_, _, _, 1, 0) => {
+                    "The only machine that could run it has failed to run it.".to_owned()
+                }
                 (_, _, _, all, 0) => {
                     format!("All {all} machines that could run it have failed to run it.")
                 }
@@ -458,4 +463,12 @@ fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
         format!("{wanted} {what} (the largest machine has {largest})")
     };
     shortfall.into_iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the subject of a sentence that rules out this many machines.
+fn none_of(machines: u32) -> String {
+    match machines {
+        1 => "No machine".to_owned(),
+        all => format!("None of {all} machines"),
+    }
 }

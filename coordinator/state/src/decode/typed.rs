@@ -76,7 +76,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::EnrolMachine(c) => Command::EnrolMachine(EnrolMachine {
             machine_key: array("machine_key", &c.machine_key)?,
             possession: c.possession,
-            inventory: inventory(c.inventory.ok_or_else(|| malformed("the inventory is missing"))?),
+            inventory: inventory(
+                c.inventory.ok_or_else(|| malformed("the enrolment has no hardware inventory"))?,
+            ),
         }),
         Kind::RevokeMachine(c) => Command::RevokeMachine(RevokeMachine {
             machine: MachineId(array("machine", &c.machine)?),

@@ -173,7 +173,7 @@ pub(super) fn lora(
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);
     if let Some(names) = &options.targets {
         lora.targets = adapter::targets(family, names)
-            .map_err(|error| Error::usage(format!("--targets: {error}")))?;
+            .map_err(|error| Error::usage(format!("--targets is invalid: {error}")))?;
     }
     if saved.is_some_and(|saved| *saved != lora) {
         return Err(Error::usage(

@@ -79,7 +79,8 @@ impl TableJobOptions {
                 "total_limit": rental.total_limit.as_deref().unwrap_or(DEFAULT_TOTAL_LIMIT),
             })),
         });
-        serde_json::from_value(file)
-            .map_err(|error| Error::usage(format!("--seed or --for: {error}")))
+        serde_json::from_value(file).map_err(|error| {
+            Error::usage(format!("the value of --seed or --for is invalid: {error}"))
+        })
     }
 }
