@@ -41,7 +41,7 @@ mod tests {
         let removed: Vec<&str> =
             command.get_envs().map(|(name, _)| name.to_str().unwrap()).collect();
         assert!(command.get_envs().all(|(_, value)| value.is_none()));
-        // Both cargo and nextest set these for a test.
+        // Both cargo and nextest set these environment variables for a test.
         for name in ["CARGO", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_PKG_VERSION_PRE"] {
             assert!(removed.contains(&name), "{name} is inherited");
         }

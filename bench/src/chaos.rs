@@ -14,9 +14,9 @@ pub mod windows;
 /// start of the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentTransfer {
-    /// The envelope's id.
+    /// The id of the signed envelope that carries the transfer.
     pub id: [u8; 16],
-    /// The index of the sink account that receives the transfer.
+    /// The index of the sink (receive-only) account that receives the transfer.
     pub sink: usize,
     /// The time at which the transfer was first sent.
     pub invoked_us: u64,
@@ -24,10 +24,10 @@ pub struct SentTransfer {
     pub acked: Option<Acked>,
 }
 
-/// An acknowledgement as the client received it.
+/// The cluster's acknowledgement of a transfer, as the client received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acked {
-    /// The arrival time, in microseconds since the start of the run.
+    /// The time at which the acknowledgement arrived, in microseconds since the start of the run.
     pub at_us: u64,
     /// The index of the log entry that contains the transfer.
     pub index: u64,
@@ -38,21 +38,21 @@ pub struct Acked {
 /// A linearizable read of the amount that a sink account has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
-    /// The index of the sink account that was read.
+    /// The index of the sink (receive-only) account whose balance was read.
     pub sink: usize,
     /// The time of the request, in microseconds since the start of the run.
     pub invoked_us: u64,
     /// The time of the response, in microseconds since the start of the run.
     pub answered_us: u64,
-    /// The minor units that the sink had received.
+    /// The amount that the sink account had received when it was read, in minor units of money.
     pub received: u64,
 }
 
 /// The history of all operations that the clients observed.
 #[derive(Debug, Clone, Default)]
 pub struct Journal {
-    /// The transfers, in no particular order.
+    /// The transfers that the clients sent, in no particular order.
     pub sent: Vec<SentTransfer>,
-    /// The reads, in no particular order.
+    /// The balance reads that the clients made, in no particular order.
     pub reads: Vec<Read>,
 }

@@ -19,7 +19,7 @@ use std::{
 };
 use tonic::transport::Channel;
 
-/// The number of array jobs per envelope.
+/// The number of array job submissions in one signed envelope.
 pub const BATCH: usize = 256;
 /// The number of jobs whose status is queried concurrently.
 const CONCURRENT_QUERIES: usize = 256;

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::{drills, rng::Rng};
 
-/// The maximum number of work units per campaign.
+/// The maximum number of benchmark work units in one campaign (a published series of units).
 const CAMPAIGN_UNITS: u32 = 10_000;
 /// The parameters of an `igemm` of size class S, which is worth 0.004971 ut.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
@@ -40,38 +40,39 @@ const POOL_NETWORK_MIN: u64 = 128;
 const STEP_MS: u64 = 500;
 /// The number of idle steps after which the simulation ends.
 const QUIET_STEPS: u32 = 2 * 35;
-/// The maximum number of work units that can be open at once.
+/// The maximum number of benchmark work units that can be open at once.
 const UNITS_OPEN_MAX: usize = 10_000;
 /// The number of units that may be queued for a machine plus those it computes concurrently, which
 /// bounds how many units a griefer can spoil.
 const IN_FLIGHT_MAX: u64 = 16 + 8;
 
-/// The parameters of a drilling simulation.
+/// The parameters of a simulation of cheating at verified benchmarks (drilling).
 #[derive(Debug, Clone)]
 pub struct DrillingTrial {
-    /// The number of work units to publish.
+    /// The number of benchmark work units to publish.
     pub units: u32,
-    /// The number of machines.
+    /// The number of simulated machines.
     pub machines: usize,
-    /// The number of machines that compute each unit.
+    /// The number of machines that compute each benchmark work unit.
     pub redundancy: u32,
     /// The share of the machines that follow each cheating strategy. All other machines are honest.
     pub kinds: Vec<(Kind, f64)>,
-    /// Each machine's deposit, as a multiple of one unit's credit.
+    /// Each machine's deposit, as a multiple of the credit for one benchmark work unit.
     pub deposit: u32,
     /// The seed for all random choices.
     pub seed: u64,
 }
 
-/// The results of a drilling simulation. Amounts are in micro-ut.
+/// The results of a simulation of cheating at benchmarks (drilling). Amounts are in micro-ut, where
+/// ut is the unit of computing power.
 #[derive(Debug, Clone, Default)]
 pub struct DrillingOutcome {
-    /// The credit paid for results that were never computed.
+    /// The credit that was paid for benchmark results that were never computed.
     pub undeserved: f64,
     /// The undeserved credit that colluders can expect, which is each unit's credit times the
     /// probability C(C,m)/C(N,m) that they form its whole quorum.
     pub expected_undeserved: f64,
-    /// The standard deviation of the undeserved credit.
+    /// The standard deviation of the credit that cheaters received without doing the work.
     pub deviation: f64,
     /// The credit that honest machines lost because others submitted wrong results.
     pub lost_honest: f64,
@@ -81,24 +82,25 @@ pub struct DrillingOutcome {
     /// The cheaters' profit, which is the undeserved credit minus the deposits of suspended
     /// cheaters.
     pub profit: f64,
-    /// The number of machines that spoiled a work unit.
+    /// The number of machines that spoiled a benchmark work unit.
     pub culprits: usize,
     /// The number of those machines that the ledger identifies as being at fault.
     pub named: usize,
     /// The number of honest machines that were suspended, which must be zero.
     pub framed: usize,
-    /// The number of accepted work units.
+    /// The number of accepted benchmark work units.
     pub accepted: u64,
-    /// The number of rejected work units.
+    /// The number of rejected benchmark work units.
     pub rejected: u64,
-    /// The number of void or undecided work units.
+    /// The number of benchmark work units that were void or remained undecided.
     pub void: u64,
-    /// The mean number of envelopes that machines sent per replica of a unit.
+    /// The mean number of signed envelopes that a machine sent for each benchmark work unit that it
+    /// was assigned.
     pub envelopes_per_replica: f64,
 }
 
 impl DrillingOutcome {
-    /// Returns whether all results are within their required bounds.
+    /// Returns whether all results of the simulation are within their required bounds.
     pub fn holds(&self) -> bool {
         let by_chance = (self.undeserved - self.expected_undeserved).abs() <= 3.0 * self.deviation;
         by_chance
@@ -124,8 +126,8 @@ impl DrillingOutcome {
 struct Machine {
     id: MachineId,
     kind: Kind,
-    /// The digest that the machine committed to for each unit, and whether it really computed that
-    /// digest.
+    /// The result digest that the machine committed to for each benchmark work unit, and whether it
+    /// really computed that digest.
     digests: BTreeMap<UnitId, (Hash, bool)>,
 }
 
@@ -137,9 +139,10 @@ struct Run {
     redundancy: u64,
     deposit: u32,
     envelopes: u64,
-    /// The units that have already been included in the colluders' expected credit.
+    /// The benchmark work units that have already been included in the colluding machines' expected
+    /// credit.
     drawn: BTreeSet<UnitId>,
-    /// The machines that are computing during this step.
+    /// The machines that are computing during the current simulation step.
     computing: BTreeSet<MachineId>,
     outcome: DrillingOutcome,
 }
@@ -156,7 +159,8 @@ impl DrillingTrial {
             run.network.publish(PARAMS, left.min(CAMPAIGN_UNITS), self.redundancy, 0);
             left -= left.min(CAMPAIGN_UNITS);
         }
-        // The limit allows each unit to be held up three times by an unresponsive machine.
+        // The step limit allows each work unit to be held up three times by an unresponsive
+        // machine.
         let steps_max = 4_000 + 20 * u64::from(self.units);
         let mut quiet = 0;
         for step in 0.. {
@@ -166,8 +170,8 @@ impl DrillingTrial {
                 run.outcome.to_json()
             );
             quiet = if run.is_quiet() { quiet + 1 } else { 0 };
-            // A disputed unit is offered to other machines for half a minute, so the simulation
-            // waits that long.
+            // A work unit with conflicting results is offered to other machines for half a minute,
+            // so the simulation waits that long.
             if quiet > QUIET_STEPS {
                 break;
             }
@@ -210,7 +214,7 @@ impl Run {
         }
     }
 
-    /// Returns whether all published units have been assigned and decided.
+    /// Returns whether all published benchmark work units have been assigned and decided.
     fn is_quiet(&self) -> bool {
         let state = &self.network.state;
         let open = state.newest_units().take(UNITS_OPEN_MAX).any(|unit| !unit.state.decided());
@@ -263,8 +267,8 @@ impl Run {
                     Act::Compute => (truth, true),
                     Act::Fabricate => (sha256(&[b"random", seed, &key]), false),
                     Act::Agree => (sha256(&[b"agreed", seed]), false),
-                    // The machine reuses an old result or copies another's commitment, which has no
-                    // relation to this unit.
+                    // The cheating machine reuses an old result or copies another machine's
+                    // commitment, neither of which fits this work unit.
                     Act::Repeat => (
                         self.machines[at]
                             .digests
@@ -312,27 +316,30 @@ impl Run {
         }
     }
 
-    /// Returns whether the unit was assigned to the machine in this step.
+    /// Returns whether the benchmark work unit was assigned to the machine in the current
+    /// simulation step.
     fn assigned_this_step(&self, at: usize, unit: UnitId) -> bool {
         let replicas = self.network.state.unit(unit).into_iter().flat_map(|row| &row.replicas);
         let mut mine = replicas.rev().filter(|replica| replica.machine == self.machines[at].id);
         mine.next().is_some_and(|replica| replica.granted_ms >= self.network.now_ms)
     }
 
-    /// Returns the strategies of the machines in a unit's quorum, which colluders are assumed to
-    /// know.
+    /// Returns the strategies of all machines that compute a benchmark work unit, which colluding
+    /// machines are assumed to know.
     fn quorum(&self, unit: UnitId) -> Vec<Kind> {
         let row = self.network.state.unit(unit);
         let active = row.into_iter().flat_map(|row| row.active());
         active.map(|replica| self.machines[self.indices[&replica.machine]].kind).collect()
     }
 
-    /// Returns a commitment that another machine has made for the unit.
+    /// Returns the hash commitment that another machine has made to its result for the benchmark
+    /// work unit.
     fn copied_commitment(&self, unit: UnitId) -> Option<Hash> {
         self.network.state.unit(unit)?.replicas.iter().find_map(|replica| replica.commitment)
     }
 
-    /// Adds the colluders' expected credit for the newly assigned units.
+    /// Adds the credit that the colluding machines can expect from the newly assigned benchmark
+    /// work units.
     fn add_expected_credit(&mut self) {
         let state = &self.network.state;
         let new: Vec<UnitId> = state
@@ -370,7 +377,7 @@ impl Run {
         self.network.state.unit(unit).map_or(0.0, |unit| unit.workload.credit_micro_ut() as f64)
     }
 
-    /// Computes the results from the final state.
+    /// Computes the simulation's results from the ledger's final state.
     fn evaluate(&mut self) {
         let state = &self.network.state;
         let suspended =

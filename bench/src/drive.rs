@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The statistics of a load run.
 #[derive(Debug, Clone, Default)]
 pub struct RunStats {
-    /// The number of commands that were decided.
+    /// The number of commands whose outcome the cluster reported.
     pub commands: u64,
     /// The number of calls that were answered.
     pub calls: u64,
@@ -89,7 +89,7 @@ impl RunStats {
 /// The configuration that all clients of a run share.
 #[derive(Debug)]
 pub struct LoadRun {
-    /// The route to the server under load.
+    /// The tracker that directs calls to the server under load.
     pub route: Arc<Route>,
     /// The path of the gRPC method.
     pub path: &'static str,
@@ -103,7 +103,7 @@ pub struct LoadRun {
     pub length: Duration,
 }
 
-/// The schedule on which calls start.
+/// The schedule on which the load generator starts its calls.
 #[derive(Debug, Clone, Copy)]
 pub enum LoadMode {
     /// Each client starts a call as soon as its previous one is answered.

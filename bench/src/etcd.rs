@@ -143,7 +143,7 @@ impl Etcd {
             .map_err(|_| "etcd did not elect a leader".to_owned())
     }
 
-    /// Returns the process IDs of the members.
+    /// Returns the process IDs of the etcd members.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().map(Child::id).collect()
@@ -181,7 +181,7 @@ pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<En
     (0..count).map(transaction).collect()
 }
 
-/// Parses a response and returns the store's revision.
+/// Parses an etcd response and returns the store's revision number.
 pub fn revision(answer: &Bytes) -> Result<u64> {
     let response = Response::decode(answer.clone()).map_err(|error| error.to_string())?;
     response

@@ -48,7 +48,7 @@ const CANCEL: usize = 6;
 pub struct Exchange {
     /// The machines that are offered.
     pub fleet: Fleet,
-    /// The number of the run that created the offers.
+    /// The number of the benchmark run that created the market offers.
     offered: u64,
 }
 

@@ -14,7 +14,7 @@ const ENVELOPES: usize = 64;
 /// The hourly price of a machine, which is 1,000 MAI.
 const PRICE: &str = "1000000000000";
 
-/// Enrols machines and makes an offer for each.
+/// Enrols machines and offers each of them for rent.
 pub fn machines(all: &mut Population, count: usize) {
     let mut envelopes = Vec::new();
     for from in (0..count).step_by(BATCH) {

@@ -40,7 +40,7 @@ use tonic::{Status, Streaming, transport::Channel};
 /// The simulated speed in operations per second, at which a small work unit takes an eighth of a
 /// second.
 const OPS_PER_S: u64 = 1 << 28;
-/// The interval at which an agent checks for messages to resend.
+/// The interval at which a simulated worker checks for messages to resend.
 const TICK: Duration = Duration::from_secs(1);
 /// The capacity of a session's outgoing message queue.
 const OUTGOING_MAX: usize = 64;
@@ -54,7 +54,7 @@ const PROBE_DURATION: Duration = Duration::from_millis(150);
 /// The time for which a machine tries to join, followed by the pause between attempts.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The lifetime of the envelopes signed here, in milliseconds.
+/// The time for which the envelopes that this module signs remain valid, in milliseconds.
 const LIFE_MS: u64 = 60_000;
 /// The hardware that every machine claims to have.
 const CORES: u32 = 8;
@@ -162,7 +162,7 @@ struct Machine {
     since: Instant,
     rented: Arc<AtomicU64>,
     broken: Arc<AtomicU64>,
-    /// Whether bandwidth probe data has arrived since the last ping.
+    /// Whether data for a bandwidth measurement has arrived since the last ping.
     filled: bool,
 }
 
@@ -243,7 +243,8 @@ impl Machine {
         }
     }
 
-    /// Handles messages and timers until the session ends.
+    /// Handles a simulated machine's messages and timers until its session with the coordinator
+    /// ends.
     async fn run_session(&mut self) {
         let mut ticks = interval(TICK);
         loop {
@@ -317,7 +318,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the agent's local time in milliseconds.
+    /// Returns the simulated worker's local time in milliseconds.
     fn now(&self) -> u64 {
         self.since.elapsed().as_millis() as u64
     }

@@ -29,7 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// seconds.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
 const OPS_PER_S: u64 = 1 << 33;
-/// The number of work units per campaign, followed by the number of machines per unit.
+/// The number of benchmark work units per campaign, followed by the number of machines that compute
+/// each unit.
 const CAMPAIGN_UNITS: u32 = 10_000;
 const REDUNDANCY: u32 = 3;
 /// The number of cores of each machine, all of which each program uses.
@@ -53,7 +54,7 @@ pub struct LongRunTrial {
     pub hours: u64,
     /// The durations of the shortest and the longest program, in seconds.
     pub lasts_s: (u64, u64),
-    /// The interval between two drilling work units, in seconds.
+    /// The interval between two benchmark (drilling) work units, in seconds.
     pub unit_every_s: u64,
 }
 
@@ -64,9 +65,10 @@ pub struct LongRunStats {
     pub ended: u64,
     /// The number of runs that were aborted or whose completion report was refused.
     pub lost: u64,
-    /// The number of accepted drilling work units.
+    /// The number of accepted benchmark (drilling) work units.
     pub units: u64,
-    /// The number of row challenges that machines received.
+    /// The number of row challenges (requests for the per-row digests of a benchmark result) that
+    /// machines received.
     pub asked: u64,
     /// The longest time that a machine took to answer a row challenge, in milliseconds.
     pub longest_ms: u64,
@@ -77,8 +79,8 @@ pub struct LongRunStats {
 }
 
 impl LongRunStats {
-    /// Returns whether the simulation exercised programs, drilling and row challenges without
-    /// losing anything.
+    /// Returns whether the simulation exercised programs, benchmarks and spot checks of benchmark
+    /// results without losing anything.
     pub fn holds(&self) -> bool {
         let tried = self.ended > 0 && self.units > 0 && self.asked > 0;
         tried && (self.lost, self.silent, self.suspended) == (0, 0, 0)
@@ -101,7 +103,7 @@ enum Event {
     Timer { worker: usize, number: u64 },
     /// A worker flushes its deferred messages.
     Tick(usize),
-    /// An envelope reaches the log.
+    /// A worker's signed report reaches the replicated log.
     Report { worker: usize, id: [u8; 16], payload: Vec<u8> },
     /// A message from the coordinator reaches a worker.
     Notification { worker: usize, notification: Notification },
@@ -122,9 +124,10 @@ struct Run {
     indices: BTreeMap<MachineId, usize>,
     /// The array job of each machine's owner.
     jobs: Vec<JobId>,
-    /// The keys of the assignments that each worker has received.
+    /// The keys that identify the work assignments that each worker has received.
     sent: Vec<BTreeSet<String>>,
-    /// The start time of each open row challenge, in microseconds.
+    /// The start time of each unanswered row challenge (a spot check of a benchmark result), in
+    /// microseconds.
     asked: BTreeMap<String, Micros>,
     queue: Queue<Event>,
     events: u64,

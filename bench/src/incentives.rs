@@ -33,7 +33,7 @@ pub enum Strategy {
     /// The leader omits a beacon share from every election, hoping that the writers' pay is
     /// distributed by weight or carried over to later blocks.
     SpoilsDraws,
-    /// The leader drops the tickets of all other machines.
+    /// The leader drops all other machines' tickets in the election of block writers.
     DropsTickets,
     /// The party signs the state root that the coordinators attested, without applying the block.
     CopiesTheRoot,
@@ -43,15 +43,16 @@ pub enum Strategy {
     SkipsEpochs,
     /// The party's unelected machines sign a conflicting block in order to displace the winners.
     CondemnsWinners,
-    /// The party waits until the coordinators have published the secret.
+    /// The dishonest party delays its answer until the coordinators have published the block's
+    /// secret.
     AnswersLate,
-    /// The party prevents the other winners from answering.
+    /// The dishonest party prevents the other winners of the block writer election from answering.
     SilencesWinners,
-    /// The party signs a second block for each block number.
+    /// The dishonest party signs a second block for each block number.
     SignsTwice,
     /// One of the party's machines checks the block and shares the secret with the others.
     SharesTheSecret,
-    /// A coordinator leaks the secret to the party.
+    /// A coordinator leaks the block's secret to the dishonest party.
     IsToldTheSecret,
 }
 
@@ -62,12 +63,12 @@ pub struct Income {
     pub honest: f64,
     /// The cost of checking that the party would have paid if it were honest.
     pub checking: f64,
-    /// The party's share of the total weight, summed over all blocks.
+    /// The dishonest party's share of the total election weight, summed over all blocks.
     pub share: f64,
 }
 
 impl Income {
-    /// Returns the profit as a fraction of the honest income.
+    /// Returns a strategy's profit as a fraction of the income that honest behaviour would earn.
     pub fn profit(&self) -> f64 {
         self.actual / self.honest - 1.0
     }
@@ -125,7 +126,7 @@ impl Strategy {
         } else {
             0.0
         };
-        // The tolerance covers floating-point error and fractions of a minor unit.
+        // The tolerance covers floating-point error and fractions of the smallest unit of money.
         income.actual <= income.honest + allowed + 1e-6
     }
 
@@ -225,7 +226,7 @@ impl Strategy {
     }
 }
 
-/// Returns the winner of each seat if all tickets take part.
+/// Returns the machine that wins each block writer's seat if all election tickets take part.
 fn winners(network: &Network, alpha: &[u8; 32], row: &BlockRow) -> [Option<usize>; SEATS] {
     let mut best: [Option<(Contender, usize)>; SEATS] = [None; SEATS];
     for (at, machine) in network.machines.iter().enumerate() {

@@ -35,7 +35,7 @@ const TICK_US: Micros = 200_000;
 const SPARE_AFTER_US: Micros = 100_000;
 /// The time for which a failed machine is unresponsive before it is declared lost.
 const SILENCE_US: Micros = 1_000_000;
-/// The time limit of a trial. Exceeding it indicates a bug.
+/// The limit on a trial's simulated time. Exceeding it indicates a bug.
 const END_US: Micros = 3_600_000_000;
 /// The number of retries of a failed task.
 const RETRIES: u32 = 2;
@@ -120,7 +120,7 @@ impl MakespanTrial {
         high.max(longest / fastest)
     }
 
-    /// Returns the same trial without the machines that lack the program.
+    /// Returns the same trial without the machines on which the job's program is not installed.
     #[must_use]
     pub fn without_lacking(&self) -> Self {
         Self { profiles: self.profiles[self.lacking..].to_vec(), lacking: 0, ..self.clone() }
@@ -168,7 +168,7 @@ enum Event {
     Assignments(usize, Vec<Assignment>),
     /// A machine finishes a task, identified by the sequence number of its start.
     Done { machine: usize, lease: String, task: u32, started: u64 },
-    /// A machine's periodic report on a lease is due.
+    /// A machine's periodic progress report on its leased tasks is due.
     Report { machine: usize, lease: String },
     /// A machine that has started all its tasks reports its spare capacity.
     SpareCapacity(usize),
@@ -494,7 +494,7 @@ impl<'a> Run<'a> {
         self.start(at);
     }
 
-    /// Immediately reports the leases that have finished.
+    /// Immediately reports each of the machine's leases whose tasks have all finished.
     fn finish(&mut self, at: usize) {
         let over =
             |lease: &&Lease| lease.first + lease.reported + lease.done.len() as u32 == lease.end;

@@ -29,77 +29,78 @@ use matrixai_state::{
 /// A market command. The workload assigns the IDs, and the market assigns time priority.
 #[derive(Debug, Clone)]
 pub enum Command {
-    /// Places a new order.
+    /// Places a new order to rent machines.
     Place {
-        /// The order's ID.
+        /// The ID of the order to cancel.
         id: u32,
-        /// The order's terms.
+        /// The order's terms, such as its price limit and number of machines.
         bid: Bid,
-        /// The index of the order's query among the workload's queries.
+        /// The index, in the workload's list of queries, of the condition that the ordered machines
+        /// must satisfy.
         query: u32,
-        /// Whether the unfilled part of the order stays in the book.
+        /// Whether the unfilled part of the order stays in the order book.
         rests: bool,
         /// The expression that ranks matching offers, or `None` to prefer the cheapest.
         prefer: Option<Preference>,
     },
     /// Changes an order's price limit and quantity. The order loses its time priority.
     AmendOrder {
-        /// The order's ID.
+        /// The ID of the order to cancel.
         id: u32,
-        /// The new price limit.
+        /// The new price limit of the amended order.
         limit: Money,
-        /// The new number of machines.
+        /// The new number of machines that the amended order asks for.
         wanted: u32,
     },
-    /// Cancels an order.
+    /// Cancels an order to rent machines.
     Cancel {
-        /// The order's ID.
+        /// The ID of the order to cancel.
         id: u32,
     },
-    /// Makes a new offer.
+    /// Offers machines for rent.
     Offer {
-        /// The offer's ID.
+        /// The ID of the offer whose attributes change.
         id: u32,
-        /// The offer's terms.
+        /// The offer's terms, such as its price and number of machines.
         ask: Ask,
-        /// The attributes that queries can test.
+        /// The attributes of the offered machines, which the orders' queries can test.
         attributes: Box<Attributes>,
         /// An earlier offer for the same machine, if there is one. A trade on one of a machine's
         /// offers closes the others.
         sibling: Option<u32>,
-        /// The condition that a buyer must satisfy.
+        /// The condition that a buyer must satisfy to rent from this offer.
         buyers: Query,
     },
     /// Changes an offer's price and quantity. The offer loses its time priority and reopens if it
     /// was withdrawn or sold.
     AmendOffer {
-        /// The offer's ID.
+        /// The ID of the offer whose attributes change.
         id: u32,
-        /// The new price.
+        /// The new price of the amended offer.
         price: Money,
-        /// The new number of machines.
+        /// The new number of machines in the amended offer.
         quantity: u32,
     },
-    /// Withdraws an offer until it is next amended.
+    /// Takes an offer off the market until it is next amended.
     Withdraw {
-        /// The offer's ID.
+        /// The ID of the offer whose attributes change.
         id: u32,
     },
     /// Updates an offer's attributes, as happens when its machine is measured again.
     Describe {
-        /// The offer's ID.
+        /// The ID of the offer whose attributes change.
         id: u32,
-        /// The offer's new attributes.
+        /// The new attributes of the offered machines.
         attributes: Box<Attributes>,
     },
 }
 
-/// A trade between an order and an offer.
+/// A trade between an order to rent machines and an offer of machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trade {
-    /// The order's ID.
+    /// The ID of the order that traded.
     pub order: u32,
-    /// The offer's ID.
+    /// The ID of the offer that traded.
     pub offer: u32,
     /// The price at which the trade happened.
     pub price: Money,

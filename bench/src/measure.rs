@@ -17,23 +17,23 @@ const SCRAPE_WAIT: Duration = Duration::from_secs(5);
 pub struct Latencies(Vec<u32>);
 
 impl Latencies {
-    /// Adds a sample.
+    /// Adds a latency sample.
     pub fn push(&mut self, latency: Duration) {
         self.0.push(u32::try_from(latency.as_micros()).unwrap_or(u32::MAX));
     }
 
-    /// Adds all samples of another collection.
+    /// Adds all latency samples of another collection.
     pub fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
     }
 
-    /// Returns the number of samples.
+    /// Returns the number of latency samples.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Returns whether there are no samples.
+    /// Returns whether there are no latency samples.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -21,7 +21,7 @@ pub const DRAW: u128 = 1 << 40;
 /// A pre-encoded gRPC request.
 #[derive(Debug, Clone)]
 pub struct EncodedRequest {
-    /// The encoded message.
+    /// The request's message in protobuf encoding.
     pub request: Bytes,
     /// The number of commands in the request.
     pub commands: u32,
@@ -140,7 +140,8 @@ impl AccountPool {
         })
     }
 
-    /// Returns an envelope that transfers one minor unit.
+    /// Returns a signed envelope that transfers one minor unit (the smallest amount of money)
+    /// between two accounts.
     #[must_use]
     pub fn one_transfer(&self, pair: Pair, id: [u8; 16], expires_ms: u64) -> Envelope {
         self.seal(pair.from, &[self.transfer(pair.to, "chaos".to_owned())], id, expires_ms)
@@ -201,7 +202,7 @@ pub fn command_id(run: u64, number: usize) -> [u8; 16] {
     id
 }
 
-/// Extracts the envelope's number within its run from its ID.
+/// Extracts from an envelope's ID its sequence number within the benchmark run.
 #[must_use]
 pub fn number(id: &[u8]) -> Option<usize> {
     usize::try_from(u64::from_le_bytes(id.get(..8)?.try_into().ok()?)).ok()
@@ -236,7 +237,7 @@ pub(crate) fn in_parallel<T: Send>(
 pub struct Random(u64);
 
 impl Random {
-    /// Creates an independent stream for each pair of numbers.
+    /// Creates an independent stream of random numbers for each pair of `run` and `number`.
     #[must_use]
     pub fn new(run: u64, number: u64) -> Self {
         Self(run.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number.wrapping_mul(0xd1b5_4a32_d192_ed03))

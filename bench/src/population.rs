@@ -24,7 +24,7 @@ const START_MS: u64 = 1_800_000_000_000;
 pub const LIFE_MS: u64 = 60_000;
 /// The size in bytes of a single-transfer envelope, and of one transfer within a batch.
 pub const TRANSFER_BYTES: usize = 256;
-/// The size of a hold's memo, in bytes.
+/// The size of the memo text on a hold (a reservation of funds), in bytes.
 const HOLD_MEMO_BYTES: usize = 16;
 /// The initial balance of each account, in minor units.
 const ENDOWMENT: &str = "1000000000";
@@ -43,7 +43,8 @@ pub struct Population {
     command_id: u64,
 }
 
-/// An open hold and the account that may post it.
+/// An open hold (a reservation of funds) and the account that may post it, which completes the
+/// payment.
 #[derive(Debug)]
 pub struct Posting {
     by: usize,
@@ -152,7 +153,7 @@ impl Population {
     /// Builds an entry of `count` single-transfer envelopes of [`TRANSFER_BYTES`] each, then
     /// advances time by `advance_ms`.
     pub fn singles(&mut self, count: usize, advance_ms: u64) -> Vec<u8> {
-        // All fields but the memo have fixed lengths.
+        // All fields of the envelope except the memo have fixed lengths.
         let overhead = self.envelope(0, vec![self.transfer(0, 1)]).len();
         let mut envelopes = Vec::with_capacity(count);
         for _ in 0..count {
@@ -300,7 +301,7 @@ fn post(posting: &Posting) -> v1::Command {
     command(Kind::PostHold(v1::PostHold { hold: posting.hold.to_vec(), amount: String::new() }))
 }
 
-/// Returns the machines whose assignments may have changed.
+/// Returns the machines whose work assignments these effects may have changed.
 pub(crate) fn affected_machines(effects: &[Effect]) -> BTreeSet<MachineId> {
     let machine =
         |effect: &Effect| if let Effect::Owed(machine) = effect { Some(*machine) } else { None };

@@ -89,7 +89,7 @@ impl Proxies {
         *self.pids.lock().unwrap_or_else(PoisonError::into_inner) = pids;
     }
 
-    /// Replaces the current partitions. An empty set heals the network.
+    /// Replaces the current network partitions. An empty set heals the network.
     pub fn set_partitions(&self, partitions: Partitions) {
         self.partitions.send_replace(partitions);
     }

@@ -44,7 +44,8 @@ impl Route {
         self.update_leader(node, named, status.code());
     }
 
-    /// Works like [`Route::refused`], but takes the fields of a streamed response.
+    /// Updates the presumed leader like [`Route::refused`], but from the fields of a streamed
+    /// response.
     pub fn update_leader(&self, node: usize, leader: Option<&str>, code: tonic::Code) {
         let known =
             leader.and_then(|leader| self.addresses.iter().position(|address| address == leader));
@@ -54,7 +55,7 @@ impl Route {
             (None, tonic::Code::ResourceExhausted) => return,
             (None, _) => (node + 1) % self.channels.len(),
         };
-        // If the exchange fails, another client has already updated the leader.
+        // If the compare-and-swap fails, another client has already updated the leader.
         let _ = self.leader.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -29,7 +29,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The gRPC path of a unary submission.
+/// The gRPC path of the unary method that submits one signed envelope.
 pub const SUBMIT: &str = "/matrixai.v1.Ledger/Submit";
 const STREAM: &str = "/matrixai.v1.Ledger/SubmitStream";
 /// The metric in which each coordinator counts its synced log writes.
@@ -54,12 +54,13 @@ const OPENING_IN_FLIGHT: usize = 2_000;
 /// per unit.
 const UNITS_PER_MACHINE: usize = 10;
 const REDUNDANCY: u32 = 4;
-/// The number of work units per campaign, which stays within the campaign size limit.
+/// The number of benchmark work units per campaign (a published series of units), which stays
+/// within the campaign size limit.
 const CAMPAIGN_UNITS: usize = 5_000;
-/// The time within which all machines must be measured.
+/// The time within which the cluster must have measured the speed of all machines.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The parameters of a measured run.
+/// The parameters of a measured load run against the cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct RunShape {
     /// The number of calls in flight, or of envelopes when streaming.
@@ -76,7 +77,7 @@ pub struct RunShape {
     pub pause: f64,
 }
 
-/// The results of a measured run.
+/// The results of a measured load run against the cluster.
 #[derive(Debug, Clone)]
 pub struct RunResult {
     /// The command counts, latencies and failures.
@@ -90,7 +91,7 @@ pub struct RunResult {
     pub verify_us: f64,
     /// The number of synced log writes on all coordinators.
     pub syncs: f64,
-    /// The applied index of each coordinator after the run.
+    /// The index of the last log entry that each coordinator had applied after the run.
     pub applied: Vec<u64>,
     /// Whether the coordinators attested equal roots for a state that includes the whole run.
     pub roots_equal: bool,
@@ -228,7 +229,7 @@ impl Testbed {
             .total as usize)
     }
 
-    /// Submits these envelopes and fails unless all of them succeed.
+    /// Submits these signed envelopes to the cluster and fails unless all of them succeed.
     async fn submit_all(&self, work: Vec<EncodedRequest>) -> Result<()> {
         let (envelopes, stats) =
             (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);

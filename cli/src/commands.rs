@@ -68,7 +68,7 @@ pub(crate) struct CliContext {
     /// The consistency level of reads (`--read`).
     pub(crate) read: String,
     pub(crate) dialer: Dialer,
-    /// The file that signed acknowledgements are appended to.
+    /// The file to which the coordinators' signed acknowledgements of commands are appended.
     pub(crate) acknowledgements: Option<PathBuf>,
 }
 

@@ -4,7 +4,7 @@ use crate::output;
 use matrixai_client::{Error, Result};
 use std::io::{self, BufRead, IsTerminal as _};
 
-/// The answers that confirm.
+/// The answers to a confirmation prompt that mean yes.
 const YES: [&str; 2] = ["y", "yes"];
 
 /// Whether to prompt: a user is at a terminal and did not pass `--yes`.

@@ -15,7 +15,7 @@ use std::io::{IsTerminal as _, Write as _};
 pub(crate) enum Format {
     /// Human-readable tables and text.
     Table,
-    /// One JSON value on the last line.
+    /// Results are printed as one JSON value on the last line.
     Json,
 }
 

@@ -20,9 +20,9 @@ use std::{
     time::Duration,
 };
 
-/// The interval between attempts to start while the disk is full.
+/// The interval between attempts to start the server while the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
-/// The error message for a first start without an owner.
+/// The error message for a worker's first start without an owner's key.
 const NO_OWNER: &str = "--owner KEYFILE is missing: the machine belongs to no account yet. At the \
                         first start, give the key file of the account that will own the machine \
                         and receive its earnings (`matrixai account new --key KEYFILE` creates \

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
         read_ready_file(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
     let should_retry = lacks_containers && enrolment != (Enrolment::Enrolled { rented: true });
     let written = |file: &Path| fs::metadata(file).and_then(|found| found.modified()).ok();
-    // The owner may have edited the settings since the worker started.
+    // The machine's owner may have edited the settings file since the worker started.
     changed |= written(&ready).is_some_and(|ready| written(&paths.settings) > Some(ready));
     if changed || should_retry || !runner.is_running(&paths) {
         runner.restart(&paths, &ready)?;
@@ -168,7 +168,7 @@ fn read_ready_file(ready: &Path) -> Option<Value> {
     serde_json::from_slice(&fs::read(ready).ok()?).ok()
 }
 
-/// Waits for the worker's ready file and returns its contents.
+/// Waits for the file that the worker writes once it is ready, and returns its contents.
 fn wait_until_ready(paths: &InstallPaths, runner: Runner, ready: &Path) -> Result<Value> {
     let started = Instant::now();
     loop {

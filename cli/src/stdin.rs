@@ -54,7 +54,7 @@ fn has_input(input: BorrowedFd<'_>) -> bool {
     }
 }
 
-/// Whether a read would return at once.
+/// Whether a read from the input would return without blocking.
 fn is_ready(input: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))
         == Ok(1)

@@ -14,7 +14,7 @@ use std::{
 
 /// The hidden first argument that runs this binary as the decoder child.
 pub(crate) const SUBCOMMAND: &str = "decode-table";
-/// The further argument that asks the child for [`JsonRows`].
+/// The additional command-line argument that asks the decoding child process for [`JsonRows`].
 const AS_JSON_ROWS: &str = "json-rows";
 /// The child's memory limit: enough for two copies of the largest file plus its text.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
@@ -86,7 +86,7 @@ fn decode_in_child<T: DeserializeOwned>(bytes: &[u8], mode: Option<&str>) -> Res
     }))
 }
 
-/// Lowers a limit of this process, unless it is lower already.
+/// Lowers a resource limit of this process, unless it is lower already.
 fn limit(resource: Resource, max: u64) -> io::Result<()> {
     let max = Some(getrlimit(resource).current.map_or(max, |current| current.min(max)));
     Ok(setrlimit(resource, Rlimit { current: max, maximum: max })?)

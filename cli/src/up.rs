@@ -143,7 +143,7 @@ struct RunOutcome {
     text: String,
     unmet: Vec<String>,
     nearby: LocalCluster,
-    /// A message that says whether the trainers' machines can be rented.
+    /// A message that says whether the demo's training machines can be rented.
     rental_note: String,
 }
 
@@ -236,7 +236,7 @@ async fn build_outcome(
         }
         Err(error) => unmet.push(error.message_with_hint()),
     }
-    // A cluster bootstrapped by an earlier version has no blocks.
+    // A cluster that an earlier version bootstrapped has no ledger blocks.
     if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?
         .block_bp
         > 0

@@ -16,7 +16,7 @@ pub(crate) fn own_workers(cluster: &mut Cluster, count: usize) -> String {
     workers_with(cluster, count, 2)
 }
 
-/// Starts such workers with the given number of cores each.
+/// Starts test workers with the given number of cores each.
 fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
     let account =
         cluster.run(&["account", "new", "--key", KEY])["account"].as_str().unwrap().to_owned();
@@ -128,7 +128,7 @@ fn programs_run_where_their_account_has_machines() {
         (&"hello ada\n".into(), &"hello grace\n".into())
     );
 
-    // Without a program, the lines themselves are the output.
+    // Without a program, each task's input line is its output.
     let done = run(&cluster, &["--each-line", "names.txt", "--wait"], &[]).unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
     assert_eq!((&tasks[0]["stdout"], &tasks[1]["stdout"]), (&"ada\n".into(), &"grace\n".into()));
@@ -194,7 +194,8 @@ fn programs_run_where_their_account_has_machines() {
         assert_eq!(hosts, "127.0.0.1,127.0.0.1,127.0.0.1,127.0.0.1", "{tasks}");
         assert!(cores.split_whitespace().last().unwrap().parse::<u32>().is_ok(), "{tasks}");
     }
-    // When one task of a gang fails, the others are stopped.
+    // When one task of a gang (a job whose tasks all run together) fails, the other tasks are
+    // stopped.
     let command = ["sh", "-c", "test $MATRIXAI_INDEX = 3 && exit 3; exec sleep 86399"];
     let (_, message) = run(&cluster, &["--gang", "--tasks", "4", "--wait"], &command).unwrap_err();
     assert!(message.contains("of no use without it"), "{message}");
@@ -283,7 +284,7 @@ fn programs_run_where_their_account_has_machines() {
         cluster.run(&["drill", "digest", "igemm", "--params", "64,64,64,1", "--seed", seed]);
     assert_eq!((again["digest"].as_str().unwrap(), lines.lines().count()), (digest, 3), "{again}");
 
-    // A cancelled task ends with everything that it started.
+    // Cancelling a task also ends every process that it started.
     let long = run(&cluster, &[], &["sh", "-c", "sleep 86399 & sleep 86399"]).unwrap();
     let long = long["job"].as_str().unwrap();
     cluster.until("its processes are there", |_| sleepers() == 2);
@@ -535,7 +536,7 @@ fn output_of(cluster: &Cluster, job: &str, flags: &[&str]) -> String {
     String::from_utf8(command.args(flags).output().unwrap().stdout).unwrap()
 }
 
-/// Processes that this test's long tasks started.
+/// Counts the running processes that this test's long tasks started.
 fn sleepers() -> usize {
     processes("sleep\x0086399\0")
 }

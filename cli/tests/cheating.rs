@@ -30,14 +30,14 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// The number of times that a deliberately slow machine recomputes a work unit before it reports
-/// the result.
+/// The number of times that a deliberately slow machine recomputes a benchmark work unit before it
+/// reports the result.
 const STALL_REPEATS: usize = 4;
 
-/// Work units that take almost no time.
+/// The kernel and parameters of benchmark work units that take almost no time.
 const SMALL: [&str; 2] = ["igemm", "64,64,64,1"];
 
-/// A cheat that copies another machine's commitment.
+/// A cheating machine that copies another machine's hash commitment to a benchmark result.
 struct Copier;
 
 impl Behaviour for Copier {
@@ -50,31 +50,32 @@ impl Behaviour for Copier {
     }
 }
 
-/// Returns another machine's commitment.
+/// Returns another machine's hash commitment to its result for a benchmark work unit.
 async fn other_commitment(machine: &Machine, unit: &[u8]) -> Option<Vec<u8>> {
     let replicas = read(machine, unit).await?.replicas;
     replicas.into_iter().map(|replica| replica.commitment).find(|commitment| !commitment.is_empty())
 }
 
-/// Reads the public record of a work unit.
+/// Reads the public record of a benchmark work unit.
 async fn read(machine: &Machine, unit: &[u8]) -> Option<Unit> {
     let mut client = DrillingClient::connect(format!("http://{}", machine.address)).await.ok()?;
     Some(client.get_unit(GetUnitRequest { unit: unit.to_vec() }).await.ok()?.into_inner())
 }
 
-/// The way in which a machine handles the work units assigned to it.
+/// The way in which a test machine handles the benchmark work units assigned to it.
 enum Strategy {
     /// The machine computes correctly, but claims more hardware than it has.
     Claimer,
-    /// The machine gets one row of every second work unit wrong.
+    /// The machine gets one row of every second benchmark work unit wrong.
     Griefer,
-    /// The machine commits to a result but never reveals it.
+    /// The machine commits to a benchmark result but never reveals it.
     Sleeper,
-    /// The machine reports the same result for every work unit.
+    /// The machine reports the same result for every benchmark work unit.
     Replayer,
-    /// The machine recomputes each work unit several times before it reports the result.
+    /// The machine recomputes each benchmark work unit several times before it reports the result.
     SlowWalker,
-    /// The machine fabricates a result when all machines of a work unit are its accomplices.
+    /// The machine fabricates a result when all machines that compute a benchmark work unit are its
+    /// accomplices.
     Colluder(Arc<Colluders>),
 }
 
@@ -93,13 +94,13 @@ impl Colluders {
     }
 }
 
-/// A fake worker that handles work units with a given strategy.
+/// A fake worker that handles benchmark work units with a given strategy.
 struct Driller {
     way: Strategy,
     found: Mutex<BTreeMap<Vec<u8>, UnitResult>>,
 }
 
-/// The result for a work unit: its digest and the underlying rows.
+/// The result of a benchmark work unit: its digest and the underlying rows.
 #[derive(Clone)]
 struct UnitResult {
     digest: Hash,
@@ -185,7 +186,8 @@ fn cheats_are_identified_and_honest_machines_stay() {
     // Where another's row was wrong, too, that one was computed again.
     let says = |what: &str| lied["told"].as_str().unwrap().contains(what);
     assert!(says("The machine's result was wrong") && says("is at fault"), "{lied}");
-    // One wrong row, which the coordinators recompute, exposes the cheat.
+    // One wrong row in a benchmark result, which the coordinators recompute, exposes the cheating
+    // machine.
     cluster.drill(SMALL, 6, "the griefer is suspended", |cluster| {
         status(cluster, &griefer) == "suspended"
     });
@@ -194,7 +196,7 @@ fn cheats_are_identified_and_honest_machines_stay() {
     cluster.drill(SMALL, 6, "the copier has been waited for", |cluster| {
         was_waited_for(cluster, &copier)
     });
-    // No later work unit waits for this machine.
+    // No later benchmark work unit waits for the copying machine.
     copying.abort();
 
     for worker in &cluster.workers {
@@ -229,7 +231,7 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     });
     sleeping.abort();
 
-    // Publish only work units that are long enough to measure speeds.
+    // Publish only benchmark work units that are long enough to measure speeds.
     cluster.until("nothing is left of those", Cluster::is_drilled);
     let [(claimer, _), (slow, _)] = [Strategy::Claimer, Strategy::SlowWalker].map(enrol_as);
     let of = |cluster: &Cluster, machine: &str| {
@@ -379,7 +381,7 @@ pub(crate) fn finished_replica(cluster: &Cluster, machine: &str, how: &str) -> V
     mine.find(|part| part["state"] == how || part["judgement"] == how).unwrap_or_default()
 }
 
-/// Returns a machine's records in work units.
+/// Returns the records of a machine's participation in benchmark work units.
 fn parts(cluster: &Cluster, machine: &str) -> Vec<Value> {
     let drilling = cluster.run(&["drill", "status", "--units", "100"]);
     let units = drilling["units"].as_array().unwrap().clone();

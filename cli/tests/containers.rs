@@ -227,7 +227,7 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     assert_eq!(fs::read_dir(data.join("layers")).unwrap().count(), 2);
 }
 
-/// Writes a wheel, so that no index is needed.
+/// This script writes a Python wheel, so that the test needs no package index.
 const PACKAGE: &str = r#"
 import zipfile
 with zipfile.ZipFile("answer-1-py3-none-any.whl", "w") as wheel:
@@ -364,7 +364,7 @@ fn only_working_capabilities_are_advertised() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
     let (crun, broken) = breakable_crun(&me);
-    // Its GPU's device does not exist.
+    // The device file of this mock GPU does not exist.
     let card = json!({ "name": "0", "containerEdits": { "deviceNodes": [{ "path": "/dev/mock-gpu-that-is-missing" }] } });
     me.write(
         "cdi/mock.json",

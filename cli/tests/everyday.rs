@@ -61,7 +61,7 @@ fn everyday_commands_behave_as_expected() {
     jobs_are_addressed_by_name(&cluster);
     scripts_read_one_value(&cluster);
 
-    // Use the abbreviated form that tables print.
+    // Use the abbreviated form of the account id that tables print.
     let short = cluster.run(&["account", "show", &me[..10]]);
     assert_eq!(short["account"], me.as_str());
 }

@@ -69,7 +69,8 @@ fn a_container_is_sandboxed_and_its_worker_survives() {
             greedy.status == 137 && greedy.stderr.contains("more memory than the 64 MiB"),
             "{greedy:?}"
         );
-        // Its limit includes 64 MiB for the launcher and the runtime.
+        // The container's memory limit includes 64 MiB for the task launcher and the container
+        // runtime.
         let script = "cd /sys/fs/cgroup; [ -d memory ] && cd memory; for file in memory.max \
                       memory.limit_in_bytes; do cat $file && { echo 1000000000 > $file || echo \
                       read-only; }; done";

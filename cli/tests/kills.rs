@@ -58,7 +58,7 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.6", "0.4", "0.3"]);
 
-    // Kill the leader in the middle of a round.
+    // Kill the leader in the middle of a training round.
     let job = cluster.submit(6, 60, 3);
     let leader = cluster.leader();
     let before = cluster.follow(&job, "the second round is half done", |job| mid_round(job, 1));
@@ -90,7 +90,7 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     );
     cluster.workers[2].restart();
 
-    // Kill every process in the middle of a round.
+    // Kill every process in the middle of a training round.
     let job = cluster.submit(6, 60, 3);
     cluster.follow(&job, "the second round is half done", |job| mid_round(job, 1));
     let accounts = ledger(&cluster);

@@ -35,8 +35,8 @@ fn shares_follow_a_machine_that_becomes_slower() {
         Some(f64::from(rounds.iter().sum::<u32>()) / (TASKS_PER_ROUND * rounds.len()) as f64)
     };
     let is_near = |part: f64, true_part: f64| (part - true_part).abs() <= TOLERANCE * true_part;
-    // Measurements taken during worker start-up may be inaccurate, and later work units correct
-    // them.
+    // Speeds that are measured during worker start-up may be inaccurate, and later benchmark work
+    // units correct them.
     cluster.follow(&job, "its share is its part of the speed", |job| {
         job.rounds_done >= 2
             && part_of(job, &|rounds| &rounds[rounds.len() - 2..])

@@ -79,7 +79,7 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     assert!(code == 2 && message.contains("--owner KEYFILE is missing"), "{code}: {message}");
 }
 
-/// A running `up`, whose children end with it.
+/// A running `matrixai up` process, whose child processes end with it.
 struct Up(Child);
 
 impl Drop for Up {

@@ -25,7 +25,7 @@ use std::{
 struct Proxy {
     address: String,
     accepted: Arc<AtomicUsize>,
-    /// Connections with a lower number are silent.
+    /// The proxy passes no traffic on connections whose number is lower than this.
     silent_below: Arc<AtomicUsize>,
 }
 

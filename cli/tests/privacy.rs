@@ -65,7 +65,8 @@ fn another_account_sees_nothing_until_it_is_invited() {
     stranger.stdout_of("audit export --out audit", "");
     assert!(!files_with(&stranger.directory, &job).is_empty(), "the audit has the job");
     assert_eq!(files_with(&stranger.directory, PRIVATE_MARKER), [""; 0]);
-    // Only the secret's artifact on the coordinators contains the secret.
+    // The only files that contain the job's secret are the coordinators' stored copies of its
+    // artifact.
     let with_secret = files_with(cluster.home.path(), SECRET);
     assert!(
         !with_secret.is_empty() && with_secret.iter().all(|file| file.contains("/artifacts/")),

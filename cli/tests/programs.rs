@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, path::Path, sync::Mutex};
 use tokio::runtime::Builder;
 
 const PROJECT: &str = "project.key";
-/// The number of rows in a work unit.
+/// The number of rows in a benchmark work unit.
 const ROWS: &str = "4";
 
 /// A cheat that computes the built-in kernels honestly, but fabricates the rows of a project's

@@ -63,7 +63,7 @@ fn altered_receipts(folder: &Path) {
     if copy.answer(&["show"], 0)["evaluation"].is_object() {
         copy.edit(RECEIPT, |receipt| receipt["evaluation"]["baseline"] = json!(0.001));
         copy.refused(&[], ".evaluation.baseline");
-        // Receipts of earlier versions have none.
+        // Receipts of earlier versions have no evaluation of the model.
         copy.edit(RECEIPT, |receipt| drop(receipt.as_object_mut().unwrap().remove("evaluation")));
         copy.answer(&["verify", "--quick"], 0);
     }

@@ -17,12 +17,12 @@ const BUYER: &str = "buyer.key";
 const RIVAL: &str = "rival.key";
 /// The cost of 600 seconds at 0.6 MAI per hour.
 const TEN_MINUTES: &str = "0.1";
-/// The time for which earnings are locked, in seconds.
+/// The time for which a provider's earnings are locked against disputes, in seconds.
 const DISPUTE_S: u64 = 1;
 /// The cost of one second at 0.5 MAI per hour including the fee, in minor units and rounded up.
 /// Orders are for whole seconds.
 const SECOND: i128 = 140_280;
-/// The shortest allowed grace period.
+/// The shortest allowed grace period before a rental is preempted.
 const GRACE_MS: u64 = 60_000;
 
 #[test]
@@ -189,7 +189,8 @@ fn never_started(cluster: &Cluster) {
     );
 }
 
-/// The machine gets a new worker, which cheats on a drilling work unit during the rental.
+/// The machine gets a new worker, which cheats on a benchmark (drilling) work unit during the
+/// rental.
 fn proof_rejected(cluster: &mut Cluster) {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     Machine::take_over(cluster, 2).serve(&runtime, Liar { model: Vec::new() });
@@ -287,7 +288,7 @@ fn offer_of(cluster: &Cluster, worker: usize) -> String {
         .to_owned()
 }
 
-/// Waits until an order's agreement has started, and returns it.
+/// Waits until the rental agreement that results from an order has started, and returns it.
 fn begun(cluster: &Cluster, order: &str) -> Value {
     agreement(cluster, order, "its machine has begun", |row| row["started_ms"].as_u64() > Some(0))
 }

@@ -188,7 +188,8 @@ fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
 
 /// Returns the offsets from which a coordinator logged that it sent a snapshot.
 fn offsets(log: &str) -> Vec<u64> {
-    // The offset is the last field of its log line.
+    // The offset at which a snapshot transfer starts is the last field of its line in the server's
+    // log.
     let sent = log.lines().filter(|line| line.contains("sending a snapshot"));
     sent.filter_map(|line| {
         line.trim_end().rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

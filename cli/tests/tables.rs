@@ -28,7 +28,7 @@ fn plan(table: &[u8]) -> Output {
     fs::write(folder.path().join("houses"), table).unwrap();
     let job = "[data]\nfile = 'houses'\nlabel = 'kind'\n[order]\ntotal_limit = '1'\n";
     fs::write(folder.path().join("job.toml"), job).unwrap();
-    // Without a key, the plan asks no cluster.
+    // Without a key, planning the job does not contact a cluster.
     Command::new(PROGRAM)
         .args(["--key=none", "job", "plan", "job.toml"])
         .current_dir(&folder)

@@ -102,7 +102,7 @@ fn assert_opens_intact(released: &Released) {
             "{audit}"
         );
     } else {
-        // The cluster has no blocks until its administrator enables them.
+        // The upgraded cluster has no ledger blocks until its administrator enables them.
         assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
         cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
     }

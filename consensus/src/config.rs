@@ -17,13 +17,13 @@ pub(crate) const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
 /// The maximum bytes of delivered but unapplied entries. Above this limit, delivery pauses and a
 /// leader refuses proposals (backpressure).
 pub(crate) const APPLY_BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// Longest reference to a snapshot's data, in bytes.
+/// The maximum length of the application-defined reference to a snapshot's data, in bytes.
 pub const SNAPSHOT_DATA_BYTES_MAX: usize = 1 << 10;
 /// The maximum size of the context attached to a membership change, in bytes.
 pub(crate) const MEMBERS_CONTEXT_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum election timeout in ticks. A larger value suggests that the caller confused the
-/// units.
+/// units of time.
 const TICKS_MAX: usize = 10_000;
 
 /// Configuration of one [`crate::Node`]. Times are in ticks; the caller decides how long a tick is.
@@ -42,7 +42,7 @@ pub struct NodeConfig {
     /// The maximum bytes of uncommitted proposals on a leader, at least 1 MiB. Further proposals
     /// fail with [`crate::ProposeError::Busy`].
     pub max_uncommitted_bytes: u64,
-    /// Append messages in flight to one follower.
+    /// The maximum number of Raft append messages in flight to one follower.
     pub max_inflight_messages: usize,
 }
 
@@ -78,7 +78,8 @@ impl NodeConfig {
             // and a node that returns from a partition cannot depose a healthy leader.
             check_quorum: true,
             pre_vote: true,
-            // Lease-based reads would depend on clocks.
+            // Reads use Raft's ReadIndex protocol, because lease-based reads would depend on
+            // clocks.
             read_only_option: raft::ReadOnlyOption::Safe,
             // raft-rs merges appends without an upper bound on the message; the measured gain is
             // not worth messages of a hundred megabytes to a follower that lags.

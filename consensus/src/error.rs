@@ -3,13 +3,13 @@
 
 use crate::{members::Members, storage::StoreError, wire::WireError};
 
-/// A failure of the node.
+/// A failure of a Raft node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The configuration contradicts itself.
+    /// The node's configuration contradicts itself.
     #[error("the node's configuration is invalid: {0}")]
     Config(String),
-    /// The log could not be read or written.
+    /// The Raft log could not be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A peer's bytes are not a message this node accepts. Harmless: drop the bytes.
@@ -22,9 +22,9 @@ pub enum Error {
          together"
     )]
     Foreign {
-        /// Node id in the store.
+        /// The node id that is recorded in the log store.
         stored: u64,
-        /// Node id in the configuration.
+        /// The node id that the configuration gives.
         given: u64,
     },
     /// The given membership differs from the one that the store records at the same log index.
@@ -33,12 +33,12 @@ pub enum Error {
          configuration"
     )]
     MembersDiffer {
-        /// Members in the store.
+        /// The cluster members that are recorded in the log store.
         stored: Box<Members>,
-        /// Members given to open.
+        /// The cluster members that the caller passed when opening the node.
         given: Box<Members>,
     },
-    /// The caller's restored state is inconsistent with the log.
+    /// The application state that the caller restored is inconsistent with the Raft log.
     #[error("the state that was restored does not fit the log: {0}")]
     Start(String),
     /// The leader knows of entries this node once acknowledged and no longer has: its disk lost
@@ -48,9 +48,9 @@ pub enum Error {
          disk lost entries, so the node must be replaced by one with a new id"
     )]
     LogLost {
-        /// Index the leader says is committed here.
+        /// The log index that the leader says is committed on this node.
         commit: u64,
-        /// Last index on this disk.
+        /// The last log index on this node's disk.
         last: u64,
     },
     /// The leader's log differs from the local log at an entry that this node knows to be
@@ -62,10 +62,11 @@ pub enum Error {
          correct history"
     )]
     Forked {
-        /// The first conflicting index among those in the leader's message.
+        /// The first log index in the leader's message at which this node's log conflicts with the
+        /// leader's.
         index: u64,
     },
-    /// raft-rs refused a call.
+    /// The raft-rs library refused a call.
     #[error("the Raft library reported an error: {0}")]
     Raft(#[from] raft::Error),
     /// The node has stopped after an earlier failure.
@@ -89,15 +90,16 @@ pub enum ProposeError {
         /// The leader's id as far as this node knows.
         leader: Option<u64>,
     },
-    /// Too many bytes wait to be committed; try again later.
+    /// Too many bytes of proposed entries are waiting to be committed, so the caller should try
+    /// again later.
     #[error("too many proposals are waiting to be committed")]
     Busy,
-    /// The entry is longer than [`crate::ENTRY_BYTES_MAX`].
+    /// The proposed log entry is longer than [`crate::ENTRY_BYTES_MAX`].
     #[error("an entry of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Length of the entry.
+        /// The length of the proposed entry, in bytes.
         bytes: usize,
-        /// The limit.
+        /// The maximum length of a log entry, in bytes.
         limit: usize,
     },
     /// The membership change is invalid, or cannot be made at this time.
@@ -121,7 +123,7 @@ pub enum ReadError {
     /// cycles.
     #[error("the leader has not committed an entry of its term yet")]
     NotReady,
-    /// Too many reads wait for their index.
+    /// Too many linearizable reads are already waiting for their read index.
     #[error("too many reads are waiting for their read index")]
     Busy,
     /// The node has stopped after an earlier failure.

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record};
 
-/// Target under which raft's own messages appear.
+/// The `tracing` target under which the log messages of raft-rs appear.
 const TARGET: &str = "matrixai_consensus::raft";
 
 /// Returns a logger for raft-rs. Its info level logs one line per message during faults, so that
@@ -49,7 +49,7 @@ impl Drain for TracingDrain {
     }
 }
 
-/// A log message followed by its key-value pairs.
+/// A diagnostic message from raft-rs, followed by its key-value pairs.
 struct Line(String);
 
 impl slog::Serializer for Line {

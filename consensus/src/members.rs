@@ -14,7 +14,7 @@ use crate::{
 /// Most members a cluster may have, learners included; a quorum of more is slower, not safer.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// The members of a cluster at one place in the log.
+/// The members of a Raft cluster at one position in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
     voters: BTreeSet<u64>,
@@ -22,7 +22,7 @@ pub struct Members {
     /// The previous set of voters during joint consensus, when both sets must agree. Empty
     /// otherwise.
     outgoing: BTreeSet<u64>,
-    /// Outgoing voters that stay as learners.
+    /// The outgoing voters of a joint membership change that stay in the cluster as learners.
     learners_next: BTreeSet<u64>,
     auto_leave: bool,
 }
@@ -41,7 +41,8 @@ impl Members {
         Ok(members)
     }
 
-    /// Voting members, ascending; during a joint change the incoming ones.
+    /// Returns the voting members in ascending order. During a joint membership change, these are
+    /// the incoming voters.
     pub fn voters(&self) -> impl Iterator<Item = u64> {
         self.voters.iter().copied()
     }
@@ -57,13 +58,13 @@ impl Members {
         self.outgoing.iter().copied()
     }
 
-    /// Every id that takes part in any way, ascending.
+    /// Returns the ids of all voters and learners, in ascending order.
     pub fn ids(&self) -> Vec<u64> {
         let all = self.voters.iter().chain(&self.learners).chain(&self.outgoing);
         all.copied().collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Whether `id` takes part in any way.
+    /// Whether the node `id` is a member in any role, as a voter or a learner.
     pub fn contains(&self, id: u64) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
@@ -73,12 +74,13 @@ impl Members {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether `id` receives the log without a vote.
+    /// Whether the node `id` is a learner, which receives the log without a vote.
     pub fn is_learner(&self, id: u64) -> bool {
         self.learners.contains(&id)
     }
 
-    /// Whether a joint change is under way. It ends by itself.
+    /// Whether a joint-consensus membership change is under way. Such a change completes
+    /// automatically.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
@@ -231,7 +233,7 @@ pub struct MemberChange {
     pub learners: Vec<u64>,
     /// The learners to promote to voters.
     pub voters: Vec<u64>,
-    /// The members to remove permanently. An id is never reused.
+    /// The members to remove permanently from the cluster. A node id is never reused.
     pub removed: Vec<u64>,
 }
 

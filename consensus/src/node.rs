@@ -28,7 +28,8 @@ use durability::Durability;
 pub use opening::Start;
 use snapshots::Parked;
 
-/// The number of bytes read per page while searching for the oldest non-empty entry.
+/// The number of bytes of the log that are read at a time while searching for the oldest non-empty
+/// entry.
 const OLDEST_PAGE_BYTES: u64 = 64 << 10;
 
 /// A raft node over a log store. Not `Sync`: one thread owns it; it may be sent to that thread.
@@ -47,7 +48,7 @@ pub struct Node<S: LogStore> {
     staged: HardState,
     durability: Durability,
     delivery: Delivery,
-    /// A snapshot or compaction point to include in the next write.
+    /// A snapshot or log compaction point to include in the next write to disk.
     pending: Batch,
     /// A leader's snapshot message, held until the caller has fetched the snapshot's data.
     parked: Option<Parked>,
@@ -351,12 +352,12 @@ impl<S: LogStore> Node<S> {
         }
     }
 
-    /// The members, as far as this node knows.
+    /// Returns the cluster's members, as far as this node knows.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Highest index that this node knows to be committed.
+    /// Returns the highest log index that this node knows to be committed.
     pub fn committed_index(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
@@ -367,18 +368,18 @@ impl<S: LogStore> Node<S> {
         let limit = usize::try_from(self.config.max_uncommitted_bytes).unwrap_or(usize::MAX);
         match self.raw.raft.uncommitted_size() {
             _ if self.delivery.is_full() => 0,
-            // raft-rs always accepts the first uncommitted entry.
+            // raft-rs always accepts a proposal when no other entry is uncommitted.
             0 => limit.max(ENTRY_BYTES_MAX),
             uncommitted => limit.saturating_sub(uncommitted),
         }
     }
 
-    /// Index of the newest entry, written or not.
+    /// Returns the index of the newest log entry, whether or not it has been written to disk.
     pub fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// Highest entry that is committed and on this disk.
+    /// Returns the index of the highest log entry that is both committed and on this node's disk.
     fn deliverable(&self) -> u64 {
         let log = &self.raw.raft.raft_log;
         log.committed.min(log.persisted)

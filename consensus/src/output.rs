@@ -7,37 +7,38 @@ use crate::{members::Members, storage::Write};
 /// reordered on its way.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The receiving node.
+    /// The id of the node to which the Raft message is sent.
     pub to: u64,
-    /// At most [`crate::wire::MESSAGE_BYTES_MAX`] bytes.
+    /// The encoded Raft message, of at most [`crate::wire::MESSAGE_BYTES_MAX`] bytes.
     pub bytes: Vec<u8>,
 }
 
-/// An entry that is committed for good.
+/// A log entry that is permanently committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Position in the log, from 1, without gaps.
+    /// The entry's position in the log. Positions start at 1 and have no gaps.
     pub index: u64,
-    /// Term of the leader that wrote it.
+    /// The Raft term of the leader that wrote the entry.
     pub term: u64,
     /// The proposed bytes, or the context of a change of members; empty for what nobody proposed:
     /// the entry that every new leader writes for itself, and the end of a joint change.
     pub data: Vec<u8>,
-    /// The members from this entry on, if it changed them.
+    /// The cluster members from this entry on, if the entry changed them.
     pub members: Option<Members>,
 }
 
 /// A node's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
-    /// Follows a leader, or waits for one.
+    /// The node follows a leader, or waits for one.
     #[default]
     Follower,
-    /// Asks whether it could win an election, without disturbing anyone.
+    /// The node asks whether it could win an election, without disturbing the other nodes (Raft's
+    /// pre-vote).
     PreCandidate,
-    /// Stands for election.
+    /// The node stands for election as leader.
     Candidate,
-    /// Accepts proposals and replicates the log.
+    /// The node is the leader, which accepts proposals and replicates the log.
     Leader,
 }
 
@@ -56,13 +57,13 @@ impl From<raft::StateRole> for Role {
 /// durable and calls [`crate::Node::snapshot_fetched`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOffer {
-    /// The leader that offered it.
+    /// The id of the leader that offered the snapshot.
     pub from: u64,
-    /// Last entry that the snapshot holds.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// That entry's term.
+    /// The Raft term of the last log entry that the snapshot includes.
     pub term: u64,
-    /// The members once that entry was applied.
+    /// The cluster members as of the last log entry that the snapshot includes.
     pub members: Members,
     /// The leader's application-defined reference to the snapshot's data.
     pub data: Vec<u8>,
@@ -90,38 +91,38 @@ pub struct Output {
     /// A doubled message can answer a read twice; a context that is no longer waited for is to be
     /// ignored.
     pub reads: Vec<(u64, u64)>,
-    /// This node's role after the cycle.
+    /// This node's Raft role after the processing cycle that produced this output.
     pub role: Role,
     /// The leader's id, 0 when none is known.
     pub leader: u64,
-    /// The current term.
+    /// The current Raft term.
     pub term: u64,
-    /// Highest committed index known here.
+    /// The highest log index that this node knows to be committed.
     pub commit: u64,
 }
 
-/// A node's status between cycles.
+/// A Raft node's status between two processing cycles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// This node.
+    /// This node's id.
     pub id: u64,
-    /// This node's role.
+    /// This node's Raft role.
     pub role: Role,
     /// The leader's id, 0 when none is known.
     pub leader: u64,
-    /// The current term.
+    /// The current Raft term.
     pub term: u64,
-    /// Highest committed index known here.
+    /// The highest log index that this node knows to be committed.
     pub commit: u64,
-    /// Highest index the caller reported as applied.
+    /// The highest log index that the application has reported as applied.
     pub applied: u64,
     /// First index in the log, one more than the last when it is empty.
     pub first: u64,
-    /// Last index in the log, committed or not.
+    /// The last index in the log, whether or not it is committed.
     pub last: u64,
-    /// Index of the latest snapshot, 0 if there is none.
+    /// The log index of the latest snapshot, or 0 if there is none.
     pub snapshot: u64,
-    /// Bytes of entries that wait for the disk.
+    /// The bytes of log entries that are waiting to be written to disk.
     pub unwritten: usize,
     /// The cluster's members, as far as committed entries on this disk tell.
     pub members: Members,
@@ -130,9 +131,9 @@ pub struct Status {
 /// A member's replication progress, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The member.
+    /// The node id of the member whose replication progress this is.
     pub id: u64,
-    /// Highest entry known to be on its disk.
+    /// The highest log index that is known to be on the member's disk.
     pub matched: u64,
     /// Whether the member has responded within the last election timeout.
     pub active: bool,

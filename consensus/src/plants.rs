@@ -2,7 +2,8 @@
 //! exist only with the feature `plants`, which no product build enables. Without it, `planted` is a
 //! compile-time `false`.
 
-/// A bug that can be injected.
+/// A bug that can be deliberately injected into the Raft node, to test that the simulator detects
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedRaftBug {
     /// Votes and acknowledgements are sent before the data that they promise is durable.
@@ -11,14 +12,15 @@ pub enum InjectedRaftBug {
     VoteUnsynced,
     /// A leader treats entries on its own disk as committed, without waiting for a quorum.
     CommitAlone,
-    /// The first entry after an installed snapshot is not delivered.
+    /// The injected bug skips the delivery of the first log entry after an installed snapshot.
     SnapshotSkipsEntry,
-    /// A restart forgets committed membership changes that no snapshot covers yet.
+    /// The injected bug makes a restart forget committed membership changes that no snapshot covers
+    /// yet.
     RestartForgetsMembers,
 }
 
 impl InjectedRaftBug {
-    /// All injectable bugs.
+    /// All bugs that can be injected into the Raft node.
     pub const ALL: [Self; 5] = [
         Self::AckBeforeSync,
         Self::VoteUnsynced,
@@ -27,7 +29,7 @@ impl InjectedRaftBug {
         Self::RestartForgetsMembers,
     ];
 
-    /// Returns the bug's name on the command line.
+    /// Returns the injected bug's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::AckBeforeSync => "ack-before-sync",

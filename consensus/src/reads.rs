@@ -5,7 +5,8 @@
 //! several nodes) and its incarnation: an answer to a read from before a restart must not satisfy a
 //! read of the same number after it, whose index could be higher.
 
-/// Bytes of a context: node id, incarnation, the caller's number.
+/// The length in bytes of the context that identifies a linearizable read: the node id, the node's
+/// incarnation and the caller's number for the read.
 pub(crate) const CONTEXT_BYTES: usize = 24;
 /// Reads a leader keeps waiting for a quorum's heartbeats. Each is a map entry and a broadcast.
 pub(crate) const READS_PENDING_MAX: usize = 16_384;
@@ -18,7 +19,8 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// The bytes that raft carries for the caller's `context`.
+    /// Returns the bytes that raft-rs carries to identify the linearizable read with the caller's
+    /// number `context`.
     pub(crate) fn encode(self, context: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(CONTEXT_BYTES);
         for word in [self.id, self.incarnation, context] {

@@ -28,9 +28,9 @@ pub struct Batch {
     /// Entries, contiguous in index. They replace whatever the log holds from the first one's index
     /// on.
     pub entries: Vec<Entry>,
-    /// Term, vote and commit index, if they changed.
+    /// The Raft term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
-    /// The snapshot that others may be offered, if it changed.
+    /// The snapshot that other nodes may be offered, if it changed.
     pub snapshot: Option<SnapshotMeta>,
     /// If set, the entries up to and including this one are discarded.
     pub compact: Option<Boundary>,
@@ -67,7 +67,7 @@ impl Batch {
     }
 }
 
-/// Returns the approximate memory used by one entry.
+/// Returns the approximate memory used by one log entry.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + size_of::<Entry>()
 }
@@ -75,13 +75,14 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 /// A place in the log: an entry's index and term. 0 and 0 is the start that all logs share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Boundary {
-    /// Index of the entry.
+    /// The index of the log entry at this position.
     pub index: u64,
-    /// Its term.
+    /// The Raft term of the log entry at this position.
     pub term: u64,
 }
 
-/// A numbered batch that [`crate::Node::ready`] produces and a [`LogWriter`] persists.
+/// A numbered batch of log writes that [`crate::Node::ready`] produces and a [`LogWriter`]
+/// persists.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
     pub(crate) number: u64,
@@ -94,12 +95,13 @@ impl Write {
         Self { number, batch }
     }
 
-    /// Its number, for [`crate::Node::written`]: ascending, not contiguous.
+    /// Returns the write's number, to be passed to [`crate::Node::written`]. The numbers ascend but
+    /// are not contiguous.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Bytes it holds in memory.
+    /// Returns the number of bytes that the write holds in memory.
     pub fn bytes(&self) -> usize {
         self.batch.bytes()
     }
@@ -108,11 +110,11 @@ impl Write {
 /// The metadata of a snapshot: its log position, its membership and a reference to its data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapshotMeta {
-    /// Last entry that the snapshot holds.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// That entry's term.
+    /// The Raft term of the last log entry that the snapshot includes.
     pub term: u64,
-    /// The members once that entry was applied.
+    /// The cluster members as of the last log entry that the snapshot includes.
     pub members: Members,
     /// The caller's reference to the data (a hash, a length), at most
     /// [`crate::SNAPSHOT_DATA_BYTES_MAX`].
@@ -142,7 +144,7 @@ pub struct Identity {
 /// * What raft itself asks for must be readable: raft-rs panics with the store's error when it is
 ///   not, and that is meant to end the process.
 pub trait LogStore: Storage {
-    /// Makes staged writes durable, on any thread.
+    /// The writer that makes staged log writes durable. It may run on any thread.
     type Writer: LogWriter;
 
     /// The writer of this store. There is one disk: use one writer, and give it the writes in their
@@ -166,10 +168,12 @@ pub trait LogStore: Storage {
     /// taken.
     fn latest_snapshot(&self) -> Option<&SnapshotMeta>;
 
-    /// Sets the membership that [`Storage::initial_state`] reports: that of the caller's state.
+    /// Sets the membership that [`Storage::initial_state`] reports, which is the membership of the
+    /// application's restored state.
     fn start_with(&mut self, members: &Members);
 
-    /// Indices of entries from `from` on that change the membership, ascending.
+    /// Returns the indices of the log entries from `from` on that change the membership, in
+    /// ascending order.
     fn changes(&self, from: u64) -> Vec<u64>;
 
     /// Whether a snapshot was asked for since the last call that could not be served.
@@ -199,22 +203,22 @@ pub enum StoreError {
     /// room.
     #[error("no space left for the log in {}: {needed} bytes are needed", path.display())]
     NoSpace {
-        /// The log directory.
+        /// The directory that holds the Raft log.
         path: PathBuf,
-        /// Bytes that could not be written.
+        /// The number of bytes that could not be written because the disk is full.
         needed: u64,
     },
     /// The process or the system has run out of file descriptors. Nothing was acknowledged, and the
     /// write may be retried once files are closed.
     #[error("no file descriptor is left for the log in {}", path.display())]
     NoDescriptors {
-        /// The log directory.
+        /// The directory that holds the Raft log.
         path: PathBuf,
     },
-    /// An I/O operation failed.
+    /// An I/O operation on the Raft log failed.
     #[error("cannot {action} the log in {}: {detail}", path.display())]
     Io {
-        /// The log directory.
+        /// The directory that holds the Raft log.
         path: PathBuf,
         /// The operation that failed, such as "open", "append" or "read".
         action: &'static str,
@@ -224,7 +228,7 @@ pub enum StoreError {
     /// Another process holds the lock on the log directory.
     #[error("the log in {} is in use by another process", path.display())]
     Locked {
-        /// The log directory.
+        /// The directory that holds the Raft log.
         path: PathBuf,
     },
     /// Acknowledged data is no longer readable. The node must be replaced by one with a new id.
@@ -235,15 +239,16 @@ pub enum StoreError {
         path.display()
     )]
     Damaged {
-        /// The log directory.
+        /// The directory that holds the Raft log.
         path: PathBuf,
-        /// The damaged file, the position and the evidence of damage.
+        /// A description of the damaged log file, the position of the damage and the evidence for
+        /// it.
         detail: String,
     },
 }
 
 impl StoreError {
-    /// Whether the same write may be tried again.
+    /// Whether the log write that failed with this error may be tried again.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::NoDescriptors { .. })
     }

@@ -30,13 +30,13 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// up to 1 MiB are packed together, so an honest message holds fewer.
 pub const ENTRIES_MAX: usize = (APPEND_BYTES_MAX as usize) / 8;
 
-/// The reason why a peer's bytes were rejected.
+/// The reason why a peer's bytes were rejected as a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// Longer than [`MESSAGE_BYTES_MAX`].
+    /// The peer's message is longer than [`MESSAGE_BYTES_MAX`].
     #[error("the message has {0} bytes, which exceeds the size limit")]
     TooLong(usize),
-    /// The bytes are not a valid encoding of a message.
+    /// The bytes are not a valid encoding of a Raft message.
     #[error("malformed encoding: {0}")]
     Malformed(String),
     /// The message is well-formed, but a correct peer would never send it.
@@ -77,7 +77,8 @@ struct WireMessage {
     commit_term: u64,
 }
 
-/// `eraftpb.Entry`. Field 5 (`sync_log`) is deprecated there and absent here.
+/// The wire form of a Raft log entry (`eraftpb.Entry` in raft-rs). Field 5 (`sync_log`) is
+/// deprecated there and absent here.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireEntry {
     #[prost(int32, tag = "1")]
@@ -92,7 +93,7 @@ struct WireEntry {
     context: Bytes,
 }
 
-/// `eraftpb.Snapshot`.
+/// The wire form of a Raft snapshot (`eraftpb.Snapshot` in raft-rs).
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireSnapshot {
     #[prost(bytes = "bytes", tag = "1")]
@@ -101,7 +102,7 @@ struct WireSnapshot {
     metadata: Option<WireSnapshotMetadata>,
 }
 
-/// `eraftpb.SnapshotMetadata`.
+/// The wire form of a Raft snapshot's metadata (`eraftpb.SnapshotMetadata` in raft-rs).
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireSnapshotMetadata {
     #[prost(message, optional, tag = "1")]
@@ -126,7 +127,7 @@ pub fn route(bytes: &[u8]) -> Result<(u64, u64), WireError> {
     Ok((outline.to, outline.from))
 }
 
-/// Encodes an outgoing message.
+/// Encodes an outgoing Raft message.
 pub(crate) fn encode(message: eraftpb::Message) -> Vec<u8> {
     to_wire(message).encode_to_vec()
 }

@@ -17,13 +17,13 @@ use matrixai_consensus::{Committed, Error, MemberChange, Role, StoreError};
 
 const SEEDS: std::ops::Range<u64> = 1..61;
 const STEPS: usize = 3_000;
-/// The maximum number of machines, including removed ones.
+/// The maximum number of machines in the test cluster, including removed ones.
 const MACHINES_MAX: usize = 8;
 
 struct Random(u64);
 
 impl Random {
-    /// Xorshift over a hashed seed.
+    /// Creates a xorshift random number generator from the hash of a seed.
     fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -40,10 +40,10 @@ impl Random {
     }
 }
 
-/// The global history, against which the invariants are checked.
+/// The history of the whole test cluster, against which the Raft invariants are checked.
 #[derive(Default)]
 struct Observer {
-    /// Every entry any node ever delivered.
+    /// Every committed log entry that any node ever delivered to its application.
     history: Vec<Committed>,
     seen: BTreeMap<u64, usize>,
     leaders: BTreeMap<u64, u64>,
@@ -102,7 +102,7 @@ impl Observer {
     }
 }
 
-/// Applies one random event.
+/// Applies one random event, such as a fault or a proposal, to the test cluster.
 fn disturb(cluster: &mut Cluster, random: &mut Random, observer: &mut Observer, step: u64) {
     let ids = cluster.ids();
     let id = ids[random.below(ids.len())];
@@ -124,7 +124,8 @@ fn disturb(cluster: &mut Cluster, random: &mut Random, observer: &mut Observer, 
         12..20 => cluster.cut.clear(),
         20..45 => {
             let data = format!("{step} by {id}").into_bytes();
-            // A refusal is a fine answer; only what is delivered counts.
+            // A refused proposal is acceptable, because the test checks only the entries that are
+            // delivered.
             let _ = cluster.node(id).map(|node| node.propose(data));
         }
         45..60 => {

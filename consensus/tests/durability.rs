@@ -37,7 +37,7 @@ fn drain<S: LogStore>(node: &mut Node<S>, recorder: &Recorder) -> Vec<Message> {
     let mut writer = node.writer();
     while node.has_ready() {
         let mut send = |messages: Vec<Message>| {
-            // The first field of a message is its type.
+            // The first field of an encoded Raft message is its type.
             messages.iter().for_each(|message| recorder.note(Event::Sent(message.bytes[1])));
             sent.extend(messages);
         };
@@ -263,7 +263,7 @@ fn assert_refused(file: &Path, contents: &[u8], what: &str) {
         Err(StoreError::Damaged { .. }) => {}
         other => panic!("{what}: {other:?}"),
     }
-    // Refusing changed nothing: a second try refuses as well.
+    // Refusing to open the damaged log changed nothing, so a second attempt is refused as well.
     assert!(EngineStore::open(&scratch).is_err(), "{what}, second try");
 }
 
@@ -280,7 +280,8 @@ fn a_flipped_bit_anywhere_makes_the_log_refuse_to_open() {
         damaged[at] ^= 1 << (at % 8);
         assert_refused(&file, &damaged, &format!("byte {at}"));
         if at % 5 == 0 {
-            // As after a crash, preallocated space follows the last record.
+            // The log file is padded as after a crash, where preallocated space follows the last
+            // record.
             damaged.resize(whole.len() + 10_000, 0);
             assert_refused(&file, &damaged, &format!("byte {at}, with space behind"));
         }
@@ -313,7 +314,7 @@ fn a_log_without_its_beginning_or_middle_is_refused() {
     let path = folder.path().join("log");
     let mut store = EngineStore::open(&path).unwrap();
     append(&mut store, &bootstrap_batch()).unwrap();
-    // Write enough for three files.
+    // Write enough entries to spread the log over three files.
     for index in 1..=66 {
         append(&mut store, &entry(index, 2 << 20)).unwrap();
     }

@@ -75,7 +75,7 @@ impl io::Write for Writer {
             return self.inner.write(bytes);
         }
         self.inner.write_all(&bytes[..limit])?;
-        // raft-engine recognises a full disk by this text.
+        // raft-engine recognises a full disk by this error text.
         Err(io::Error::new(io::ErrorKind::StorageFull, "nospace"))
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -231,7 +231,7 @@ fn a_full_disk_during_file_rotation_is_recoverable() {
     let disk = Limited::new();
     let mut store = EngineStore::open_with_file_system(&path, Arc::new(disk.clone())).unwrap();
     append(&mut store, &bootstrap_batch()).unwrap();
-    // A file is full at 64 MiB.
+    // A log file is full at 64 MiB.
     for from in (1..=65).step_by(5) {
         append(&mut store, &batch(from..=from + 4, 1 << 20)).unwrap();
     }
@@ -279,7 +279,7 @@ fn compaction_deletes_files_and_keeps_metadata() {
             ..Batch::default()
         };
         append(&mut store, &cut).unwrap();
-        // Two files again: the last ten entries lie in both.
+        // The log has at most two files again, because the last ten entries can span both.
         assert!(log_files(&path) <= 2, "round {round}: {} files", log_files(&path));
         assert_after_power_cut(&path, through + 1, next - 1);
         // After compacting the whole log, one file remains.

@@ -292,7 +292,7 @@ fn a_node_stops_when_the_others_agreed_on_another_log() {
     let old = cluster.machines[&2].disk.last_index();
     cluster.isolate(3);
     for number in 0..5 {
-        // An entry's commit index is written together with the next entry.
+        // The commit index that covers an entry is written to disk together with the next entry.
         cluster.node(1).unwrap().propose(vec![1, number]).unwrap();
         assert!(cluster.settle().is_empty());
     }

@@ -43,7 +43,7 @@ impl Random {
     }
 }
 
-/// Generates a random write that is valid after the previous ones.
+/// Generates a random log write that is valid after the previous ones.
 fn next_batch(store: &MemoryStore, random: &mut Random) -> Batch {
     let HardState { mut term, mut commit, .. } = store.initial_state().unwrap().hard_state;
     let (first, last) = (store.first_index().unwrap(), store.last_index().unwrap());
@@ -66,7 +66,7 @@ fn next_batch(store: &MemoryStore, random: &mut Random) -> Batch {
         }
         2 => term += 1,
         _ => {
-            // A new leader replaces what is not committed.
+            // A new leader overwrites the log entries that are not committed.
             let from = if random.below(4) == 0 { commit.max(first - 1) + 1 } else { last + 1 };
             term += u64::from(from <= last);
             let count = 1 + random.below(4);

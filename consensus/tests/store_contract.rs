@@ -12,7 +12,7 @@ use raft::{
     eraftpb::{Entry, HardState},
 };
 
-/// A storage location in which a store can be opened repeatedly.
+/// A storage location in which a log store can be opened repeatedly.
 trait Place {
     type Store: LogStore;
     fn new() -> Self;
@@ -281,7 +281,7 @@ fn what_is_staged_is_readable_and_lost_without_a_write<P: Place>() {
         entries(1..=9, 1, 40),
         "the power was cut before the write"
     );
-    // Write both in one group commit.
+    // Persist both staged writes in one group commit.
     for write in &writes {
         store.stage(write).unwrap();
     }

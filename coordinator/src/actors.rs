@@ -47,7 +47,7 @@ pub(crate) struct ReplicaHandle {
 #[derive(Debug)]
 pub(crate) struct ActorThreads {
     arbiters: Vec<Arbiter>,
-    /// Helper threads, which exit when the replica is dropped.
+    /// Helper threads, which exit when the replica actor is dropped.
     helpers: Vec<JoinHandle<()>>,
 }
 
@@ -77,7 +77,8 @@ impl ReplicaHandle {
         let (writer, links, sessions) = (Arbiter::new(), Arbiter::new(), Arbiter::new());
         let (actor, others) = replica::start(&writer.handle(), &links.handle(), setup)?;
         let replica = Self { actor, sessions: sessions.handle() };
-        // Sessions are stopped first because they hold addresses of the replica.
+        // The workers' session actors are stopped first because they hold addresses of the replica
+        // actor.
         Ok((replica, ActorThreads { arbiters: vec![sessions, links, writer], helpers: others }))
     }
 
@@ -92,7 +93,8 @@ impl ReplicaHandle {
             let (SendError::Full(Submit(submissions)) | SendError::Closed(Submit(submissions))) =
                 error;
             for Submission { answer, .. } in submissions {
-                // The caller may have stopped waiting.
+                // A failed send is ignored, because the caller may have stopped waiting for the
+                // reply.
                 let _ = answer.send(Err(status.clone()));
             }
         }
@@ -139,7 +141,8 @@ impl ReplicaHandle {
         answered.await.map_err(|_| stopping())?
     }
 
-    /// Delivers a block election ticket that a machine has presented.
+    /// Delivers to the replica a ticket that a machine has presented in the election of block
+    /// writers.
     pub(crate) fn show_ticket(&self, ticket: PresentedTicket) -> Result<(), Status> {
         self.actor
             .try_send(Input::Core(Event::TicketPresented(Box::new(ticket))))

@@ -15,9 +15,9 @@ pub enum NotAdmitted {
         /// The highest node id that this coordinator knows.
         highest_known: u64,
     },
-    /// The coordinator has been removed from the cluster.
+    /// The connecting coordinator has been removed from the cluster.
     Removed,
-    /// The coordinator with this id has a different key.
+    /// The cluster member with this id has a different key than the connecting coordinator.
     Impostor,
 }
 

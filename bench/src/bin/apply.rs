@@ -28,7 +28,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PER_ENTRY: usize = 1_024;
 /// The number of transfers in a batched envelope.
 const BATCH: usize = 256;
-/// The number of log entries in a round.
+/// The number of log entries that are applied in one round of measurement.
 const ENTRIES: usize = 200;
 /// The ledger time between entries in milliseconds, which determines how many envelopes the
 /// deduplication window holds.

@@ -187,7 +187,8 @@ fn opening(signer: &Signer, cluster: [u8; 32]) -> Vec<u8> {
     seal(signer, cluster, u64::MAX, kinds)
 }
 
-/// Builds an envelope with `count` transfers, starting with transfer number `made`.
+/// Builds a signed envelope with `count` transfers, where `made` is the sequence number of the
+/// first transfer.
 fn transfers(signers: &[Signer], cluster: [u8; 32], made: u64, count: u64) -> Vec<u8> {
     let number = usize::try_from(made / count.max(1)).unwrap_or(0);
     let from = &signers[number % signers.len()];

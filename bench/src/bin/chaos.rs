@@ -45,7 +45,8 @@ use tokio::{sync::watch, time::timeout};
 
 /// The maximum time that the cluster may take to respond again after a single fault.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The minimum number of acknowledged commands between two kills.
+/// The minimum number of commands that the cluster must acknowledge between two kills of a
+/// coordinator.
 const ACKED_PER_KILL: u64 = 100;
 /// The maximum number of entries by which a coordinator may lag when the next fault is injected.
 const LAG_MAX: u64 = 50;
@@ -195,7 +196,7 @@ async fn open(
     if opened.commands != 2 * people.len() as u64 {
         return Err(format!("open the accounts: {:?}", opened.errors));
     }
-    // These transfers avoid the sink accounts, whose balances are checked later.
+    // These transfers avoid the receive-only sink accounts, whose balances are checked later.
     let work = people.transfers_among(SINKS, 2, 120_000, 1, expires_ms)?;
     Ok(drive::unary(run(work, 3.0), LoadMode::Closed).await.per_s())
 }
@@ -209,7 +210,8 @@ fn longest_pause_us(journal: &Journal, (from, to): (u64, u64)) -> u64 {
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
 }
 
-/// Returns the final amount that each sink account has received.
+/// Returns the final amount that each sink account (an account that only receives transfers) has
+/// received.
 async fn received(shared: &SharedClientState) -> Result<Vec<u64>> {
     let mut all = Vec::new();
     for sink in 0..SINKS {

@@ -26,7 +26,7 @@ struct Args {
     kind: Vec<(Kind, f64)>,
     #[arg(long, default_value_t = 3)]
     redundancy: u32,
-    /// Deposit of each machine, as a multiple of one work unit's credit.
+    /// Deposit of each machine, as a multiple of the credit for one benchmark work unit.
     #[arg(long, default_value_t = 40)]
     deposit: u32,
     #[arg(long, default_value_t = 1)]

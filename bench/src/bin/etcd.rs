@@ -34,7 +34,7 @@ const TXNS_PER_S: f64 = 4_000.0;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of rounds. Each result is the median over the rounds.
+    /// Number of measurement rounds. Each result is the median over the rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Number of unary calls in flight.
@@ -49,7 +49,7 @@ struct Args {
     /// Duration of the warm-up before each run, in seconds.
     #[arg(long, default_value_t = 3.0)]
     warm: f64,
-    /// Commands per envelope in the streamed run.
+    /// Commands per signed envelope in the run that uses gRPC streams.
     #[arg(long, default_value_t = 256)]
     batch: u32,
     /// Number of accounts, and of keys in etcd.

@@ -24,7 +24,7 @@ struct Args {
     /// Duration of the longest program, in minutes.
     #[arg(long, default_value_t = 60)]
     longest: u64,
-    /// Interval between two drilling work units, in seconds.
+    /// Interval between two benchmark (drilling) work units, in seconds.
     #[arg(long, default_value_t = 10)]
     unit_every: u64,
 }

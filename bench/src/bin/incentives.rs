@@ -19,7 +19,7 @@ const CHECKING_MAX: f64 = 0.05;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of blocks to simulate for each strategy.
+    /// Number of ledger blocks to simulate for each dishonest strategy.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     blocks: u64,
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(10..))]

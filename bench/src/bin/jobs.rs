@@ -33,10 +33,10 @@ const OWNER: &str = "owner.key";
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of jobs per round.
+    /// Number of jobs per measurement round.
     #[arg(long, default_value_t = 20_000)]
     jobs: usize,
-    /// Number of consecutive rounds. The result is their median.
+    /// Number of consecutive measurement rounds. The result is their median.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Number of worker processes, each with one slot.

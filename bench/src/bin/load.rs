@@ -28,7 +28,7 @@ const ORDERS_PER_ENVELOPE: u32 = 256;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of calls in flight, or of envelopes when streaming.
+    /// Number of unary calls in flight, or of signed envelopes in flight when streaming.
     #[arg(long, default_value_t = 1_000)]
     clients: usize,
     /// Duration of the measured run, in seconds.

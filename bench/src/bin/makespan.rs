@@ -33,7 +33,7 @@ struct Args {
     /// Number of trials per scenario.
     #[arg(long, default_value_t = 40)]
     trials: u64,
-    /// Run only this scenario.
+    /// Run only the scenario with this name.
     #[arg(long)]
     only: Option<String>,
     /// Seed of the first trial.

@@ -110,13 +110,13 @@ fn main() -> ExitCode {
 }
 
 struct Measured {
-    /// The CPU time per command, in nanoseconds.
+    /// The CPU time per market command, in nanoseconds.
     ns: f64,
     p99_us: f64,
     max_us: f64,
     /// The fraction of commands that caused a trade.
     traded: f64,
-    /// The number of orders still in the book at the end.
+    /// The number of orders that are still in the order book at the end of the run.
     waiting: usize,
 }
 

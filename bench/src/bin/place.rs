@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The numbers of pending or running tasks that are compared.
+/// The benchmark is repeated with each of these numbers of pending or running tasks.
 const LIVE: [u64; 3] = [10_000, 100_000, 1_000_000];
 /// The number of concurrent array jobs.
 const ARRAYS: u64 = 20;
@@ -38,14 +38,14 @@ const ARRAYS: u64 = 20;
 /// milliseconds.
 const REPORTS: usize = 1_000;
 const ADVANCE_MS: u64 = 100;
-/// The number of log entries in a round.
+/// The number of log entries that are applied in one round of measurement.
 const ENTRIES: usize = 100;
 const REGIONS: [&str; 5] = ["africa", "america", "asia", "europe", "oceania"];
 
 struct Network {
     all: Population,
     machines: Vec<([u8; 32], MachineId)>,
-    /// The index of the machine that reports next.
+    /// The index of the machine that is next to report its finished tasks.
     next: usize,
     /// The number of tasks in each array job.
     tasks: u64,

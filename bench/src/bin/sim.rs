@@ -29,7 +29,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of seeds after which every kind of command must have been sent.
 const ALL_SENT_AFTER: u64 = 200;
-/// The number of seeds between two progress lines.
+/// The number of simulation seeds that are run between two progress lines.
 const PROGRESS_EVERY: u64 = 100;
 
 struct Args {

@@ -28,9 +28,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of transfers in a log entry, which one call of `State::apply` processes.
 const PER_ENTRY: usize = 1_024;
-/// The number of log entries in a run.
+/// The number of log entries that are applied in one timed run.
 const ENTRIES: usize = 400;
-/// The ledger time between entries, in milliseconds.
+/// The time by which the ledger's clock advances between two log entries, in milliseconds.
 const ADVANCE_MS: u64 = 60;
 
 /// The timings of one run of log entries.

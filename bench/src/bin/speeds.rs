@@ -38,11 +38,12 @@ const SHARES: [(f64, f64); 3] = [(1.0, 1.0), (0.5, 0.2), (0.25, 0.6)];
 /// latency not to distort the result.
 const SIZE: u32 = 512;
 const UNIT_S: f64 = 0.2;
-/// The number of rounds in the work units used for calibration.
+/// The number of kernel rounds in each benchmark work unit that is used for calibration.
 const FIRST_ROUNDS: u32 = 24;
-/// The number of work units needed for a reliable speed.
+/// The number of benchmark work units that a machine must complete before its measured speed is
+/// reliable.
 const UNITS: u32 = 5;
-/// The maximum relative error of a measured speed.
+/// The largest relative error in a machine's measured speed that this check accepts.
 const ERROR_MAX: f64 = 0.15;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -65,7 +66,8 @@ fn main() -> ExitCode {
     report::finish(report::on_runtime(run(&args)))
 }
 
-/// Speed and number of verified `fgemm` units, by machine.
+/// Each machine's measured speed and its number of verified work units of the `fgemm` matrix
+/// product benchmark.
 type Speeds = BTreeMap<String, (f64, u32)>;
 
 async fn speeds(address: &str) -> Result<Speeds> {
@@ -82,8 +84,8 @@ async fn speeds(address: &str) -> Result<Speeds> {
     Ok(machines.iter().map(|machine| (hex::encode(&machine.id), speed(machine))).collect())
 }
 
-/// Makes every machine compute `units` more work units of `rounds` rounds each, and returns the
-/// resulting speeds.
+/// Makes every machine compute `units` more benchmark work units of `rounds` rounds each, and
+/// returns the machines' measured speeds.
 async fn drill(cli: &CliDriver<'_>, address: &str, units: u32, rounds: u32) -> Result<Speeds> {
     let before = speeds(address).await?;
     let count = units.to_string();

@@ -6,7 +6,7 @@
 use super::{Journal, Read, SentTransfer};
 use std::collections::BTreeMap;
 
-/// The result of checking a journal against the log.
+/// The result of checking the clients' recorded history (the journal) against the replicated log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JournalVerdict {
     /// The number of acknowledged transfers.
@@ -14,14 +14,15 @@ pub struct JournalVerdict {
     /// The number of acknowledged transfers that are missing from the log or from a balance, or
     /// that appear at a different log index.
     pub lost: u64,
-    /// The minor units that the sinks hold in excess of one for each transfer in the log.
+    /// The amount by which the receiving accounts exceed one minor unit for each transfer in the
+    /// log, which reveals transfers that were applied twice.
     pub doubled: u64,
     /// Descriptions of the first few violations of real-time order.
     pub violations: Vec<String>,
 }
 
 impl JournalVerdict {
-    /// Returns whether all checks passed.
+    /// Returns whether the clients' history passed all consistency checks.
     #[must_use]
     pub fn passed(&self) -> bool {
         self.lost == 0 && self.doubled == 0 && self.violations.is_empty()

@@ -26,11 +26,11 @@ const GET_ACCOUNT: &str = "/matrixai.v1.Accounts/GetAccount";
 /// paused coordinator keeps its connections open. The value is far above normal latency but short
 /// enough to find a new leader quickly.
 const ATTEMPT_WAIT: Duration = Duration::from_millis(500);
-/// The pause between two attempts.
+/// The pause before a client retries a failed call.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The number of sink accounts, which only receive transfers and whose balances the clients read.
 pub const SINKS: usize = 16;
-/// One call in this many is a read.
+/// One client call in this many is a balance read, and the others are transfers.
 const READ_EVERY: u64 = 10;
 /// The lifetime of an envelope in milliseconds, which is longer than a chaos run.
 const LIFE_MS: u64 = 590_000;
@@ -38,9 +38,9 @@ const LIFE_MS: u64 = 590_000;
 /// The state that the clients share with the fault injector.
 #[derive(Debug)]
 pub struct SharedClientState {
-    /// The account holders; the first [`SINKS`] only receive.
+    /// The accounts and their signing keys. The first [`SINKS`] accounts only receive transfers.
     pub people: AccountPool,
-    /// The route to the current leader.
+    /// The tracker that directs the clients' calls to the current leader.
     pub route: Arc<Route>,
     /// The start time of the run.
     pub started: Instant,
@@ -77,7 +77,7 @@ impl SharedClientState {
         let mut acks = self.acks.subscribe();
         async move {
             loop {
-                // The sender lives as long as the clients do.
+                // The channel's sender lives as long as the clients do, so the wait cannot fail.
                 let _ = acks.changed().await;
                 let (_, newest) = *acks.borrow_and_update();
                 if let Some(acked) = newest.filter(|acked| acked.node != than) {
@@ -90,7 +90,7 @@ impl SharedClientState {
     /// Waits until the total number of acknowledgements reaches `count`.
     pub async fn acked_in_all(&self, count: u64) {
         let mut acks = self.acks.subscribe();
-        // The wait cannot fail, because `self` owns the sender.
+        // The wait cannot fail, because `self` owns the channel's sender.
         let _ = acks.wait_for(|(all, _)| *all >= count).await;
     }
 

@@ -16,16 +16,17 @@ use std::collections::BTreeMap;
 /// fails the run.
 const STEPS_MAX: u64 = 3_000_000;
 
-/// The result of searching all windows of a journal.
+/// The result of the linearizability search over all windows (short sections) of the clients'
+/// history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Windows {
-    /// The number of windows that were searched.
+    /// The number of windows of the history that were searched for a linearization.
     pub searched: u64,
-    /// The number of operations in the longest window.
+    /// The number of operations in the longest window of the history.
     pub longest: usize,
-    /// Descriptions of the windows that are not linearizable.
+    /// Descriptions of the windows of the history that are not linearizable.
     pub violations: Vec<String>,
-    /// The number of windows for which the search gave up.
+    /// The number of windows of the history for which the linearizability search gave up.
     pub undecided: u64,
 }
 

@@ -1,27 +1,29 @@
-//! Honest and dishonest drilling strategies.
+//! Honest and dishonest strategies for machines that take part in verified benchmarking (drilling).
 
 use crate::sim::rng::Rng;
 use std::str::FromStr;
 
-/// A griefer submits a wrong result for one unit in this many.
+/// A sabotaging machine (a griefer) submits a wrong result for one benchmark work unit in this
+/// many.
 const GRIEF_ONE_IN: u64 = 10;
 
 /// The strategy that a simulated machine follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// The machine computes each unit and reveals the result.
+    /// The machine computes each benchmark work unit honestly and reveals the result.
     Honest,
-    /// The machine reveals random digests.
+    /// The machine reports random digests instead of computing the benchmark.
     Liar,
-    /// The machine copies another machine's commitment.
+    /// The machine copies another machine's hash commitment instead of computing the benchmark.
     Copier,
-    /// The machine occasionally submits a wrong row.
+    /// The machine occasionally submits a benchmark result with a wrong row.
     Griefer,
-    /// The machine commits but never reveals.
+    /// The machine commits to a benchmark result but never reveals it.
     Sleeper,
-    /// The machine overstates its hardware but computes its units correctly.
+    /// The machine overstates its hardware but computes its benchmark work units correctly.
     Claimer,
-    /// The machine reveals the result of an earlier unit.
+    /// The machine reveals the result of an earlier benchmark work unit instead of computing the
+    /// current one.
     Replayer,
     /// The machine manipulates its timing by committing late or as early as possible.
     SlowWalker,
@@ -49,7 +51,7 @@ impl FromStr for Kind {
     }
 }
 
-/// The way in which a machine produces its result for one unit.
+/// The way in which a machine produces its result for one benchmark work unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Act {
     Compute,
@@ -60,7 +62,8 @@ pub(super) enum Act {
 }
 
 impl Kind {
-    /// Chooses the machine's action, given the strategies of the unit's quorum.
+    /// Chooses the machine's action for a benchmark work unit, given the strategies of all machines
+    /// that compute the unit.
     pub(super) fn act(self, quorum: &[Kind], rng: &mut Rng) -> Act {
         match self {
             Self::Honest | Self::Sleeper | Self::Claimer | Self::SlowWalker => Act::Compute,

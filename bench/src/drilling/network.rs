@@ -28,7 +28,7 @@ const LIFE_MS: u64 = 10_000;
 /// The maximum number of envelopes per log entry. Each envelope has about 250 bytes.
 const ENVELOPES_MAX: usize = 2_048;
 
-/// The sender of an envelope.
+/// The party that signs and submits an envelope of commands.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Sender {
     Node,
@@ -38,14 +38,14 @@ pub(crate) enum Sender {
 pub(crate) struct Network {
     pub(crate) state: State,
     pub(crate) now_ms: u64,
-    /// The number of events of each kind so far.
+    /// The number of ledger events of each kind that have occurred so far.
     pub(crate) events: BTreeMap<&'static str, u64>,
     beat_at_ms: u64,
     envelopes: u64,
 }
 
 impl Network {
-    /// Bootstraps a network whose beacon values are determined by `seed`.
+    /// Bootstraps a simulated network whose randomness beacon is determined by `seed`.
     pub(crate) fn bootstrap(seed: u64) -> Self {
         let node = vrf::public_key(&NODE_SEED).to_vec();
         let node = v1::GenesisNode {
@@ -101,7 +101,8 @@ impl Network {
         machine
     }
 
-    /// Publishes a campaign whose units are assigned `interval_ms` apart.
+    /// Publishes a campaign (a series of benchmark work units) whose units are assigned
+    /// `interval_ms` apart.
     pub(crate) fn publish(
         &mut self,
         params: [u32; 8],
@@ -161,7 +162,8 @@ impl Network {
         changed
     }
 
-    /// Returns the coordinator's findings on the units whose machines disagree.
+    /// Returns the commands in which the coordinator reports its own recomputation of each
+    /// benchmark work unit whose machines disagree.
     pub(crate) fn findings(&self) -> Vec<(Sender, Vec<Kind>)> {
         let cases = self.state.pending_inquiries(NODE).map(|case| {
             let (unit, wrong) = (case.unit.0.to_vec(), drills::wrong_parties(&case));

@@ -54,9 +54,10 @@ struct Sender {
     next: Arc<AtomicUsize>,
     started: Instant,
     number: usize,
-    /// The maximum number of envelopes in flight in a closed loop.
+    /// The maximum number of envelopes in flight under closed-loop load, where each response allows
+    /// the next request.
     window: usize,
-    /// The next envelope of an open loop and its scheduled time.
+    /// The next envelope to send and its scheduled time, under open-loop (fixed-rate) load.
     scheduled: Option<(usize, Instant)>,
     /// The envelopes in flight and their start times.
     waiting: BTreeMap<usize, Instant>,

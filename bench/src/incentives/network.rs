@@ -20,12 +20,12 @@ use matrixai_state::{
 use prost::Message as _;
 use std::{ops::Range, sync::Arc};
 
-/// The reward for a block of normal length, in minor units.
+/// The reward for a ledger block of normal length, in minor units of money.
 pub(super) const REWARD: u128 = 1_000_000_000;
 pub(super) const EPOCH_BEATS: u32 = 8;
 const VOTERS: u64 = 3;
 const BEAT_MS: u64 = 1_000;
-/// The start time, which lies on an hour boundary.
+/// The ledger time at which the simulation starts, which lies on an hour boundary.
 const START_MS: u64 = 1_800_000_000_000;
 
 pub(super) struct Network {
@@ -43,7 +43,7 @@ pub(super) struct Network {
     voters: Vec<(Signer, Core)>,
     scribe: BlockHasher,
     hasty: BlockHasher,
-    /// The envelopes that voters have relayed to the leader.
+    /// The signed envelopes that the voting coordinators have relayed to the leader.
     relayed: Vec<v1::Envelope>,
     envelopes: u128,
 }
@@ -183,8 +183,8 @@ impl Network {
         machines.filter_map(of).sum()
     }
 
-    /// Makes a machine commit to its currently assigned own work unit, and returns the unit's
-    /// credit in micro-ut.
+    /// Makes a machine commit to a result for its current solo benchmark work unit, and returns the
+    /// unit's credit of computing power in micro-ut.
     pub(super) fn commit(&mut self, machine: usize) -> u128 {
         let own =
             self.state.assignments(self.id(machine)).into_iter().find_map(|owed| match owed.task {
@@ -250,7 +250,7 @@ impl Network {
         }
     }
 
-    /// Returns whether the leader accepts an envelope that a voter relayed.
+    /// Returns whether the leader accepts a signed envelope that a voting coordinator relayed.
     fn is_accepted(&self, envelope: &v1::Envelope) -> bool {
         let commands = v1::Batch::decode(envelope.payload.as_slice()).unwrap_or_default().commands;
         let taken = |of: &[u8]| {

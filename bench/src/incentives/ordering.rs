@@ -17,12 +17,13 @@ use std::ops::Range;
 
 /// The longest rental that is ordered, in seconds (four weeks).
 const RENT_S: u64 = 28 * 86_400;
-/// The maximum number of beacon rounds to wait for ordered work.
+/// The maximum number of randomness beacon rounds for which the simulation waits for the work that
+/// it ordered.
 const BEATS_MAX: u32 = 1_000;
 
 impl Network {
-    /// Publishes quorum work units until these machines have a measured speed and the corresponding
-    /// power.
+    /// Publishes benchmark work units that several machines repeat, until these machines have a
+    /// measured speed and the corresponding computing power.
     pub(super) fn drill_in_quorums(&mut self, machines: Range<usize>) {
         let (params, units) =
             (vec![1_024, 1_024, 1_024, 16, 0, 0, 0, 0], 5 * self.machines.len() as u32);
@@ -82,7 +83,7 @@ impl Network {
             order: Some(order),
             ..Default::default()
         }));
-        // The party's other machines act as verifiers at a negligible price.
+        // The dishonest party's other machines verify its training job at a negligible price.
         self.fabricate_until(|state| state.jobs().any(|row| !row.members.is_empty()));
         (machine + 1..self.machines.len()).for_each(|other| self.offer(other, 1));
         self.fabricate_until(|state| state.jobs().any(|row| row.state == JobState::Settled));

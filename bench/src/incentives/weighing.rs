@@ -13,12 +13,12 @@ const HALF_LIFE_HOURS: u64 = 168;
 /// The number of work units per hour. Each quickly finished unit doubles the size of the next, so
 /// their total weight is far above the decay floor.
 const UNITS_PER_HOUR: u32 = 12;
-/// A machine that skips rows omits one row in this many.
+/// A cheating machine that skips rows of a benchmark computation omits one row in this many.
 const SKIP_ONE_IN: u32 = 10;
 /// The number of machines outside the party from which quorums are also sampled.
 const OTHERS: usize = 3;
 
-/// A strategy for acquiring weight.
+/// A strategy for acquiring election weight, which determines a machine's share of block rewards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WeightStrategy {
     /// The machine works for a few hours and then collects rewards for weeks.
@@ -29,7 +29,7 @@ pub enum WeightStrategy {
     /// The machine works briefly, and this many additional keys of the party are credited for
     /// quorum units that nobody computed.
     InventsQuorums(usize),
-    /// The party computes a single work unit with each key.
+    /// The dishonest party computes only a single benchmark work unit with each machine key.
     OneUnitAKey,
     /// The machine computes nine rows in ten and switches to a new key whenever it is caught.
     SkipsRows,
@@ -131,8 +131,8 @@ impl WeightStrategy {
     }
 }
 
-/// Checks the pending units without advancing time, so that the next unit counts as quickly
-/// finished.
+/// Verifies the pending benchmark work units without advancing time, so that the next unit counts
+/// as quickly finished.
 fn check_at_once(network: &mut Network, right: bool) {
     let now_ms = network.now_ms;
     network.check_units(|| right);
@@ -152,8 +152,8 @@ fn weight_of_hour(network: &mut Network, machines: Range<usize>) -> f64 {
 /// fraction of that fee. The competitor's weight is constant.
 fn purchased_weight_profit() -> f64 {
     let mut network = Network::new(1, 1);
-    // The competitor computes enough units that the purchased weight can be far above the decay
-    // floor.
+    // The competitor computes enough benchmark work units that the purchased election weight can be
+    // far above its decay floor.
     for _ in 0..UNITS_PER_HOUR + 8 {
         network.commit(0);
         check_at_once(&mut network, true);

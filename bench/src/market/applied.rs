@@ -27,9 +27,9 @@ const MACHINES: usize = 32;
 /// The number of commands per envelope, followed by the number of envelopes per log entry.
 const BATCH: usize = 256;
 const ENVELOPES: usize = 4;
-/// The ledger time between entries, in milliseconds.
+/// The time by which the ledger's clock advances between two log entries, in milliseconds.
 const ADVANCE_MS: u64 = 60;
-/// The number of warm-up entries that are applied before timing starts.
+/// The number of warm-up log entries that are applied before timing starts.
 const WARM: usize = 64;
 /// The lowest offer price, as in the plain workload. Order limits start slightly lower.
 const PRICE: u64 = 1_000_000_000;
@@ -41,13 +41,13 @@ const TOTAL: u64 = 300_000;
 pub struct RecordedMarket {
     state: State,
     entries: Vec<Vec<u8>>,
-    /// The number of commands after the warm-up.
+    /// The number of market commands that are applied after the warm-up.
     pub commands: usize,
-    /// The number of those commands that succeeded.
+    /// The number of market commands after the warm-up that succeeded.
     pub done: usize,
-    /// The number of trades that those commands caused.
+    /// The number of trades that the commands after the warm-up caused.
     pub trades: u64,
-    /// The number of orders still in the book at the end.
+    /// The number of orders that are still in the order book at the end of the run.
     pub waiting: usize,
 }
 
@@ -131,7 +131,7 @@ impl Recorder {
         }
     }
 
-    /// Generates one envelope's commands for a random market maker.
+    /// Generates the market commands that a randomly chosen market maker sends in one envelope.
     fn envelope(&mut self) -> (usize, Vec<Kind>) {
         let maker = self.rng.below(MAKERS as u64) as usize;
         (maker, (0..BATCH).map(|_| self.kind(maker)).collect())

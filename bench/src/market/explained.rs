@@ -52,10 +52,10 @@ const QUERIES: [&str; 10] = [
 /// An amount that exceeds the cost of any order in these books.
 const LARGE_AMOUNT: u128 = 1_000_000;
 
-/// The counts of explanation outcomes over many order books.
+/// Counts of the kinds of result that `market explain` gave over many random order books.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ExplanationCounts {
-    /// The number of orders that matched without a change.
+    /// The number of orders that matched an offer without needing a suggested change.
     pub matched: u32,
     /// The number of waiting orders for which a valid change was suggested.
     pub named: u32,
@@ -91,7 +91,7 @@ struct Book {
     durations: Vec<(u64, u64)>,
 }
 
-/// An order as it was placed.
+/// An order to rent machines, with the terms on which it was placed.
 #[derive(Clone)]
 struct PlacedOrder {
     id: OrderId,

@@ -27,7 +27,7 @@ pub struct EngineMarket {
 }
 
 impl EngineMarket {
-    /// Creates an empty market whose orders use these queries.
+    /// Creates an empty market whose orders select machines with these queries.
     pub fn new(queries: &[Query]) -> Self {
         let (engine, queries) = (Engine::new(), queries.to_vec());
         Self {
@@ -40,7 +40,7 @@ impl EngineMarket {
         }
     }
 
-    /// Returns whether an order is still in the book.
+    /// Returns whether an order is still waiting in the order book.
     pub fn is_resting(&self, order: u32) -> bool {
         self.orders.get(order as usize).is_some_and(Option::is_some)
     }
@@ -128,7 +128,7 @@ impl EngineMarket {
         }
     }
 
-    /// Executes all fills that the engine proposes for an order.
+    /// Executes all trades that the matching engine proposes for an order.
     fn settle(&mut self, slot: Slot, trades: &mut Vec<Trade>) {
         let Some(order) = self.engine.order(slot) else { return };
         let fills = self.engine.fills();

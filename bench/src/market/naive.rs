@@ -40,7 +40,7 @@ pub struct NaiveMarket {
 }
 
 impl NaiveMarket {
-    /// Creates an empty market whose orders use these queries.
+    /// Creates an empty market whose orders select machines with these queries.
     pub fn new(queries: &[Query]) -> Self {
         Self { queries: queries.to_vec(), ..Self::default() }
     }

@@ -34,7 +34,7 @@ const RANGES: [(NumberAttribute, u64); 5] = [
     (NumberAttribute::SpeedFgemm, 1_000_000_000_000),
     (NumberAttribute::SpeedIgemm, 4_000_000_000_000),
 ];
-/// One attribute in this many is undefined.
+/// One in this many of the generated machine attributes is left undefined.
 const UNDEFINED: u64 = 8;
 /// The lowest price in minor units, which represents a machine's cost to its owner. Prices range up
 /// to twice this value.
@@ -47,7 +47,7 @@ const MACHINES: u64 = 4;
 /// are filled only partly.
 const ORDERED: u64 = 64;
 
-/// The kind of workload.
+/// The kind of market workload to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mix {
     /// Orders with three-clause queries, a third each with selectivity 1 %, 0.1 % and 0. The
@@ -60,38 +60,38 @@ pub enum Mix {
     /// Plain limit orders on both sides: 9 % new, 3 % immediate-or-cancel, 6 % cancelled and 82 %
     /// amended.
     Plain,
-    /// A small book with every kind of offer, order and command.
+    /// A small order book with every kind of offer, order and command.
     Anything,
 }
 
 /// A recorded market workload.
 #[derive(Debug)]
 pub struct RecordedWorkload {
-    /// The queries that the orders use.
+    /// The queries with which the workload's orders select machines.
     pub queries: Vec<Query>,
-    /// The commands that fill the book before measuring starts.
+    /// The commands that fill the order book before measuring starts.
     pub setup: Vec<Command>,
-    /// The commands that are measured.
+    /// The market commands whose execution is timed.
     pub stream: Vec<Command>,
 }
 
 /// The kind and size of a market workload.
 #[derive(Debug, Clone, Copy)]
 pub struct WorkloadSpec {
-    /// The kind of workload.
+    /// The kind of market workload to generate.
     pub mix: Mix,
-    /// The initial number of offers.
+    /// The number of offers in the order book before measuring starts.
     pub offers: u32,
-    /// The initial number of resting orders.
+    /// The number of orders that wait in the order book before measuring starts.
     pub orders: u32,
-    /// The number of distinct queries.
+    /// The number of distinct machine queries that the orders use.
     pub queries: usize,
-    /// The number of commands after the set-up.
+    /// The number of market commands to generate after the order book has been filled.
     pub commands: usize,
 }
 
 impl WorkloadSpec {
-    /// Records the workload for a seed.
+    /// Generates the market workload for a random seed and records its commands.
     pub fn record(self, seed: u64) -> RecordedWorkload {
         let mut rng = Rng::new(seed);
         let queries = match self.mix {
@@ -145,7 +145,7 @@ struct Recorder {
     offers: Vec<(AccountId, MachineId)>,
     /// The offers whose machines are rented out, oldest rental first.
     rented: VecDeque<u32>,
-    /// The query of each order.
+    /// The index of the machine query that each order uses.
     orders: Vec<u32>,
     trades: Vec<Trade>,
     recorded: Vec<Command>,

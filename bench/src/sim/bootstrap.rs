@@ -11,7 +11,7 @@ use prost::Message as _;
 const BEAT_MS: u64 = 4_000;
 /// The time without a session after which a machine is declared lost, in milliseconds.
 const MACHINE_TIMEOUT_MS: u64 = 5_000;
-/// The number of beacon rounds in an epoch.
+/// The number of randomness beacon rounds in an epoch.
 const EPOCH_BEATS: u32 = 3;
 /// The fee on payments, in basis points.
 const FEE_BP: u32 = 100;
@@ -42,7 +42,7 @@ pub fn seed(kind: &str, number: u64) -> [u8; 32] {
     sha256(&[b"key", kind.as_bytes(), &number.to_le_bytes()])
 }
 
-/// Returns the encoded genesis of a cluster with `nodes` coordinators.
+/// Returns the encoded genesis (initial configuration) of a cluster with `nodes` coordinators.
 pub fn genesis(nodes: u64) -> Vec<u8> {
     let node = |id| {
         let (grpc, web) = addresses(id);

@@ -23,7 +23,7 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// An invariant violation and the seed that produced it.
+/// An invariant violation and the simulation seed that produced it.
 #[derive(Debug, Clone)]
 pub struct Failure {
     /// The seed that reproduces the violation.
@@ -34,10 +34,10 @@ pub struct Failure {
     pub at_us: u64,
 }
 
-/// The combined results of all seeds in a campaign.
+/// The combined results of a campaign, which runs one simulation for each of many seeds.
 #[derive(Debug, Clone, Default)]
 pub struct Totals {
-    /// The number of seeds that were run.
+    /// The number of seeds that were simulated.
     pub seeds: u64,
     /// The invariant violations that were found.
     pub failures: Vec<Failure>,
@@ -53,17 +53,17 @@ pub struct Totals {
     pub snapshots: u64,
     /// The number of snapshots that were installed from another node.
     pub installed: u64,
-    /// The number of acknowledged envelopes.
+    /// The number of signed envelopes that the cluster acknowledged to clients.
     pub acknowledged: u64,
     /// The number of operations checked for linearizability.
     pub operations: u64,
-    /// The number of histories on which the linearizability search gave up.
+    /// The number of account histories on which the linearizability search gave up.
     pub undecided: u64,
     /// The total simulated time, in seconds.
     pub simulated_s: f64,
     /// A hash over the traces of all seeds, which does not depend on thread scheduling.
     pub trace: u64,
-    /// The commands and outcomes that occurred.
+    /// Counts of the commands and outcomes that occurred in the simulations.
     pub coverage: Coverage,
 }
 
@@ -98,7 +98,7 @@ pub fn run_seed(seed: u64) -> Result<SimSummary, Failure> {
     summary
 }
 
-/// Returns the regression seeds, which found bugs in the past.
+/// Returns the simulator's regression seeds, which found bugs in the past.
 pub fn regression_seeds() -> impl Iterator<Item = u64> {
     REGRESSION_SEEDS.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok())
 }
@@ -151,7 +151,7 @@ impl Totals {
         self.trace = self.trace.wrapping_add(mix(summary.trace ^ mix(seed)));
     }
 
-    /// Merges the totals of two threads.
+    /// Merges the simulation totals of two threads.
     fn merge(mut self, other: Self) -> Self {
         self.seeds += other.seeds;
         self.failures.extend(other.failures);

@@ -25,9 +25,9 @@ use super::entries::LoggedCommand;
 /// All invariant checkers of one simulation.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// Checks that each term has at most one leader.
+    /// Checks that each Raft term has at most one leader.
     pub election: election::ElectionChecker,
-    /// Checks that each index has one entry, and records all entries.
+    /// Checks that all nodes have the same entry at each log index, and records all entries.
     pub log: log::LogChecker,
     /// Checks that all replicas have the same effects and state roots.
     pub roots: roots::RootChecker,
@@ -37,7 +37,7 @@ pub struct Checks {
     pub money: money::ConservationChecker,
     /// Checks that nothing is paid twice.
     pub pay: pay::PaymentChecker,
-    /// Checks that a replaced key can no longer be used.
+    /// Checks that an account's replaced key can no longer be used.
     pub keys: keys::KeyChecker,
     /// Checks that only the holder of a lease can report under it.
     pub lease: lease::LeaseChecker,

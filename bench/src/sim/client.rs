@@ -20,12 +20,12 @@ use matrixai_state::{
 use prost::Message as _;
 use std::collections::BTreeMap;
 
-/// The number of attempts after which most clients give up.
+/// The number of attempts at a request after which most simulated clients give up.
 const TRIES_MAX: u32 = 12;
 /// One client in this many gives up after a single attempt.
 const IMPATIENT_ONE_IN: u64 = 16;
 
-/// A transfer between accounts whose histories are checked.
+/// A transfer between accounts whose histories are checked for linearizability.
 #[derive(Debug, Clone, Copy)]
 pub struct WatchedTransfer {
     /// The sending account.
@@ -36,24 +36,24 @@ pub struct WatchedTransfer {
     pub amount: u128,
 }
 
-/// An envelope that has been submitted and not yet answered.
+/// A signed envelope that a simulated client has submitted and that has not been answered yet.
 #[derive(Debug, Clone)]
 pub struct PendingRequest {
     /// The signing key and command ID that identify the envelope.
     pub id: (Key, CommandId),
     payload: Hash,
     bytes: Vec<u8>,
-    /// The logical time of the first attempt.
+    /// The logical time of the first attempt to submit the envelope.
     pub call: u64,
-    /// The envelope's effect on checked accounts, if any.
+    /// The envelope's transfer between accounts that are checked for linearizability, if any.
     pub transfer: Option<WatchedTransfer>,
-    /// The number of attempts so far.
+    /// The number of times that the client has sent the envelope so far.
     pub tries: u32,
     tries_max: u32,
     /// The number of attempts that may still take effect, which excludes those answered with "not
     /// proposed".
     open: u32,
-    /// The coordinator that receives the next attempt.
+    /// The coordinator to which the client will send the envelope next.
     pub node: u64,
 }
 
@@ -79,11 +79,11 @@ pub fn waiting(envelope: &Envelope) -> PendingEnvelope {
 /// A description of an envelope that a client should submit.
 #[derive(Debug)]
 pub struct Request {
-    /// The signing key.
+    /// The key that signs the envelope.
     pub key: Key,
     /// The commands in the envelope.
     pub commands: Vec<Kind>,
-    /// The envelope's effect on checked accounts, if any.
+    /// The envelope's transfer between accounts that are checked for linearizability, if any.
     pub transfer: Option<WatchedTransfer>,
     /// The ledger time after which the envelope is refused.
     pub expires_ms: u64,
@@ -283,7 +283,7 @@ impl Clients {
         }
     }
 
-    /// Starts a read and returns its number.
+    /// Starts a read of an account's balance and returns the read's number.
     pub fn read(&mut self, reading: PendingRead) -> u64 {
         self.next += 1;
         self.reads += 1;
@@ -315,7 +315,7 @@ impl Clients {
         }
     }
 
-    /// Returns the outstanding read with this number.
+    /// Returns the outstanding balance read with this number.
     pub fn reading(&self, number: u64) -> Option<PendingRead> {
         self.reading.get(&number).copied()
     }

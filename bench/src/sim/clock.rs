@@ -18,7 +18,8 @@ const OFFSET_MS_MAX: u64 = 500;
 /// One machine's clocks.
 #[derive(Debug, Clone)]
 pub struct Clock {
-    /// The number of monotonic microseconds per million true microseconds.
+    /// The clock's rate, as the number of microseconds that it advances per million true
+    /// microseconds.
     rate: u64,
     /// The wall-clock time minus the monotonic time, in milliseconds.
     offset_ms: i64,

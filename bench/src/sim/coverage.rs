@@ -134,7 +134,7 @@ impl Coverage {
         }
     }
 
-    /// Counts a reply that carries no outcome.
+    /// Counts a coordinator's reply that carries no command outcome.
     pub fn reply(&mut self, reply: &Reply) {
         self.point(match reply {
             Reply::Decided { .. } => "decided",
@@ -147,17 +147,17 @@ impl Coverage {
         });
     }
 
-    /// Counts a named event that a campaign is expected to cover.
+    /// Counts a named event that a series of simulations is expected to cover.
     pub fn point(&mut self, name: &'static str) {
         *self.points.entry(name).or_default() += 1;
     }
 
-    /// Counts a crash of a node at a task.
+    /// Counts a crash of a node at one of its background tasks.
     pub fn crash_point(&mut self, task: &'static str, when: CrashPoint) {
         *self.crash_points.entry((task, when.name())).or_default() += 1;
     }
 
-    /// Adds the counts of another simulation.
+    /// Adds the coverage counts of another simulation.
     pub fn merge(&mut self, other: &Self) {
         for (key, count) in &other.outcomes {
             *self.outcomes.entry(*key).or_default() += count;
@@ -173,7 +173,7 @@ impl Coverage {
         }
     }
 
-    /// Returns all counts as JSON.
+    /// Returns all coverage counts as JSON.
     pub fn to_json(&self) -> Value {
         let mut commands: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
         for ((command, outcome), count) in &self.outcomes {
@@ -226,7 +226,7 @@ impl Coverage {
     }
 }
 
-/// Returns an action's name as in `admin.proto`.
+/// Returns an administrative action's name as in `admin.proto`.
 fn action_name(action: &Action) -> String {
     format!("{action:?}").split('(').next().unwrap_or_default().to_owned()
 }

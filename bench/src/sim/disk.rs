@@ -49,7 +49,7 @@ struct Inner {
     free_space: Option<usize>,
     /// Whether the next sync of a snapshot or archive file will fail.
     sync_fails: bool,
-    /// The number of operations until the power fails.
+    /// The number of disk operations until the simulated power failure.
     cut_in: Option<u64>,
     cut: bool,
     counts: DiskCounts,
@@ -81,9 +81,9 @@ fn rename(names: &mut BTreeMap<PathBuf, u64>, change: DirectoryChange) {
 /// Counts of the operations that a disk has performed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskCounts {
-    /// The number of writes.
+    /// The number of writes to the simulated disk.
     pub writes: u64,
-    /// The number of syncs.
+    /// The number of syncs of the simulated disk.
     pub syncs: u64,
     /// The number of writes that failed because the disk was full.
     pub refused: u64,
@@ -96,9 +96,9 @@ struct File {
     /// The contents that a reader sees, followed by implicit zeros up to `len`.
     live: Vec<u8>,
     len: usize,
-    /// The durable length of the file.
+    /// The length of the file that would survive a power failure.
     safe_len: usize,
-    /// Changes since the last sync, in order.
+    /// The changes to the file since its last sync, in order.
     dirty: Vec<Change>,
     /// The ranges that a failed sync did not write. Readers still see the data and later syncs
     /// succeed, but a power cut loses it.
@@ -107,7 +107,7 @@ struct File {
     unreadable: bool,
 }
 
-/// An entry in a file's undo log.
+/// An entry in a simulated file's undo log, which lets a power failure revert an unsynced change.
 #[derive(Debug)]
 struct Change {
     /// The offset of the change. `bytes` is the number of bytes written, or 0 for a truncation.
@@ -115,7 +115,7 @@ struct Change {
     bytes: usize,
     /// The contents that were overwritten or truncated.
     before: Vec<u8>,
-    /// The length of the contents before the change.
+    /// The length of the file before the change.
     end_before: usize,
 }
 
@@ -197,7 +197,7 @@ impl File {
 }
 
 impl Disk {
-    /// Creates an empty disk.
+    /// Creates an empty simulated disk.
     pub fn new(rng: Rng) -> Self {
         let inner = Inner {
             rng,
@@ -273,7 +273,7 @@ impl Disk {
         }
     }
 
-    /// Schedules a power cut at the n-th operation from now.
+    /// Schedules a power cut at the n-th disk operation from now.
     pub fn cut_in(&self, operations: u64) {
         self.lock().cut_in = Some(operations.max(1));
     }
@@ -283,7 +283,7 @@ impl Disk {
         self.lock().cut_in = None;
     }
 
-    /// Returns whether the power has failed.
+    /// Returns whether the simulated disk has lost power.
     pub fn is_cut(&self) -> bool {
         self.lock().cut
     }
@@ -339,7 +339,7 @@ impl Disk {
         true
     }
 
-    /// Returns the counts of the operations so far.
+    /// Returns the counts of the disk's operations so far.
     pub fn counts(&self) -> DiskCounts {
         self.lock().counts
     }
@@ -475,7 +475,7 @@ mod tests {
             disk.crash(true);
             let left = bytes_of(&disk, "a").unwrap();
             assert_eq!(left[..700], [1; 700]);
-            // Sectors end at 1024 and 1536, so the write spans three.
+            // Disk sectors end at bytes 1024 and 1536, so the write spans three sectors.
             for sector in [700..1_024, 1_024..1_536, 1_536..1_700] {
                 let part = left.get(sector.start..sector.end.min(left.len())).unwrap_or_default();
                 assert!(part.iter().all(|byte| *byte == 2) || part.iter().all(|byte| *byte == 0));

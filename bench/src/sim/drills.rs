@@ -5,12 +5,12 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_state::drilling::InquiryCase;
 
-/// Returns the correct result digest for a work unit's seed.
+/// Returns the correct result digest for a benchmark work unit's seed.
 pub(crate) fn digest(seed: &Hash) -> Hash {
     sha256(&[b"digest", seed])
 }
 
-/// Builds the command that reveals a commitment.
+/// Builds the command that reveals the benchmark result to which a machine has committed.
 pub(crate) fn reveal(unit: &[u8; 20], digest: &Hash, salt: &Hash) -> Kind {
     Kind::RevealUnit(v1::RevealUnit {
         unit: unit.to_vec(),

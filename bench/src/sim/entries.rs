@@ -12,16 +12,16 @@ use matrixai_state::{Applied, Outcome, ids::Key};
 pub struct LoggedCommand {
     /// The key that signed the command.
     pub key: Key,
-    /// The command itself.
+    /// The decoded command.
     pub kind: Kind,
     /// Whether the command succeeded.
     pub done: bool,
-    /// The outcome's name on the wire.
+    /// The name of the command's outcome in the wire protocol.
     pub outcome: &'static str,
     /// The index of the entry that decided the command, which is an earlier entry for a duplicate
     /// envelope.
     pub index: u64,
-    /// The position of the command's envelope within this entry.
+    /// The position of the command's envelope within the log entry.
     pub envelope: usize,
 }
 

@@ -30,10 +30,10 @@ const DAY_MS: i64 = 86_400_000;
 pub const TASKS: [&str; 6] =
     ["log write", "log write's acknowledgement", "apply", "snapshot", "root", "archive"];
 
-/// The point of a crash relative to a task.
+/// The point at which a simulated node crashes, relative to one of its background tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrashPoint {
-    /// The node crashes before the task runs.
+    /// The node crashes before the background task runs.
     Before,
     /// The node crashes after the task has run but before its outputs are sent.
     BeforeOutput,
@@ -59,7 +59,7 @@ pub enum Fault {
     Crash { nodes: Vec<u64>, power: bool },
     /// The power fails during the n-th disk operation from now.
     PowerCut { node: u64, operations: u64 },
-    /// The machine crashes at its next task of this name.
+    /// The machine crashes at its next background task of this name.
     AtTask { node: u64, task: &'static str, when: CrashPoint },
     /// A coordinator's process is paused.
     Stop { node: u64 },
@@ -73,7 +73,7 @@ pub enum Fault {
     /// Each new leader is isolated immediately and the previous one is reconnected, while other
     /// nodes lose power at the same moment.
     IsolateLeaders { leaders: u64 },
-    /// Messages in one direction are lost.
+    /// Network messages from one node to another are lost, in that direction only.
     OneWay { from: u64, to: u64 },
     /// All links lose, duplicate and delay many messages.
     BadNetwork,
@@ -154,7 +154,7 @@ impl FaultPlan {
         self.rng.between(PAUSE_US.0, PAUSE_US.1)
     }
 
-    /// Samples the duration of a fault.
+    /// Samples the duration of an injected fault.
     pub fn duration(&mut self) -> Micros {
         self.rng.between(DURATION_US.0, DURATION_US.1)
     }
@@ -164,7 +164,7 @@ impl FaultPlan {
         self.rng.between(DOWN_US.0, DOWN_US.1)
     }
 
-    /// Samples the duration of a long outage.
+    /// Samples the duration of a coordinator's long outage.
     pub fn outage_duration(&mut self) -> Micros {
         self.rng.between(LONG_OUTAGE_US.0, LONG_OUTAGE_US.1)
     }

@@ -21,7 +21,7 @@ const DOUBLE_PPM: u32 = 500;
 /// A coordinator's node ID. Workers and clients have no address and can reach every coordinator.
 pub type Address = u64;
 
-/// The current partitions and quality of the network.
+/// The current partitions and link quality of the simulated network.
 #[derive(Debug)]
 pub struct Net {
     rng: Rng,
@@ -31,7 +31,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// Creates a healthy network.
+    /// Creates a simulated network without faults.
     pub fn new(rng: Rng) -> Self {
         Self { rng, cut: BTreeSet::new(), bad: false }
     }
@@ -60,7 +60,7 @@ impl Net {
         self.cut.contains(&(from, to))
     }
 
-    /// Blocks messages in one direction.
+    /// Blocks network messages from one address to another, in that direction only.
     pub fn cut(&mut self, from: Address, to: Address) {
         self.cut.insert((from, to));
     }

@@ -30,13 +30,13 @@ use std::collections::BTreeMap;
 pub const TELLERS: u64 = 6;
 /// The number of accounts that order training jobs.
 pub const BUYERS: u64 = 3;
-/// A teller's initial balance, in minor units.
+/// The initial balance of a teller (a simulated user who transfers money), in minor units.
 pub const TELLER_START: u128 = 100 * MAI;
 /// The number of low bits used to tag transfer amounts. Each transfer sets the next of these bits,
 /// so a balance reveals which in-flight transfers it includes, which keeps the linearizability
 /// search tractable.
 const TAG_BITS: u64 = 24;
-/// The lifetime of an envelope, in milliseconds of ledger time.
+/// The time for which a signed envelope remains valid, in milliseconds of ledger time.
 const LIFE_MS: u64 = 60_000;
 /// The maximum number of machines, each of which has its own owner.
 pub const MACHINES_MAX: u64 = 8;
@@ -48,7 +48,8 @@ pub struct SimulatedUsers {
     cluster_id: Hash,
     machines: u64,
     sequence: u64,
-    /// The keys of proposed coordinators, with the numbers of their seeds.
+    /// The public keys of the coordinators that were proposed as new members, with the numbers of
+    /// their key seeds.
     newcomers: BTreeMap<Key, u64>,
 }
 
@@ -142,7 +143,8 @@ impl SimulatedUsers {
     }
 
     fn offer(&self, machine: u64, price: u128, now_ms: u64) -> Kind {
-        // A third of the machines are offered as interruptible.
+        // A third of the machines are offered for interruptible rentals, which a higher price can
+        // preempt.
         let interruptible = machine % 3 == 1;
         Kind::MakeOffer(v1::MakeOffer {
             machine: self.machine(machine).0.to_vec(),
@@ -203,9 +205,10 @@ impl SimulatedUsers {
         let to = if to >= from { to + 1 } else { to };
         let (from_key, to_key) = (bootstrap::key("teller", from), bootstrap::key("teller", to));
         let high = match self.rng.below(8) {
-            // This amount exceeds all the tellers' money.
+            // This amount exceeds the combined money of all accounts that make transfers (the
+            // tellers).
             0 => (2 * u128::from(TELLERS) * TELLER_START) >> TAG_BITS,
-            // This amount is close to a teller's whole balance.
+            // This amount is close to the whole balance of a sending account (a teller).
             1 => (TELLER_START >> TAG_BITS) + u128::from(self.rng.below(1 << 6)),
             _ => u128::from(self.rng.below(1 << 10)),
         };
@@ -301,7 +304,7 @@ impl SimulatedUsers {
                     hours_max,
                 });
             }
-            // Usually borrow from an owner who really lends to the signer.
+            // The job usually borrows machines from an owner who really lends them to the signer.
             let owners =
                 (0..self.machines).map(|number| self.account(&bootstrap::key("owner", number)));
             let lends = |owner: &AccountId| {

@@ -42,7 +42,7 @@ pub struct Identity {
     pub id: u64,
     /// The seed of the coordinator's key.
     pub key_seed: [u8; 32],
-    /// The genesis of the cluster.
+    /// The cluster's encoded genesis (its initial configuration).
     pub genesis: Arc<Vec<u8>>,
     /// The node IDs of the coordinators in the genesis.
     pub voters: Vec<u64>,
@@ -58,18 +58,18 @@ pub enum Task {
     WriteLog,
     /// Notify the replica that the writes up to this number are durable.
     AcknowledgeWrite(u64),
-    /// Apply committed entries, or restore a fetched snapshot.
+    /// Apply committed log entries, or restore a snapshot that was fetched from another node.
     Apply,
-    /// Save a snapshot.
+    /// Save a snapshot of the state to disk.
     SaveSnapshot,
-    /// Compute a state root.
+    /// Compute a state root, which is the hash of the whole state.
     ComputeRoot,
-    /// Append applied entries to the archive.
+    /// Append applied log entries to the permanent archive.
     Archive,
 }
 
 impl Task {
-    /// Returns the task's name for the coverage of crash points.
+    /// Returns the background task's name, under which crashes are counted in the coverage report.
     pub fn name(self) -> &'static str {
         match self {
             Self::WriteLog => "log write",
@@ -82,7 +82,7 @@ impl Task {
     }
 }
 
-/// A request or notification from a process to the event loop.
+/// A request or notification from a simulated coordinator process to the simulator's event loop.
 // Outputs are produced and consumed one at a time, so their size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
@@ -91,29 +91,29 @@ pub enum Output {
     Io(Box<Io>),
     /// A request to call [`Process::perform`] with this task after a delay.
     Later(Task),
-    /// An entry was applied.
+    /// A log entry was applied to the state machine.
     Applied {
-        /// The committed entry.
+        /// The committed log entry.
         entry: Committed,
-        /// The entry's results and effects.
+        /// The results and effects of applying the log entry.
         applied: Applied,
         /// The states before and after the entry, which are provided only the first time that any
         /// node applies it.
         states: Option<(Arc<State>, Arc<State>)>,
     },
-    /// The state was restored from the snapshot at this index.
+    /// The state was restored from the snapshot at this log index.
     Restored(u64),
-    /// The snapshot at this index is durable.
+    /// The snapshot at this log index has been saved durably.
     Saved(u64),
-    /// A state root was computed.
+    /// The state root (the hash of the whole state) of an epoch was computed.
     Root { epoch: u64, root: Hash },
-    /// An archive file was sealed.
+    /// A file of the log archive was sealed (completed).
     Sealed(ArchiveFile),
     /// The archive skipped ahead to this entry, because the earlier entries are not on this disk.
     Skipped(u64),
-    /// Writing to the archive failed with this error.
+    /// Writing to the log archive failed with this error.
     NotArchived(String),
-    /// The process stops itself for this reason.
+    /// The simulated coordinator stops itself for this reason.
     Stop(String),
 }
 
@@ -122,7 +122,7 @@ enum ToApply {
     Restore(u64),
 }
 
-/// A running coordinator process.
+/// A running coordinator process in the simulator.
 pub struct Process {
     replica: Replica<EngineStore<Disk>>,
     /// The node IDs of the peers that the coordinator was given when it joined.
@@ -218,7 +218,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Returns the applier's current state.
+    /// Returns the state after the log entries that this process has applied so far.
     pub fn state(&self) -> &State {
         self.applier.state()
     }

@@ -12,7 +12,7 @@ type Key = (Micros, u64, usize);
 pub struct Queue<E> {
     order: BinaryHeap<Reverse<Key>>,
     slots: Vec<Option<E>>,
-    /// The slots that hold no event.
+    /// The indices of the queue's storage slots that hold no event.
     free: Vec<usize>,
 }
 

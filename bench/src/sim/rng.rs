@@ -7,7 +7,7 @@
 pub struct Rng([u64; 4]);
 
 impl Rng {
-    /// Creates the stream for a seed.
+    /// Creates the stream of pseudorandom numbers for a seed.
     pub fn new(seed: u64) -> Self {
         let mut word = seed;
         Self(std::array::from_fn(|_| {
@@ -74,12 +74,12 @@ pub fn mix(value: u64) -> u64 {
 pub struct Trace(pub u64);
 
 impl Trace {
-    /// Adds a number to the trace hash.
+    /// Adds a number to the hash that fingerprints a simulation run.
     pub fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    /// Adds bytes to the trace hash.
+    /// Adds bytes to the hash that fingerprints a simulation run.
     pub fn add_bytes(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         words.iter().for_each(|word| self.add(u64::from_le_bytes(*word)));

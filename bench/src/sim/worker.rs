@@ -20,11 +20,11 @@ use matrixai_worker::{
 use report::Secrets;
 use std::collections::BTreeMap;
 
-/// The time needed to answer from the journal.
+/// The simulated time that a worker needs to answer from its journal of saved results.
 const RECALL_US: Micros = 1_000;
 /// The number of operations in one chunk of an array job.
 const CHUNK_OPS: u64 = 1_000_000;
-/// The time needed to reduce a training round.
+/// The simulated time that a worker needs to combine the weight updates of a training round.
 const REDUCE_US: Micros = 50_000;
 /// The time needed for a machine's own work unit. The time is long because these units are
 /// repetitive and would otherwise dominate a seed's commands.
@@ -71,7 +71,7 @@ impl Misbehaviour {
 pub enum WorkerAction {
     /// Send a signed report to the ledger.
     Send { id: [u8; 16], payload: Vec<u8> },
-    /// Call [`SimWorker::later`] with this number after the delay.
+    /// Call [`SimWorker::later`] with this timer number after the delay.
     Later { after_us: Micros, number: u64 },
 }
 
@@ -82,7 +82,7 @@ pub struct LongPrograms {
     lasts_us: (Micros, Micros),
     /// The worker's local time at which all assigned programs will have finished.
     free_us: Micros,
-    /// The start time of each lease's program.
+    /// The time at which the program of each lease (a time-limited assignment of work) started.
     begins_us: BTreeMap<String, Micros>,
     /// The number of programs that ran to completion.
     pub ended: u64,
@@ -114,7 +114,7 @@ pub struct SimWorker {
     pub call: u64,
     /// Whether the worker's process is running.
     pub up: bool,
-    /// The time until which the worker's link is down.
+    /// The time until which the worker's network link is down.
     pub cut_until: Micros,
     agent: Agent,
     behaviour: Misbehaviour,
@@ -125,7 +125,7 @@ pub struct SimWorker {
     programs: Option<LongPrograms>,
     later: BTreeMap<u64, Later>,
     next: u64,
-    /// The number of times that the process has restarted.
+    /// The number of times that the worker's process has restarted.
     starts: u64,
     /// The time in milliseconds at which all tasks had started, as of the last report of spare
     /// capacity.
@@ -198,14 +198,14 @@ impl SimWorker {
         self.programs.as_ref()
     }
 
-    /// Kills the worker's process. The journal survives.
+    /// Kills the worker's process. Its journal of saved results survives.
     pub fn crash(&mut self) {
         self.up = false;
         self.session = None;
         self.later.clear();
     }
 
-    /// Restarts the worker's process from its journal.
+    /// Restarts the worker's process from its journal of saved results.
     pub fn restart(&mut self) {
         self.up = true;
         self.starts += 1;
@@ -227,12 +227,12 @@ impl SimWorker {
         )
     }
 
-    /// Handles a periodic tick.
+    /// Handles a tick of the worker's periodic timer.
     pub fn tick(&mut self, now: u64) -> Vec<WorkerAction> {
         self.agent(Event::Tick, now)
     }
 
-    /// Handles a new assignment.
+    /// Handles a new work assignment from the coordinator.
     pub fn assigned(&mut self, wire: v1::Assignment, now: u64) -> Vec<WorkerAction> {
         let ledger_ms = wire.now_ms;
         let deadline_ms = if self.behaviour.ignores_deadlines { 0 } else { wire.deadline_ms };
@@ -248,7 +248,7 @@ impl SimWorker {
         self.block_writer.iter_mut().for_each(|block_writer| block_writer.findings = findings);
     }
 
-    /// Handles the withdrawal of an assignment.
+    /// Handles the coordinator's withdrawal of a work assignment.
     pub fn withdrawn(&mut self, key: String, now: u64) -> Vec<WorkerAction> {
         self.agent(Event::Withdrawn { key }, now)
     }
@@ -428,7 +428,7 @@ impl SimWorker {
         let each_us = REDUCE_US + ops * 1_000_000 / self.ops_per_s * self.behaviour.slow;
         let mut at_us = 0;
         if let Task::Array(array) = &assignment.task {
-            // The lease's last tasks start halfway through.
+            // The last of the leased tasks start halfway through the simulated run time.
             self.after(each_us / 2, Later::Draining { key: key.clone() }, actions);
             if array.checkpoint.is_some() {
                 let report = report::checkpoint(array, &self.key);

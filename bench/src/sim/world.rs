@@ -50,13 +50,13 @@ const TICK_MS: u64 = 50;
 /// Together they give at least 25 commands per second.
 const BURST_EVERY_US: Micros = 160_000;
 const BURST_REQUESTS: u64 = 4;
-/// The interval between two reads.
+/// The interval between two balance reads by the simulated clients.
 const READ_EVERY_US: Micros = 150_000;
-/// The interval between two membership operations by the administrators.
+/// The interval between two changes that the administrators make to the cluster's membership.
 const OPERATE_EVERY_US: Micros = 5_000_000;
 /// The number of clients that read balances.
 const READERS: usize = 4;
-/// The interval of a worker's timer.
+/// The interval of a simulated worker's periodic timer.
 const WORKER_TICK_US: Micros = 1_000_000;
 
 /// A batch of messages in transit between two coordinators.
@@ -72,25 +72,25 @@ pub(super) struct Frame {
 pub(super) enum Event {
     /// A node's timer fires.
     Tick { node: u64, incarnation: u64 },
-    /// A frame arrives at a coordinator.
+    /// A batch of messages from another coordinator arrives at a coordinator.
     Frame { to: u64, frame: Rc<Frame> },
     /// Clients generate a burst of requests.
     Burst,
     /// A client starts to read a balance.
     Read,
-    /// Requests are sent or resent.
+    /// Clients send or resend these requests.
     Send { requests: Vec<u64> },
-    /// A background task of a process is due.
+    /// A background task of a coordinator process is due.
     Task { node: u64, incarnation: u64, task: Task },
-    /// A snapshot transfer ends.
+    /// The transfer of a snapshot from one coordinator to another ends.
     Fetched { node: u64, incarnation: u64, from: u64, reference: SnapshotRef },
-    /// Requests reach a node.
+    /// Submitted envelopes reach a coordinator.
     Submit { node: u64, envelopes: Vec<(Requester, PendingEnvelope)> },
-    /// A reply reaches its requester.
+    /// A coordinator's reply reaches the sender of the request.
     Replied { requester: Requester, node: u64, reply: Reply },
-    /// An attempt of a request times out.
+    /// One attempt to submit a client's request times out.
     RequestTimeout { request: u64, tries: u32 },
-    /// A read reaches a node.
+    /// A client's balance read reaches a coordinator.
     View { node: u64, read: u64 },
     /// The response to a read reaches its client, with `None` if the read failed.
     Viewed { read: u64, seen: Option<(Option<u128>, u64)> },
@@ -98,35 +98,35 @@ pub(super) enum Event {
     WorkerTick { worker: usize },
     /// A timer that a worker requested fires.
     WorkerLater { worker: usize, number: u64 },
-    /// A worker dials a coordinator.
+    /// A worker tries to connect to a coordinator.
     Dial { worker: usize, call: u64 },
     /// A worker's hello message reaches the coordinator.
     Hello { node: u64, session: u64, worker: usize, holding: Vec<String> },
-    /// The coordinator has measured a session's round-trip time.
+    /// The coordinator has measured the round-trip time of a worker's session.
     Measured { node: u64, session: u64 },
-    /// The coordinator notices that a session has ended.
+    /// The coordinator notices that a worker's session has ended.
     Hangup { node: u64, session: u64 },
-    /// A message reaches a worker.
+    /// A message from a coordinator reaches a worker.
     WorkerMessage { worker: usize, session: u64, message: WorkerMessage },
     /// A worker's report reaches the coordinator of its session.
     Report { node: u64, worker: usize, session: u64, id: [u8; 16], waiting: PendingEnvelope },
     /// The next fault is injected.
     Fault,
-    /// A node leaves until the recovery phase.
+    /// A coordinator goes offline until the recovery phase at the end of the simulation.
     Leave,
-    /// A fault ends.
+    /// An injected fault ends.
     FaultEnds(Fault),
     /// Suspended machines have been running again for long enough to check ledger time.
     Awake,
-    /// A new leader may be isolated.
+    /// A newly elected leader may be partitioned from the other coordinators.
     IsolateLeader { node: u64 },
-    /// A node checks for missing archive files.
+    /// A coordinator checks whether files of its log archive are missing.
     Segments { node: u64 },
-    /// The administrators perform a membership operation.
+    /// The administrators perform an operation on the cluster's membership.
     Operate,
     /// A coordinator learns that a peer rejects its messages.
     Refused { node: u64, by: u64, reason: PeerRefusal },
-    /// A node is started again.
+    /// A stopped coordinator is started again.
     Restart { node: u64 },
     /// A worker is started again.
     WorkerRestart { worker: usize },
@@ -139,12 +139,12 @@ pub(super) enum Event {
     Introduce,
 }
 
-/// The recipient of an envelope's outcome.
+/// The party that submitted an envelope and waits for its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requester {
-    /// A client's request with this number.
+    /// A simulated client submitted the envelope, as the request with this number.
     Client(u64),
-    /// A worker's report with this ID and session.
+    /// A worker submitted the envelope, as the report with this ID in this session.
     Worker { worker: usize, session: u64, id: [u8; 16] },
     /// A coordinator's own envelope, whose outcome it reads from the state.
     Nobody,
@@ -170,7 +170,7 @@ pub(super) struct Host {
     incarnation: u64,
     /// The peers to which the coordinator sends messages.
     links: Vec<u64>,
-    /// The time until which the process is paused.
+    /// The time until which the coordinator's process is paused.
     stopped_until: Micros,
     /// The time until which the machine is overloaded and applies entries slowly.
     lags_until: Micros,
@@ -234,11 +234,12 @@ pub struct World {
     /// requests.
     newest: Arc<State>,
     healing: bool,
-    /// Whether a minimum balance was in force at any time.
+    /// Whether the cluster's policy required a minimum account balance at any time in the
+    /// simulation.
     minimum: bool,
-    /// The coordinator that each reader uses until a read fails.
+    /// The coordinator from which each client reads balances until a read fails.
     readers: [u64; READERS],
-    /// The canary requests that have not been answered yet.
+    /// The unanswered canary requests, which test that the recovered cluster serves clients.
     canary: Vec<u64>,
     faults: u64,
     /// The time until which a wall clock is wrong or some node may still remember its wrong
@@ -271,7 +272,7 @@ pub struct SimSummary {
     pub snapshots: u64,
     /// The number of snapshots that were installed from another node.
     pub installed: u64,
-    /// The number of envelopes that were acknowledged to clients.
+    /// The number of signed envelopes that were acknowledged to clients.
     pub acknowledged: u64,
     /// The number of operations checked for linearizability.
     pub operations: u64,

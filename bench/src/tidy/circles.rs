@@ -25,7 +25,7 @@ struct Module {
     children: Vec<String>,
 }
 
-/// The files from which each file of a package imports names.
+/// For each source file of a package, the files from which it imports names.
 type ImportGraph = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 fn is(token: Option<&TokenTree>, text: &str) -> bool {

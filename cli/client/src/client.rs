@@ -47,7 +47,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const WAIT_NOTICE_AFTER: Duration = Duration::from_secs(3);
 /// The lifetime of an envelope. The cluster allows at most ten minutes.
 const EXPIRY_MS: u64 = 300_000;
-/// Metadata key under which a read states its consistency level.
+/// The gRPC metadata key under which a read request states its consistency level.
 const CONSISTENCY_KEY: &str = "matrixai-consistency";
 /// A connection to a cluster's coordinators, created with [`Client::builder`].
 ///
@@ -68,10 +68,11 @@ pub struct Client {
     dialer: Dialer,
     /// Whether the cluster supported private jobs when the client connected.
     supports_private_jobs: bool,
-    /// The key that signs read claims for private data.
+    /// The key that signs read claims, which prove the right to read private data.
     reader: Option<Arc<Signer>>,
     time: CachedLedgerTime,
-    /// The file that signed acknowledgements are appended to.
+    /// The file to which the client appends the coordinators' signed acknowledgements of its
+    /// commands.
     acknowledgements: Option<PathBuf>,
     observer: Arc<dyn Observer>,
 }
@@ -157,7 +158,7 @@ impl Client {
         self.cluster_id
     }
 
-    /// Returns the addresses that the client was created with.
+    /// Returns the coordinator addresses that the client was created with.
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
@@ -308,7 +309,8 @@ impl Client {
                         continue;
                     }
                     if !is_transient(&status) && status.code() != tonic::Code::FailedPrecondition {
-                        // This rejection says nothing about the outcome of an earlier attempt.
+                        // This rejection does not show whether an earlier attempt to submit the
+                        // envelope succeeded.
                         return Err(if sent {
                             unknown_outcome_error(&envelope, status.message())
                         } else {

@@ -104,8 +104,8 @@ pub fn format_approx(seconds: u64) -> String {
     let mut left = seconds;
     let mut parts = Vec::new();
     for (unit, name) in UNITS {
-        // The second unit is always the next smaller one: days are followed by hours, never by
-        // seconds.
+        // The second time unit shown is always the next smaller one: days are followed by hours,
+        // never by seconds.
         if left >= unit || !parts.is_empty() {
             parts.push((left / unit, name));
             left %= unit;

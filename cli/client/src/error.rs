@@ -50,7 +50,7 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// Creates an error with the generic name of its kind.
+    /// Creates an error whose machine-readable name is the generic name of its kind.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, name: kind.name().into(), message: message.into(), hint: String::new() }
     }
@@ -70,7 +70,7 @@ impl Error {
         Self::new(ErrorKind::Local, format!("cannot {action}: {cause}"))
     }
 
-    /// Sets a more specific error name.
+    /// Sets a machine-readable error name that is more specific than the name of the error's kind.
     #[must_use]
     pub fn named(mut self, name: impl Into<Cow<'static, str>>) -> Self {
         self.name = name.into();

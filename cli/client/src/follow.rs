@@ -4,7 +4,7 @@ use crate::{Client, JobState, Result, ask};
 use matrixai_proto::v1;
 use std::time::Duration;
 
-/// The pause before a stream that has ended is opened again.
+/// The pause before a stream of job updates that has ended is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {

@@ -6,38 +6,38 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// The minimum length of an id prefix.
+/// The minimum number of hex digits in a prefix that abbreviates an id.
 pub const DIGITS_MIN: usize = 4;
 const DIGITS: usize = 40;
-/// The number of most recent jobs that are searched.
+/// An id prefix or a job name is matched against this many of the newest jobs.
 const JOBS_SEARCHED: u32 = 1_000;
-/// The number of most recent drilling work units that are searched.
+/// An id prefix is matched against this many of the newest benchmark (drilling) work units.
 const UNITS_SEARCHED: u32 = 1_000;
 
 /// The kind of object that an id refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdKind {
-    /// A job, which may also be given by its name.
+    /// The id refers to a job, which may also be given by its name.
     Job,
     /// A job, preferring one that has not ended when several have the same name.
     OpenJob,
-    /// A machine.
+    /// The id refers to a machine.
     Machine,
-    /// An offer, open or closed.
+    /// The id refers to an open or closed offer of a machine for rent.
     Offer,
-    /// A waiting order.
+    /// The id refers to an order for machines that is waiting in the order book.
     Order,
-    /// An agreement, which is the rental of one machine.
+    /// The id refers to an agreement, which is the rental of one machine.
     Agreement,
     /// An account. A system account may also be given by its name.
     Account,
-    /// A work unit of drilling (verified benchmarking).
+    /// The id refers to a work unit of drilling (verified benchmarking).
     Unit,
-    /// An open proposal of the administrators.
+    /// The id refers to an open proposal of the cluster's administrators.
     Proposal,
-    /// A hold placed by or for the signing account.
+    /// The id refers to a hold (a reservation of funds) placed by or for the signing account.
     Hold,
-    /// A machine or an account.
+    /// The id refers to a contributor of computing power, which is a machine or an account.
     Contributor,
 }
 

@@ -34,7 +34,7 @@ pub trait TransferObserver: fmt::Debug + Send + Sync {
     fn skipped(&self, _bytes: u64) {}
 }
 
-/// The direction of a transfer.
+/// The direction of a file transfer between the client and the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferDirection {
     /// The client sends data to the cluster.
@@ -56,16 +56,16 @@ impl TransferObserver for Silent {}
 pub enum Notice {
     /// No coordinator answers, and the client retries for a limited time.
     Retrying {
-        /// The address that was tried last, and its error.
+        /// The coordinator address that was tried last, and its error.
         last_error: String,
-        /// The total time after which the client gives up.
+        /// The total time after which the client stops retrying.
         timeout: Duration,
     },
     /// No coordinator answers while a job is being followed. The client retries indefinitely.
     Outage {
         /// The id of the job that is being followed.
         job: Vec<u8>,
-        /// The address that was tried last, and its error.
+        /// The coordinator address that was tried last, and its error.
         last_error: String,
     },
     /// A request to the Hugging Face Hub failed temporarily, and is repeated after a pause.
@@ -80,13 +80,14 @@ pub enum Notice {
     },
     /// The cluster answers again after a [`Notice::Outage`].
     Reconnected,
-    /// Commands were committed, but their acknowledgement could not be saved.
+    /// Commands were committed, but the coordinator's signed acknowledgement of them could not be
+    /// saved.
     AcknowledgementNotSaved {
         /// The index of the log entry that holds the commands.
         index: u64,
-        /// The acknowledgements file.
+        /// The file to which the acknowledgement should have been appended.
         file: PathBuf,
-        /// The cause of the failure.
+        /// The reason why the acknowledgement could not be saved.
         reason: String,
     },
     /// A proof was saved, but the signatures that could be collected do not suffice to verify it.
@@ -105,31 +106,31 @@ pub enum Notice {
     AcknowledgementUnprovable,
     /// The project directory will be uploaded with a job.
     ProjectDirectory {
-        /// The number of regular files.
+        /// The number of regular files that will be uploaded from the project directory.
         files: u64,
-        /// The number of symlinks.
+        /// The number of symlinks that will be uploaded from the project directory.
         links: u64,
-        /// The number of empty directories.
+        /// The number of empty directories that will be uploaded from the project directory.
         empty_directories: u64,
-        /// The total size of the files, in bytes.
+        /// The total size of the files that will be uploaded, in bytes.
         bytes: u64,
     },
     /// Some paths of a directory will not be uploaded.
     PathsNotSent(OmittedGroup),
-    /// A request to an image registry failed, and will be repeated.
+    /// A request to a container image registry failed, and will be repeated.
     RegistryRetry {
-        /// The time until the next attempt.
+        /// The time until the request to the registry is repeated.
         delay: Duration,
-        /// The error of the failed attempt.
+        /// The error of the failed request to the registry.
         last_error: String,
     },
     /// Only the beginning of a task's standard output or standard error was saved.
     OutputTruncated {
         /// The index of the task.
         task: u64,
-        /// The number of bytes that were saved.
+        /// The number of bytes of the task's output that were saved.
         saved: u64,
-        /// The number of bytes that the task wrote.
+        /// The number of bytes of output that the task wrote.
         written: u64,
         /// The reason that the task's machine gives.
         reason: String,
@@ -140,7 +141,7 @@ pub enum Notice {
     FileSkipped {
         /// The path relative to the tasks' working directory.
         path: String,
-        /// The cause of the failure.
+        /// The reason why the acknowledgement could not be saved.
         reason: String,
     },
 }
@@ -206,15 +207,15 @@ impl fmt::Display for Notice {
 /// machine, so they can contain control characters.
 #[derive(Debug, Clone, Default)]
 pub struct OmittedGroup {
-    /// The reason why the paths were left out.
+    /// The reason why the paths were left out of an upload or a download.
     pub reason: String,
-    /// The first 20 paths.
+    /// The first 20 of the omitted paths.
     pub paths: Vec<String>,
-    /// The number of all paths.
+    /// The total number of paths that were omitted for this reason.
     pub count: usize,
 }
 
-/// Formats the group as in `a, b and 3 more (reason)`.
+/// Formats the group of omitted paths as in `a, b and 3 more (reason)`.
 impl fmt::Display for OmittedGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.paths.join(", "))?;

@@ -12,13 +12,13 @@ pub enum JobState {
     Waiting,
     /// The tasks of an array job are being run.
     Running,
-    /// A training job waits for the beacon that seeds it.
+    /// A training job waits for the randomness beacon value that seeds it.
     Seeding,
     /// The rounds of a training job are being computed.
     Training,
     /// A training job waits for the beacon that selects the segments to replay.
     Challenging,
-    /// The selected segments of a training job are being replayed.
+    /// Selected segments of a training job are being recomputed to verify them.
     Verifying,
     /// An array job has ended successfully.
     Completed,

@@ -128,7 +128,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
     let decoded = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
-    // A trailing odd byte is also an invalid character.
+    // A trailing odd byte in UTF-16 text also counts as an invalid character.
     let half = (!rest.is_empty()).then_some(None);
     for character in decoded.map(std::result::Result::ok).chain(half) {
         match character {
@@ -199,7 +199,7 @@ mod tests {
     fn a_file_that_is_too_large_is_not_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("large");
-        // A sparse file of 1 TiB.
+        // The test file is a sparse file of 1 TiB.
         File::create(&path).unwrap().set_len(1 << 40).unwrap();
         let error = bytes(&path).unwrap_err().message_with_hint();
         assert!(error.contains("1099511627776 bytes") && error.contains("1024 MiB"), "{error}");

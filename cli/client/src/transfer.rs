@@ -34,9 +34,11 @@ pub enum Readers {
     Everybody,
     /// The artifact's current readers, if the signer is one of them; otherwise everybody.
     Unchanged,
-    /// The readers of the jobs that use this vault.
+    /// The artifact may be read by the readers of the jobs that use this vault (an access control
+    /// group).
     Vault(Vault),
-    /// Only the machines that run the jobs of this vault.
+    /// The artifact may be read only by the machines that run the jobs of this vault (an access
+    /// control group).
     MachinesOf(Vault),
 }
 
@@ -272,7 +274,7 @@ impl<'a> FailoverDownload<'a> {
         }
     }
 
-    /// Starts at `offset`, for a caller that verifies the hash itself.
+    /// Creates a download that starts at `offset`, for a caller that verifies the hash itself.
     fn unverified(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
         Self::new(client, hash, Download::new(hash, ARTIFACT_BYTES_MAX).unverified_from(offset))
     }
@@ -310,7 +312,7 @@ impl<'a> FailoverDownload<'a> {
         }
     }
 
-    /// Moves on to the next coordinator, unless the failure is final.
+    /// Continues the download from the next coordinator, unless the failure is final.
     async fn fail_over(&mut self, status: &Status) -> Result<()> {
         match status.code() {
             tonic::Code::PermissionDenied => return Err(self.client.denial(status)),

@@ -15,7 +15,7 @@ use matrixai_client::{
 use matrixai_proto::v1::{self, admin_action, command::Kind};
 use serde_json::{Value, json};
 
-/// The lifetime of a proposal (7 days), in milliseconds.
+/// The time for which an administrator's proposal remains open (7 days), in milliseconds.
 const PROPOSAL_TTL_MS: u64 = 604_800_000;
 
 pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Result<()> {
@@ -126,7 +126,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
     }
 }
 
-/// Whether an action issues, redeems or grants money.
+/// Whether an administrative action issues, redeems or grants money.
 const fn moves_money(action: &admin_action::Kind) -> bool {
     use admin_action::Kind as Action;
     matches!(action, Action::Issue(_) | Action::Redeem(_) | Action::Grant(_))
@@ -152,7 +152,7 @@ async fn propose_payment(
     propose(context, action).await
 }
 
-/// Submits a proposal and prints its status.
+/// Submits an administrative action as a proposal and prints the proposal's status.
 pub(crate) async fn propose(context: &CliContext, action: admin_action::Kind) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     let expires_ms = client.ledger_ms().await?.saturating_add(PROPOSAL_TTL_MS);

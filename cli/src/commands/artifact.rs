@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
                 (Format::Json, Ok(text)) => {
                     output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "text": text }));
                 }
-                // Binary data is hex-encoded in JSON.
+                // Binary file contents are hex-encoded in JSON output.
                 (Format::Json, Err(_)) => {
                     output::json(
                         &json!({ "sha256": sha256, "bytes": bytes.len(), "hex": hex::encode(&bytes) }),

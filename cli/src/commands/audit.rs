@@ -74,7 +74,8 @@ fn write(folder: &Path, name: &str, bytes: &[u8]) -> Result<()> {
     super::artifact::write(&folder.join(name), bytes)
 }
 
-/// Renders accounts with amounts in minor units, so that sums can be checked exactly.
+/// Renders accounts with amounts in minor units (the smallest unit of money), so that sums can be
+/// checked exactly.
 fn accounts_value(reply: &v1::ListAccountsReply) -> Value {
     json!({
         "index": reply.index,

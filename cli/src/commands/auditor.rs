@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use sources::Sources;
 use std::{path::Path, time::Duration};
 
-/// The interval between polls once the auditor has caught up.
+/// The interval at which the auditor polls the coordinators once it has caught up with the log.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()> {

@@ -1,4 +1,5 @@
-//! The `block` subcommands: blocks, their writers, and machines' weights and rewards.
+//! The `block` subcommands, which show ledger blocks, the machines that wrote them, and machines'
+//! election weights and rewards.
 
 pub(crate) mod dispute;
 pub(crate) mod receipt;
@@ -61,7 +62,7 @@ fn value(block: &v1::Block) -> Value {
     })
 }
 
-/// Converts a weight to ut per day.
+/// Converts a machine's election weight to ut (the unit of computing power) per day.
 fn ut(weight: u64) -> f64 {
     weight as f64 / UT as f64
 }

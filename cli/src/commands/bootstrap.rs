@@ -155,7 +155,7 @@ pub(crate) async fn bootstrap(
     Ok(cluster_id)
 }
 
-/// Signs the bootstrap claim that one coordinator requires.
+/// Signs the claim that proves to one coordinator the operator's authority to bootstrap a cluster.
 fn claim(
     node: &v1::GenesisNode,
     required: &v1::FoundingKey,
@@ -275,7 +275,7 @@ mod tests {
         let refused =
             |required| claim(&node, &required, b"genesis", &[]).unwrap_err().message_with_hint();
         assert!(refused(required(&other, nowhere, 7)).contains("/nowhere/founding.key"));
-        // A server could name any file of this user.
+        // A malicious server could name any of this user's files as the bootstrap key.
         assert!(refused(required(&other, &path, 7)).contains("--bootstrap-key"));
         assert!(refused(required(&other, &path, 8)).contains("is the coordinator 0808"));
     }

@@ -20,7 +20,7 @@ pub(super) fn line(job: &v1::Job, array: &v1::Array) -> String {
     }
 }
 
-/// Formats an age in the largest unit in which it is at least two.
+/// Formats an age in the largest unit of time in which its value is at least two.
 pub(super) fn age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

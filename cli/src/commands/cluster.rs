@@ -120,7 +120,7 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
     let r0: [u8; 32] = envelope::random()
         .map_err(|error| Error::local("generate the initial beacon value", error))?;
     let created = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    // Only a test network has a faucet.
+    // Only a test network has a faucet, which gives out free test money.
     let (faucet_daily, faucet_total) =
         if args.test { (FAUCET_DAILY, FAUCET_TOTAL) } else { (0, 0) };
     Ok(v1::Genesis {

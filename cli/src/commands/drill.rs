@@ -78,7 +78,7 @@ fn program_file(kernel: &str, file: Option<PathBuf>) -> Result<Option<PathBuf>> 
     }
 }
 
-/// Returns the parameters of a memwalk that fills the given amount of memory.
+/// Returns parameters that make the `memwalk` memory benchmark fill the given amount of memory.
 fn memwalk_params_for(kernel: &str, fills: &str) -> Result<Vec<u32>> {
     if kernel != Kernel::Memwalk.as_str() {
         return Err(Error::usage(
@@ -172,7 +172,7 @@ async fn status(context: &CliContext, units: u32) -> Result<()> {
     Ok(())
 }
 
-/// Formats kernel parameters for display, without the zero padding.
+/// Formats the parameters of a benchmark kernel for display, without the zero padding.
 pub(super) fn format_params(kernel: &str, params: &[u32]) -> String {
     if let ([a, b, .., rows, steps, _], true) = (params, kernel == Kernel::Program.as_str()) {
         let hash = hex::encode([a.to_le_bytes(), b.to_le_bytes()].concat());

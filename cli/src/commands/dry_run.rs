@@ -15,7 +15,7 @@ use matrixai_client::{
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
-/// The maximum number of machines listed by name.
+/// The maximum number of machines that a job's dry run lists by name.
 const NAMED_MAX: usize = 8;
 
 /// A dry run rendered as JSON and as lines of text.
@@ -51,7 +51,7 @@ impl DryRunReport {
         report
     }
 
-    /// Returns the plan as text, with one sentence per line.
+    /// Returns the dry run's plan as text, with one sentence per line.
     pub(crate) fn summary(&self) -> String {
         self.lines.iter().map(|line| output::one_line(line)).collect::<Vec<_>>().join("\n")
     }
@@ -143,7 +143,7 @@ impl DryRunReport {
         ));
     }
 
-    /// Adds the image and the files to the plan.
+    /// Adds the container image and the files that would be uploaded to the dry run's report.
     fn uploads(&mut self, dry_run: &DryRun) {
         if let Some(image) = dry_run.image() {
             let bytes = image.layers.iter().map(|layer| layer.bytes).fold(0, u64::saturating_add);

@@ -84,12 +84,12 @@ fn note_omitted(fetched: &FetchedOutputs) {
     }
 }
 
-/// Summarises the counts, for example `2 files, 1 link`.
+/// Summarises how many outputs were fetched, for example `2 files, 1 link`.
 fn counts(fetched: &FetchedOutputs) -> String {
     entries(fetched.files.len() as u64, fetched.links, fetched.folders)
 }
 
-/// Returns the regular files as JSON.
+/// Returns the regular files among the fetched outputs as JSON.
 fn files_json(fetched: &FetchedOutputs) -> Value {
     fetched
         .files

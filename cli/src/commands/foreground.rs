@@ -118,7 +118,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         on_detach,
     )
     .await?;
-    // The job's last report may arrive before the job is closed.
+    // A machine's last report on the job's tasks may arrive before the job is closed.
     let job = client.follow(id, |_| ()).await?;
     if rent.is_some() {
         array::print_rental_cost(&client, &signer, id).await?;

@@ -7,7 +7,7 @@ use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::Value;
 
-/// The maximum number of jobs that a coordinator lists.
+/// The maximum number of jobs that a coordinator returns in one listing.
 const LISTED_MAX: u32 = 1_000;
 
 /// Implements `ps`: lists the signing account's unfinished jobs, or all of them.

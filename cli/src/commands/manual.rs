@@ -5,8 +5,8 @@ use clap::CommandFactory as _;
 use matrixai_client::{Error, Result};
 use std::{fs, path::Path};
 
-/// Writes the pages (`matrixai.1`, `matrixai-job-run.1`, …) to a directory, creating it if needed.
-/// Hidden subcommands get no page.
+/// Writes the man pages (`matrixai.1`, `matrixai-job-run.1`, …) to a directory, creating it if
+/// needed. Hidden subcommands get no page.
 pub(crate) fn write(folder: &Path) -> Result<()> {
     let written =
         fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));

@@ -21,13 +21,13 @@ const JOBS_SEARCHED: u32 = 100;
 struct Situation {
     /// The command that would make this computer a worker.
     join: String,
-    /// The account's balance, in minor units.
+    /// The account's balance, in minor units of money.
     balance: u128,
-    /// The machine earnings that are still locked, in minor units.
+    /// The earnings of the account's machines that are still locked, in minor units of money.
     locked: u128,
     /// The suggested subcommand and its description, for the first machine that needs attention.
     machine: Option<(String, &'static str)>,
-    /// Whether no machine would run a program now.
+    /// Whether no machine is available to run the user's programs now.
     lacks_machine: bool,
     /// Whether the market has what a training job needs: machines of two other owners.
     can_train: bool,
@@ -144,7 +144,7 @@ fn no_account(key: &str) -> Vec<String> {
     ]
 }
 
-/// Renders the advice in at most ten lines.
+/// Renders the suggested next steps in at most ten lines.
 fn advice(situation: &Situation) -> Vec<String> {
     let mut lines = vec![format!("You have {} MAI.", mai(situation.balance))];
     if situation.locked > 0 {

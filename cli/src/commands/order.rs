@@ -294,7 +294,7 @@ fn order_result_text(
     format!("{success_text}: {order}{}{waiting_note}", rentals.collect::<String>())
 }
 
-/// Returns an order as JSON.
+/// Returns an order for machines as JSON.
 pub(crate) fn order_value(order: &v1::Order) -> Value {
     json!({
         "order": hex::encode(&order.id), "job": hex::encode(&order.job), "buyer": hex::encode(&order.buyer),
@@ -304,7 +304,7 @@ pub(crate) fn order_value(order: &v1::Order) -> Value {
     })
 }
 
-/// Returns an order as a table row.
+/// Returns an order for machines as a table row.
 pub(crate) fn order_row(order: &v1::Order) -> Vec<String> {
     vec![
         hex::encode(&order.id),
@@ -317,7 +317,7 @@ pub(crate) fn order_row(order: &v1::Order) -> Vec<String> {
     ]
 }
 
-/// Renders order rows as a table.
+/// Renders rows that describe market orders as a table.
 pub(crate) fn orders_table(rows: &[Vec<String>]) -> String {
     let first =
         ["order", "machines", "MAI/h", "total MAI", "rent", "where"].map(|head| (head, head));
@@ -370,7 +370,7 @@ async fn list(context: &CliContext, everybody: bool, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Whether an agreement has started and has not closed.
+/// Whether a rental agreement has started and has not closed.
 fn is_active(agreement: &v1::Agreement) -> bool {
     agreement.closed.is_empty() && agreement.started_ms > 0
 }
@@ -426,7 +426,7 @@ fn agreement_row(agreement: &v1::Agreement, is_offline: bool) -> Vec<String> {
     ]
 }
 
-/// Describes the reason why an agreement closed.
+/// Describes the reason why a rental agreement closed.
 fn close_reason(closed: &str) -> &str {
     match closed {
         "buyer" => "ended by the buyer",
@@ -517,7 +517,7 @@ fn change_text(kind: &str, to: &str) -> String {
         "where" if to.is_empty() => format!("no condition {new_order_note}"),
         "where" => format!("the condition '{to}' {new_order_note}"),
         "machines" => format!("machines wanted: {to} at most"),
-        // A kind of change that only a newer coordinator knows.
+        // This kind of suggested change to the order is known only to newer coordinators.
         other => format!("{other} = {to}"),
     }
 }

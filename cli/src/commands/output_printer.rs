@@ -20,7 +20,7 @@ impl OutputStream {
         !matches!(self, Self::Stdout)
     }
 
-    /// Returns the stream of the task that is read.
+    /// Returns which of the task's output streams is read.
     pub(super) const fn source(self) -> TaskStream {
         if self.is_error() { TaskStream::Stderr } else { TaskStream::Stdout }
     }

@@ -88,7 +88,8 @@ fn failures(reply: &v1::ExplainArrayReply) -> Value {
     reply.failed.iter().map(place).collect()
 }
 
-/// Implements `job tasks --running JOB`, which lists the job's current leases.
+/// Implements `job tasks --running JOB`, which lists the tasks that are currently leased to
+/// machines.
 pub(super) async fn running(context: &CliContext, client: &Client, job: Vec<u8>) -> Result<()> {
     let reply = client.explain_array(&v1::ExplainArrayRequest { job }).await?;
     let value = |lease: &v1::TaskLease| {
@@ -212,7 +213,7 @@ fn duration_text(estimate: DurationEstimate) -> String {
     }
 }
 
-/// The maximum number of machines named per job.
+/// The maximum number of candidate machines that the output names for each job.
 const PLACES_SHOWN: usize = 8;
 const NOT_KNOWN: &str = "Its duration can be estimated once its first tasks are done.";
 

@@ -21,7 +21,8 @@ use std::path::Path;
 /// The maximum number of hours in one replay, which is more than a century.
 const HOURS_MAX: u64 = 1_000_000;
 const DAY_MS: u64 = 86_400_000;
-/// The number of decimals of a ut that a micro-ut resolves.
+/// The number of decimal places to which ut (the unit of computing power) can be given, since it is
+/// stored in millionths.
 const DECIMALS: usize = 6;
 
 pub(crate) async fn run(context: &CliContext, subcommand: PowerCommand) -> Result<()> {
@@ -38,7 +39,7 @@ pub(crate) fn policy(args: &PowerPolicyArgs) -> v1::PowerPolicy {
     v1::PowerPolicy { combination, training_times, training_free_ut }
 }
 
-/// Describes a power policy.
+/// Describes the cluster's policy for computing power.
 pub(crate) fn describe(policy: Option<&v1::PowerPolicy>) -> String {
     let Some(v1::PowerPolicy { combination, training_times, training_free_ut }) = policy else {
         return "unknown".to_owned();
@@ -198,7 +199,7 @@ fn parse_earnings(text: &str) -> Result<Vec<(u64, u64)>> {
     Ok(hours)
 }
 
-/// Parses decimal ut exactly into micro-ut.
+/// Parses a decimal amount of ut (the unit of computing power) exactly into micro-ut.
 fn parse_micro_ut(text: &str) -> Option<u64> {
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());

@@ -43,7 +43,7 @@ pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
         return Ok(());
     };
     artifact::write(path, csv.as_bytes())?;
-    // Unlike a path, its display form always converts to JSON.
+    // The path's display form always converts to JSON, whereas the path itself may not.
     let file = path.display().to_string();
     output::show(
         format,

@@ -36,7 +36,7 @@ pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Re
 /// backup that exists is usable.
 async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
     let write_error = |error| Error::local(&format!("write {}", file.display()), error);
-    // Check the destination before the coordinator spends time on a snapshot.
+    // Check the backup's destination before the coordinator spends time on a snapshot.
     let backup = Backup::begin(file, force)?;
     let client = context.client().await?;
     let mut pieces =
@@ -63,7 +63,7 @@ struct Backup {
 }
 
 impl Backup {
-    /// Creates an empty, uniquely named temporary file beside the destination.
+    /// Creates an empty, uniquely named temporary file beside the backup's destination.
     fn begin(destination: &Path, force: bool) -> Result<Self> {
         check_destination(destination, force)?;
         let name = destination.file_name().ok_or_else(|| {
@@ -81,7 +81,7 @@ impl Backup {
         Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
     }
 
-    /// Durably renames the temporary file to the destination.
+    /// Durably renames the backup's temporary file to its destination.
     fn publish(self) -> Result<()> {
         check_destination(&self.destination, self.force)?;
         let write_error =
@@ -192,7 +192,7 @@ mod tests {
         std::fs::write(&x, "old").unwrap();
         Backup::begin(&x, true).unwrap().publish().unwrap();
         assert_eq!(std::fs::read(&x).unwrap(), b"");
-        // Another process creates the destination meanwhile.
+        // Another process creates the destination file while the backup is being written.
         let late = Backup::begin(&y, false).unwrap();
         std::fs::write(&y, "theirs").unwrap();
         assert!(late.publish().is_err());

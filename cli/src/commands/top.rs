@@ -17,13 +17,13 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The interval between refreshes.
+/// The interval between two refreshes of the screen.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of events kept for scrolling.
+/// The number of cluster events that the screen keeps for scrolling.
 const EVENTS_MAX: usize = 500;
-/// The number of jobs requested.
+/// The number of jobs that are requested from the cluster for the screen's job list.
 const JOBS_LISTED: u32 = 200;
-/// How many log entries back the initial events start.
+/// The event list initially starts this many log entries before the newest one.
 const ENTRIES_BACK: u64 = 2_000;
 /// The maximum number of queued key presses.
 const KEYS_MAX: usize = 64;

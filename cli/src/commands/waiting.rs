@@ -52,7 +52,7 @@ pub(super) async fn wait_for_rental_start(client: &Client, job: &[u8]) {
     }
 }
 
-/// Which reasons for waiting are printed.
+/// Selects which reasons for a job's wait are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitReasons {
     All,

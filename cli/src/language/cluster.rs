@@ -29,7 +29,7 @@ pub(crate) struct Submission<'a> {
     pub(crate) out: Option<&'a Path>,
 }
 
-/// Runs `matrixai train` without `--here`.
+/// Runs `matrixai train` on a cluster, which is the case without `--here`.
 pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
     let TrainArgs { options, market, out, .. } = args;
     let file = LanguageFile {

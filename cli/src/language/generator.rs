@@ -39,7 +39,7 @@ pub(crate) struct Generation {
     /// The generated text. Neither `text` nor `ids` includes the prompt or the EOS token.
     pub(crate) text: String,
     pub(crate) ids: Vec<u32>,
-    /// Whether the model produced an EOS token.
+    /// Whether the model produced an end-of-sequence (EOS) token.
     pub(crate) reached_eos: bool,
 }
 

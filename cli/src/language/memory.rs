@@ -7,7 +7,7 @@ use matrixai_client::{Error, ErrorKind, Result};
 /// later. `advice` tells the user how to reduce memory use.
 pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
     match matrixai_worker::free_bytes() {
-        // Zero means that the operating system does not report free memory.
+        // A value of zero means that the operating system does not report free memory.
         free if free == 0 || bytes <= free => Ok(()),
         free => {
             let (bytes, free) = (HumanBytes(bytes), HumanBytes(free));

@@ -9,7 +9,7 @@ use matrixai_client::{
 use serde_json::json;
 use std::path::PathBuf;
 
-/// Whether the options ask for a merge and for no training.
+/// Whether the options ask to merge a LoRA adapter into its base model without training.
 pub(crate) fn is_requested(args: &TrainArgs) -> bool {
     let options = &args.options;
     let has_no_data = options.data.is_none() && options.tokens.is_none();

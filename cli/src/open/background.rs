@@ -16,13 +16,13 @@ use tokio::{
 /// The maximum number of calls that run concurrently. Further calls wait for their turn.
 const CALLS_MAX: usize = 4;
 
-/// The executor of the calls.
+/// The executor that runs the web pages' client library calls in the background.
 #[derive(Debug)]
 pub(super) struct Background {
     permits: Arc<Semaphore>,
 }
 
-/// The settings with which a call connects to the cluster.
+/// The settings with which a background call for the web pages connects to the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
     cluster: Vec<String>,
@@ -57,7 +57,8 @@ impl Background {
                     Err(error) => Some(Err(Error::local("start a runtime", error))),
                 };
             if let Some(result) = result {
-                // The request may have been abandoned meanwhile.
+                // A failed send is ignored, because the HTTP request may have been abandoned
+                // meanwhile.
                 sender.send(result).ok();
             }
         };
@@ -87,7 +88,8 @@ impl Connector {
     }
 }
 
-/// Converts an error for the pages. Its hint is left out, because it refers to the command line.
+/// Converts an error for display on the web pages. Its hint is left out, because it refers to the
+/// command line.
 fn failure(error: &Error) -> AgentError {
     match error.kind() {
         ErrorKind::Unknown => AgentError::Unknown,

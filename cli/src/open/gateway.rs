@@ -1,4 +1,5 @@
-//! Connects the pages of `open` to the cluster through the same client that subcommands use.
+//! Connects the web pages of `matrixai open` to the cluster through the same client that
+//! subcommands use.
 
 use matrixai_client::{Client, ErrorKind};
 use matrixai_pages::{Gateway, ServiceChannel};

@@ -38,7 +38,7 @@ impl ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        // A failure is ignored, because the process is exiting.
+        // A failure to remove the directory is ignored, because the process is exiting.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

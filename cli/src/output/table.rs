@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// The number of spaces between two columns.
+/// The number of spaces between two table columns.
 const GAP: usize = 2;
 /// The minimum width to which text is truncated, so that its beginning stays meaningful.
 const TEXT_MIN: usize = 14;
@@ -20,10 +20,10 @@ const ID_DIGITS: usize = 40;
 const SHORT_DIGITS: usize = 10;
 /// The pattern of a timestamp cell, in which `d` is a digit.
 const TIMESTAMP_PATTERN: &str = "dddd-dd-dd dd:dd:dd";
-/// Numbers longer than this are ids or hashes.
+/// A string of digits that is longer than this is treated as an id or a hash instead of a number.
 const NUMBER_MAX: usize = 20;
 
-/// Whether `--wide` was given.
+/// Whether `--wide` was given, which prints tables at full width.
 static WIDE: AtomicBool = AtomicBool::new(false);
 
 /// Prints all columns of all tables from now on, whatever the terminal's width.

@@ -3,10 +3,10 @@
 use matrixai_client::model::{ClassCounts, Evaluation};
 use matrixai_views::fraction;
 
-/// The maximum number of classes that a warning lists.
+/// The maximum number of class labels that a warning about the model lists.
 const NAMED_MAX: usize = 8;
 
-/// Renders the evaluation as newline-terminated lines for the receipt.
+/// Renders the model's evaluation as newline-terminated lines for a training job's receipt.
 pub(crate) fn text(evaluation: &Evaluation) -> String {
     let Evaluation::Classification { classes, largest } = evaluation else {
         return "Baseline  0.0 % by always predicting the mean (a regression's accuracy is \

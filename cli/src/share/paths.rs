@@ -19,7 +19,7 @@ const NO_SERVICE: &str = "no-service";
 
 #[derive(Debug)]
 pub(super) struct InstallPaths {
-    /// Whether this is a system-wide installation instead of a per-user one.
+    /// Whether the worker is installed system-wide instead of for one user.
     pub(super) system: bool,
     pub(super) program: PathBuf,
     /// The symlink to the binary in a standard `PATH` directory. It is not created if the name is
@@ -57,7 +57,7 @@ impl InstallPaths {
             return user;
         }
         match user {
-            // Root shared the computer earlier, when systemd was not available.
+            // The root user installed the worker earlier, when systemd was not available.
             Ok(user) if user.settings.exists() && removes => Ok(user),
             Ok(user) if user.settings.exists() => Err(Error::usage(format!(
                 "this computer is shared without a service: run `{} share --remove` first, then \
@@ -68,7 +68,7 @@ impl InstallPaths {
         }
     }
 
-    /// Whether this user has last shared the computer with `--no-service`.
+    /// Whether this user last ran `matrixai share` with `--no-service`.
     pub(super) fn was_without_service() -> bool {
         Self::of_user().is_ok_and(|user| user.state.join(NO_SERVICE).exists())
     }

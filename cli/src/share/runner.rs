@@ -14,8 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The package's unit file. The system service reuses it with different paths, so that both are
-/// hardened alike.
+/// The Debian package's systemd unit file. The system service reuses it with different paths, so
+/// that both are hardened alike.
 const PACKAGED: &str = include_str!("../../../deploy/package/matrixai-worker.service");
 /// The unit keys that a user service takes from the package's. The others need root, or namespaces
 /// in which `newuidmap` does not work.
@@ -68,7 +68,7 @@ impl Runner {
         }
     }
 
-    /// Returns the name used in JSON output.
+    /// Returns the name of this way of running the worker, as used in JSON output.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::System => "system",
@@ -86,7 +86,7 @@ impl Runner {
         }
     }
 
-    /// Enables the service at boot, and returns whether its unit file changed.
+    /// Enables the worker's systemd service at boot, and returns whether its unit file changed.
     pub(super) fn install(self, paths: &InstallPaths) -> Result<bool> {
         if self == Self::Detached {
             return Ok(false);
@@ -149,7 +149,7 @@ fn stop(paths: &InstallPaths) -> Result<()> {
     }
     let Some(worker) = detached_pid(paths) else { return Ok(()) };
     output::hint(STOPPING);
-    // The process may have just exited.
+    // A failure to send the signal is ignored, because the process may have just exited.
     kill_process(worker, Signal::TERM).ok();
     let is_gone = || {
         detached_pid(paths).is_none() && !matrixai_worker::is_running(&paths.data).unwrap_or(false)

@@ -13,7 +13,7 @@ use std::{cell::Cell, time::Duration};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-/// The largest chunk that coordinators accept, in bytes.
+/// The largest chunk of standard input that coordinators accept, in bytes.
 const CHUNK_BYTES: u64 = 512 << 10;
 /// How often a client without new input calls, to show that it is alive and to learn of a rerun.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,10 +22,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_WAIT: Duration = Duration::from_secs(8);
 const SPEED_MIN: u64 = 32 << 10;
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the last call may delay the exit.
+/// The longest time for which the final RPC that forwards standard input may delay the program's
+/// exit.
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 
-/// Streams a spool to the task of a job.
+/// Streams the buffered copy of standard input (the spool) to a job's task.
 #[derive(Debug)]
 pub(crate) struct Forwarder<'a> {
     client: &'a Client,
@@ -34,7 +35,7 @@ pub(crate) struct Forwarder<'a> {
     spool: &'a Spool,
     /// The coordinator that answered last.
     address: Cell<Option<&'a str>>,
-    /// The end of the chunk that was sent last.
+    /// The offset in standard input at which the most recently sent chunk ends.
     sent: Cell<u64>,
 }
 

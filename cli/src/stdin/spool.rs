@@ -23,7 +23,7 @@ use tokio::{sync::watch, time::timeout};
 /// The size of the largest input that is stored in the job's bundle, which is also how far the
 /// thread reads ahead of the task, in bytes.
 const BUNDLED_BYTES_MAX: u64 = 4 << 20;
-/// The maximum size of a task's input, in bytes.
+/// The maximum size of a task's standard input, in bytes.
 const INPUT_BYTES_MAX: u64 = 256 << 30;
 const READ_BYTES: usize = 256 << 10;
 /// How long the submission waits for the end of an input that has begun to arrive. A small regular
@@ -31,12 +31,12 @@ const READ_BYTES: usize = 256 << 10;
 const PIPE_END_WAIT: Duration = Duration::from_millis(100);
 const FILE_END_WAIT: Duration = Duration::from_secs(10);
 
-/// How much of the input is in the file.
+/// How much of the standard input has been copied to the temporary file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
     pub(super) bytes: u64,
     pub(super) ended: bool,
-    /// The error that stopped reading or storing the input.
+    /// The error that stopped reading or storing the standard input.
     pub(super) failure: Option<String>,
 }
 
@@ -45,13 +45,14 @@ pub(crate) struct Spool {
     /// Created with the first byte, so that a silent pipe needs no writable disk.
     file: Arc<OnceLock<File>>,
     pub(super) progress: watch::Receiver<Progress>,
-    /// Offsets up to which the input has been sent.
+    /// A channel that tells the copying thread the offsets up to which standard input has been
+    /// sent.
     sent: mpsc::Sender<u64>,
     end_wait: Duration,
 }
 
 impl Spool {
-    /// Starts to copy this program's standard input.
+    /// Starts to copy this program's standard input to a temporary file.
     pub(crate) fn of_stdin() -> Result<Self> {
         let input = io::stdin().as_fd().try_clone_to_owned();
         input.and_then(|input| Self::start(input.into())).map_err(failed)
@@ -89,7 +90,7 @@ impl Spool {
         let decided =
             |now: &Progress| now.ended || now.failure.is_some() || now.bytes > BUNDLED_BYTES_MAX;
         if !wait.is_zero() {
-            // After the wait, the decision is based on whatever has arrived.
+            // If the wait times out, the decision is based on the input that has arrived so far.
             drop(timeout(wait, self.progress.wait_for(decided)).await);
         }
         let Progress { bytes, ended, failure } = self.progress.borrow().clone();
@@ -110,7 +111,7 @@ impl Spool {
             .get()
             .map_or(Ok(()), |file| file.read_exact_at(&mut data, offset))
             .map_err(failed)?;
-        // The thread is gone once the input has ended.
+        // A failed send is ignored, because the copying thread exits once the input has ended.
         self.sent.send(offset + bytes).ok();
         Ok(data)
     }

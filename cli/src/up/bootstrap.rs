@@ -23,10 +23,10 @@ const BEAT_MS: u64 = 250;
 const EMISSION: &str = "0.0005";
 const HALVING_EPOCHS: u64 = 302_400;
 const BLOCK_BP: u32 = 10_000;
-/// The stake of each machine, in MAI.
+/// The deposit that is locked for each machine of the local cluster, in MAI.
 const STAKE: &str = "0.001";
 
-/// The running coordinators.
+/// The running coordinators of the local cluster.
 #[derive(Debug)]
 pub(super) struct Quorum {
     members: Vec<ReadyLine>,

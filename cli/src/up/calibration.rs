@@ -40,8 +40,8 @@ impl UnitSize {
         }
     }
 
-    /// Sizes an `fgemm` work unit for machines with these measured speeds, in operations per
-    /// second.
+    /// Sizes a work unit of the `fgemm` matrix product benchmark for machines with these measured
+    /// speeds, in operations per second.
     pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
         let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
         let (fastest, slowest) =
@@ -97,7 +97,8 @@ fn work(fastest: f64, slowest: f64) -> f64 {
         .max(FASTEST_MIN.as_secs_f64() * fastest)
 }
 
-/// Returns the work unit that takes about `budget`. `time` runs a unit and returns its CPU time.
+/// Returns the benchmark work unit that takes about `budget` to compute. `time` runs a unit and
+/// returns its CPU time.
 fn size_for_budget(
     kernel: Kernel,
     budget: Duration,

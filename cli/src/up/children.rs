@@ -33,7 +33,7 @@ const TRAINER_FLAGS: [&str; 2] = ["--programs", "none"];
 const RENTABLE: [(&str, &str); 2] =
     [("MATRIXAI__CONTAINERS__WHOSE", "renters"), ("MATRIXAI__CONTAINERS__INTERNET", "none")];
 
-/// The JSON line that a child prints once it is serving.
+/// The JSON line that a child process prints once it is serving.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct ReadyLine {
     #[serde(default)]
@@ -198,7 +198,7 @@ impl Children {
         Ok(self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine)
     }
 
-    /// Reports each child that exits, and returns when none is left.
+    /// Reports each child process that exits, and returns when none is left.
     pub(super) async fn watch(&mut self) {
         let ends = self.running.iter_mut().map(|running| async move {
             let _ = running.child.wait().await;

@@ -15,12 +15,13 @@ pub(super) const KERNELS: [Kernel; 4] =
 /// The number of samples after which the ledger trusts a speed. The other kernels are only
 /// displayed, so they get one sample.
 const FGEMM_SAMPLES: u32 = 5;
-/// The minimum interval between the background work units that keep the speeds current while jobs
-/// run.
+/// The minimum interval between the background benchmark work units that keep the machines'
+/// measured speeds current while jobs run.
 const BACKGROUND_INTERVAL_MS: u64 = 2_500;
 const BACKGROUND_UNITS: u32 = 10_000;
 const REDUNDANCY: u32 = 3;
-/// The number of work units to list, which exceeds the largest campaign (for 32 workers).
+/// The number of benchmark work units to list, which exceeds the size of the largest campaign (the
+/// one for 32 workers).
 const UNITS_LISTED: u32 = 64;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,8 +51,8 @@ pub(super) async fn measure(
                 publish(client, participants, unit, units_for(max_missing, machines.len()), 0)
                     .await?;
             loop {
-                // The campaign is checked before the machines, so that their samples include every
-                // work unit seen as decided.
+                // The benchmark campaign is fetched before the machines, so that their speed
+                // samples include every work unit that was seen as decided.
                 let is_over = is_decided(client, &campaign).await?;
                 known = fetch_machines(client, machines).await?;
                 let left: u32 =
@@ -136,7 +137,7 @@ fn units_for(samples: u32, machines: usize) -> u32 {
     (samples * machines as u32).div_ceil(REDUNDANCY)
 }
 
-/// Publishes a drilling campaign and returns its id.
+/// Publishes a campaign of benchmark (drilling) work units and returns its id.
 async fn publish(
     client: &Client,
     participants: &Participants,
@@ -149,7 +150,7 @@ async fn publish(
     client.submit_one(&participants.operator, Kind::PublishCampaign(campaign)).await
 }
 
-/// Whether all units of a campaign have their verdict.
+/// Whether all work units of a benchmark campaign have been decided.
 async fn is_decided(client: &Client, id: &[u8]) -> Result<bool> {
     let reply = client.drilling(UNITS_LISTED).await?;
     let is_open = |unit: &v1::Unit| {

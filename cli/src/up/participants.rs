@@ -75,7 +75,7 @@ impl Participants {
                 .iter()
                 .find(|machine| hex::encode(&machine.id) == *id && !machine.agreement.is_empty());
             if let Some(machine) = rented {
-                // A refusal means that the rental has ended meanwhile.
+                // A refusal is ignored, because it means that the rental has ended meanwhile.
                 let end = v1::EndAgreement { agreement: machine.agreement.clone() };
                 client.submit(trainer, vec![Kind::EndAgreement(end)]).await?;
             }
@@ -83,7 +83,8 @@ impl Participants {
         Ok(())
     }
 
-    /// Offers each trainer's machine for rent, at slightly different prices.
+    /// Offers the machine of each of the demo's provider accounts (trainers) for rent, at slightly
+    /// different prices.
     pub(super) async fn offer(
         &self,
         client: &Client,

@@ -13,7 +13,7 @@ use std::{
 
 /// The minimum interval between two logged progress lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum number of speeds that fit on one line.
+/// The maximum number of machine speeds that fit on one progress line.
 const SPEEDS_SHOWN: usize = 3;
 
 /// The progress display of `up`.

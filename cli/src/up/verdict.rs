@@ -23,7 +23,7 @@ pub(super) async fn with_digest(client: &Client, mut job: v1::Job) -> Result<v1:
     Ok(job)
 }
 
-/// Returns one message for each check that the receipt fails.
+/// Returns one message for each check that the training job's receipt fails.
 pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     let mut unmet = Vec::new();
     let mut require = |holds: bool, what: String| {

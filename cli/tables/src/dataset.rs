@@ -15,7 +15,7 @@ const RECIPE_KEY: &str = "matrixai.table";
 #[derive(Clone, Debug)]
 pub(crate) enum EncodedLabels {
     Classes(Vec<u16>),
-    /// The standardised regression targets.
+    /// The labels of a regression, as standardised target values.
     Values(Vec<f32>),
 }
 

@@ -55,7 +55,7 @@ fn days(text: &str, order: DateOrder) -> Option<i64> {
     let named = |part: &str| {
         let part = part.to_ascii_lowercase();
         let month = MONTHS.iter().position(|month| part.starts_with(month))?;
-        // Accept "march" and "mar", but not "marble".
+        // Accept month names such as "march" and "mar", but not "marble".
         let full = [
             "january",
             "february",

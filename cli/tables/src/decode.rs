@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The text of a table file. Binary formats are converted into the equivalent CSV.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TableText {
-    /// A single text, or one per sheet of a workbook.
+    /// The decoded table as a single text, or as one text per sheet of a workbook.
     pub(crate) sheets: Vec<String>,
     /// The columns that were dropped because CSV cannot represent them.
     pub(crate) left_out: Vec<ExcludedColumn>,

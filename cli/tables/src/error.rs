@@ -20,7 +20,7 @@ pub struct TableError {
     /// The column's name. It is empty if the error concerns all columns.
     pub column: String,
     pub description: String,
-    /// Alternative settings, each of which would resolve the error.
+    /// Alternative settings for reading the table, each of which would resolve the error.
     pub remedies: Vec<Setting>,
 }
 

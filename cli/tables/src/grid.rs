@@ -30,7 +30,7 @@ pub struct Grid {
     text: String,
     /// The end offset of each cell in `text`, in row-major order.
     ends: Vec<u32>,
-    /// The line on which each row begins.
+    /// The line of the file on which each row of the table begins.
     lines: Vec<u32>,
     /// The detected cell separator.
     pub(crate) separator: char,
@@ -183,7 +183,7 @@ impl Grid {
     }
 }
 
-/// The treatment of rows whose cells are all empty.
+/// The treatment of table rows whose cells are all empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EmptyRows {
     /// Empty rows are dropped, because they are useless for training.
@@ -204,7 +204,7 @@ struct GridBuilder {
     /// The line and cell count of a row that is too short or too long. Only a table's last row may
     /// be short.
     ragged_row: Option<(u32, usize)>,
-    /// The last line of the previous row or of the header.
+    /// The number of the file's line on which the previous row or the header ended.
     previous_line: Option<u32>,
     /// The numbers of the blank lines that were skipped between rows.
     blank_lines: Vec<u32>,
@@ -249,7 +249,7 @@ impl GridBuilder {
                 blank_lines.into_iter().try_for_each(|line| self.push(line, &[]))?
             }
         }
-        // Spreadsheets write trailing empty cells.
+        // Trailing empty cells are ignored, because spreadsheets write them.
         let used = cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         if !is_empty && (cells.len() < columns || used > columns) {
             self.ragged_row = Some((line, cells.len()));

@@ -11,7 +11,7 @@ use matrixai_protocol::spec::CLASSES_MAX;
 /// targets.
 const INTEGER_CLASSES_MAX: usize = 20;
 
-/// The labels of all rows.
+/// The labels (the values to predict) of all rows of a table.
 #[derive(Clone, Debug)]
 pub(crate) enum Label {
     /// The sorted class names, and the class of each row.

@@ -7,7 +7,7 @@ pub(crate) enum Decimal {
     Comma,
 }
 
-/// A parsed number with its unit.
+/// A number that was parsed from a table cell, with its unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Number<'a> {
     pub(crate) value: f64,

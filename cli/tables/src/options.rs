@@ -2,12 +2,12 @@
 
 use crate::SettingStyle;
 
-/// Identifies the label column.
+/// Identifies the label column, which holds the values that the model learns to predict.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LabelColumn {
     /// The column's name. If no column is called `last`, that name means the last column.
     Named(String),
-    /// The column's number, counted from 1.
+    /// The label column is given by its number, counted from 1.
     Number(usize),
 }
 
@@ -55,7 +55,7 @@ pub struct TableOptions {
     /// Columns whose cells are categories exactly as written: case matters, and `NA` or `1.0` is a
     /// text like any other.
     pub verbatim: Vec<String>,
-    /// The syntax in which notes and errors recommend settings.
+    /// The syntax (job file or command line) in which notes and errors recommend settings.
     pub style: SettingStyle,
     /// Every n-th row of the shuffled table goes into the validation set.
     pub validate_every: u32,
@@ -64,7 +64,7 @@ pub struct TableOptions {
 }
 
 impl TableOptions {
-    /// Returns the default options for this label.
+    /// Returns the default options for reading a table with this label column.
     #[must_use]
     pub fn of(label: LabelColumn) -> Self {
         Self {

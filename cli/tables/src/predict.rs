@@ -28,7 +28,7 @@ pub struct PredictOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WarningKind {
-    /// Lines or sheets were skipped, or a row was incomplete.
+    /// Lines or sheets of the input table were skipped, or a row was incomplete.
     Layout,
     MissingValue,
     UnknownValue,
@@ -45,14 +45,14 @@ pub struct Warning {
     pub column: Option<String>,
     /// The affected rows, counted from 1 without the header, so that row n has the n-th prediction.
     pub rows: Vec<usize>,
-    /// The distinct cells of those rows, as they are written.
+    /// The distinct cell values in the rows that the warning concerns, as they are written.
     pub values: Vec<String>,
     /// The warning as a sentence.
     pub text: String,
 }
 
 impl Warning {
-    /// Creates a warning that does not concern a single column.
+    /// Creates a warning that is not specific to one column of the table.
     #[must_use]
     pub const fn general(kind: WarningKind, text: String) -> Self {
         Self { kind, column: None, rows: Vec::new(), values: Vec::new(), text }
@@ -83,7 +83,7 @@ impl<'a> PredictionTable<'a> {
         let parser =
             CellParser::new(&grid, options.decimal, options.dates, &missing, &recipe.verbatim)?;
         let encoded = EncodedTable::read(recipe, &grid, &parser).map_err(|mut error| {
-            // A trained model needs all of its columns.
+            // A trained model needs all of the columns that it was trained on.
             error
                 .remedies
                 .retain(|setting| !matches!(setting, Setting::LeaveOut(_) | Setting::Verbatim(_)));

@@ -15,7 +15,7 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeSet;
 
-/// The space reserved for the dataset's header, which names each feature.
+/// The space reserved for the dataset file's header, which names each feature.
 const HEADER_BYTES_MAX: u64 = 4 << 20;
 
 /// A dataset prepared from a table, with statistics about the table.
@@ -35,7 +35,7 @@ pub struct PreparedTable {
     pub left_out: Vec<ExcludedColumn>,
     /// The number of rows per class, in the recipe's class order. It is empty for a regression.
     pub counts: Vec<u64>,
-    /// The minimum and maximum label of a regression.
+    /// The minimum and maximum label value, if the task is a regression.
     pub range: Option<(f64, f64)>,
     /// Notes for the user about data that was skipped or looks suspicious.
     pub notes: Vec<String>,
@@ -44,7 +44,7 @@ pub struct PreparedTable {
 /// The shuffled order of the rows in the dataset.
 #[derive(Clone, Debug)]
 pub(crate) struct RowOrder {
-    /// The index of each row in the table.
+    /// For each row of the dataset, its index in the original table.
     pub(crate) rows: Vec<u32>,
     validate_every: usize,
 }

@@ -49,19 +49,19 @@ pub struct Feature {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Measure {
-    /// The cell's number, or `fill` if it is missing.
+    /// The feature is the cell's number, or `fill` if the cell is missing.
     Number { fill: f64 },
-    /// An indicator that is 1 if the cell is missing.
+    /// The feature is 1 if the cell is missing, and otherwise 0.
     Missing,
-    /// An indicator that is 1 if the cell equals `text`.
+    /// The feature is 1 if the cell equals `text`, and otherwise 0.
     Text { text: String },
     /// An indicator that is 1 if the cell is a text that is not in `than`.
     OtherText { than: Vec<String> },
     /// The date as days since 1970-01-01, or `fill` if it is missing.
     Days { fill: f64, month_first: bool },
-    /// The date's month, from 1 to 12.
+    /// The feature is the month of the cell's date, from 1 to 12.
     Month { fill: f64, month_first: bool },
-    /// The date's weekday, with Monday as 0.
+    /// The feature is the weekday of the cell's date, with Monday as 0.
     Weekday { fill: f64, month_first: bool },
 }
 
@@ -75,7 +75,7 @@ pub(crate) enum Lookup {
     Missing,
     /// The index of the text among the column's distinct texts, if it occurs.
     Text(Option<u32>),
-    /// Whether each distinct text sets the indicator.
+    /// For each distinct text in the column, whether it sets the indicator feature to 1.
     Texts(Vec<bool>),
 }
 
@@ -193,7 +193,7 @@ pub(crate) struct EncodedColumn<'a> {
     /// The column's index in the table.
     pub(crate) index: usize,
     pub(crate) values: Values,
-    /// The features derived from the column. There is at least one.
+    /// The model's input features that are derived from the column. There is at least one.
     pub(crate) features: &'a [Feature],
     lookups: Vec<Lookup>,
 }
@@ -254,7 +254,8 @@ impl Recipe {
         names
     }
 
-    /// Whether the spec's numbers of inputs and outputs match this recipe.
+    /// Whether a training specification's numbers of model inputs and outputs match this
+    /// preprocessing recipe.
     #[must_use]
     pub fn fits(&self, spec: &TrainingSpec) -> bool {
         let outputs = if self.task == PredictionTask::Regression { 2 } else { self.classes.len() };

@@ -21,9 +21,9 @@ pub enum Setting {
 /// The syntax in which a setting is recommended. It must match how the user invoked the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingStyle {
-    /// The `[data]` section of a job file.
+    /// Settings are written as lines of a job file's `[data]` section.
     JobFile,
-    /// Options on the command line.
+    /// Settings are written as options on the command line.
     Options,
 }
 

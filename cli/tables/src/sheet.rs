@@ -10,7 +10,7 @@ pub(crate) struct Sheet {
     /// The row of the last cell written. Rows and columns are counted from 0.
     row: usize,
     column: usize,
-    /// The highest column index of any row so far.
+    /// The highest column index that any row of the sheet has used so far.
     column_last: usize,
 }
 

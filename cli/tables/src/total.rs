@@ -64,7 +64,8 @@ fn is_computed(grid: &Grid, parser: &CellParser, last: usize) -> bool {
             .next()
             .filter(|part| part.len() < cell.len())
             .map_or(0, str::len);
-        // The tolerance matches the precision to which the cell was rounded.
+        // The tolerance for recognising a total matches the precision to which the cell was
+        // rounded.
         let tolerance = 0.5 * 10f64.powi(-(fraction.min(15) as i32)) + 1e-9 * sum.abs();
         for (index, expected) in [sum, sum / above.len() as f64].into_iter().enumerate() {
             let holds = (value.value - expected).abs() <= tolerance;

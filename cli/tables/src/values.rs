@@ -23,7 +23,7 @@ pub(crate) struct CellParser {
     /// numeric.
     words: Vec<String>,
     numbers: Vec<f64>,
-    /// Columns whose cells are texts exactly as written.
+    /// The columns whose cells are treated as text exactly as written.
     verbatim: Vec<usize>,
 }
 
@@ -35,7 +35,7 @@ pub(crate) enum Values {
     Texts(Texts),
     /// The column has more distinct texts than the requested limit.
     Many,
-    /// Every cell is missing.
+    /// Every cell of the column is a missing value.
     Nothing,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Texts {
 }
 
 impl CellParser {
-    /// Creates a parser, detecting the decimal separator unless it is given.
+    /// Creates a parser for table cells, detecting the decimal separator unless it is given.
     pub(crate) fn new(
         grid: &Grid,
         decimal: Option<char>,

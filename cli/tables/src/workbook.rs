@@ -54,7 +54,7 @@ fn read_streaming(bytes: &[u8]) -> Result<Vec<String>, TableError> {
     Ok(texts)
 }
 
-/// Reads a format for which calamine can only load whole sheets.
+/// Reads a workbook format for which the calamine library can only load whole sheets.
 fn read_whole_sheets<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(
     bytes: &'a [u8],
 ) -> Result<Vec<String>, TableError> {

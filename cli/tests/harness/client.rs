@@ -77,7 +77,8 @@ async fn submit(address: &str, envelope: Envelope) -> Result<SubmitReply, Status
     Ok(client.submit(SubmitRequest { envelope: Some(envelope) }).await?.into_inner())
 }
 
-/// Returns an account's balance in minor units, using a linearizable read from one coordinator.
+/// Returns an account's balance in minor units of money, using a linearizable read from one
+/// coordinator.
 pub fn balance(address: &str, account: &[u8]) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

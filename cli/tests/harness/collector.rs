@@ -23,14 +23,14 @@ use tonic::{
     transport::{Identity, Server, ServerTlsConfig, server::TcpIncoming},
 };
 
-/// A span, and the service that sent it.
+/// A trace span, and the name of the service that sent it.
 pub type Collected = (String, Span);
 
 #[derive(Debug)]
 pub struct Collector {
     pub endpoint: String,
     pub ca: PathBuf,
-    /// The spans received so far.
+    /// The trace spans that the mock collector has received so far.
     pub spans: Vec<Collected>,
     incoming: Receiver<Collected>,
     _runtime: Runtime,

@@ -27,7 +27,7 @@ pub fn save(file: &Path, config: &Value) {
 /// its target.
 pub type Layer<'a> = &'a [(&'a str, EntryType, &'a [u8])];
 
-/// Writes the same image as [`save`] with additional layers on top.
+/// Writes the same container image as [`save`] with additional layers on top.
 pub fn save_with(file: &Path, config: &Value, more: &[Layer<'_>]) {
     let busybox = fs::read("/bin/busybox").expect(MISSING);
     let links: Vec<String> = APPLETS.split(' ').map(|name| format!("bin/{name}")).collect();

@@ -100,12 +100,12 @@ impl Machine {
         }
     }
 
-    /// Returns this machine's commitment to a false digest for a work unit.
+    /// Returns this machine's hash commitment to a false result digest for a benchmark work unit.
     pub fn commitment(&self, unit: &[u8]) -> Vec<u8> {
         self.commitment_to(unit, &FALSE_DIGEST)
     }
 
-    /// Returns this machine's commitment to the given digest for a work unit.
+    /// Returns this machine's hash commitment to the given result digest for a benchmark work unit.
     pub fn commitment_to(&self, unit: &[u8], digest: &[u8; 32]) -> Vec<u8> {
         let unit: [u8; 20] = unit.try_into().unwrap();
         matrixai_protocol::drilling::commitment(&unit, &self.signer.public_key(), digest, &SALT)

@@ -127,7 +127,8 @@ impl Cluster {
         Self::bootstrap_with(&["--no-measuring"])
     }
 
-    /// Bootstraps a cluster without automatic measuring, using the given coordinator configuration.
+    /// Bootstraps a cluster that does not benchmark its machines automatically, using the given
+    /// coordinator configuration.
     pub fn bootstrap_without_measuring_with(config: &str) -> Self {
         Self::configured(Path::new(PROGRAM), config).init_with(
             "0",
@@ -341,7 +342,8 @@ impl Cluster {
         }
     }
 
-    /// Publishes drilling units until all workers are online and measured.
+    /// Publishes benchmark (drilling) work units until all workers are online and their speeds are
+    /// measured.
     pub fn measure_workers(&self) {
         let count = self.workers.len();
         self.until("every machine is online", |cluster| {
@@ -405,7 +407,7 @@ impl Cluster {
         });
     }
 
-    /// Returns whether every published work unit has been decided.
+    /// Returns whether every published benchmark work unit has been decided.
     pub fn is_drilled(&self) -> bool {
         let drilling = self.run(&["drill", "status"]);
         let all = |list: &str, over: fn(&Value) -> bool| {

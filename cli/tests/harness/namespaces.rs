@@ -69,7 +69,7 @@ impl Host {
         host
     }
 
-    /// Returns the process ID by which `ip` identifies the namespace.
+    /// Returns the process ID by which the `ip` command identifies the network namespace.
     pub fn id(&self) -> u32 {
         self.0.id()
     }

@@ -86,7 +86,7 @@ impl Process {
         self.wait_for_exit();
     }
 
-    /// Changes the value of a flag for the next restart.
+    /// Changes the value of a command-line flag for the process's next restart.
     pub fn set(&mut self, flag: &str, value: &str) {
         let at = self.args.iter().position(|arg| arg == flag).unwrap() + 1;
         value.clone_into(&mut self.args[at]);

@@ -31,7 +31,8 @@ pub struct AdapterConfig {
     pub revision: Option<String>,
     pub rank: u32,
     pub alpha_e12: u64,
-    /// The target module names, in the form that [`targets`] resolves.
+    /// The names of the model's modules that the LoRA adapter applies to, in the form that
+    /// [`targets`] resolves.
     pub targets: Vec<String>,
     /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
@@ -47,7 +48,7 @@ impl AdapterConfig {
         entries.require_one_of("peft_type", &[json!("LORA")])?;
         entries.require_one_of("task_type", &[json!("CAUSAL_LM")])?;
         entries.require_one_of("bias", &[json!("none")])?;
-        // Other initialisation methods, such as PiSSA, change the base model's weights.
+        // Other LoRA initialisation methods, such as PiSSA, change the base model's weights.
         entries.require_one_of(
             "init_lora_weights",
             &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")],
@@ -129,7 +130,7 @@ pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
         .collect())
 }
 
-/// Returns the shortest module names that match exactly these projections.
+/// Returns the shortest PEFT module names that match exactly these projections (linear layers).
 #[must_use]
 pub fn names(family: Family, projections: &[Projection]) -> Vec<&'static str> {
     let paths = projections.iter().map(|projection| path(family, *projection));

@@ -66,7 +66,7 @@ pub(crate) fn prompt(messages: &[ChatMessage], template: &ChatTemplate) -> Resul
     check_complete(messages, &[], template, true).map(|()| text)
 }
 
-/// Returns the text that the template writes after an answer.
+/// Returns the text that the chat template writes after an assistant's answer.
 pub(crate) fn answer_suffix(template: &ChatTemplate) -> Option<String> {
     let chat = Chat {
         messages: vec![ChatMessage::new(USER, "?"), ChatMessage::new(ASSISTANT, "")],
@@ -75,7 +75,7 @@ pub(crate) fn answer_suffix(template: &ChatTemplate) -> Option<String> {
     Answer { chat: &chat, template, position: 1 }.frame().ok().map(|(_, suffix)| suffix)
 }
 
-/// One answer of a chat.
+/// One assistant answer in a chat.
 struct Answer<'a> {
     chat: &'a Chat,
     template: &'a ChatTemplate,

@@ -24,7 +24,8 @@ const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_token
      cache_implementation";
 const IGNORED_PREFIXES: [&str; 3] = ["_", "summary_", "unsloth_"];
 const IGNORED_SUFFIXES: [&str; 3] = ["_token_id", "_token_ids", "_version"];
-/// Flags that must be false, because enabling them changes the computation.
+/// The flags in a model's `config.json` that must be false, because enabling them changes the
+/// computation.
 const MUST_BE_FALSE: [&str; 6] = [
     "add_cross_attention",
     "is_encoder_decoder",
@@ -122,7 +123,8 @@ pub fn with_f32_dtype(json: &str) -> Result<String> {
     for name in ["dtype", "torch_dtype"] {
         config.entry(name).and_modify(|dtype| *dtype = json!("float32"));
     }
-    // `auto_map` names Python files that the output directory does not contain.
+    // `auto_map` is removed, because it names Python files that the output directory does not
+    // contain.
     config.remove("auto_map");
     Ok(format!("{:#}\n", Value::Object(config)))
 }

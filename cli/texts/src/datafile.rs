@@ -27,7 +27,7 @@ pub struct DataFile {
 }
 
 impl DataFile {
-    /// Reads plain text.
+    /// Reads training examples from plain text.
     #[must_use]
     pub fn of_prose(text: &str) -> Self {
         Self { records: records::split_prose(text), ..Self::default() }
@@ -39,7 +39,7 @@ impl DataFile {
     /// Names the line that is not valid JSON or not an example.
     pub fn of_json(text: &str) -> Result<Self> {
         let (mut file, mut at, mut line, mut counted) = (Self::default(), 0, 1, 0);
-        // Inside a list, `listed` counts the items read so far.
+        // Inside a JSON list, `listed` counts the items read so far.
         let (mut listed, mut is_first) = (None::<usize>, true);
         loop {
             at = text.len() - text[at..].trim_start_matches([' ', '\t', '\r', '\n', ',']).len();
@@ -53,7 +53,7 @@ impl DataFile {
                         .at(ExamplePosition::Line(line)));
                 }
                 (Some(b']'), Some(_)) => (listed, at) = (None, at + 1),
-                // A list of messages is one example.
+                // A JSON list of chat messages is one training example.
                 (Some(b'['), None)
                     if !first_value(&rest[1..]).is_ok_and(|(first, _)| is_message(&first)) =>
                 {
@@ -213,7 +213,7 @@ impl DataFile {
     }
 }
 
-/// Whether a text begins like JSON examples.
+/// Whether a text begins like a file of training examples in JSON.
 #[must_use]
 pub fn is_json(text: &str) -> bool {
     let object = text.trim_start_matches(|c: char| c == '[' || c.is_whitespace()).strip_prefix('{');

@@ -25,7 +25,7 @@ impl Entries {
         self.integer(name)?.ok_or_else(|| TextError::new(format!("`{name}` is missing")))
     }
 
-    /// Consumes a numeric entry and returns it in units of 10⁻¹².
+    /// Consumes a numeric entry of the JSON config and returns it in units of 10⁻¹².
     pub(crate) fn e12(&mut self, name: &str) -> Result<Option<u64>> {
         self.typed(name, "a number from 0 to 65536", |value| {
             value
@@ -53,14 +53,14 @@ impl Entries {
         }
     }
 
-    /// Consumes these entries and returns whether any of them is positive.
+    /// Consumes these entries of the JSON config and returns whether any of them is positive.
     pub(crate) fn any_positive(&mut self, names: &[&str]) -> Result<bool> {
         names.iter().try_fold(false, |any, name| {
             Ok(self.e12(name)?.is_some_and(|number| number > 0) || any)
         })
     }
 
-    /// Fails on the first remaining entry that cannot be ignored.
+    /// Fails on the first unconsumed entry of the JSON config that cannot be ignored.
     pub(crate) fn finish(self, is_ignorable: fn(&str, &Value) -> bool) -> Result<()> {
         let Some((name, value)) =
             self.0.iter().find(|(name, value)| !value.is_null() && !is_ignorable(name, value))

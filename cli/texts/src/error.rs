@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// The maximum length of a quotation in a message, in characters.
+/// The maximum length of a quotation from the input in an error message, in characters.
 const QUOTED_MAX: usize = 120;
 
 /// A problem in a data file or config. The caller prefixes the message with the file's name.

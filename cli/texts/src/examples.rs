@@ -17,7 +17,7 @@ use matrixai_protocol::{Hash, philox::Draw, sha256};
 #[derive(Debug, Default)]
 pub struct Tokenized {
     examples: Vec<(Vec<u32>, Vec<bool>)>,
-    /// The number of examples that were truncated.
+    /// The number of training examples that were truncated because they were too long.
     pub truncated: usize,
     /// The number of paragraphs that were split into several examples.
     pub split: usize,
@@ -201,7 +201,7 @@ fn tokenize_rendered_chat(
         loss_mask.push(!ids.is_empty() && bytes.end > answer.start);
         ids.push(id);
     }
-    // Without an EOS token the model would never learn to stop.
+    // Without an end-of-sequence (EOS) token the model would never learn to stop.
     if let Some(end) = tokenizer
         .eos_ids()
         .first()

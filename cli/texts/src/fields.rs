@@ -9,10 +9,10 @@ pub(crate) struct Fields<'a>(Vec<Field<'a>>);
 
 #[derive(Debug)]
 pub(crate) struct Field<'a> {
-    /// The name as it was written.
+    /// The JSON field's name as it was written.
     pub(crate) name: &'a str,
     pub(crate) value: &'a Json,
-    /// The normalised name, used for comparisons.
+    /// The JSON field's normalised name, used for comparisons.
     pub(crate) key: String,
     used: Cell<bool>,
 }
@@ -74,7 +74,7 @@ impl<'a> Fields<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// Returns the value, and records that it is used.
+    /// Returns the field's value, and records that the field has been used.
     pub(crate) fn take(&self) -> &'a Json {
         self.used.set(true);
         self.value

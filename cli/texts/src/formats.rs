@@ -132,7 +132,7 @@ fn of_fields(
             finish(chat, position, report)?
         }
     };
-    // An example that is left out is reported as a whole.
+    // A training example that is left out is reported as a whole, and not field by field.
     if outcome.is_ok() {
         fields.report_unused(None, &mut report.unread);
     }

@@ -91,7 +91,7 @@ impl Json {
         }
     }
 
-    /// Whether an object at any depth has this key.
+    /// Whether an object at any depth of this JSON value has this key.
     pub(crate) fn contains_key(&self, key: &str) -> bool {
         match self {
             Self::List(items) => items.iter().any(|item| item.contains_key(key)),
@@ -171,7 +171,7 @@ pub(crate) fn syntax_error(error: &serde_json::Error) -> TextError {
     ))
 }
 
-/// The entries of an object in their order, including repeated keys.
+/// The entries of a JSON object in their order, including repeated keys.
 struct Entries<'a>(Vec<(String, &'a RawValue)>);
 
 impl<'de> Deserialize<'de> for Entries<'de> {

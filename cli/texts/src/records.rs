@@ -10,7 +10,7 @@ pub const TOOL: &str = "tool";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChatMessage {
-    /// The role: [`SYSTEM`], [`USER`], [`ASSISTANT`] or [`TOOL`].
+    /// The role of the message's author: [`SYSTEM`], [`USER`], [`ASSISTANT`] or [`TOOL`].
     pub role: &'static str,
     pub content: String,
     /// Whether the message has loss weight 0, so that an answer serves only as context.
@@ -32,7 +32,7 @@ pub struct Chat {
 pub enum Passage {
     /// Plain text, which is split into several examples if it exceeds the sequence length.
     Prose(String),
-    /// A single example whose tokens all contribute to the loss.
+    /// A single text that is one training example, all of whose tokens contribute to the loss.
     Text(String),
     /// A single example in which only the answers contribute to the loss. Its last message is an
     /// answer.
@@ -41,7 +41,7 @@ pub enum Passage {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextRecord {
-    /// The position at which the record starts in its file.
+    /// The position at which the training record starts in its data file.
     pub position: ExamplePosition,
     pub passage: Passage,
 }

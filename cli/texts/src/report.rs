@@ -23,14 +23,14 @@ pub struct DataReport {
     pub with_empty_message: Tally,
 }
 
-/// Distinct names in the order of their first occurrence.
+/// A list of distinct names for the data report, in the order of their first occurrence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     names: Vec<String>,
     has_more: bool,
 }
 
-/// A count of examples, with the positions of the first few.
+/// A count of training examples, with the positions of the first few in the data file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     count: usize,
@@ -86,7 +86,7 @@ impl Tally {
 }
 
 impl fmt::Display for Tally {
-    /// Writes the recorded positions.
+    /// Writes the recorded positions of the examples in the data file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let positions: Vec<String> = self.first.iter().map(ExamplePosition::to_string).collect();
         write!(

@@ -153,7 +153,8 @@ fn words(records: &[TextRecord]) -> Result<(BTreeMap<String, u64>, usize)> {
         match &record.passage {
             Passage::Prose(text) | Passage::Text(text) => count(text),
             Passage::Chat(chat) => {
-                // Count the role prefixes that the plain chat template writes.
+                // The tokenizer's word counts include the role prefixes that the plain chat
+                // template writes.
                 count("User:\nAssistant:");
                 chat.messages.iter().for_each(|message| count(&format!(" {}", message.content)));
             }

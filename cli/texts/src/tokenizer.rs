@@ -44,7 +44,7 @@ pub struct ModelTokenizer {
     /// The EOS tokens at which generation stops. Training examples end with the first one.
     eos_ids: Vec<u32>,
     template: Option<String>,
-    /// The local time that the template sees.
+    /// The local time that the chat template sees.
     now: NaiveDateTime,
     /// A cache of the tokens of previously seen words. It is `None` if a word's tokens may depend
     /// on its neighbours.
@@ -89,7 +89,7 @@ impl ModelTokenizer {
             Some((name, configured.map(str::to_owned).or_else(numbered)?))
         };
         let end = mark("eos_token").and_then(|(_, mark)| tokenizer.token_to_id(&mark));
-        // If there are several templates, use the one named "default".
+        // If there are several chat templates, use the one named "default".
         let template = values(&settings, "chat_template").find_map(|template| {
             if template["name"] == "default" { &template["template"] } else { template }.as_str()
         });
@@ -183,7 +183,8 @@ impl ModelTokenizer {
             self.add_answer_eos(&template);
         }
         let parsed = |name: &str| files.get(name).and_then(|json| object(json).ok());
-        // Without the file, `transformers` takes these settings from `config.json`.
+        // Without `generation_config.json`, `transformers` takes the generation settings from
+        // `config.json`.
         let mut settings = parsed(GENERATION_CONFIG).unwrap_or_else(|| {
             let mut config = parsed(CONFIG).unwrap_or_default();
             config.retain(|name, _| {
@@ -215,7 +216,7 @@ impl ModelTokenizer {
         self.eos_ids.extend(special);
     }
 
-    /// Returns the ids of the EOS tokens, at which generation stops.
+    /// Returns the ids of the end-of-sequence (EOS) tokens, at which generation stops.
     #[must_use]
     pub fn eos_ids(&self) -> &[u32] {
         &self.eos_ids

@@ -22,11 +22,11 @@ use crate::{
     storage::LogStore,
 };
 
-/// The caller's progress in receiving and applying entries.
+/// The application's progress in receiving and applying committed log entries.
 pub(super) struct Delivery {
-    /// Highest index delivered.
+    /// The highest log index that has been delivered to the application.
     pub(super) delivered: u64,
-    /// Highest index the caller applied.
+    /// The highest log index that the application has applied.
     pub(super) applied: u64,
     /// The delivered but unapplied batches, as the last index and size in bytes of each cycle.
     backlog: VecDeque<(u64, usize)>,
@@ -46,12 +46,13 @@ impl Delivery {
         }
     }
 
-    /// Whether the apply backlog has reached its limit.
+    /// Whether the backlog of delivered but unapplied log entries has reached its limit.
     pub(super) fn is_full(&self) -> bool {
         self.backlog_bytes >= APPLY_BACKLOG_BYTES_MAX
     }
 
-    /// Whether an entry up to `deliverable` could be delivered now.
+    /// Whether a committed log entry up to the index `deliverable` could be delivered to the
+    /// application now.
     pub(super) fn can_deliver(&self, deliverable: u64) -> bool {
         self.delivered < deliverable && !self.is_full()
     }
@@ -62,7 +63,7 @@ impl Delivery {
         self.backlog_bytes -= self.backlog.drain(..done).map(|(_, bytes)| bytes).sum::<usize>();
     }
 
-    /// The caller's state is replaced by that of a snapshot.
+    /// Records that the application's state was replaced by the snapshot at this log index.
     pub(super) fn restore(&mut self, index: u64) {
         self.delivered =
             if is_injected(InjectedRaftBug::SnapshotSkipsEntry) { index + 1 } else { index };

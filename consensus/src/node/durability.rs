@@ -24,27 +24,28 @@ use crate::{
 /// like lost packets.
 const HELD_MAX: usize = 16_384;
 
-/// A write that is staged but not yet durable.
+/// A write to the Raft log that is staged but not yet durable.
 struct Outstanding {
     number: u64,
     bytes: usize,
-    /// Term and vote once it is durable.
+    /// The Raft term and vote that are stored once this write is durable.
     vote: (u64, u64),
     /// The commit index that is stored once this write is durable.
     commit: u64,
 }
 
-/// The outstanding writes, and the messages that wait for them.
+/// The log writes that are not yet durable, and the outgoing messages that wait for them.
 pub(super) struct Durability {
     outstanding: VecDeque<Outstanding>,
-    /// Messages, each with the write it waits for.
+    /// The outgoing messages that are held back, each with the number of the log write that it
+    /// waits for.
     held: VecDeque<(u64, eraftpb::Message)>,
-    /// Term and vote on the disk.
+    /// The Raft term and vote that are stored on disk.
     vote: (u64, u64),
     /// The commit index stored on disk.
     pub(super) commit: u64,
     bytes: usize,
-    /// Bytes of appends taken in since the last cycle.
+    /// The bytes of append messages that were received since the node's last processing cycle.
     pub(super) received_bytes: usize,
 }
 
@@ -60,7 +61,7 @@ impl Durability {
         }
     }
 
-    /// Whether all staged writes are durable.
+    /// Whether all staged writes to the log are durable.
     pub(super) fn is_idle(&self) -> bool {
         self.outstanding.is_empty()
     }

@@ -98,7 +98,7 @@ impl<S: LogStore> Node<S> {
         let fits = |peer: &Progress| {
             peer.id != self.config.id && peer.active && self.members.is_voter(peer.id)
         };
-        // Ties go to the lowest id.
+        // Among equally good successors to the leader, the one with the lowest id is chosen.
         self.progress()
             .into_iter()
             .rev()
@@ -110,7 +110,7 @@ impl<S: LogStore> Node<S> {
     /// Applies every membership change whose commit is durable locally, and advances the applied
     /// index of raft-rs accordingly.
     pub(super) fn apply_member_changes(&mut self) -> Result<(), Error> {
-        // Applying a change can shrink the quorum and commit further entries.
+        // Applying a membership change can shrink the quorum and commit further entries.
         while self.effective_index() > self.members_at.min(self.raw.raft.raft_log.applied) {
             let upto = self.effective_index();
             for index in self.raw.store().changes(self.members_at + 1) {
@@ -154,7 +154,8 @@ impl<S: LogStore> Node<S> {
                     self.delivery.members.insert(index, members);
                 }
             }
-            // Every node refuses alike, so the entry changes nothing anywhere.
+            // Every node refuses an invalid membership change in the same way, so the entry changes
+            // nothing anywhere.
             Err(error) => {
                 tracing::warn!(index, %error, "a committed membership change is invalid and was \
                     ignored")

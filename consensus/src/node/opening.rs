@@ -19,11 +19,13 @@ use crate::{
 /// `index`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
-    /// Last entry that the caller's state holds; 0 for the genesis.
+    /// The index of the last log entry that the application's restored state includes, or 0 for the
+    /// initial state.
     pub index: u64,
-    /// That entry's term; 0 for the genesis.
+    /// The Raft term of the last log entry that the restored state includes, or 0 for the initial
+    /// state.
     pub term: u64,
-    /// The members once that entry was applied.
+    /// The cluster members as of the last log entry that the restored state includes.
     pub members: Members,
 }
 

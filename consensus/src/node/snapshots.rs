@@ -23,10 +23,10 @@ use crate::{
 /// still fetching ignores the repetition, so being early costs little.
 const OFFER_ELECTIONS: usize = 4;
 
-/// A leader's snapshot message that waits for its data.
+/// A leader's snapshot message that is held until the snapshot's data has been fetched.
 pub(super) struct Parked {
     message: eraftpb::Message,
-    /// Whether the caller has been notified of this offer.
+    /// Whether the application has been notified that the leader offers this snapshot.
     pub(super) notified: bool,
 }
 

@@ -49,7 +49,7 @@ impl<S: LogStore> Node<S> {
         let asked = (message.get_msg_type() == MessageType::MsgRequestPreVote)
             .then_some((message.from, message.term));
         match self.raw.step(message) {
-            // Both mean that the message came too late to matter.
+            // Both of these errors mean that the peer's message came too late to matter.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => {}
             Err(error) => return Err(self.stop(error.into())),
         }
@@ -87,14 +87,14 @@ impl<S: LogStore> Node<S> {
         let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
         let claimed = std::iter::once((message.index, message.log_term)).chain(entries);
         let agreed = claimed.take_while(|(index, _)| *index <= raft.raft_log.committed);
-        // A compacted entry has term 0.
+        // The log reports term 0 for an entry that has been compacted.
         let differs = |(index, term): &(u64, u64)| {
             raft.raft_log.term(*index).is_ok_and(|own| own != 0 && own != *term)
         };
         agreed.into_iter().find(differs).map(|(index, _)| index)
     }
 
-    /// Whether raft-rs may see a message, given this node's log.
+    /// Whether a peer's message is safe to pass to raft-rs, given this node's log.
     fn admits(&mut self, message: &eraftpb::Message, bytes: usize) -> Result<bool, Error> {
         let raft = &self.raw.raft;
         let last = raft.raft_log.last_index();

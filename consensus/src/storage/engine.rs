@@ -45,7 +45,7 @@ const IDENTITY: &[u8] = b"identity";
 /// The bytes of entries read per batch while verifying the log at start-up.
 const CHECK_BYTES: u64 = 4 << 20;
 
-/// A log stored in its own directory.
+/// A Raft log that is stored on disk in its own directory.
 pub struct EngineStore<F: FileSystem = DefaultFileSystem> {
     path: PathBuf,
     engine: Arc<Engine<Guard<F>>>,

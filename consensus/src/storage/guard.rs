@@ -27,15 +27,15 @@ use super::{
     tail::{ALIGNMENT_BYTES, FILE_HEADER_BYTES, Tail, classify},
 };
 
-/// A block of zeros, which is how preallocated space reads.
+/// A block of zeros, which is what the preallocated space of a log file contains.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
-/// A file system that refuses to truncate acknowledged records.
+/// A file system wrapper that refuses to truncate acknowledged records of the Raft log.
 pub(crate) struct Guard<F> {
     inner: Arc<F>,
-    /// The location of the first corruption found, shared by all handles.
+    /// The location of the first corruption found in the log, shared by all file handles.
     damage: Arc<OnceLock<String>>,
-    /// Syncs of log files so far; shared by all handles.
+    /// The number of syncs of log files so far, shared by all file handles.
     syncs: Arc<AtomicU64>,
     /// The reserve of file descriptors, shared by all handles.
     reserve: Arc<DescriptorReserve>,
@@ -51,7 +51,7 @@ impl<F> Guard<F> {
         self.syncs.clone()
     }
 
-    /// Returns the reason why a truncation was refused, if one was.
+    /// Returns the reason why the truncation of a log file was refused, if one was.
     pub(crate) fn damage(&self) -> Option<&String> {
         self.damage.get()
     }
@@ -143,7 +143,8 @@ impl<F: FileSystem> GuardedHandle<F> {
         let mut header = [0; FILE_HEADER_BYTES];
         let whole =
             self.file_system.new_reader(self.inner.clone())?.read_exact(&mut header).is_ok();
-        // An incomplete header is classified later, when the file is read.
+        // An incomplete log file header is classified as torn or corrupt later, when the file is
+        // read.
         if !whole || header[FILE_HEADER_BYTES - ALIGNMENT_BYTES..] == [0; ALIGNMENT_BYTES] {
             return Ok(());
         }
@@ -230,11 +231,11 @@ pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A file open for writing.
+/// A log file that is open for writing.
 pub(crate) struct GuardedWriter<F: FileSystem> {
     inner: F::Writer,
     file: Arc<GuardedHandle<F>>,
-    /// Bytes written since it was opened.
+    /// The number of bytes written since the file was opened.
     written: usize,
 }
 
@@ -252,7 +253,7 @@ impl<F: FileSystem> Write for GuardedWriter<F> {
             }
             Err(_) => {}
         }
-        // raft-engine looks for "nospace" in the text.
+        // raft-engine recognises a full disk by the word "nospace" in the error's text.
         written.map_err(|error| {
             if is_no_space(&error) {
                 io::Error::new(error.kind(), "the disk is full")

@@ -16,16 +16,16 @@ pub(crate) struct LogMetadata {
     pub(crate) identity: Identity,
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<SnapshotMeta>,
-    /// What [`raft::Storage::initial_state`] reports.
+    /// The cluster membership that [`raft::Storage::initial_state`] reports.
     pub(crate) members: Members,
     /// The entry before the first one in the log. It is index 0 until the log is compacted.
     pub(crate) boundary: Boundary,
-    /// Last index, that of the boundary when the log is empty.
+    /// The index of the last log entry, or of the compaction boundary when the log is empty.
     pub(crate) last: u64,
     /// Runs of equal terms: (first index, term), ascending in both. A log has as many runs as it
     /// had leaders.
     terms: Vec<(u64, u64)>,
-    /// Indices of entries that change the membership.
+    /// The indices of the log entries that change the cluster's membership.
     changes: Vec<u64>,
     /// Whether a snapshot was requested that cannot be served.
     wanted: Cell<bool>,
@@ -158,7 +158,7 @@ impl LogMetadata {
         self.boundary.index + 1
     }
 
-    /// The term of an entry, or of the boundary.
+    /// Returns the Raft term of a log entry, or of the compaction boundary.
     pub(crate) fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.boundary.index {
             return Ok(self.boundary.term);

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::members::Members;
 
-/// The disk under one [`MemoryStore`]; clones share it.
+/// The simulated disk under one [`MemoryStore`]. Clones share the same contents.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<Disk>>);
 
@@ -58,12 +58,12 @@ impl Log {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
+    /// Creates an empty in-memory disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns the number of syncs so far.
+    /// Returns the number of times that the in-memory disk has been synced.
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
     }
@@ -74,7 +74,7 @@ impl MemoryDisk {
         self.lock().fail_after = writes;
     }
 
-    /// Makes reads of one entry fail, as a bad checksum does.
+    /// Makes reads of one log entry fail, as a bad checksum does.
     pub fn damage(&self, index: Option<u64>) {
         self.lock().damaged = index;
     }
@@ -84,7 +84,7 @@ impl MemoryDisk {
         self.lock().log.image.first()
     }
 
-    /// The last index on the disk.
+    /// Returns the last log index on the in-memory disk.
     pub fn last_index(&self) -> u64 {
         self.lock().log.image.last
     }

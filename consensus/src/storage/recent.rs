@@ -10,7 +10,7 @@ use super::{Write, entry_bytes};
 /// The cache's size limit in bytes. Unwritten entries are kept even above it.
 pub(crate) const RECENT_BYTES_MAX: usize = 16 << 20;
 
-/// The newest entries, contiguous up to the log's end.
+/// A cache of the newest log entries, contiguous up to the log's end.
 #[derive(Debug, Default)]
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
@@ -21,7 +21,7 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Adds a staged write, dropping the entries that it replaces.
+    /// Adds the entries of a staged log write to the cache, dropping the entries that they replace.
     pub(crate) fn stage(&mut self, write: &Write) {
         if write.batch.restart.is_some() {
             self.entries.clear();
@@ -66,7 +66,7 @@ impl EntryCache {
         }
     }
 
-    /// Index of the oldest entry held.
+    /// Returns the index of the oldest log entry in the cache.
     pub(crate) fn first(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.index)
     }

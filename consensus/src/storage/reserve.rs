@@ -21,7 +21,8 @@ const NEEDED: usize = 2;
 /// descriptors.
 const NO_DESCRIPTORS: [i32; 2] = [24, 23];
 
-/// The reserved descriptors.
+/// File descriptors that are held in reserve, so that the log can open files when the process runs
+/// out of them.
 #[derive(Debug, Default)]
 pub(crate) struct DescriptorReserve(Mutex<Vec<File>>);
 
@@ -54,7 +55,7 @@ impl DescriptorReserve {
         Ok(())
     }
 
-    /// Releases all reserved descriptors.
+    /// Releases all file descriptors that are held in reserve for the log.
     pub(crate) fn release(&self) {
         self.held().clear();
     }

@@ -18,27 +18,27 @@
 
 /// Bytes of raft-engine's file header: a magic of 53 bytes, version and alignment of 8 each.
 pub(crate) const FILE_HEADER_BYTES: usize = 53 + 16;
-/// See [`FILE_HEADER_BYTES`].
+/// The length of the alignment field in a log file's header. See [`FILE_HEADER_BYTES`].
 pub(crate) const ALIGNMENT_BYTES: usize = 8;
 /// Bytes of a record's header: length and compression, then the offset of the footer; both
 /// big-endian.
 const HEADER_BYTES: usize = 16;
-/// Bytes of a checksum, little-endian CRC-32.
+/// The length in bytes of a log record's checksum, which is a little-endian CRC-32.
 const CHECKSUM_BYTES: usize = 4;
-/// Disks write this many bytes at once or not at all.
+/// The size of a disk sector. Disks write this many bytes at once or not at all.
 const SECTOR_BYTES: usize = 512;
 /// Work limit of the search for a later record, in bytes checksummed. Beyond it the answer is
 /// "damaged", which is safe.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
 
-/// The classification of the bytes after a file's last readable record.
+/// The classification of the bytes after a log file's last readable record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
-    /// Nothing, or preallocated space.
+    /// The last readable record is followed by nothing, or by preallocated space.
     Empty,
     /// One record whose write was cut off by a crash; it was never acknowledged.
     Torn,
-    /// Corruption of data that was once written completely.
+    /// The last readable record is followed by corrupted data that was once written completely.
     Damaged(&'static str),
 }
 
@@ -113,7 +113,7 @@ impl Header {
         let (words, _) = bytes.as_chunks::<8>();
         let [first, second, ..] = words else { return None };
         let first = u64::from_be_bytes(*first);
-        // The low byte is the compression: none or LZ4.
+        // The low byte of a record's header gives its compression, which is none or LZ4.
         if first & 0xff > 1 {
             return None;
         }

@@ -7,7 +7,7 @@ use raft::eraftpb;
 use super::{SNAPSHOT_DATA_BYTES_MAX, WireError};
 use crate::members::{MEMBERS_MAX, Members};
 
-/// `eraftpb.ConfState`.
+/// The wire form of a cluster's membership (`eraftpb.ConfState` in raft-rs).
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct WireConfState {
     #[prost(uint64, repeated, tag = "1")]
@@ -57,7 +57,7 @@ struct WireConfChange {
     changes: Vec<WireConfChangeSingle>,
 }
 
-/// `eraftpb.ConfChangeSingle`.
+/// The wire form of a change to one cluster member (`eraftpb.ConfChangeSingle` in raft-rs).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct WireConfChangeSingle {
     #[prost(int32, tag = "1")]
@@ -66,7 +66,7 @@ struct WireConfChangeSingle {
     node_id: u64,
 }
 
-/// Bytes of the largest change: a few for each member.
+/// The maximum size of an encoded membership change, which takes a few bytes for each member.
 const CHANGE_BYTES_MAX: usize = 32 * MEMBERS_MAX;
 
 /// Decodes the membership change in an entry's data. An empty change means leaving joint consensus.

@@ -18,7 +18,8 @@ fn message(msg_type: MessageType) -> Message {
     Message { msg_type, from: 1, to: 2, term: 7, ..Message::default() }
 }
 
-/// A voter leaves, another joins, a third becomes a learner.
+/// Returns a membership change in which one voter leaves, another joins and a third becomes a
+/// learner.
 fn change() -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     let kinds =
@@ -190,7 +191,8 @@ fn limits_are_checked_before_allocation() {
     assert!(matches!(decode(&claims_more_than_it_holds), Err(WireError::Malformed(_))));
 }
 
-/// Xorshift; the tests need bytes without pattern, not unpredictable ones.
+/// A xorshift generator, which suffices because the tests need bytes without a pattern and not
+/// unpredictable ones.
 struct Noise(u64);
 
 impl Noise {

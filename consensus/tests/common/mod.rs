@@ -16,7 +16,7 @@ use matrixai_consensus::{
     Write,
 };
 
-/// A message in flight.
+/// A Raft message in flight between two nodes of the test cluster.
 #[derive(Debug, Clone)]
 pub struct Packet {
     pub from: u64,
@@ -75,7 +75,7 @@ pub struct Cluster {
     pub network: VecDeque<Packet>,
     pub cut: BTreeSet<(u64, u64)>,
     pub founders: Vec<u64>,
-    /// Whether the callers ignore snapshot offers and snapshot requests.
+    /// Whether the nodes' applications ignore snapshot offers and snapshot requests.
     pub unhelpful: bool,
     seed: u64,
 }
@@ -133,7 +133,7 @@ impl Cluster {
         let machine = self.machines.get_mut(&id).unwrap();
         if let Some(mut writer) = machine.writer.take() {
             let writes = machine.writes.make_contiguous();
-            // A full disk stops the rest.
+            // The error is ignored, because a full disk simply stops the remaining writes.
             let _ = writer.write(&writes[..reached.min(writes.len())]);
         }
         machine.writes.clear();
@@ -309,14 +309,14 @@ impl Cluster {
         }
     }
 
-    /// Ticks only one node.
+    /// Advances the logical clock of only one node by this many ticks.
     pub fn run_ticks_of(&mut self, id: u64, ticks: usize) {
         for _ in 0..ticks {
             self.node(id).unwrap().tick();
         }
     }
 
-    /// Ticks the whole cluster, and expects no errors.
+    /// Advances the logical clocks of all nodes by this many ticks, and expects no errors.
     #[track_caller]
     pub fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {

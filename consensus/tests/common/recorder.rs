@@ -10,7 +10,7 @@ use std::{
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-/// An event in the recorded sequence.
+/// An event in the recorded sequence of writes, syncs and sent messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     Write,
@@ -46,7 +46,7 @@ pub struct Record {
 pub struct Recorder(Arc<Mutex<Record>>);
 
 impl Recorder {
-    /// Creates a recorder that skips the real syncs.
+    /// Creates a recording file system that skips the real syncs.
     pub fn without_syncs() -> Self {
         let recorder = Self::default();
         recorder.lock().without_syncs = true;

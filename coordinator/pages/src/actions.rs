@@ -19,7 +19,7 @@ const FAUCET_AMOUNT: u128 = 25 * UNIT;
 /// How far back to look for the rental that a form created, since the form may be a resubmission.
 const RECENT_RENTAL_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
-/// The lifetime of an offer made through the pages, in days.
+/// The lifetime of an offer to rent out a machine that is made through the web pages, in days.
 pub(crate) const OFFER_DAYS: u64 = 30;
 
 /// The commands of a form action and the page to show afterwards. The first command's outcome
@@ -146,7 +146,7 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
     Ok(FormAction { commands: vec![command], linked: false, next: form.next(next) })
 }
 
-/// Returns the amount of one faucet request, in minor units.
+/// Returns the amount of test money that one faucet request gives, in minor units.
 pub(crate) fn faucet_draw(genesis: &v1::Genesis) -> u128 {
     FAUCET_AMOUNT.min(money::units(&genesis.faucet_daily))
 }

@@ -9,7 +9,7 @@ use crate::{
 use matrixai_protocol::money;
 use std::{path::PathBuf, str::FromStr};
 
-/// Programs that run a script, without their version numbers.
+/// The names of interpreters (programs that run a script), without their version numbers.
 const INTERPRETERS: [&str; 14] = [
     "bash", "dash", "deno", "julia", "lua", "node", "perl", "php", "pypy", "python", "Rscript",
     "ruby", "sh", "zsh",
@@ -95,7 +95,7 @@ pub(crate) fn machine_query(form: &Form) -> Result<String> {
     Ok(format!("machine == \"{}\"", hex::encode(form.id("machine")?)))
 }
 
-/// Parses an optional numeric field.
+/// Parses an optional numeric field of a submitted form.
 pub(crate) fn number<T: FromStr>(form: &Form, name: &str) -> Result<Option<T>> {
     let invalid = || {
         PageError::bad_request(format!("“{}” is not a valid number of {name}.", form.text(name)))

@@ -26,7 +26,7 @@ const FILES: [(&str, &str); 11] = files![
 static CONTENT_HASH: LazyLock<String> =
     LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
 
-/// Returns the URL of an asset.
+/// Returns the URL of a static asset, such as the style sheet or a script.
 pub(crate) fn url(name: &str) -> String {
     format!("/static/{}/{name}", *CONTENT_HASH)
 }

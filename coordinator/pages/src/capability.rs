@@ -8,7 +8,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// The condition for a machine that runs renters' containers.
+/// The market query condition that selects machines that run renters' containers.
 pub(crate) const CONTAINERS: &str = "containers == \"renters\"";
 /// The query condition for a machine that runs renters' programs directly on its host system.
 pub(crate) const PROGRAMS: &str = "programs == \"renters\"";
@@ -37,11 +37,11 @@ pub(crate) fn condition(runs: &str) -> Option<&'static str> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) containers: bool,
-    /// Whether those containers reach the internet.
+    /// Whether the containers that the machine runs can reach the internet.
     pub(crate) internet: bool,
-    /// Whether it runs programs without a container.
+    /// Whether the machine runs programs without a container.
     pub(crate) programs: bool,
-    /// GPUs that containers can use.
+    /// The number of the machine's GPUs that containers can use.
     pub(crate) container_gpus: u32,
 }
 
@@ -70,7 +70,7 @@ impl Capabilities {
         self.containers || self.programs
     }
 
-    /// Returns a short description of the capabilities, for the market page.
+    /// Returns a short description of the kinds of work that a machine runs, for the market page.
     pub(crate) const fn summary(self) -> &'static str {
         match (self.containers, self.programs) {
             (true, true) => "containers, plain programs and training",
@@ -87,7 +87,8 @@ impl Capabilities {
         if conditions.is_empty() { RENTABLE.to_owned() } else { conditions.join(" && ") }
     }
 
-    /// The value of `runs` that requires all of these capabilities.
+    /// Returns the value of the `runs` parameter that requires a machine to have all of these
+    /// capabilities.
     pub(crate) fn required(self) -> String {
         let containers =
             self.containers.then_some(if self.internet { "internet" } else { "containers" });

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 /// The interval between heartbeats, which let a browser detect an unresponsive server.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
-/// The minimum time between two messages to a browser.
+/// The minimum time between two change notifications to a browser.
 const MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The delay before resubscribing to the cluster's events.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
     let messages = stream::unfold(initial, async |(mut change_status, last_sent, permit)| {
         if last_sent.is_some() {
             sleep(MESSAGE_INTERVAL_MIN).await;
-            // A timeout is not an error: it sends a heartbeat.
+            // A timeout is not an error: it causes a heartbeat to be sent to the browser.
             let _ = timeout(HEARTBEAT_INTERVAL, change_status.changed()).await;
         }
         let now: ChangeStatus = *change_status.borrow_and_update();
@@ -72,7 +72,7 @@ async fn follow(site: Data<Site>) {
                 () = monitor_coordinator(&site) => {}
             }
         }
-        // Events may be missed from now on.
+        // The subscription has ended, so the cluster's events may be missed from now on.
         site.change_status.send_modify(|change_status| {
             *change_status = ChangeStatus { changes: change_status.changes + 1, current: false }
         });

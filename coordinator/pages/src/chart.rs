@@ -15,7 +15,7 @@ const LEFT_PADDING: f64 = 44.0;
 const BOTTOM_PADDING: f64 = 26.0;
 const MARGIN: f64 = 10.0;
 
-/// The height of the stacked bar that shows the machines' shares.
+/// The height of the stacked bar that shows each machine's share of a job's tasks.
 const BAR_HEIGHT: f64 = 22.0;
 
 /// The number of share colours that the style sheet defines. Further shares reuse them.
@@ -30,7 +30,7 @@ const LABELS_MAX: usize = 7;
 #[derive(Debug)]
 pub(crate) struct Series {
     pub(crate) name: &'static str,
-    /// Values by round, ascending.
+    /// The chart's values by training round, in ascending order of rounds.
     pub(crate) points: Vec<(u32, f64)>,
     /// The text that the legend adds to the last value, such as its row counts.
     pub(crate) detail: String,
@@ -57,7 +57,7 @@ pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
     curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
 }
 
-/// Draws loss by round.
+/// Draws a chart of the loss in each training round.
 pub(crate) fn loss(series: &[Series; 2]) -> Html {
     let top =
         series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));

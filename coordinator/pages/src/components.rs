@@ -53,7 +53,7 @@ pub(crate) fn note(text: &dyn Render) -> Html {
     html("<p class=\"quiet small\">{}</p>", &[text])
 }
 
-/// A column's title, and whether the column is numeric.
+/// A table column's title, and whether the column is numeric.
 type Column = (&'static str, bool);
 
 /// Renders a table whose rows become cards on a narrow screen, or `empty_text` if there are no

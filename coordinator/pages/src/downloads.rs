@@ -179,7 +179,7 @@ async fn verified_stream(
     Ok(stream::try_unfold(download, async |mut download| {
         loop {
             match download.next_chunk().await {
-                // An empty chunk would end a chunked HTTP body.
+                // Empty chunks are skipped, because one would end a chunked HTTP body.
                 Ok(Some(chunk)) if chunk.is_empty() => {}
                 Ok(chunk) => return Ok(chunk.map(|chunk| (Bytes::from(chunk), download))),
                 Err(DownloadError::Interrupted(status)) => return Err(status),

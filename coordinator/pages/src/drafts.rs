@@ -55,7 +55,7 @@ pub(crate) async fn upload(context: &RequestContext, mut body: Payload) -> Resul
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Handles `POST /jobs/plan`.
+/// Handles `POST /jobs/plan`, which describes what starting a drafted job would do.
 pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let form = signing::form(body).await?;
     let kind = JobFormKind::from_form(&form);
@@ -75,7 +75,7 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     Ok(response::page(context, &new_job::plan(&form, &planned, &kind.command_line(&form, &data)?)))
 }
 
-/// Handles `POST /jobs/start`.
+/// Handles `POST /jobs/start`, which submits a drafted job.
 pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     check_machine(context, &form).await?;
@@ -90,7 +90,7 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     submit_once(context, &form, async move |agent| agent.start_array(request).await).await
 }
 
-/// Handles `POST /jobs/ID/retry`.
+/// Handles `POST /jobs/ID/retry`, which retries an array job.
 pub(crate) async fn retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     signing::local_agent(context)?;
     let (form, job) = (signing::form(body).await?, context.id("job").await?);

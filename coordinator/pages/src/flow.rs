@@ -3,7 +3,7 @@
 
 use matrixai_proto::v1;
 
-/// The categories of money movement shown on a statement.
+/// The categories of money movement shown on an account statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
     /// Money paid to another account.
@@ -12,7 +12,7 @@ pub enum Flow {
     Lost,
     /// Money received for a machine's work.
     Earned,
-    /// Any other money that came in.
+    /// Money that the account received for any reason other than a machine's work.
     Received,
     /// Money reserved for something that may cost less in the end.
     Reserved,
@@ -22,14 +22,15 @@ pub enum Flow {
     PaidOut,
 }
 
-/// The causes of losses.
+/// The causes of money movements that an account statement shows as losses.
 const LOSSES: [&str; 2] = ["pay_returned", "slash"];
-/// The causes of what machines and their owners earn.
+/// The causes of money movements that an account statement shows as earnings of machines and their
+/// owners.
 const EARNINGS: [&str; 6] =
     ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
 
 impl Flow {
-    /// Classifies a movement.
+    /// Returns the statement category of a money movement.
     pub fn of(movement: &v1::Movement) -> Self {
         let [balance, held] = changes(movement);
         let (earnings, losses) =
@@ -45,7 +46,7 @@ impl Flow {
         }
     }
 
-    /// Returns the category's label.
+    /// Returns the label under which an account statement shows this category of money movement.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Spent => "spent",

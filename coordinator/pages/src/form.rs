@@ -95,7 +95,7 @@ impl Form {
             .to_owned()
     }
 
-    /// Returns the query string with one field replaced.
+    /// Returns the form as a URL query string with one field replaced.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
         let kept = self
             .fields()

@@ -16,13 +16,14 @@ use tonic::{
     codegen::{BoxFuture, Service, StdError, http},
 };
 
-/// The site's access to a cluster.
+/// The web site's interface for reading from a cluster and submitting commands to it.
 #[tonic::async_trait]
 pub trait Gateway: fmt::Debug + Send + Sync {
     /// Returns a channel to each coordinator's services, nearest first.
     fn channels(&self) -> Vec<ServiceChannel>;
 
-    /// Submits an envelope to the current leader and returns its outcomes.
+    /// Submits a signed envelope of commands to the current leader and returns the commands'
+    /// outcomes.
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status>;
 }
 
@@ -36,10 +37,10 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Returns the path of the key file, which may not exist yet.
     fn key_file(&self) -> &Path;
 
-    /// Creates the key, unless one exists.
+    /// Creates the user's signing key, unless one exists.
     fn create_key(&self) -> Result<Arc<Signer>, String>;
 
-    /// Returns a backup of the key, encrypted with this password.
+    /// Returns a backup of the user's signing key, encrypted with this password.
     fn backup(&self, password: &str) -> Result<String, String>;
 
     /// Imports the key from a backup, provided that no key exists yet.
@@ -99,7 +100,7 @@ pub struct ArrayRequest {
     pub name: Option<String>,
     /// The program and its arguments. If this is empty, the image's default command runs.
     pub command: Vec<String>,
-    /// The container image.
+    /// The container image in which the job's tasks run.
     pub image: Option<String>,
     /// The Python requirements file, relative to `directory`.
     pub requirements: Option<PathBuf>,
@@ -109,7 +110,7 @@ pub struct ArrayRequest {
     pub uploads_directory: bool,
     /// The files, directories or patterns to save from each task.
     pub outputs: Vec<String>,
-    /// The number of tasks.
+    /// The number of tasks in the array job.
     pub tasks: Option<u64>,
     /// The number of CPU cores per task.
     pub cores: Option<NonZeroU32>,
@@ -117,7 +118,7 @@ pub struct ArrayRequest {
     pub gpus: Option<f64>,
     /// The spending limit for a rented machine, in minor units. Without one, nothing is rented.
     pub budget: Option<u128>,
-    /// The query that each machine must match, or an empty string.
+    /// The query that each machine must match to run the job, or an empty string.
     pub query: String,
 }
 
@@ -182,7 +183,7 @@ pub struct PredictedTable {
 pub struct JobPlan {
     /// The name under which the job would be listed.
     pub name: Option<String>,
-    /// The plan as lines of text.
+    /// The job's plan as lines of text.
     pub summary: String,
 }
 
@@ -192,7 +193,7 @@ pub struct FitMetrics {
     /// The number of correctly classified rows. For regression, the explained share of the variance
     /// times the number of rows.
     pub correct: u32,
-    /// The number of rows evaluated.
+    /// The number of table rows on which the model was evaluated.
     pub rows: u32,
     /// Mean cross-entropy in nats; for a regression, the mean squared error of the standardised
     /// value.
@@ -204,11 +205,11 @@ pub struct FitMetrics {
 /// How well one checkpoint fits the training rows and the validation rows.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct CheckpointFit {
-    /// The number of rounds completed before the checkpoint.
+    /// The number of training rounds completed before the model checkpoint.
     pub round: u32,
-    /// The metrics on the training set.
+    /// The model checkpoint's metrics on the training set.
     pub training: FitMetrics,
-    /// The metrics on the validation set.
+    /// The model checkpoint's metrics on the validation set.
     pub validation: FitMetrics,
 }
 

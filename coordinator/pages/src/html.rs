@@ -9,7 +9,7 @@ use std::fmt::{self, Write as _};
 pub(crate) struct Html(String);
 
 impl Html {
-    /// Appends another piece.
+    /// Appends another piece of HTML.
     pub(crate) fn push(&mut self, piece: Html) {
         self.0.push_str(&piece.0);
     }
@@ -58,9 +58,9 @@ impl FromIterator<Html> for Html {
     }
 }
 
-/// A value that can fill a template placeholder.
+/// A value that can fill a placeholder in an HTML template.
 pub(crate) trait Render {
-    /// Appends the value, escaping it if it is text.
+    /// Appends the value to an HTML string, escaping it if it is text.
     fn render(&self, to: &mut String);
 }
 
@@ -70,7 +70,7 @@ impl Render for Html {
     }
 }
 
-/// Implements the trait for types that are displayed as escaped text.
+/// Implements HTML rendering for types that are displayed as escaped text.
 macro_rules! text {
     ($($kind:ty),*) => {
         $(impl Render for $kind {
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(html("{}{}", &[&"{}", &"x"]).into_string(), "{}x");
     }
 
-    /// Without debug assertions, the extra value is ignored.
+    /// Without debug assertions, a value for which the template has no placeholder is ignored.
     #[test]
     #[cfg(debug_assertions)]
     #[should_panic(expected = "placeholders and values")]

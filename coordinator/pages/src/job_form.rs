@@ -12,7 +12,7 @@ use std::path::PathBuf;
 /// The start of the plan's warning for a job that saves no files.
 pub(crate) const NOTHING_SAVED: &str = "No files will be saved";
 
-/// The kinds of job that the form can submit.
+/// The kinds of job that the web site's new-job form can submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobFormKind {
     Image,
@@ -22,7 +22,7 @@ pub(crate) enum JobFormKind {
 }
 
 impl JobFormKind {
-    /// Every kind, with its form value and its title.
+    /// Every kind of job, with its value in the new-job form and its title.
     pub(crate) const ALL: [(Self, &'static str, &'static str); 4] = [
         (Self::Image, "image", "An image and a command"),
         (Self::Folder, "folder", "A folder"),

@@ -16,14 +16,14 @@ pub(crate) enum Section {
     Share,
     Network,
     Account,
-    /// A page that belongs to no section.
+    /// A web page that belongs to no section of the navigation.
     Unlisted,
 }
 
 /// How often the browser refetches a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefreshMode {
-    /// The page is never refetched.
+    /// The browser never refetches the web page.
     Never,
     /// The page is refetched after a cluster event, and once a minute.
     OnChange,

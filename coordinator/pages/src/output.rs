@@ -17,12 +17,13 @@ use std::time::Duration;
 /// The page size for listing reports, and the maximum number of pages searched for failed tasks.
 const REPORTS_PER_PAGE: u32 = 1_000;
 const REPORT_PAGES_MAX: usize = 20;
-/// The maximum number of task-record artifacts read for one web page.
+/// The maximum number of stored files of task results (artifacts) that are read to render one web
+/// page.
 const ARTIFACTS_MAX: usize = 10;
 /// The time limit for a coordinator to return a running task's output.
 const LIVE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reads one job's output on behalf of one visitor.
+/// Reads one job's output on behalf of one visitor of the web site.
 #[derive(Debug)]
 pub(crate) struct OutputReader<'a> {
     context: &'a RequestContext,

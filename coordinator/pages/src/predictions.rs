@@ -21,7 +21,7 @@ use tokio::fs;
 
 const PREDICTIONS: &str = "predictions.csv";
 
-/// Handles `POST /jobs/ID/predict`.
+/// Handles `POST /jobs/ID/predict`, which applies a job's trained model to an uploaded table.
 pub(crate) async fn predict(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
     let job = ask!(
@@ -58,7 +58,7 @@ pub(crate) async fn predict(context: &RequestContext, body: Payload) -> Result<H
     Ok(response::page(context, &Page::new(Section::Jobs, "Predictions", content).without_refresh()))
 }
 
-/// Handles `GET /predictions/NAME`.
+/// Handles `GET /predictions/NAME`, which downloads a model's predictions.
 pub(crate) async fn download(context: &RequestContext) -> Result<HttpResponse> {
     let path = drafts::draft_dir(signing::local_agent(context)?, context.path_param("draft"))?
         .join(PREDICTIONS);

@@ -20,7 +20,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The lifetime of an envelope, in milliseconds. The cluster allows at most ten minutes.
 const EXPIRY_MS: u64 = 300_000;
 
-/// The data that is loaded at the start of every request.
+/// The data that is loaded at the start of every HTTP request to the web site.
 #[derive(Debug)]
 pub(crate) struct RequestContext {
     pub(crate) site: Data<Site>,
@@ -31,7 +31,7 @@ pub(crate) struct RequestContext {
     /// The visitor's public key. A key from a browser is not authenticated, and only selects which
     /// public data is shown.
     pub(crate) key: Option<Vec<u8>>,
-    /// The account that the key signs for.
+    /// The account that the visitor's key signs for.
     pub(crate) account: Option<v1::Account>,
     /// Whether a quorum has confirmed that the account's data is up to date.
     pub(crate) confirmed: bool,
@@ -139,7 +139,7 @@ impl RequestContext {
         }
     }
 
-    /// Whether an id is that of the visitor's account.
+    /// Whether an account id belongs to the visitor who made the request.
     pub(crate) fn is_own(&self, account: &[u8]) -> bool {
         self.account.as_ref().is_some_and(|own| own.id == account)
     }
@@ -161,7 +161,7 @@ impl RequestContext {
         Some(signer.seal(cluster, method, envelope::random().ok()?, self.expires_ms(), payload))
     }
 
-    /// Returns the ledger time at which an envelope signed now expires.
+    /// Returns the ledger time at which an envelope of commands that is signed now expires.
     pub(crate) fn expires_ms(&self) -> u64 {
         self.status.now_ms.saturating_add(EXPIRY_MS)
     }
@@ -175,7 +175,7 @@ impl RequestContext {
     }
 }
 
-/// Converts a NOT_FOUND status into `None`.
+/// Converts a gRPC NOT_FOUND status into `None`.
 pub(crate) fn optional<T>(found: std::result::Result<T, tonic::Status>) -> Result<Option<T>> {
     match found {
         Err(status) if status.code() == Code::NotFound => Ok(None),

@@ -124,7 +124,7 @@ pub(crate) fn page(context: &RequestContext, page: &Page) -> HttpResponse {
     document(&context.request, response, body + &layout::footer(Some(context)))
 }
 
-/// Handles `GET /static/…`.
+/// Handles `GET /static/…`, which serves the style sheet and the scripts.
 pub(crate) async fn asset(request: HttpRequest) -> HttpResponse {
     let Some((kind, text, immutable)) = assets::lookup(request.path()) else {
         return error_response(&request, StatusCode::NOT_FOUND, "There is no such file.");

@@ -24,10 +24,10 @@ use std::time::Duration;
 const BODY_BYTES_MAX: usize = envelope::COMMAND_BYTES_MAX + 1_024;
 /// The time limit for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The minimum length of a key's password, in characters.
+/// The minimum length of the password that encrypts a signing key, in characters.
 pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 
-/// Handles `POST /do/ACTION`.
+/// Handles `POST /do/ACTION`, which turns a submitted form into signed commands.
 pub(crate) async fn perform_action(
     context: &RequestContext,
     body: Payload,

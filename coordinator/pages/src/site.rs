@@ -28,7 +28,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of browsers subscribed to changes. Further browsers poll on a timer.
 const LISTENERS_MAX: usize = 512;
-/// The maximum number of task-record artifacts that are read concurrently.
+/// The maximum number of stored files of task results (artifacts) that are read concurrently.
 const READERS_MAX: usize = 4;
 /// The number of form submissions remembered for deduplication. This is more than a person submits
 /// during the time in which a form can be resubmitted.
@@ -46,7 +46,7 @@ pub struct Site {
     pub(crate) change_status: watch::Sender<ChangeStatus>,
     pub(crate) watcher_started: Once,
     pub(crate) listeners: Arc<Semaphore>,
-    /// Limits how many task-record artifacts are held in memory at once.
+    /// Limits how many stored files of task results (artifacts) are held in memory at once.
     pub(crate) readers: Semaphore,
     /// The envelope signed for each form and the job started by each form. A job is `None` if the
     /// outcome is unknown.
@@ -60,10 +60,10 @@ pub struct Site {
     pub(crate) evaluators: Semaphore,
 }
 
-/// The change status that is broadcast to open pages.
+/// The status that is broadcast to open web pages, so that they know when to refresh.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ChangeStatus {
-    /// A counter of cluster events, excluding drilling and blocks.
+    /// A counter of cluster events, excluding those about benchmarks (drilling) and ledger blocks.
     pub(crate) changes: u64,
     /// Whether an up-to-date coordinator is responding.
     pub(crate) current: bool,
@@ -109,7 +109,7 @@ impl Site {
         }
     }
 
-    /// Returns the number of browsers currently subscribed to changes.
+    /// Returns the number of browsers that are currently subscribed to change notifications.
     pub fn listening(&self) -> usize {
         LISTENERS_MAX - self.listeners.available_permits()
     }
@@ -203,7 +203,7 @@ impl Site {
     }
 }
 
-/// The metadata key that selects the consistency level of a read.
+/// The gRPC metadata key that selects the consistency level of a read.
 const CONSISTENCY: &str = "matrixai-consistency";
 
 /// Wraps a message as a stale read, which a coordinator answers from its local state, so that pages

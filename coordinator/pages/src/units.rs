@@ -63,7 +63,7 @@ pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Converts a language model's loss from millionths.
+/// Converts a language model's loss from integer millionths to a floating-point number.
 pub(crate) fn loss(loss_e6: u32) -> f64 {
     f64::from(loss_e6) / 1e6
 }
@@ -139,7 +139,7 @@ fn scaled(value: f64, base: f64, prefixes: &[&str]) -> String {
     format!("{} {prefix}", digits(value))
 }
 
-/// Formats three significant digits, without an exponent or trailing zeros.
+/// Formats a number with three significant digits, without an exponent or trailing zeros.
 fn digits(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();

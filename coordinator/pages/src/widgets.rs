@@ -19,10 +19,10 @@ pub(crate) const RENTAL_DURATIONS_S: [u64; 7] =
 /// The visual style of a button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ButtonStyle {
-    /// The page's main action.
+    /// The button performs the page's main action.
     Primary,
     Secondary,
-    /// An action that cannot be undone.
+    /// The button performs an action that cannot be undone.
     Danger,
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn duration_options(seconds: impl IntoIterator<Item = u64>) -> Vec<(S
     seconds.into_iter().map(|seconds| (seconds.to_string(), units::seconds(seconds))).collect()
 }
 
-/// Returns a field's name with its current value from the query.
+/// Returns a form field's name with its current value from the URL's query string.
 pub(crate) fn current_value<'a>(query: &'a Form, name: &'a str) -> (&'a str, &'a str) {
     (name, query.text(name))
 }

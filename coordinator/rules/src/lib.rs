@@ -55,7 +55,7 @@ pub extern "C" fn room(bytes: usize) -> *mut u8 {
     })
 }
 
-/// Returns the length of the last call's output, in bytes.
+/// Returns the length in bytes of the output of the last call into this WebAssembly module.
 #[unsafe(no_mangle)]
 pub extern "C" fn len() -> usize {
     MODULE.with_borrow(|module| module.output.len())
@@ -140,7 +140,7 @@ pub extern "C" fn apply(index: u64) -> *const u8 {
     })
 }
 
-/// Returns the 32-byte state root.
+/// Returns the 32-byte state root, which is the hash of the whole state.
 #[unsafe(no_mangle)]
 pub extern "C" fn root() -> *const u8 {
     MODULE.with_borrow_mut(|module| {

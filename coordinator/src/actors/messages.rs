@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Inputs are notifications and have no reply.
+/// Inputs to the replica are notifications and have no reply.
 impl Message for Input {
     type Result = ();
 }
@@ -20,12 +20,12 @@ impl Message for Input {
 #[rtype(result = "()")]
 pub(super) struct Wake;
 
-/// A request to propose validated envelopes.
+/// A request to propose validated envelopes of commands to the Raft log.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct Submit(pub(super) Vec<Submission>);
 
-/// A request for a view of the state.
+/// A request for a consistent, read-only view of the state.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct View {
@@ -33,7 +33,7 @@ pub(super) struct View {
     pub(super) answer: oneshot::Sender<Result<Arc<State>, Status>>,
 }
 
-/// A request to transfer leadership to another voter.
+/// A request to transfer the Raft leadership to another voting coordinator.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(super) struct TransferLeader {

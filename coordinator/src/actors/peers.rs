@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// The capacity of a link's mailbox, in messages from the replica.
+/// The capacity of the mailbox of a link to another coordinator, in messages from the replica.
 const MAILBOX: usize = 1_024;
 /// The limits on frames and bytes queued for the network. Beyond either limit, messages are dropped
 /// and Raft is notified, so that it falls back to one message at a time. A slow link's backlog must
@@ -60,7 +60,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty set of links.
+    /// Creates an empty set of links to other coordinators.
     pub(super) fn new(
         arbiter: ArbiterHandle,
         links: Arc<Links>,
@@ -118,7 +118,7 @@ struct PeerActor {
     links: Arc<Links>,
     live: Arc<LiveState>,
     replica: Recipient<Input>,
-    /// The outgoing frame queue; `None` while disconnected.
+    /// The queue of frames to send to the other coordinator, or `None` while disconnected.
     frames: Option<FrameQueue>,
     backoff: Duration,
     /// Whether a warning has been logged that the peer does not know this node or sees another
@@ -126,7 +126,8 @@ struct PeerActor {
     refusal_logged: bool,
 }
 
-/// A bounded queue of frames waiting to be sent.
+/// A bounded queue of frames (batches of messages) that are waiting to be sent to another
+/// coordinator.
 #[derive(Debug, Clone)]
 struct FrameQueue {
     queue: mpsc::Sender<PeerFrame>,
@@ -135,7 +136,7 @@ struct FrameQueue {
 }
 
 impl FrameQueue {
-    /// Creates the queue and the stream that drains it.
+    /// Creates the queue of outgoing frames and the stream that drains it.
     fn new() -> (Self, impl Stream<Item = PeerFrame> + Send + 'static) {
         let (queue, outgoing) = mpsc::channel(FRAMES_MAX);
         let waiting = Arc::new(AtomicUsize::new(0));
@@ -179,7 +180,7 @@ fn frame(messages: &mut Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     std::mem::replace(messages, rest)
 }
 
-/// Starts the link to one coordinator.
+/// Starts the actor that maintains the outgoing stream to another coordinator.
 fn start(
     arbiter: &ArbiterHandle,
     to: PeerAddress,
@@ -288,7 +289,7 @@ impl PeerActor {
     }
 }
 
-/// The reason that a stream ended or could not be opened.
+/// The reason that the stream to another coordinator ended or could not be opened.
 #[derive(Debug)]
 struct Disconnect {
     reason: String,
@@ -322,7 +323,7 @@ impl Handler<Close> for PeerActor {
     }
 }
 
-/// Raft messages or a status to send to the peer.
+/// Raft messages or this node's status, to be sent to another coordinator.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Outgoing {

@@ -75,7 +75,8 @@ pub(crate) struct ReplicaSetup {
     pub(crate) archiver: Archiver,
     /// Publishes the head of the archive to the task that fetches missing archive files.
     pub(crate) archived: watch::Sender<ArchiveHead>,
-    /// Publishes the starting state of the newest block, for block writers.
+    /// Publishes the state at the start of the newest ledger block, for the machines that check and
+    /// sign blocks.
     pub(crate) block_start: watch::Sender<Option<BlockStart>>,
     pub(crate) recent: Arc<RecentEntries>,
     pub(crate) links: Arc<Links>,
@@ -218,7 +219,7 @@ impl Actor for ReplicaActor {
     }
 }
 
-/// Tells the actor to drain the replica's pending output.
+/// A message that tells the replica actor to drain the replica's pending output.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Pump;

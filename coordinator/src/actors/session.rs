@@ -44,9 +44,9 @@ use tonic::{Status, Streaming};
 /// The capacity of a session's mailbox. A worker has far fewer pending messages than this at any
 /// time.
 const MAILBOX: usize = 1_024;
-/// The maximum number of messages queued for the network per session.
+/// The maximum number of outgoing messages that are queued for one worker's session.
 pub(crate) const DOWN_MAX: usize = 1_024;
-/// The ping interval of a session while there are few sessions.
+/// The interval at which a worker's session is pinged while the coordinator has few sessions.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The maximum total ping rate over all sessions. A low rate is enough because a worker that exits
 /// closes its connection, so pings only detect workers that disappear without doing so.
@@ -59,12 +59,12 @@ const RELAYS_MAX: usize = 64;
 /// The number of samples over which the minimum round-trip time is taken. The minimum is used
 /// because queueing only adds delay.
 const ROUND_TRIPS: usize = 8;
-/// The number of round-trip samples required before bandwidth is measured.
+/// The number of round-trip time samples required before a worker's bandwidth is measured.
 const ROUND_TRIPS_BEFORE: usize = 2;
 /// The sizes of the bandwidth probes, in bytes. The large probe is sent only if the small one
 /// finished too quickly to measure.
 const PROBE_BYTES: [usize; 2] = [256 << 10, 8 << 20];
-/// The size of each message of a bandwidth probe, in bytes.
+/// The size of each message that is sent to measure a worker's bandwidth, in bytes.
 const PROBE_MESSAGE_BYTES: usize = 64 << 10;
 /// The maximum number of concurrent bandwidth probes. More would compete for the coordinator's
 /// bandwidth and use memory while queued.
@@ -111,11 +111,11 @@ fn ping_interval() -> Duration {
     PING_INTERVAL_MIN.max(Duration::from_micros(counter))
 }
 
-/// An authenticated request to open a session.
+/// A worker's authenticated request to open a session with the coordinator.
 #[derive(Debug)]
 pub(crate) struct SessionRequest {
     pub(crate) machine: MachineId,
-    /// The keys of the assignments that the worker reports holding.
+    /// The keys that identify the work assignments that the worker reports holding.
     pub(crate) holding: Vec<String>,
     pub(crate) up: Streaming<WorkerMessage>,
     pub(crate) down: WorkerSender,

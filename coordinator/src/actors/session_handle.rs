@@ -14,7 +14,7 @@ use std::sync::{
 pub(super) enum SessionMessage {
     /// A message to forward to the worker.
     Message(ToWorker),
-    /// Closes this session because its machine has opened another one.
+    /// Closes this worker session because its machine has opened another one.
     Replaced,
 }
 
@@ -30,7 +30,7 @@ impl SessionHandle {
         Self { actor, terminate: cut }
     }
 
-    /// Terminates the session, even if its mailbox is full.
+    /// Terminates the worker's session, even if the session actor's mailbox is full.
     pub(super) fn terminate(&self) {
         self.terminate.store(true, Ordering::Relaxed);
     }

@@ -18,7 +18,7 @@ struct Ticker {
     replica: Recipient<Input>,
 }
 
-/// Starts the ticker actor.
+/// Starts the actor that sends the replica consensus ticks at a fixed rate.
 pub(super) fn start(arbiter: &ArbiterHandle, replica: Recipient<Input>) {
     Ticker::start_in_arbiter(arbiter, move |_| Ticker { replica });
 }

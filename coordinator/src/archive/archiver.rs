@@ -12,7 +12,7 @@ use super::{Archive, ArchiveEntry, ArchiveFile, ArchiveHead};
 use crate::files::FilesError;
 use matrixai_state::State;
 
-/// Feeds applied entries into the archive and enforces its retention limit.
+/// Feeds applied log entries into the archive and enforces its retention limit.
 #[derive(Debug)]
 pub struct Archiver {
     archive: Archive,
@@ -26,7 +26,7 @@ impl Archiver {
         Self { archive, segments_kept }
     }
 
-    /// Returns the underlying archive.
+    /// Returns the log archive that this archiver writes to.
     pub fn archive(&self) -> &Archive {
         &self.archive
     }

@@ -9,7 +9,7 @@ const RESTORED_DOMAIN: &[u8] = b"MatrixAI/restored/v1\0";
 pub struct ArchiveEntry {
     /// The entry's position in the log, starting at 1.
     pub index: u64,
-    /// The term of the leader that appended the entry.
+    /// The Raft term of the leader that appended the entry.
     pub term: u64,
     /// An encoded `LogEntry`, or no bytes for an entry that Raft generated itself.
     pub data: Vec<u8>,
@@ -18,7 +18,7 @@ pub struct ArchiveEntry {
 /// A boundary between two archive files, which identifies the log up to that point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ArchiveHead {
-    /// The epoch that closed at this boundary; 0 at genesis.
+    /// The epoch that closed at this boundary between archive files, or 0 at the start of the log.
     pub epoch: u64,
     /// The index of the entry that closed the epoch; 0 at genesis.
     pub index: u64,
@@ -28,7 +28,7 @@ pub struct ArchiveHead {
 }
 
 impl ArchiveHead {
-    /// Returns the boundary before the first log entry.
+    /// Returns the archive boundary before the first log entry.
     pub const fn genesis(cluster_id: Hash) -> Self {
         Self { epoch: 0, index: 0, hash: cluster_id }
     }

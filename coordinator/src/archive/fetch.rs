@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The interval between checks for missing archive files.
+/// The interval between checks for missing files of the log archive.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of bytes scrubbed after each check, rounded up to a whole file. This covers 1 GiB in
 /// about 17 minutes.
@@ -31,11 +31,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum response size in bytes, which covers one chunk and its framing.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 
-/// The background task that fetches, scrubs and packs archive files.
+/// The background task that fetches missing files of the log archive, checks stored ones for
+/// corruption and packs them.
 #[derive(Debug)]
 pub(crate) struct ArchiveFetcher {
     pub(crate) files: Arc<SealedFiles>,
-    /// The head of the local archive.
+    /// The head of this coordinator's log archive, which is its newest boundary between archive
+    /// files.
     pub(crate) head: watch::Receiver<ArchiveHead>,
     /// The hash of the boundary at which this era's archive starts, if the cluster was restored. No
     /// coordinator has earlier files.
@@ -48,7 +50,7 @@ pub(crate) struct ArchiveFetcher {
 }
 
 impl ArchiveFetcher {
-    /// Runs the task until the coordinator shuts down.
+    /// Runs the task that maintains the log archive until the coordinator shuts down.
     pub(crate) async fn run(self, shared: Shared) {
         tokio::select! {
             () = self.work() => {}

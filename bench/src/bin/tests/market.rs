@@ -43,6 +43,7 @@ fn benchmark_workloads_match_the_naive_matcher() {
 #[test]
 fn suggested_changes_match_under_the_naive_matcher() {
     let found = explain_books(400, 1).unwrap_or_else(|error| panic!("{error}"));
-    // The random order books must cover every kind of explanation.
+    // The random order books must produce every kind of explanation of why an order does or does
+    // not match.
     assert!(found.matched > 20 && found.named > 100 && found.hopeless > 20, "{found:?}");
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "every entry is kept";
 
-/// Tracks the archive files that the nodes have sealed.
+/// Tracks the log archive files that the nodes have sealed (completed).
 #[derive(Debug, Default)]
 pub struct ArchiveChecker {
     /// The last log index of each epoch and the hash of its archive file.
@@ -18,7 +18,7 @@ pub struct ArchiveChecker {
     /// The highest log index that each node skipped, by installing a snapshot or jumping to an
     /// attested epoch.
     skipped_to: BTreeMap<u64, u64>,
-    /// The number of archive files sealed on all nodes.
+    /// The number of log archive files that all nodes together have sealed (completed).
     pub sealed: u64,
 }
 

@@ -53,7 +53,7 @@ impl DurabilityChecker {
         })
     }
 
-    /// Returns the number of envelopes that were acknowledged.
+    /// Returns the number of signed envelopes that were acknowledged to clients.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }

@@ -3,7 +3,7 @@
 use super::{CheckResult, ensure};
 use std::collections::BTreeMap;
 
-/// Records the leader of each term.
+/// Records the leader of each Raft term.
 #[derive(Debug, Default)]
 pub struct ElectionChecker(BTreeMap<u64, u64>);
 
@@ -19,7 +19,7 @@ impl ElectionChecker {
         })
     }
 
-    /// Returns the number of terms that had a leader.
+    /// Returns the number of Raft terms that had a leader.
     pub fn elections(&self) -> u64 {
         self.0.len() as u64
     }

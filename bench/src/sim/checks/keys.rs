@@ -74,7 +74,7 @@ impl KeyChecker {
         ensure(NAME, !self.revoked.contains(&new_key), || {
             format!("at entry {index}, a revoked key was assigned to account {account}")
         })?;
-        // A repeated recovery does not change the key.
+        // A repeated account recovery does not change the account's key.
         if let Some(old) = self.present.insert(account, new_key).filter(|old| *old != new_key) {
             self.revoked.insert(old);
         }

@@ -16,7 +16,7 @@ use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "lease exclusive by attempt";
-/// The number of entries between two scans of all assignments.
+/// The number of log entries between two scans of all machines' work assignments.
 const FULL_SCAN_INTERVAL: u64 = 100;
 
 /// Tracks the accepted reports, because the state machine answers a repeated report as it did the
@@ -164,7 +164,8 @@ fn exclusive_work(assignment: &Assignment) -> Vec<Vec<u8>> {
     }
 }
 
-/// A predicate that recognises the assignment that a report requires.
+/// A predicate that recognises the work assignment that a machine must hold for its report to be
+/// accepted.
 type Matches<'a> = Box<dyn Fn(&Assignment) -> bool + 'a>;
 
 /// Returns the predicate for the assignment that a report requires, or `None` if the command needs

@@ -34,14 +34,14 @@ pub enum OpEffect {
     Read(u128),
 }
 
-/// One operation on one account.
+/// One operation on an account's balance, in a history that is checked for linearizability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Op {
-    /// The invocation time. All timestamps are unique.
+    /// The time at which the client invoked the operation. All timestamps are unique.
     pub call: u64,
-    /// The response time, or `None` if the outcome is unknown.
+    /// The time at which the client received the response, or `None` if the outcome is unknown.
     pub answer: Option<u64>,
-    /// The operation's effect.
+    /// The operation's effect on the account's balance.
     pub effect: OpEffect,
     /// The position at which the search tries this operation first. See [`search`].
     pub hint: u64,
@@ -66,16 +66,17 @@ fn units(amount: u128) -> i128 {
 /// The result of a linearizability search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SearchResult {
-    /// An order exists that explains all responses.
+    /// A sequential order of the operations exists that explains all responses.
     Linearizable,
-    /// No order explains the responses.
+    /// No sequential order of the operations explains the responses.
     None {
         /// The largest number of operations that the search could order.
         explained: usize,
-        /// An operation whose response could not be explained at that point.
+        /// An operation whose response could not be explained at the furthest point that the search
+        /// reached.
         stuck: Option<Op>,
     },
-    /// The search reached its step limit.
+    /// The linearizability search reached its step limit without an answer.
     Undecided,
 }
 
@@ -85,9 +86,9 @@ pub struct Histories {
     accounts: BTreeMap<AccountId, (u128, Vec<Op>)>,
     /// The envelopes of unanswered operations, by invocation time.
     unknown: BTreeMap<u64, (Key, CommandId)>,
-    /// The number of accounts for which the search gave up.
+    /// The number of accounts for which the linearizability search gave up.
     pub undecided: u64,
-    /// The number of operations that were checked.
+    /// The number of operations that were checked for linearizability.
     pub operations: u64,
 }
 

@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "log matching";
 
-/// Records every entry that was applied on any node.
+/// Records every log entry that was applied on any node.
 #[derive(Debug, Default)]
 pub struct LogChecker {
     entries: Vec<(u64, Hash)>,
     /// The cluster membership after each entry that changed it.
     members: BTreeMap<u64, Members>,
-    /// The next index that each running node must apply.
+    /// The next log index that each running node must apply.
     next: BTreeMap<u64, u64>,
 }
 
 impl LogChecker {
-    /// Records that a node started with its state at this index.
+    /// Records that a node started with its state at this log index.
     pub fn started(&mut self, node: u64, index: u64) {
         self.next.insert(node, index + 1);
     }
@@ -39,7 +39,7 @@ impl LogChecker {
         })
     }
 
-    /// Returns the highest index that any node has applied.
+    /// Returns the highest log index that any node has applied.
     pub fn last(&self) -> u64 {
         self.entries.len() as u64
     }

@@ -22,7 +22,8 @@ pub fn applied(first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> Chec
     {
         let Kind::MachineLost(lost) = &loss.kind else { continue };
         let Ok(machine) = lost.machine.as_slice().try_into().map(MachineId) else { continue };
-        // Skip mixed envelopes, whose other commands could legitimately end a lease.
+        // Skip envelopes that also contain other commands, because those could legitimately end a
+        // lease.
         let mut envelope = submitted.iter().filter(|other| other.envelope == loss.envelope);
         if !envelope.all(|other| matches!(other.kind, Kind::MachineLost(_))) {
             continue;

@@ -15,7 +15,7 @@ const NAME: &str = "no double pay";
 /// Tracks the payments, refunds and transfers seen so far.
 #[derive(Debug, Default)]
 pub struct PaymentChecker {
-    /// The entry in which each job was paid.
+    /// The index of the log entry in which each job was paid.
     settled: BTreeMap<JobId, u64>,
     refunded: BTreeSet<JobId>,
     memos: BTreeSet<(AccountId, String)>,

@@ -14,7 +14,7 @@ const DRIFT_US: Micros = 10_000;
 pub struct FreshnessChecker(Vec<(Micros, u64)>);
 
 impl FreshnessChecker {
-    /// Records that an entry was acknowledged to a client.
+    /// Records that a log entry was acknowledged to a client.
     pub fn on_acknowledged(&mut self, at: Micros, index: u64) {
         if self.0.last().is_none_or(|(_, newest)| *newest < index) {
             self.0.push((at, index));

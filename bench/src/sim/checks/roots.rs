@@ -56,7 +56,7 @@ impl RootChecker {
         })
     }
 
-    /// Returns the effects of the entry at an index.
+    /// Returns the effects of applying the log entry at an index.
     pub fn at(&self, index: u64) -> Option<&Applied> {
         self.applied.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }

@@ -11,7 +11,8 @@ const NAME: &str = "memory decides nothing";
 /// short-lived cached data.
 const RESET_INTERVAL: u64 = 400;
 
-/// A copy of the state that started later, with empty caches.
+/// A second copy of the state machine that started later with empty caches, and must still behave
+/// like the original.
 #[derive(Debug, Default)]
 pub struct Twin {
     since: u64,

@@ -32,19 +32,19 @@ pub fn ensure(
 pub struct AppliedEntry<'a> {
     /// The ID of the node that applied the entry.
     pub node: u64,
-    /// The committed entry.
+    /// The committed log entry.
     pub entry: &'a Committed,
-    /// The results and effects of the entry.
+    /// The results and effects of applying the log entry.
     pub applied: &'a Applied,
 }
 
 /// A log entry that was applied for the first time on any node.
 #[derive(Debug, Clone, Copy)]
 pub struct FirstApplication<'a> {
-    /// The entry and its effects.
+    /// The log entry and the effects of applying it.
     pub seen: AppliedEntry<'a>,
-    /// The state before the entry.
+    /// The state before the log entry was applied.
     pub before: &'a State,
-    /// The state after the entry.
+    /// The state after the log entry was applied.
     pub after: &'a State,
 }

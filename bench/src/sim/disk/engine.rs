@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-/// An open file.
+/// An open file on the simulated disk.
 #[derive(Debug)]
 pub struct OpenFile {
     disk: Disk,

@@ -15,9 +15,10 @@ use matrixai_state::{
 
 /// The number of administrators in the genesis.
 pub const ADMINS: u64 = 3;
-/// The minimum and maximum number of coordinators that the administrators maintain.
+/// The minimum and maximum number of coordinators that the simulated administrators keep in the
+/// cluster.
 const NODES: (usize, usize) = (3, 5);
-/// The lifetime of a proposal, in milliseconds of ledger time.
+/// The time for which an administrator's proposal remains open, in milliseconds of ledger time.
 const PROPOSAL_LIFE_MS: u64 = 120_000;
 
 fn admin(rng: &mut Rng) -> Key {
@@ -56,7 +57,7 @@ impl SimulatedUsers {
         } else if let Some(node) = lost.filter(|_| self.rng.below(3) > 0) {
             vec![Action::RemoveNode(v1::RemoveNode { node })]
         } else if present.len() < NODES.0 || (present.len() < NODES.1 && self.rng.one_in(3)) {
-            // Adding two nodes together exercises joint consensus.
+            // Adding two nodes together exercises Raft's joint consensus.
             (0..self.rng.between(1, 2)).map(|_| self.add_node()).collect()
         } else if present.len() > NODES.0 && self.rng.one_in(2) {
             let node = self.rng.pick(&present).id.0;
@@ -177,7 +178,7 @@ impl SimulatedUsers {
                     unreachable!("it makes nothing else")
                 };
                 let reward = if self.rng.one_in(2) { "1000".to_owned() } else { String::new() };
-                // The campaign uses a project's own drilling program.
+                // The benchmark campaign runs a project's own program instead of a built-in kernel.
                 let program = [7; 32];
                 let unit =
                     Workload::of_program(&program, 64, 512, 1).expect("its sizes are in range");

@@ -23,7 +23,7 @@ struct RandomFields {
 }
 
 impl SimulatedUsers {
-    /// Generates a request that is probably invalid.
+    /// Generates a request with random commands, which is probably invalid.
     pub(super) fn random_request(&mut self, state: &State, newest: u64) -> Request {
         let now_ms = state.now_ms();
         let count = if self.rng.one_in(8) { self.rng.between(2, 5) } else { 1 };

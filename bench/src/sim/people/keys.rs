@@ -23,7 +23,8 @@ fn recovery_key(wanderer: u64, number: u64) -> Key {
 }
 
 impl SimulatedUsers {
-    /// Returns the requests that open and fund the wanderers' accounts.
+    /// Returns the requests that open and fund the accounts that repeatedly change their key (the
+    /// wanderers).
     pub(super) fn wanderers(now_ms: u64) -> Vec<Request> {
         let open = |at| {
             let create = v1::CreateAccount { recovery_key: recovery_key(at, 0).to_vec() };

@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 1 << 20;
 const REPORTED_AT_START: u64 = 16;
 
 impl Process {
-    /// Returns the store of sealed archive files on this disk.
+    /// Returns the store of sealed (completed) log archive files on this process's disk.
     pub fn archive_store(&self) -> &Arc<SealedFiles> {
         self.archiver.archive().sealed_files()
     }
@@ -108,7 +108,7 @@ pub fn sealed(segment: &ArchiveFile) -> Input {
     Input::Sealed { epoch, through: index, hash }
 }
 
-/// Creates an archiver that retains all files.
+/// Creates a log archiver that never deletes archive files.
 pub(super) fn archiver(archive: Archive) -> Archiver {
     Archiver::new(archive, 0)
 }

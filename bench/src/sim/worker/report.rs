@@ -18,7 +18,7 @@ const COUNTS: (u32, u32, u32) = (10, 95, 100);
 /// The values that a worker's journal stores in order to reveal its commitments later.
 #[derive(Debug, Default)]
 pub(crate) struct Secrets {
-    /// The result digest of each work unit.
+    /// The result digest of each benchmark work unit.
     digests: BTreeMap<[u8; 20], Hash>,
     /// The trace root of each segment, by job, round and virtual worker.
     traces: BTreeMap<([u8; 20], u32, u32), Hash>,
@@ -219,7 +219,8 @@ impl Secrets {
                 trace_root: self.traces.get(&(open.job, open.round, open.virtual_worker))?.to_vec(),
                 salt: segment_salt(key, &open.job, open.round, open.virtual_worker).to_vec(),
             }),
-            // All chunks have already started, so none can be returned.
+            // All leased chunks of tasks have already started, so none can be returned to the
+            // scheduler.
             Task::ReturnChunks(back) => Kind::BlocksReturned(v1::BlocksReturned {
                 job: back.job.to_vec(),
                 attempt: back.attempt,

@@ -44,7 +44,7 @@ impl World {
             format!("{} commands of the last {CANARY_US} us were not answered", self.canary.len())
         })?;
         self.clients.close(&mut self.checks.linear);
-        // The last entries may still be in transit to a follower.
+        // The last log entries may still be in transit to a follower.
         self.settle()?;
         let members = self.members();
         self.checks.log.converged(&members)?;

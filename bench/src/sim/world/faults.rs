@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Makes a machine apply entries slowly for a while.
+    /// Makes a coordinator's machine apply log entries slowly for a while.
     fn slow_down(&mut self, node: u64, lasts: Micros) {
         let until = self.now + lasts;
         self.host(node).lags_until = until;
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// Isolates a node from all others.
+    /// Partitions a node from all other nodes of the simulated network.
     fn isolate(&mut self, node: u64) {
         for other in self.nodes() {
             self.net.cut(node, other);

@@ -17,9 +17,9 @@ use matrixai_coordinator::{
 };
 use std::rc::Rc;
 
-/// The interval at which a node checks for missing archive files.
+/// The interval at which a node checks whether files of its log archive are missing.
 const SEGMENTS_EVERY_US: Micros = 2_000_000;
-/// One fetched snapshot in this many fails to sync.
+/// For one in this many snapshots fetched from another node, the sync to disk fails.
 const SYNC_FAILURE_ONE_IN: u64 = 8;
 /// Fragments of the error messages for a full disk, from the log store and from other files.
 const NO_SPACE: [&str; 2] = ["no space left", "the disk is full"];
@@ -33,7 +33,7 @@ impl World {
         (1..=self.hosts.len() as u64).collect()
     }
 
-    /// Returns the nodes that are not permanently gone.
+    /// Returns the simulated coordinators that have not left the cluster permanently.
     pub(super) fn present(&self) -> Vec<u64> {
         self.hosts.iter().filter(|host| !host.gone).map(|host| host.identity.id).collect()
     }
@@ -147,7 +147,7 @@ impl World {
         Ok(())
     }
 
-    /// Schedules a task to complete after a random duration.
+    /// Schedules a node's background task to complete after a random duration.
     pub(super) fn schedule_task(&mut self, node: u64, task: Task) {
         let (low, high): (Micros, Micros) = match task {
             Task::WriteLog => (100, 2_000),

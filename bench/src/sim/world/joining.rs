@@ -15,7 +15,7 @@ use matrixai_state::{
 use std::collections::BTreeSet;
 
 impl World {
-    /// Performs a membership operation or a leadership transfer.
+    /// Performs an operation on the cluster's membership, or transfers the leadership.
     pub(super) fn operate(&mut self) -> CheckResult {
         if self.healing {
             return Ok(());
@@ -112,7 +112,7 @@ impl World {
         true
     }
 
-    /// Returns whether the administrators have removed a node.
+    /// Returns whether the administrators have removed a node from the cluster.
     pub(super) fn is_removed(&self, node: u64) -> bool {
         self.newest
             .node(NodeId(node))
@@ -167,7 +167,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns the running members, which must have converged by the end.
+    /// Returns the running cluster members, whose states must have converged by the end of the
+    /// simulation.
     pub(super) fn members(&self) -> Vec<u64> {
         let takes_part = |node: &u64| !self.is_removed(*node) && !self.is_stranded(*node);
         self.running().into_iter().filter(takes_part).collect()

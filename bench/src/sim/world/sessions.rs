@@ -15,9 +15,11 @@ use matrixai_state::{Task, assignments::BlockTask};
 
 /// The range of the pause before a worker reconnects.
 const DIAL_US: (u64, u64) = (200_000, 2_000_000);
-/// The lifetime of a report's envelope, in milliseconds of ledger time.
+/// The time for which the signed envelope of a worker's report remains valid, in milliseconds of
+/// ledger time.
 const LIFE_MS: u64 = 60_000;
-/// The timeout after which an unresponsive peer is considered gone.
+/// The timeout after which one side of a worker's session considers the unresponsive other side
+/// gone.
 const SESSION_TIMEOUT_US: Micros = 3_000_000;
 
 impl World {
@@ -76,7 +78,7 @@ impl World {
         Ok(())
     }
 
-    /// Acknowledges a relayed report to its worker.
+    /// Acknowledges to a worker the report that its coordinator relayed to the leader.
     pub(super) fn relayed(&mut self, worker: usize, session: u64, id: [u8; 16], reply: &Reply) {
         let outcomes = match reply {
             Reply::Decided { outcomes, .. } => outcomes.iter().map(wire_outcome).collect(),
@@ -226,7 +228,7 @@ impl World {
         self.perform_actions(worker, actions);
     }
 
-    /// Ends all sessions of a node.
+    /// Ends all workers' sessions with a coordinator.
     pub(super) fn drop_sessions(&mut self, node: u64) {
         let ended: Vec<(u64, usize)> = self
             .sessions

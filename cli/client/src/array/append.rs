@@ -8,14 +8,14 @@ use crate::{
 use matrixai_proto::{envelope::Signer, v1};
 use std::path::PathBuf;
 
-/// The tasks to add to an open array job.
+/// The tasks to add to an open array job, which is one that still accepts more tasks.
 #[derive(Debug, Clone, Default)]
 pub struct NewTasks {
     /// The number of tasks. With `each_line`, the default is one per line.
     pub count: Option<u32>,
     /// A text file with one line per task.
     pub each_line: Option<PathBuf>,
-    /// Whether the job accepts no more tasks after these.
+    /// Whether the job accepts no more tasks after the ones that are being added.
     pub last: bool,
 }
 

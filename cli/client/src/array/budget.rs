@@ -16,7 +16,7 @@ const HOUR_S: u128 = 3_600;
 /// seconds.
 const RENTAL_S_MIN: u64 = 60;
 const RENTAL_S_MAX: u64 = 30 * 86_400;
-/// The number of offers examined, best value first.
+/// The number of market offers that are examined to fit an order to a budget, best value first.
 const OFFERS_MAX: u32 = 100;
 
 /// The reason why a budget rents no machine. As an [`Error`], it has the name `no_machines`.
@@ -26,7 +26,7 @@ pub enum MarketShortage {
     BudgetTooLow,
     /// No offered machine meets this condition of the order's query and all conditions before it.
     UnmetCondition {
-        /// The condition, such as `cores >= 8`.
+        /// The condition that the machines must satisfy, such as `cores >= 8`.
         condition: String,
         /// Whether the condition is the query's first, so that it excludes every machine by itself.
         is_first: bool,
@@ -130,7 +130,7 @@ fn conditions(query: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// Returns the budget per machine after reserving the fee.
+/// Returns the budget per rented machine after setting aside the network fee.
 fn budget_per_machine(budget: u128, machines: u32, fee_bp: u32) -> u128 {
     rent_within_budget(budget, fee_bp) / u128::from(machines.max(1))
 }
@@ -145,7 +145,7 @@ fn terms(
 ) -> Option<(u128, u64)> {
     let (mut price, mut min_s, mut max_s, mut taken) =
         (1, RENTAL_S_MIN.min(longest_s), longest_s.min(RENTAL_S_MAX), 0);
-    // Interruptible offers match only orders that ask for them.
+    // Offers of interruptible rentals match only orders that ask for such rentals.
     for offer in offers.iter().filter(|offer| offer.reserve_price.is_empty()) {
         let max_price = units(&offer.price_per_hour).max(price);
         let lasts_s =

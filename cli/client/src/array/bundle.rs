@@ -1,4 +1,5 @@
-//! Uploads job bundles, and downloads them for authorised readers.
+//! Uploads job bundles (a job's private command, environment and list of files), and downloads them
+//! for authorised readers.
 
 use super::{bundling::PendingBundle, prepare::PreparedArray};
 use crate::{
@@ -12,12 +13,13 @@ use prost::Message as _;
 
 /// The program kind that JSON output reports for a job with a bundle.
 const COMMAND_KIND: &str = "command";
-/// The number of image layers uploaded concurrently.
+/// The number of container image layers that are uploaded concurrently.
 const LAYER_CONCURRENCY: usize = 3;
 /// The first version of the rules in which unreachable machines keep their tasks.
 const RULES_WITH_AWAY: u32 = 5;
 
-/// Refuses array jobs that an older cluster would publish or misinterpret.
+/// Refuses array jobs whose private data an older cluster would publish, or which it would
+/// misinterpret.
 pub(super) async fn check_cluster(client: &Client, arrays: &[PreparedArray]) -> Result<()> {
     if arrays.iter().any(|array| array.command.away_s.is_some()) {
         let status =

@@ -23,24 +23,24 @@ use matrixai_protocol::{
 use prost::Message as _;
 use std::{collections::BTreeSet, fmt, mem::take, path::Path, sync::Arc};
 
-/// The registry that workers pull from unless their owners list others.
+/// The container registry that workers pull images from unless their owners list others.
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// The placeholder that the ledger stores in place of a bundle's real checkpoint directory.
 const CHECKPOINT: &str = "checkpoint";
 /// The default image architecture: that of most rentable machines, regardless of the local one.
 const DEFAULT_ARCHITECTURE: &str = "amd64";
 
-/// A bundle that has not been uploaded yet.
+/// A job's bundle (its private command, environment and files) that has not been uploaded yet.
 #[derive(Clone)]
 pub(super) struct PendingBundle {
     /// The bundle, still without its files, its secrets and the parts of its image layers.
     pub(super) bundle: v1::Bundle,
     pub(super) files: Vec<UploadEntry>,
-    /// The image, if its layers are uploaded with the job.
+    /// The job's container image, if its layers are uploaded with the job.
     pub(super) copied: Option<Arc<FoundImage>>,
-    /// The encoded secrets; empty if there are none.
+    /// The job's encoded secrets, which are empty if it has none.
     pub(super) secrets: Vec<u8>,
-    /// Whether the files include the project directory.
+    /// Whether the files to upload include the user's project directory.
     pub(super) has_folder: bool,
     /// Whether the job's task receives this process's standard input.
     pub(super) takes_stdin: bool,
@@ -55,7 +55,7 @@ impl PendingBundle {
 }
 
 impl fmt::Debug for PendingBundle {
-    /// Omits the secrets and the environment.
+    /// Formats the bundle for debugging, omitting the secrets and the environment variables.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PendingBundle").field("files", &self.files.len()).finish_non_exhaustive()
     }
@@ -110,7 +110,8 @@ pub(super) fn split_off_bundle(
     let (argv, env, outputs) =
         (take(&mut program.argv), take(&mut program.env), take(&mut program.outputs));
     if !spec.runs_program() {
-        // Without a program, nothing would read a bundle.
+        // A job without a program needs no bundle of command and files, because nothing would read
+        // it.
         return Ok((Some(custody), None));
     }
     let (secrets, checkpoint) = (secrets(spec)?, take(&mut program.checkpoint));
@@ -164,7 +165,7 @@ pub(super) fn split_off_bundle(
     ))
 }
 
-/// Refuses options that contradict each other.
+/// Refuses a job whose options contradict each other.
 fn check_options(spec: &ArraySpec) -> Result<()> {
     let of_image = spec.platform.is_some()
         || spec.workdir.is_some()
@@ -282,7 +283,7 @@ fn secrets(spec: &ArraySpec) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Resolves an image and decides how its layers reach the machines.
+/// Resolves a container image and decides how its layers reach the machines.
 fn find_image(
     name: &str,
     spec: &ArraySpec,

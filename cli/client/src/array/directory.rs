@@ -122,9 +122,9 @@ type FileIdentity = (u64, u64);
 
 /// A directory scan, which either packs each entry or records why it is omitted.
 struct Scan<'a> {
-    /// The canonical path of the directory.
+    /// The canonical path of the directory that is scanned for files to upload.
     root: &'a Path,
-    /// The directory's path as the tasks see it.
+    /// The scanned directory's path as the job's tasks see it.
     name: &'a Path,
     /// Whether `--input` names the directory. If so, a regular file or subdirectory that cannot be
     /// sent is an error instead of being omitted.
@@ -275,7 +275,7 @@ impl Scan<'_> {
             .any(|at| excluded(at, self.image).is_some())
     }
 
-    /// Returns a path as the tasks would see it.
+    /// Returns a local file's path as the job's tasks would see it.
     fn task_path(&self, at: &Path) -> PathBuf {
         self.name.iter().chain(at.strip_prefix(self.root).unwrap_or(at)).collect()
     }

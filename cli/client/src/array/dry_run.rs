@@ -21,16 +21,17 @@ pub struct DryRun {
     /// The machines of the account that could run the job now, or the refusal that a submission
     /// would get.
     pub placement: Result<v1::ExplainArrayReply>,
-    /// The details of a refusal with the name `no_machines`.
+    /// The details of why the market has too few machines, if the job would be refused with
+    /// `no_machines`.
     pub shortage: Option<MarketShortage>,
 }
 
-/// The input files that a job uploads, without its image.
+/// The input files that a job uploads, excluding its container image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UploadSummary {
-    /// The number of files, symlinks and empty directories.
+    /// The number of files, symlinks and empty directories that the job uploads.
     pub files: usize,
-    /// Their total size, in bytes.
+    /// The total size of the files that the job uploads, in bytes.
     pub bytes: u64,
 }
 

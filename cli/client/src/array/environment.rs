@@ -64,7 +64,7 @@ pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFil
     Ok(hash_environment(first, files))
 }
 
-/// Builds the environment for `--uv`.
+/// Builds the description of a job's Python environment from a uv project, for the `--uv` option.
 pub(super) fn of_project(base: &Path) -> Result<EnvironmentFiles> {
     if !base.join(UV_FILES[0]).exists() {
         return Err(Error::usage("--uv needs a pyproject.toml, and this directory has none"));

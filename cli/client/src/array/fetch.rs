@@ -24,15 +24,15 @@ use std::{
 pub struct FetchedOutputs {
     /// The paths of the regular files that were written, with their sizes in bytes.
     pub files: Vec<(PathBuf, u64)>,
-    /// The number of symlinks that were created.
+    /// The number of symlinks that were created while fetching the outputs.
     pub links: u64,
-    /// The number of empty directories that were created.
+    /// The number of empty directories that were created while fetching the outputs.
     pub folders: u64,
-    /// The outputs that were not written, with the reasons.
+    /// The output files that were not written to the local directory, with the reasons.
     pub omitted: OmittedPaths,
     /// The number of regular output files that could not be written safely to the destination.
     pub refused: u64,
-    /// The number of existing files that were backed up and replaced.
+    /// The number of existing local files that were backed up and replaced by outputs.
     pub replaced: u64,
 }
 
@@ -152,7 +152,7 @@ async fn write(
 }
 
 impl FetchedOutputs {
-    /// Returns the total size of the regular files, in bytes.
+    /// Returns the total size of the regular files that were fetched, in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|(_, bytes)| bytes).sum()
     }

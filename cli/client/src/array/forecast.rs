@@ -13,10 +13,10 @@ use matrixai_proto::{envelope::Signer, v1};
 /// The number of earlier jobs searched for one with the same name.
 const JOBS_SEARCHED: u32 = 1_000;
 
-/// The forecast for one array job.
+/// The forecast of where one array job would run, what it would rent and how long it would take.
 #[derive(Debug)]
 pub struct ArrayForecast {
-    /// The job.
+    /// The array job that the forecast is for.
     pub array: PreparedArray,
     /// The machines of the account that could run the job now.
     pub placement: v1::ExplainArrayReply,
@@ -29,9 +29,9 @@ pub struct ArrayForecast {
 /// An estimate of how long an array job takes.
 #[derive(Debug, Clone, Copy)]
 pub struct DurationEstimate {
-    /// The time for the whole job, in seconds.
+    /// The estimated duration of the whole job, in seconds.
     pub seconds: u64,
-    /// The time per task, in seconds.
+    /// The estimated duration of one task, in seconds.
     pub each_s: f64,
     /// Whether the time per task is the job's time limit, instead of the mean of an earlier job.
     pub by_limit: bool,
@@ -101,7 +101,7 @@ impl DurationEstimate {
             .filter(|array| array.done > 0)
             .map(|array| array.ran_us as f64 / 1e6 / array.done as f64)
             .next();
-        // The time limit applies to each attempt.
+        // The job's time limit applies to each attempt of a task.
         let attempts = f64::from(command.retries) + 1.0;
         let limit = (command.time_limit_s > 0).then(|| f64::from(command.time_limit_s) * attempts);
         let each_s = known.or(limit).filter(|_| at_once > 0)?;

@@ -43,7 +43,7 @@ fn parse_range(part: &str) -> std::result::Result<(u64, u64, usize), String> {
     Ok((first, last, step))
 }
 
-/// Encodes indices as an artifact with one index per line.
+/// Encodes task indices as a file for upload, with one index per line.
 pub(super) fn encode_indices(indices: &[u64]) -> Vec<u8> {
     indices.iter().map(|index| format!("{index}\n")).collect::<String>().into_bytes()
 }

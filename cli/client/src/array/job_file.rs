@@ -19,8 +19,8 @@ struct ArraysFile {
     job: Vec<ArraySpec>,
 }
 
-/// Whether a job file describes array jobs. Only those have a `command`, `drill`, `image` or `job`
-/// key.
+/// Whether a job file describes array jobs. Only such files have a `command`, `drill`, `image` or
+/// `job` key.
 pub fn is_array_job_file(text: &str) -> bool {
     const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
     match toml::from_str::<toml::Table>(text) {
@@ -84,7 +84,8 @@ fn sort_by_dependencies(mut left: Vec<ArraySpec>) -> std::result::Result<Vec<Arr
     for file in &mut left {
         for input in std::mem::take(&mut file.inputs) {
             match producers.get(&input).filter(|producer| **producer != file.name) {
-                // With `each_of`, each task already receives the matching task's outputs.
+                // With `each_of`, each task already receives the outputs of the matching task in
+                // the job that it depends on.
                 Some(producer) if file.each_of.as_ref() == Some(producer) => {}
                 Some(producer) => file.files_of.push(producer.clone()),
                 None => file.inputs.push(input),

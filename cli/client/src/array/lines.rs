@@ -24,7 +24,8 @@ impl LineLimit {
     /// No limit, for tasks without a program, which only print their lines.
     pub(super) const ANY: Self = Self(usize::MAX);
 
-    /// Computes the limit from the program's arguments and environment variables.
+    /// Computes the length limit of a task's input line from the program's arguments and
+    /// environment variables.
     pub(super) fn of<'a>(
         argv: &'a [String],
         env: impl Iterator<Item = (&'a str, &'a str)>,

@@ -31,12 +31,12 @@ impl OmittedPaths {
         group.count += 1;
     }
 
-    /// Iterates over the groups, ordered by reason.
+    /// Iterates over the groups of omitted paths, ordered by the reason for their omission.
     pub fn groups(&self) -> impl Iterator<Item = &OmittedGroup> {
         self.by_reason.values()
     }
 
-    /// Reports the paths as left out of an upload.
+    /// Reports to the observer that the paths were left out of an upload.
     pub(super) fn report(self, observer: &dyn Observer) {
         self.by_reason.into_values().for_each(|group| observer.notice(Notice::PathsNotSent(group)));
     }

@@ -19,9 +19,9 @@ pub enum TaskStream {
 pub struct OutputChunk {
     /// The task's record so far, which identifies its attempt.
     pub task: v1::TaskRecord,
-    /// The requested bytes.
+    /// The requested bytes of the task's output.
     pub bytes: Vec<u8>,
-    /// The offset of `bytes` in the stream.
+    /// The offset of `bytes` in the task's output stream.
     pub from: u64,
     /// The total number of bytes that the task has written so far.
     pub total: u64,
@@ -107,7 +107,7 @@ impl Client {
     }
 }
 
-/// Refuses an index that no task of an array has.
+/// Refuses a task index that does not exist in the array job.
 pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) -> Result<()> {
     let indices = array
         .program

@@ -22,7 +22,7 @@ pub struct PreparedArray {
     /// The command that submits the job. The hash of its bundle is a placeholder until the files
     /// are uploaded.
     pub command: v1::SubmitArray,
-    /// The artifacts to upload before submitting.
+    /// The contents of the files (artifacts) to upload before the job is submitted.
     pub(super) artifacts: Vec<Vec<u8>>,
     /// The bundle to upload; `None` if it is already stored or the job has none.
     pub(super) unsent: Option<PendingBundle>,
@@ -272,7 +272,7 @@ pub(super) fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Resul
     Ok(v1::Form { cores: variant.cores, gpus_e2, resources, weight: variant.weight })
 }
 
-/// Parses a drilling kernel and its parameters, such as `fgemm:512,512,512,34`.
+/// Parses a benchmark (drilling) kernel and its parameters, such as `fgemm:512,512,512,34`.
 fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
     let invalid = || {
         Error::usage(format!(

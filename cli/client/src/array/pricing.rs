@@ -14,13 +14,13 @@ use matrixai_protocol::money::reserved_amount;
 
 /// How long the order of an array job waits for machines, in milliseconds.
 const ORDER_WAIT_MS: u64 = 24 * 3_600_000;
-/// The maximum number of offers examined.
+/// The maximum number of market offers that are examined to price an order.
 const OFFERS_MAX: u32 = 100;
 
 /// The machines that would be rented for an array job on the current market.
 #[derive(Debug, Clone)]
 pub struct RentalForecast {
-    /// The job's order.
+    /// The market order with which the job rents machines.
     pub order: v1::PlaceOrder,
     /// The cores and the hourly price of each machine that the order would get, best first.
     pub offered: Vec<(u32, u128)>,
@@ -58,7 +58,8 @@ impl RentalForecast {
         self.offered.iter().map(|(cores, _)| u64::from(cores / command.cores.max(1))).sum()
     }
 
-    /// Returns the total hourly price of the offered machines in minor units, without the fee.
+    /// Returns the total hourly price of the offered machines in minor units of money, without the
+    /// network fee.
     pub fn price_per_hour(&self) -> u128 {
         self.offered.iter().map(|(_, price)| price).sum()
     }

@@ -4,7 +4,7 @@ use crate::{Client, Error, Result, ask};
 use matrixai_proto::{records::of_report, v1};
 use prost::Message as _;
 
-/// The number of reports requested per RPC.
+/// The number of machines' reports on finished tasks that are requested per RPC.
 const REPORTS_PER_PAGE: u32 = 100;
 
 /// A page of records ends early once it has about this many bytes, so that memory holds few
@@ -27,7 +27,7 @@ pub fn succeeded(task: &v1::TaskRecord) -> bool {
 pub struct TaskPages<'a> {
     client: &'a Client,
     job: &'a [u8],
-    /// The position at which the next page starts, or `None` after the last page.
+    /// The task position at which the next page of results starts, or `None` after the last page.
     next: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Client {
 }
 
 impl TaskPages<'_> {
-    /// Skips the tasks before this position.
+    /// Makes the listing skip the tasks before this position in the job.
     #[must_use]
     pub const fn starting_at(self, position: u64) -> Self {
         Self { next: Some(position), ..self }
@@ -116,7 +116,7 @@ impl Client {
     }
 }
 
-/// Whether a report covers the task at this position.
+/// Whether a machine's report covers the task at this position in the job.
 pub(super) const fn covers(report: &v1::ArrayReport, position: u64) -> bool {
     report.first <= position && position < report.first.saturating_add(report.tasks)
 }

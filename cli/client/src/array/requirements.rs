@@ -42,7 +42,7 @@ impl RentalSpec {
     }
 }
 
-/// Conditions that are added to a job's query.
+/// Conditions that a job's options imply, which are added to the query that selects its machines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Requirements {
     for_all: Vec<String>,
@@ -63,7 +63,8 @@ impl Requirements {
     /// Fails if `budget` is not a valid amount.
     pub(super) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
         command.rent = Some(RentalSpec::with_budget(budget).order()?);
-        // The earlier job's query already contains the conditions for all machines.
+        // The earlier job's machine query already contains the conditions that apply to all
+        // machines.
         let query = command.query.clone();
         Self::with(Vec::new(), command).apply(command, &query);
         Ok(())

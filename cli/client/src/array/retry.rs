@@ -7,7 +7,7 @@ use matrixai_protocol::sha256;
 use prost::Message as _;
 use std::collections::BTreeSet;
 
-/// The number of reports requested per RPC.
+/// The number of machines' reports on finished tasks that are requested per RPC.
 const REPORTS_PER_PAGE: u32 = 1_000;
 
 impl Client {
@@ -167,7 +167,7 @@ async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
     let mut text = Vec::new();
     for ((first, hash), end) in parts.zip(ends) {
         let text_part = client.download(hash).await?;
-        // A part may have more lines than tasks.
+        // One part of the job's input list may have more lines than it has tasks.
         let tasks =
             end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
         for line in text_part.split_inclusive(|byte| *byte == b'\n').take(tasks) {

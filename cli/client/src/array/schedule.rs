@@ -12,10 +12,10 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
 ];
-/// Month names, numbered from 1.
+/// The month names that a cron schedule accepts, numbered from 1.
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-/// Weekday names, numbered from 0.
+/// The weekday names that a cron schedule accepts, numbered from 0.
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
 /// Returns the five cron fields with names replaced by numbers. Unknown words are left for the
@@ -39,7 +39,7 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
             MONTHS.iter().position(|month| *month == name).map(|month| month + 1)
         }),
         4 => {
-            // At the end of a range, Sunday is day 7.
+            // At the end of a range of weekdays in a cron schedule, Sunday is day 7.
             let field = field.replace("-sun", "-7");
             replace_names(&field, |name| DAYS.iter().position(|day| *day == name))
         }
@@ -48,7 +48,7 @@ pub(super) fn to_numeric(every: &str) -> Result<String> {
     Ok(fields.collect::<Vec<_>>().join(" "))
 }
 
-/// Replaces the names in one cron field by their numbers.
+/// Replaces the month or weekday names in one cron field by their numbers.
 fn replace_names(field: &str, number: impl Fn(&str) -> Option<usize>) -> String {
     let part = |part: &str| {
         let (range, step) = part.split_at(part.find('/').unwrap_or(part.len()));
@@ -85,7 +85,7 @@ mod tests {
             assert!(Cron::parse(fields).is_ok(), "{nickname}");
         }
         assert!(to_numeric("@reboot").unwrap_err().message_with_hint().contains("@weekly"));
-        // Unknown names pass through, and the coordinator reports them.
+        // Unknown names in a cron schedule are left unchanged, and the coordinator reports them.
         assert_eq!(to_numeric("* * * * noday").unwrap(), "* * * * noday");
     }
 }

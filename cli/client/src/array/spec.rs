@@ -57,11 +57,11 @@ pub struct ArraySpec {
     /// How machines obtain the image's layers: `"pull"` from the registry, or `"copy"` with the
     /// job. By default only public Docker Hub images are pulled.
     pub layers: Option<Layers>,
-    /// The platform of the image: `"linux/amd64"` (the default) or `"linux/arm64"`.
+    /// The platform of the container image: `"linux/amd64"` (the default) or `"linux/arm64"`.
     pub platform: Option<String>,
     /// The working directory in the container, as an absolute path. It overrides the image's.
     pub workdir: Option<String>,
-    /// Replaces the image's entrypoint and its default command.
+    /// Replaces the container image's entrypoint and its default command.
     pub entrypoint: Option<Entrypoint>,
     /// Whether a job with a single task receives this process's standard input, which requires a
     /// bundle. Only a foreground `run` sets this; it is not a job file key.
@@ -205,7 +205,8 @@ impl ArraySpec {
     /// program, and all other fields have the defaults of a job file.
     pub fn new(command: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let command: Vec<String> = command.into_iter().map(Into::into).collect();
-        // The serde attributes above are the only list of the defaults.
+        // The struct's serde attributes are the only list of its defaults, so the defaults are
+        // obtained by parsing a minimal file.
         let defaults = toml::from_str("name = ''").expect("every key except `name` is optional");
         Self { name: default_name(command.first().map_or("", String::as_str)), command, ..defaults }
     }
@@ -224,13 +225,13 @@ impl ArraySpec {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResourceVariant {
-    /// The number of CPU cores. The default is 1.
+    /// The number of CPU cores that a task needs in this variant. The default is 1.
     #[serde(default = "one")]
     pub cores: u32,
-    /// The number of GPUs, which may be a fraction of one.
+    /// The number of GPUs that a task needs in this variant, which may be a fraction of one.
     #[serde(default)]
     pub gpus: f64,
-    /// Custom resources, by name.
+    /// The custom resources that a task needs in this variant, by name.
     #[serde(default)]
     pub resources: Resources,
     /// The score of this request relative to the others. The default is 1.
@@ -294,13 +295,13 @@ const fn half_a_minute() -> u64 {
 /// The value of a machine's `programs` or `containers` policy that lets renters run their work.
 pub const RENTERS: &str = "renters";
 
-/// How an image's layers reach machines.
+/// How the layers of a job's container image reach the machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Layers {
-    /// Machines pull the layers from the image's registry.
+    /// Machines pull the layers from the container image's registry.
     Pull,
-    /// The layers are uploaded with the job.
+    /// The container image's layers are uploaded with the job.
     Copy,
 }
 
@@ -309,9 +310,9 @@ pub enum Layers {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "a program, or a list of a program and its arguments")]
 pub enum Entrypoint {
-    /// A program without arguments.
+    /// A container entrypoint that is a program without arguments.
     Program(String),
-    /// A program and its leading arguments.
+    /// A container entrypoint that is a program with its leading arguments.
     Words(Vec<String>),
 }
 
@@ -335,7 +336,7 @@ pub struct RentalSpec {
     pub machines: u32,
     /// The maximum price per machine, in MAI per hour, or `"market"` for the current price.
     pub price: Option<String>,
-    /// The maximum total cost, in MAI, including fees.
+    /// The maximum total cost of the rental, in the currency MAI, including fees.
     pub total: Option<String>,
     /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it
     /// lasts.
@@ -357,12 +358,13 @@ fn given_time<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Option<
     some_time(from).map(Some)
 }
 
-/// Whether a job's order was created from a budget.
+/// Whether a job's order for machines was derived from a spending budget.
 pub fn is_budget(order: &v1::PlaceOrder) -> bool {
     order.prefer == BEST_VALUE
 }
 
-/// The ranking used with a budget: the most speed per price.
+/// The expression that ranks offers when a job rents on a budget. It prefers the most benchmark
+/// speed per price.
 pub(super) const BEST_VALUE: &str = "speed.fgemm / price";
 
 /// The fallback name of a job whose program yields no usable name.

@@ -24,7 +24,7 @@ const PARTS_MAX: usize = 40;
 /// order.
 #[derive(Debug, Clone, Default)]
 pub struct StreamOptions {
-    /// The position of the only task to follow.
+    /// The position in the job of the only task whose output is followed.
     pub only: Option<u64>,
     /// The maximum lag behind a running task, in bytes. Older output is skipped, and is delivered
     /// when the task ends.
@@ -39,19 +39,19 @@ pub struct StreamOptions {
 pub enum OutputEvent<'a> {
     /// The task has written more output.
     Data {
-        /// The stream that the task wrote to.
+        /// The output stream (standard output or standard error) that the task wrote to.
         stream: TaskStream,
-        /// The new output.
+        /// The bytes that the task has newly written.
         bytes: &'a [u8],
     },
     /// Output was skipped because of [`StreamOptions::lag_bytes_max`].
     Skipped {
-        /// The number of skipped bytes.
+        /// The number of bytes of the task's output that were skipped.
         bytes: u64,
     },
-    /// The next data is a range that was skipped earlier.
+    /// The data that follows is a range of the task's output that was skipped earlier.
     CatchingUp {
-        /// The length of the range, in bytes.
+        /// The length of the previously skipped range of output, in bytes.
         bytes: u64,
     },
     /// The running task has started again, so its output starts again too.
@@ -66,7 +66,7 @@ pub enum OutputEvent<'a> {
     ResultOfOtherRun {
         /// The index of the task.
         task: u64,
-        /// Whether that run resumed from a checkpoint.
+        /// Whether that run of the task resumed from a checkpoint.
         resumed: bool,
     },
 }
@@ -143,12 +143,12 @@ struct OutputFollower<'a> {
     /// `gaps`.
     delivered: u64,
     gaps: Vec<Range<u64>>,
-    /// Signals that the job has changed.
+    /// A channel that signals when the followed job has changed.
     job_changed: watch::Receiver<()>,
     pause: Duration,
     /// The lag in bytes beyond which output is skipped; 0 never skips.
     lag_bytes: u64,
-    /// Whether nothing has been delivered yet.
+    /// Whether no task output has been delivered yet.
     awaits_first_output: bool,
 }
 
@@ -229,12 +229,13 @@ impl<'a> OutputFollower<'a> {
         let job_changed = &mut self.job_changed;
         let changed = async {
             if job_changed.changed().await.is_err() {
-                // The sender is gone, so only the timeout remains.
+                // The channel that signals job changes is closed, so only the timeout can end the
+                // wait.
                 std::future::pending::<()>().await;
             }
         };
         if tokio::time::timeout(self.pause, changed).await.is_ok() {
-            // Output often follows soon.
+            // Task output often follows soon after the job changes, so the poll interval is reset.
             self.pause = FIRST_POLL_INTERVAL;
         }
     }

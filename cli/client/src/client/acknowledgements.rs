@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use std::{fs::OpenOptions, io::Write as _, path::PathBuf};
 use tonic::transport::Channel;
 
-/// One line of the acknowledgements file.
+/// One line of the file in which the client saves coordinators' signed acknowledgements of its
+/// commands.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AcknowledgementLine {
     /// The cluster id, in hex.
@@ -43,7 +44,7 @@ pub async fn request_acknowledgement(
 }
 
 impl Client {
-    /// Sets the file that acknowledgements are appended to.
+    /// Sets the file to which the coordinators' signed acknowledgements of commands are appended.
     pub fn with_acknowledgements(self, acknowledgements: Option<PathBuf>) -> Self {
         Self { acknowledgements, ..self }
     }

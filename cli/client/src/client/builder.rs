@@ -5,7 +5,7 @@ use crate::{Observer, Result, Silent, cache::cache_dir};
 use matrixai_transport::Dialer;
 use std::{path::PathBuf, sync::Arc};
 
-/// The options of a connection. [`Client::builder`] creates one.
+/// The options of a connection to a cluster. [`Client::builder`] creates a builder.
 #[derive(Debug)]
 #[must_use]
 pub struct ClientBuilder {
@@ -39,7 +39,7 @@ impl ClientBuilder {
         Self { transport: Transport::CaFile(file.into()), ..self }
     }
 
-    /// Uses an existing dialer instead of [`Self::tls_ca`].
+    /// Uses an existing dialer, with its TLS settings, instead of [`Self::tls_ca`].
     pub fn dialer(self, dialer: Dialer) -> Self {
         Self { transport: Transport::Dialer(dialer), ..self }
     }

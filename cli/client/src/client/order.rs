@@ -49,7 +49,7 @@ impl CoordinatorOrder {
         self.lock().clone()
     }
 
-    /// Moves a coordinator to the front.
+    /// Moves a coordinator that answered to the front of the order in which coordinators are tried.
     pub(super) fn answered(&self, position: usize) {
         let mut positions = self.lock();
         if positions.first() != Some(&position) {
@@ -58,7 +58,7 @@ impl CoordinatorOrder {
         }
     }
 
-    /// Moves a coordinator to the back.
+    /// Moves a coordinator that failed to the back of the order in which coordinators are tried.
     pub(super) fn failed(&self, position: usize) {
         let mut positions = self.lock();
         let first = positions.first().copied();

@@ -25,7 +25,8 @@ use tonic::{Response, Status, transport::Channel};
 const STARTUP_GRACE: Duration = Duration::from_millis(700);
 /// A small read that has no answer after this long is also sent to the next coordinator.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
-/// Pause between two rounds once an outage has been announced.
+/// The pause between two rounds of trying the coordinators, once the user has been told of an
+/// outage.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of an outage, shared by the concurrent reads of one command.
@@ -205,7 +206,7 @@ mod tests {
     use super::*;
     use std::cell::Cell;
 
-    /// A client whose calls never reach its lazy channels.
+    /// Returns a test client whose calls never use its lazily connected channels.
     fn client() -> Client {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(str::to_owned);
         Client::unconnected(

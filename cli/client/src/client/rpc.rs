@@ -18,11 +18,12 @@ use tonic::{Status, transport::Channel};
 /// The refusal name of a linked command that was refused only because another command of its batch
 /// was.
 pub const LINKED_REFUSED: &str = "linked_refused";
-/// The refusal name of an envelope that arrived after its expiry.
+/// The name of the refusal that the cluster gives to a signed envelope that arrived after its
+/// expiry time.
 pub const EXPIRED: &str = "expired";
 /// The size of the largest envelope that is printed for `matrixai resend`.
 const RESENT_BYTES_MAX: usize = 4_096;
-/// Metadata key under which a follower names the leader.
+/// The gRPC metadata key under which a follower names the leader.
 const LEADER_KEY: &str = "matrixai-leader";
 /// The maximum message size, which fits a job with a thousand rounds of 256 deltas.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;

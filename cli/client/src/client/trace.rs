@@ -9,7 +9,7 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(super) struct SubmissionSpan {
     started: Instant,
-    /// For each command, whether it creates a job.
+    /// For each submitted command, whether it creates a job.
     jobs: Vec<bool>,
 }
 

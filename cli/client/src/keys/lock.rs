@@ -14,7 +14,7 @@ use ring::{
 use std::num::NonZeroU32;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// The prefix shared by all versions of the format.
+/// The prefix shared by all versions of the encrypted key format.
 pub(super) const FORMAT_PREFIX: &str = "matrixai-key-";
 const FORMAT_V1: &str = "matrixai-key-1";
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();

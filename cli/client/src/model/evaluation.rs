@@ -38,16 +38,16 @@ pub enum Evaluation {
 pub struct ClassCounts {
     /// The label of the class.
     pub name: String,
-    /// The number of rows that belong to the class.
+    /// The number of validation rows that belong to the class.
     pub rows: u32,
-    /// The number of rows for which the model predicts the class.
+    /// The number of validation rows for which the model predicts the class.
     pub predicted: u32,
     /// The number of rows of the class that the model predicts correctly.
     pub correct: u32,
 }
 
 impl Evaluation {
-    /// The field of a receipt that holds an evaluation.
+    /// The field of a training job's receipt that holds the model's evaluation.
     pub const RECEIPT_FIELD: &str = "evaluation";
 
     /// Evaluates a model on the validation rows of its data set. Returns `None` if the data set
@@ -107,7 +107,7 @@ impl Evaluation {
         Self::Classification { classes, largest }
     }
 
-    /// Returns the evaluation as it appears in a receipt.
+    /// Returns the model's evaluation as JSON, as it appears in a training job's receipt.
     pub fn to_json(&self) -> Value {
         let Self::Classification { classes, largest } = self else {
             return json!({ "task": "regression", "baseline": 0.0 });

@@ -45,9 +45,10 @@ pub struct TrustAnchor {
 #[derive(Debug)]
 pub(super) struct SignedRecord {
     genesis: Vec<u8>,
-    /// The encoded `v1::Job`, exactly as it was signed.
+    /// The ledger's record of the training job as an encoded `v1::Job`, exactly as the coordinators
+    /// signed it.
     record: Vec<u8>,
-    /// The signatures by node key, both hex-encoded.
+    /// Each coordinator's signature on the record, by its public key. Both are hex-encoded.
     signatures: BTreeMap<String, String>,
 }
 

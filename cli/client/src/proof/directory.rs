@@ -13,7 +13,8 @@ use std::{
 
 pub(super) const RECEIPT: &str = "receipt.json";
 pub(super) const PICTURE: &str = "proof.svg";
-/// The subdirectory that holds the evidence files and the attestation.
+/// The subdirectory of a model directory that holds the evidence of training and the coordinators'
+/// signed record.
 pub(super) const EVIDENCE: &str = "proof";
 /// The maximum size of a receipt or a ledger record. It is enough for 1,000 rounds of 256 deltas.
 pub(super) const RECORD_BYTES_MAX: u64 = 64 << 20;
@@ -21,7 +22,7 @@ pub(super) const RECORD_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, Clone)]
 pub(super) struct ModelDirectory(pub(super) PathBuf);
 
-/// Builds the error for a directory whose proof is invalid.
+/// Builds the error for a model directory whose proof of training is invalid.
 pub(super) fn unproven(reason: impl Display) -> Error {
     Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
 }
@@ -63,7 +64,7 @@ impl ModelDirectory {
         let (path, part) = (self.0.join(name), self.0.join(format!("{name}.part")));
         let write = || {
             fs::create_dir_all(self.0.join(EVIDENCE))?;
-            // If the removal fails, `create_new` reports the error.
+            // If removing the old temporary file fails, `create_new` reports the error.
             let _ = fs::remove_file(&part);
             io::Write::write_all(&mut File::create_new(&part)?, bytes)?;
             fs::rename(&part, &path)

@@ -44,7 +44,7 @@ pub(super) enum ProvenModel<'a> {
     },
 }
 
-/// The facts about an MLP that are derived from its dataset.
+/// The facts about a multilayer perceptron (MLP) that are derived from its dataset.
 pub(super) struct Perceptron {
     /// The preprocessing recipe, if the dataset was created from a table.
     recipe: Option<Recipe>,

@@ -96,7 +96,7 @@ fn count_fields(json: &[u8]) -> usize {
     count
 }
 
-/// Removes the fields that make no claim and returns their names.
+/// Removes from a receipt the fields that make no claim to be verified, and returns their names.
 fn strip(receipt: &mut Value, also: Option<&str>) -> BTreeSet<String> {
     let take = |from: &mut Value, name: &str| {
         from.as_object_mut().and_then(|fields| fields.remove(name)).is_some()

@@ -12,7 +12,7 @@ pub(super) fn is_accepted(job: &v1::Job) -> bool {
         && job.proof.as_ref().is_some_and(|proof| proof.verdict == "accepted")
 }
 
-/// Checks that the escrow balances, and returns the equation as text.
+/// Checks that the amounts in a training job's escrow add up, and returns the equation as text.
 pub(super) fn check_money(job: &v1::Job) -> Result<String> {
     let v1::Escrow { held, paid, fees, refunded } = &job.escrow.clone().unwrap_or_default();
     if !adds_up(held, [paid, fees, refunded].into_iter()) {
@@ -74,7 +74,7 @@ pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<
     Ok(())
 }
 
-/// Whether `parts` sum to `whole`. All are decimal amounts in minor units.
+/// Whether `parts` sum to `whole`. All are decimal amounts in minor units of money.
 fn adds_up<'a>(whole: &str, mut parts: impl Iterator<Item = &'a String>) -> bool {
     let sum = parts.try_fold(0u128, |sum, part| sum.checked_add(part.parse().ok()?));
     sum.is_some() && sum == whole.parse().ok()

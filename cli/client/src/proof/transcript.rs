@@ -8,7 +8,8 @@ use matrixai_training::{
     verify::{Chain, Checkpoint},
 };
 
-/// Builds and validates the transcript of a job.
+/// Builds and validates the transcript of a training job, which is the form of its ledger record
+/// that an audit reads.
 pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofError> {
     let malformed = |error: BadMessage| ProofError::Malformed(error.to_string());
     let (proof, counted) =

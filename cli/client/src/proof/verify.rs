@@ -17,7 +17,7 @@ use matrixai_proto::v1;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// How many segments the verification recomputes.
+/// How many segments of the training run the verification recomputes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplayDepth {
     /// No segment is recomputed, so the replays are trusted on the strength of their signatures.
@@ -102,7 +102,7 @@ impl Verification {
             format!("these files match the last checkpoint: {}", names.join(", ")),
         );
         let conditions = self.check_conditions(&transcript, model.auditor())?;
-        // Receipts from earlier releases have no evaluation.
+        // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
@@ -127,7 +127,7 @@ impl Verification {
         Ok(())
     }
 
-    /// Runs the checks that need only the signed record.
+    /// Runs the checks that need only the ledger's signed record of the job.
     fn check_ledger(
         &mut self,
         signed: &SignedRecord,
@@ -186,7 +186,7 @@ impl Verification {
         Ok(conditions)
     }
 
-    /// Runs the checks that execute the model.
+    /// Runs the checks of the proof of training that have to execute the model.
     fn check_training(
         &mut self,
         transcript: &Transcript,

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The fields of a receipt that its Merkle leaf commits to.
+/// The fields of a training job's receipt that its leaf in a block's Merkle tree commits to.
 pub const COVERED_FIELDS: &str = "job, owner, state, closed_ms, dataset, model, proof.root, \
     escrow, \
                        accuracy, and machine, tasks and paid of shares";

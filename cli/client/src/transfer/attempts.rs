@@ -9,11 +9,11 @@ use tonic::{Status, transport::Channel};
 const FAILURES_MAX: usize = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The attempts of one upload or download.
+/// The retry state of one upload or download.
 #[derive(Debug)]
 pub(super) struct Attempts<'a> {
     client: &'a Client,
-    /// "upload" or "download", for the error message.
+    /// The word "upload" or "download", for the error message.
     what: &'static str,
     /// The coordinators in the order in which they are tried. Concurrent reads may reorder the
     /// client's own list.
@@ -35,7 +35,7 @@ impl<'a> Attempts<'a> {
         Ok((address, Channel::clone(channel)))
     }
 
-    /// Whether every other coordinator has had its turn.
+    /// Whether the transfer has already tried every other coordinator.
     pub(super) fn is_last(&self) -> bool {
         self.turn + 1 >= self.coordinators.len()
     }

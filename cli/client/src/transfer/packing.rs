@@ -33,7 +33,7 @@ pub(crate) struct UploadEntry {
     pub(crate) executable: bool,
 }
 
-/// The source of an entry's contents.
+/// The source of the contents of a file, directory or link that is uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A file that the user named, which must still be readable at upload time.
@@ -130,7 +130,7 @@ pub(crate) async fn files(
     Ok(pack)
 }
 
-/// Stores the blob of one of an image's layers.
+/// Uploads the blob of one of a container image's layers.
 pub(crate) async fn layer(
     store: &Uploader<'_>,
     image: &Arc<FoundImage>,

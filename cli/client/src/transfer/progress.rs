@@ -34,7 +34,7 @@ impl Default for TransferProgress {
     }
 }
 
-/// The progress of one artifact, across all attempts to send it.
+/// The progress of one file's upload, across all attempts to send it.
 #[derive(Debug, Clone)]
 pub(super) struct Progress {
     transfer: TransferProgress,
@@ -56,7 +56,7 @@ impl Progress {
         self.transfer.transferred(self.advance(offset));
     }
 
-    /// The furthest offset that any attempt has reached.
+    /// Returns the furthest byte offset that any attempt of the transfer has reached.
     pub(super) fn reached(&self) -> u64 {
         self.reached.load(Ordering::Relaxed)
     }
@@ -92,7 +92,7 @@ mod tests {
         progress.skipped_to(40);
         progress.sent_to(70);
         assert_eq!(counted(), [30, 40]);
-        // The second attempt resumes at an earlier offset.
+        // The second attempt of the transfer resumes at an earlier offset.
         progress.skipped_to(50);
         progress.sent_to(60);
         progress.sent_to(100);

@@ -104,7 +104,7 @@ async fn resume_download(
         if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
     for part in parts {
         if skipped > 0 {
-            // The first message of a download carries the part's size.
+            // The first message of a download carries the size of the requested part of the file.
             let mut probe = FailoverDownload::unverified(client, part, 0);
             probe.next_chunk().await?;
             let size = probe.inner.size();

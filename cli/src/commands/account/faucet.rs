@@ -10,7 +10,8 @@ use matrixai_proto::v1::{self, command::Kind};
 use prost::Message as _;
 use serde_json::json;
 
-/// The name of the refusal for exceeding the daily limit.
+/// The name of the refusal that the cluster gives when an account exceeds the faucet's daily limit
+/// of test money.
 const DAILY_LIMIT_REFUSAL: &str = "faucet_daily";
 const DAY_MS: u64 = 86_400_000;
 /// The number of recent transactions that are searched for earlier faucet payments.

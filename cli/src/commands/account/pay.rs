@@ -1,4 +1,4 @@
-//! `account pay`: many payments in one envelope, executed atomically.
+//! `account pay`: many payments in one signed message, executed atomically.
 
 use crate::{commands::CliContext, output};
 use matrixai_client::{
@@ -11,7 +11,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
 use std::path::Path;
 
-/// One payment, parsed from one line of the file.
+/// One payment, parsed from one line of the payments file.
 #[derive(Debug, PartialEq)]
 struct Payment {
     line: usize,

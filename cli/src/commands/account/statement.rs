@@ -18,7 +18,7 @@ use matrixai_protocol::calendar;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The number of transactions requested per RPC.
+/// The number of an account's transactions that are requested per RPC.
 const PAGE: u32 = 1_000;
 
 pub(super) async fn run(context: &CliContext, args: StatementArgs) -> Result<()> {
@@ -206,7 +206,7 @@ fn csv_line(fields: &[String]) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
 }
 
-/// Summarises the transactions in one sentence.
+/// Summarises an account's transactions in one sentence.
 fn summary(movements: &[v1::Movement]) -> String {
     let sum = |flow: Flow| mai(flow.sum(movements));
     let [spent, lost, earned, received, refunded] =

@@ -19,7 +19,7 @@ use tonic::{Status, transport::Channel};
 
 /// The maximum number of entries buffered between the network and the replay.
 const BUFFERED_ENTRIES_MAX: usize = 256;
-/// The timeout for a reply and for each further entry.
+/// The timeout for a coordinator's reply and for each further log entry that it streams.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::SyncSender<Result<ArchiveEntry, AuditError>>;
@@ -60,7 +60,7 @@ pub(super) fn entries(
             // Retry as long as there is progress, because a coordinator that failed earlier may
             // have the next entries intact.
             if next == before {
-                // The replay may have ended.
+                // A failed send is ignored, because the thread that replays the log may have ended.
                 let _ =
                     tokio::task::block_in_place(|| sender.send(Err(AuditError::Source(errors))));
                 return;

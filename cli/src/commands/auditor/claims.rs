@@ -28,14 +28,15 @@ pub(super) struct SavedAcknowledgements {
     /// complete lines.
     partial_line: Vec<u8>,
     lines: u64,
-    /// The acknowledgements that have not been checked yet, by log index.
+    /// The saved acknowledgements that have not been checked against the log yet, by log index.
     pending: BTreeMap<u64, Vec<Acknowledgement>>,
     /// The acknowledgements that were found in the log, by envelope hash.
     confirmed: HashMap<Vec<u8>, Acknowledgement>,
 }
 
 impl SavedAcknowledgements {
-    /// Opens the acknowledgements file. Without a path, the set stays empty.
+    /// Opens the file of acknowledgements that clients have saved. Without a path, there are no
+    /// acknowledgements to check.
     pub(super) fn open(path: Option<PathBuf>) -> Result<Self> {
         let open = |path: PathBuf| match File::open(&path) {
             Ok(file) => Ok((path, BufReader::new(file))),
@@ -44,12 +45,13 @@ impl SavedAcknowledgements {
         Ok(Self { file: path.map(open).transpose()?, ..Self::default() })
     }
 
-    /// Returns the numbers of confirmed and pending acknowledgements.
+    /// Returns how many saved acknowledgements the log has confirmed, and how many are still
+    /// unchecked.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.confirmed.len(), self.pending.values().map(Vec::len).sum())
     }
 
-    /// Checks the pending acknowledgements whose entries have been replayed.
+    /// Checks the pending acknowledgements whose log entries the auditor has replayed.
     pub(super) async fn check(
         &mut self,
         follower: &LogFollower,
@@ -67,7 +69,7 @@ impl SavedAcknowledgements {
             for acknowledgement in self.pending.remove(&index).unwrap_or_default() {
                 let statement = acknowledgement.statement.clone().unwrap_or_default();
                 if !follower.is_coordinator_key(&statement.key) {
-                    // The signer may become a coordinator later in the log.
+                    // The acknowledgement's signer may become a coordinator later in the log.
                     match caught_up {
                         true => output::note(&format!(
                             "an acknowledgement of entry {index} is not signed by a coordinator, \

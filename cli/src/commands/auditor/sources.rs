@@ -35,11 +35,11 @@ struct Source {
     failing: bool,
 }
 
-/// A page of consecutive entries, with whether the coordinator has more or the error that stopped
-/// it.
+/// A batch of consecutive log entries, with either a flag that the coordinator has more or the
+/// error that ended the fetch.
 type Page = (Vec<SignedEntry>, std::result::Result<bool, String>);
 
-/// The result of polling every source once.
+/// The result of polling every coordinator once for new log entries.
 #[derive(Debug, Default)]
 pub(super) struct PollResult {
     /// The number of coordinator keys whose signed entries all passed the checks.
@@ -100,7 +100,8 @@ impl Sources {
             signer(entries).is_some_and(|key| follower.is_coordinator_key(&key))
         };
         let any_known = pages.iter().any(known);
-        // Process known coordinators first, because their entries introduce the others.
+        // Process known coordinators first, because their log entries introduce the other
+        // coordinators.
         let mut replies: Vec<_> = self.0.iter_mut().zip(pages).collect();
         replies.sort_by_key(|(_, page)| !known(page));
         for (source, (entries, more)) in replies {
@@ -134,7 +135,7 @@ impl Sources {
         PollResult { responders: keys.len(), ..round }
     }
 
-    /// Fetches each coordinator's signed statement for one entry.
+    /// Fetches each coordinator's signed statement about one log entry.
     pub(super) async fn statements(&self, index: u64, follower: &LogFollower) -> Vec<Testimony> {
         let pages = join_all(self.answering().map(|channel| page(channel, index, 1))).await;
         let of_it = |signed: &SignedEntry| {

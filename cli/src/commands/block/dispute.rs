@@ -29,7 +29,7 @@ struct Statements {
     block: String,
 }
 
-/// A line of `log.jsonl`.
+/// One exported log entry, which is a line of `log.jsonl`.
 #[derive(Debug, Deserialize)]
 struct ExportedEntry {
     index: u64,

@@ -1,4 +1,4 @@
-//! Reports which block holds a training job's receipt.
+//! Reports which ledger block holds a training job's receipt.
 
 use matrixai_client::{
     Client, Result,

@@ -57,7 +57,7 @@ pub(super) fn text(cores: &[f64]) -> String {
         "Whetstone, MWIPS of each core: {} (a local calibration: it proves and earns \
          nothing).\nIn a full day these cores would compute {:.0} ut.",
         each.join(", "),
-        // 1,000 MWIPS for a day are 200 ut.
+        // A Whetstone speed of 1,000 MWIPS for a day earns 200 ut (units of computing power).
         total / 5.0
     )
 }

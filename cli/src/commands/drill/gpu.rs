@@ -15,14 +15,15 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
 use std::{fs, io, os::unix::fs::DirBuilderExt as _, sync::atomic::AtomicBool, time::Instant};
 
-/// The fixed seed of local test units.
+/// The fixed seed of the benchmark work units that are run locally as tests.
 const SEED: [u8; SEED_BYTES] = [7; SEED_BYTES];
 /// The minimum duration of a peak measurement. A shorter one would mostly measure the kernel
 /// launch.
 const PEAK_S_MIN: f64 = 0.02;
-/// The number of runs of which a report takes the median.
+/// The number of benchmark runs whose median speed is reported.
 const ROUNDS: usize = 3;
-/// The bytes moved per memwalk step: one sector read and one word written.
+/// The bytes moved per step of the `memwalk` memory benchmark: one sector read and one word
+/// written.
 const BYTES_PER_STEP: f64 = 40.0;
 
 /// The work units (size class S) on which a GPU is compared with the reference. A mock GPU gets
@@ -30,15 +31,15 @@ const BYTES_PER_STEP: f64 = 40.0;
 const AGREEMENT: [(Kernel, [u32; 5], [u32; 5]); 5] = [
     (Kernel::Igemm, [1024, 1024, 1024, 16, 0], [130, 260, 70, 3, 0]),
     (Kernel::Fgemm, [1024, 1024, 1024, 8, 0], [130, 131, 19, 3, 0]),
-    // This unit is smaller, because the reference may need a function call for every fused
-    // multiply-add.
+    // This test case is smaller, because the reference implementation may need a function call for
+    // every fused multiply-add.
     (Kernel::Fgemm, [1024, 1024, 1024, 1, 1], [130, 131, 19, 3, 1]),
     (Kernel::Memwalk, [23, 10, 4, 0, 0], [14, 7, 2, 0, 0]),
     (Kernel::Qmlp, [256, 1024, 16, 10, 0], [130, 70, 2, 8, 0]),
 ];
 
-/// The work units for speed measurements, which keep a large GPU busy for at least several
-/// milliseconds.
+/// The benchmark work units for speed measurements, which keep a large GPU busy for at least
+/// several milliseconds.
 const SPEED: [(Kernel, &str, [u32; 5]); 5] = [
     (Kernel::Igemm, "igemm", [4096, 4096, 4096, 32, 0]),
     (Kernel::Qmlp, "qmlp", [8192, 4096, 16, 11, 0]),
@@ -70,7 +71,7 @@ fn mock_gpus() -> Result<Gpus> {
     gpus.map_err(|error| failed(format!("build the mock driver: {error}")))
 }
 
-/// Prints the digest of one unit, computed by all GPUs together.
+/// Prints the result digest of one benchmark work unit, computed by all GPUs together.
 pub(super) fn digest(
     format: Format,
     workload: &Workload,
@@ -100,7 +101,8 @@ pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
     gpus.all().iter().flat_map(both).map(device).collect()
 }
 
-/// Measures whole work units and the GPU's peak, interleaving the two.
+/// Measures the speed of whole benchmark work units and the GPU's peak speed, interleaving the two
+/// measurements.
 fn measure_speeds(
     gpu: &Gpu,
     path: GpuVariant,
@@ -116,7 +118,8 @@ fn measure_speeds(
     for (kernel, name, params) in SPEED.into_iter().filter(|(kernel, ..)| right(*kernel)) {
         let Ok(unit) = unit(kernel, params) else { continue };
         let run = || gpu.run(path, &unit, &SEED, &AtomicBool::new(false)).map(|_| unit.ops());
-        // The first run is a warm-up. A unit that is too large for this GPU is skipped.
+        // The first run is a warm-up. A benchmark work unit that is too large for this GPU is
+        // skipped.
         if run().is_err() {
             continue;
         }

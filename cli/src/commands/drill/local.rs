@@ -14,7 +14,7 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The length of a seed, in bytes.
+/// The length of a benchmark work unit's seed, in bytes.
 pub(super) const SEED_BYTES: usize = 32;
 
 /// Resolves a thread count, where 0 means one per available core.
@@ -37,7 +37,7 @@ pub(super) fn seed(hex: &str) -> Result<[u8; SEED_BYTES]> {
     Ok(seed)
 }
 
-/// Computes one work unit locally and prints its digest.
+/// Computes one benchmark work unit locally and prints its result digest.
 pub(super) fn digest(
     format: Format,
     (kernel, params): (&str, &[u32]),
@@ -87,7 +87,7 @@ pub(super) fn show_digest(
     output::show(format, &value, || digest);
 }
 
-/// Runs the known-answer tests on every code path of this CPU.
+/// Runs the benchmark kernels' known-answer tests on every code path of this CPU.
 pub(super) fn selftest(format: Format) -> Result<()> {
     let chosen = KernelDispatcher::new(threads(0));
     let trials: Vec<Value> = chosen
@@ -205,7 +205,7 @@ fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<V
             dense("fgemm fma=1", fast.float_benchmark(true), [1024, 1024, 1024, 4, 1, 0, 0, 0]),
         ],
         Kernel::Memwalk => vec![memwalk_row(fast, rounds)],
-        // Programs are measured by `drill program` instead.
+        // Benchmarks that are WebAssembly programs are measured by `drill program` instead.
         Kernel::Program => Vec::new(),
     }
 }
@@ -236,7 +236,7 @@ pub(super) fn row(kernel: &str, ops_per_s: f64, peak: f64, unit: f64) -> Value {
     })
 }
 
-/// Runs a work unit without a throttle and returns its operation count.
+/// Runs a benchmark work unit without a throttle and returns its operation count.
 fn run(fast: SimdKernels, unit: &Workload) -> u64 {
     let digest = fast.run(unit, &[7; SEED_BYTES], &mut Unthrottled);
     if std::hint::black_box(digest).is_ok() { unit.ops() } else { 0 }

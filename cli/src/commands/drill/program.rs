@@ -21,7 +21,8 @@ use std::{path::Path, time::Instant};
 /// the variation allowed between rows.
 const TOLERATED_PERCENT: u32 = 10;
 
-/// A program that is valid for drilling, with its measured cost per row.
+/// A WebAssembly program that is valid as a benchmark (drilling) kernel, with its measured cost per
+/// row of a work unit.
 pub(super) struct MeasuredProgram {
     bytes: Vec<u8>,
     hash: Hash,
@@ -31,7 +32,8 @@ pub(super) struct MeasuredProgram {
 }
 
 impl MeasuredProgram {
-    /// Reads a WebAssembly module (binary or text) and measures its rows.
+    /// Reads a WebAssembly module (binary or text) and measures its cost per row of a benchmark
+    /// work unit.
     fn read(file: &Path, threads: usize) -> Result<Self> {
         let action = format!("read {}", file.display());
         let bytes = wat::parse_file(file).map_err(|error| Error::local(&action, error))?;
@@ -59,7 +61,7 @@ impl MeasuredProgram {
     }
 }
 
-/// Prints the cost per row of a program.
+/// Prints a WebAssembly benchmark program's cost per row of a work unit.
 pub(super) fn show(format: Format, file: &Path) -> Result<()> {
     let measured = MeasuredProgram::read(file, 1)?;
     let row = measured.unit(&[1])?;
@@ -101,7 +103,7 @@ pub(super) async fn store(
     Ok((unit.params().to_vec(), hash.to_vec()))
 }
 
-/// Computes one work unit locally and prints its digest.
+/// Computes one work unit of a WebAssembly benchmark program locally and prints its result digest.
 pub(super) fn digest(
     format: Format,
     rows: &[u32],

@@ -8,9 +8,9 @@ use matrixai_proto::v1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::commands) struct Capabilities {
     pub(in crate::commands) containers: bool,
-    /// Whether programs may run directly on the host, outside containers.
+    /// Whether a renter's programs may run directly on the host, outside containers.
     pub(in crate::commands) programs: bool,
-    /// Whether containers have internet access.
+    /// Whether a renter's containers have internet access.
     internet: bool,
 }
 
@@ -26,7 +26,7 @@ impl Capabilities {
         self.containers || self.programs
     }
 
-    /// Returns the names of the capabilities, for tables and JSON.
+    /// Returns the names of the kinds of work that the machine runs, for tables and JSON.
     pub(super) fn names(self) -> Vec<&'static str> {
         let all = [
             (self.containers, "containers"),
@@ -37,7 +37,7 @@ impl Capabilities {
         all.into_iter().filter_map(|(has, name)| has.then_some(name)).collect()
     }
 
-    /// Describes the capabilities in a sentence for the machine's owner.
+    /// Describes the kinds of work that the machine runs, in a sentence for its owner.
     pub(super) fn sentence(self) -> String {
         let containers = if self.internet {
             "containers with internet access"

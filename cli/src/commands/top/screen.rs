@@ -18,7 +18,7 @@ use ratatui::{
 /// The number of rows that Page Up and Page Down scroll.
 const PAGE: u16 = 10;
 
-/// The list that the navigation keys apply to.
+/// The list on the screen that the navigation keys apply to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Focus {
     #[default]

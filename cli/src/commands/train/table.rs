@@ -60,7 +60,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     cluster::follow_job(context, &client, &id, directory.as_deref()).await
 }
 
-/// Implements `job plan FILE` for a table.
+/// Implements `job plan FILE` for a job that trains on a table.
 pub(crate) async fn plan_job(context: &CliContext, job: &TableJob) -> Result<()> {
     // A job that cannot be planned fails here, without waiting for a cluster.
     job.plan(None)?;

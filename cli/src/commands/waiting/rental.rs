@@ -15,15 +15,15 @@ const HOUR_S: u128 = 3_600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RentalPhase {
-    /// A machine has just been rented.
+    /// A machine has just been rented for the job.
     Starting,
     /// All rentals are so close to their end that no new task starts.
     Ending,
     /// The rentals have run for their full time, and no order is waiting.
     UsedUp,
-    /// All rentals were ended early, and no order is waiting.
+    /// All of the job's rentals were ended early, and no order for machines is waiting.
     EndedEarly,
-    /// Nothing is rented, or nothing needs explaining.
+    /// The job rents no machines, or its rentals do not explain why it waits.
     Other,
 }
 

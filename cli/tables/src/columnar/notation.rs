@@ -10,7 +10,8 @@ const SECONDS_PER_DAY: i128 = 86_400;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Notation {
-    /// Signed numbers, strings, and Booleans as `true` and `false`.
+    /// The values are written as they are: signed numbers, strings, and Booleans as `true` and
+    /// `false`.
     Plain,
     /// Booleans as `True` and `False`, as pandas writes them, so that class names keep their
     /// original spelling.
@@ -18,7 +19,7 @@ pub(super) enum Notation {
     Unsigned,
     /// An IEEE 754 half-precision float.
     Half,
-    /// A scaled integer with this many decimal places.
+    /// The values are scaled integers that stand for decimals with this many places.
     Decimal(usize),
     /// A date stored as days since 1970-01-01.
     Date,
@@ -152,7 +153,7 @@ fn half(bits: u16) -> String {
     let exact = value(bits);
     let [low, high] =
         [bits.saturating_sub(1), bits + 1].map(|next| f64::midpoint(value(next), exact));
-    // Ties go to the even neighbour.
+    // A decimal that lies exactly between two half-precision floats rounds to the even one.
     let fits = |short: &f64| {
         (low..=high).contains(short) && (bits.is_multiple_of(2) || ![low, high].contains(short))
     };

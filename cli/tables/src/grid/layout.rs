@@ -69,7 +69,7 @@ impl Layout {
     fn with_label(rows: &[Row], name: &str) -> Result<Option<Self>, LayoutError> {
         let name = fold_case(name);
         if name.is_empty() {
-            // An empty label name does not refer to an unnamed column.
+            // An empty name for the label column does not refer to an unnamed column.
             return Ok(None);
         }
         let positions = |cells: &[String]| -> Vec<usize> {

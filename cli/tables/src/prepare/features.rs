@@ -39,7 +39,7 @@ pub(super) struct FeatureSelection {
     pub(super) numbers: usize,
     pub(super) categories: usize,
     pub(super) dates: usize,
-    /// Notes for the user about suspicious data.
+    /// Notes for the user about suspicious data in the table's columns.
     pub(super) notes: Vec<String>,
 }
 
@@ -139,7 +139,8 @@ struct Column<'a> {
     order: &'a RowOrder,
     index: usize,
     name: &'a str,
-    /// Whether the `keep` setting names this column.
+    /// Whether the user's `keep` setting names this column, so that it is not excluded
+    /// automatically.
     is_kept: bool,
 }
 
@@ -271,7 +272,7 @@ pub(super) fn moments(samples: impl Iterator<Item = f64> + Clone) -> (f64, f64) 
     let count = samples.clone().count().max(1) as f64;
     let mean = samples.clone().sum::<f64>() / count;
     let variance = samples.map(|sample| (sample - mean) * (sample - mean)).sum::<f64>() / count;
-    // If all values are equal, any remaining deviation is rounding error.
+    // If all of the column's values are equal, any remaining standard deviation is rounding error.
     let deviation = variance.sqrt();
     (
         round_for_json(mean),
@@ -320,7 +321,7 @@ fn date_measures(days: &[f64], first: DateOrder, order: &RowOrder) -> Vec<Measur
     measures
 }
 
-/// Returns the number of training rows with each distinct text.
+/// Returns, for each distinct text in a column, the number of training rows that contain it.
 fn training_counts(texts: &Texts, order: &RowOrder) -> Vec<usize> {
     let mut counts = vec![0usize; texts.distinct.len()];
     order

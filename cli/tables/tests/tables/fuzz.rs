@@ -13,7 +13,8 @@ const CASES: u32 = 1_500;
 /// The time limit for an input of a few kilobytes. A quadratic loop would take much longer.
 const LONGEST: Duration = Duration::from_secs(2);
 
-/// Fragments that have a special meaning in a table.
+/// Text fragments that have a special meaning in a table file, which the fuzz tests use in their
+/// inputs.
 const PIECES: [&str; 28] = [
     "\"",
     ",",

@@ -70,7 +70,7 @@ impl Table {
         self.map(|name| format!("\"{name}\""), |_, _, text| cell(text))
     }
 
-    /// Replaces the numeric classes with words.
+    /// Replaces the numeric class labels of a test table with words.
     pub(crate) fn with_text_labels(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |_, column, cell| {
@@ -82,7 +82,7 @@ impl Table {
         })
     }
 
-    /// Removes some values.
+    /// Returns the test table with some of its values missing.
     pub(crate) fn with_gaps(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |row, column, cell| {

@@ -3,7 +3,7 @@
 use crate::host::CheckpointFit;
 use std::sync::Arc;
 
-/// The progress of a job's evaluation.
+/// The progress of evaluating the model that a job trained.
 #[derive(Debug, Clone)]
 pub(crate) enum Evaluation {
     Running,

@@ -22,7 +22,7 @@ use matrixai_protocol::money;
 /// The maximum number of machines, jobs and statement lines on an account's page.
 const ROWS: u32 = 8;
 
-/// Renders `/account`.
+/// Renders `/account`, the page of the visitor's own account.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let Some(account) = &context.account else { return Ok(keys::sign_up_page(context)) };
     let ordered = ask!(
@@ -127,7 +127,7 @@ pub(crate) async fn public_page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Network, title, content))
 }
 
-/// Describes whether a majority of the coordinators has confirmed the balance.
+/// Describes whether a majority of the coordinators has confirmed the account's balance.
 fn confirmation(context: &RequestContext) -> Html {
     let roots = &context.status.roots;
     match roots.first() {

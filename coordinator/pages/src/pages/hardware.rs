@@ -21,7 +21,7 @@ pub(super) fn name(machine: &v1::Machine) -> String {
     gpus(machine).unwrap_or_else(|| cpu(machine))
 }
 
-/// Describes the cores available to buyers.
+/// Describes the machine's CPU cores that are available to buyers.
 fn cores(machine: &v1::Machine) -> String {
     let all = machine.inventory.as_ref().map_or(0, |claimed| claimed.cores);
     let given =

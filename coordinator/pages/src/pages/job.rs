@@ -196,7 +196,7 @@ fn actions(
         (Some(_), _) if open => Html::default(),
         (None, _) if is_unproven(job) => link("Download the unverified model"),
         (Some(_), true) => link("Download all files"),
-        // On a coordinator, each file is linked from its task.
+        // When a coordinator serves the page, each output file is linked from its task instead.
         (Some(_), false) => Html::default(),
         (None, true) => link("Download the model"),
         (None, false) => stack([

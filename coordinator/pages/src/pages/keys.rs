@@ -61,7 +61,7 @@ pub(super) fn sign_up_page(context: &RequestContext) -> Page {
     Page::new(Section::Account, "Open an account", content).without_refresh()
 }
 
-/// Renders the key management options for an account's owner.
+/// Renders the options with which an account's owner manages its signing key.
 pub(super) fn key_management(context: &RequestContext, account: &v1::Account) -> Html {
     let recovery = match account.recovery_key.is_empty() {
         true => {

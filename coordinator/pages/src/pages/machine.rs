@@ -15,7 +15,7 @@ use crate::{
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
-/// The number of trades in the price chart.
+/// The number of past trades that the machine's price chart shows.
 const TRADES: u32 = 60;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
@@ -55,7 +55,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let done = found
         .done_e6
         .map(|done_e6| components::progress("Task progress", done_e6.into(), 1_000_000));
-    // The owner already sees the rewards among the controls above.
+    // The machine's owner already sees its block rewards among the controls above.
     let rewards = if own { None } else { blocks::machine_rewards(context, &machine).await? };
     let sentences: Html = found
         .sentences

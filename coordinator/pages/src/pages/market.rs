@@ -18,7 +18,7 @@ use matrixai_proto::v1::{self, market_client::MarketClient};
 use matrixai_protocol::money;
 
 const PER_PAGE: u32 = 20;
-/// The number of trades in the price chart.
+/// The number of past trades that the market's price chart shows.
 const TRADES: u32 = 60;
 
 const HOW_RENTING_WORKS: &str = "<ol><li>The maximum cost of the rental is reserved from your \
@@ -207,7 +207,7 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
     )
 }
 
-/// Renders the message shown when there are no listings.
+/// Renders the message that the market page shows when it lists no offers.
 fn empty_state(found: &v1::SearchOffersReply, filtered: bool, now_ms: u64) -> Html {
     let reason = match found.rented {
         _ if found.total > 0 => return Html::default(),

@@ -38,7 +38,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let asked = JobFormKind::from_form(
         earlier_job.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query),
     );
-    // Every machine can train, so the list is never empty.
+    // Every machine can run training jobs, so the list of job kinds is never empty.
     let (job_kind, kind, title) =
         supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
     let job_kind = *job_kind;
@@ -91,7 +91,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Jobs, "New job", content).without_refresh())
 }
 
-/// Returns the capabilities that a machine offers the visitor.
+/// Returns the kinds of work that a machine can run for the visitor.
 async fn capabilities(context: &RequestContext, machine: &[u8]) -> Result<Capabilities> {
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
     let machine =

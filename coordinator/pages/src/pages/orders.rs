@@ -14,7 +14,7 @@ use crate::{
 use matrixai_proto::v1::{self, market_client::MarketClient};
 use matrixai_protocol::money;
 
-/// The maximum number of orders, and of rentals, on a page.
+/// The maximum number of waiting orders, and of active rentals, that a web page shows.
 const SHOWN: usize = 20;
 /// How long the account page reports a rental that was ended by someone other than the renter, and
 /// the maximum number of such notices.

@@ -215,7 +215,8 @@ fn benchmark_progress(machine: &v1::Machine) -> Html {
 
 async fn offer_form(context: &RequestContext, machine: &v1::Machine) -> Result<Html> {
     let speed = hardware::fgemm(machine).map_or(0, |speed| speed.ops_per_s);
-    // The request is refused until another machine has confirmed the speed.
+    // The request for a suggested price is refused until another machine has confirmed this
+    // machine's speed.
     let suggested = ask!(
         context.site,
         MarketClient.suggest_price,

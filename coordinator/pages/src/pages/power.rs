@@ -13,10 +13,10 @@ use crate::{
 };
 use matrixai_proto::v1::{self, market_client::MarketClient, power_client::PowerClient};
 
-/// The number of entries in each ranking.
+/// The number of entries in each ranking of machines or accounts by computing power.
 const ROWS: u32 = 25;
 
-/// Renders `/power`.
+/// Renders `/power`, which ranks machines and accounts by contributed computing power.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let machines = ask!(
         context.site,
@@ -31,7 +31,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Network, "Contribution", power(&machines, &accounts)))
 }
 
-/// Renders `/power/ID`, for a machine or an account.
+/// Renders `/power/ID`, which shows the computing power of one machine or account.
 pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     let id = match context.id("machine").await {
         Ok(id) => id,
@@ -46,7 +46,7 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Network, title, contribution(&shown, speed)))
 }
 
-/// Renders the rankings of accounts and machines.
+/// Renders the rankings of accounts and machines by computing power.
 fn power(machines: &v1::ListPowerReply, accounts: &v1::ListPowerReply) -> Html {
     let all = match machines.power_micro_ut {
         0 => components::paragraph(

@@ -19,7 +19,7 @@ use matrixai_protocol::money;
 
 const DEFAULT_DURATION_S: u64 = 3_600;
 
-/// Renders `/rent/MACHINE`.
+/// Renders `/rent/MACHINE`, the page for renting one machine.
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let request = v1::ExplainMachineRequest { machine: context.id("machine").await? };
     let found = ask!(context.site, MarketClient.explain_machine, request)?;

@@ -7,7 +7,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_proto::v1;
 
-/// The maximum length of a region name, in bytes.
+/// The maximum length of the name of a machine's geographic region, in bytes.
 const REGION_BYTES_MAX: usize = 64;
 
 /// The command line to copy, and a message for each invalid option that was left out of it.

@@ -17,7 +17,7 @@ use matrixai_proto::v1::{
 use matrixai_protocol::money;
 use std::collections::BTreeMap;
 
-/// The number of movements fetched per request.
+/// The number of money movements that are fetched per request for an account statement.
 pub(super) const MOVEMENTS: u32 = 1_000;
 const LINES_PER_PAGE: usize = 50;
 
@@ -58,7 +58,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Account, "Statement", content))
 }
 
-/// Fetches an account's latest movements, newest first.
+/// Fetches an account's latest money movements, newest first.
 pub(super) async fn newest(context: &RequestContext, account: &[u8]) -> Result<Vec<v1::Movement>> {
     let request =
         v1::GetStatementRequest { account: account.to_vec(), before: 0, limit: MOVEMENTS };
@@ -81,15 +81,16 @@ pub(super) fn summary(movements: &[v1::Movement]) -> Html {
     )
 }
 
-/// The subject by which movements are grouped into a line.
+/// The subject, such as a rental or a job, by which money movements are grouped into one line of an
+/// account statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Subject<'a> {
     Job(&'a [u8]),
-    /// An order with its agreements.
+    /// The statement line covers an order for machines together with its rental agreements.
     Rental(&'a [u8]),
     Deposit(&'a [u8]),
     Drilling,
-    /// A movement that belongs to no group.
+    /// The statement line covers a single money movement that belongs to no group.
     Single(u64),
 }
 
@@ -133,7 +134,7 @@ pub(super) fn lines<'a>(
     (lines, movements.len())
 }
 
-/// Renders statement lines as a table.
+/// Renders the lines of an account statement as a table.
 pub(super) async fn list(context: &RequestContext, lines: &[StatementEntry<'_>]) -> Result<Html> {
     let mut rows = Html::default();
     for line in lines {
@@ -277,7 +278,7 @@ async fn deposits(context: &RequestContext, machine: &[u8]) -> Result<String> {
     ))
 }
 
-/// Describes the net result of a line's movements.
+/// Describes the net result of the money movements in one line of an account statement.
 fn outcome(movements: &[&v1::Movement]) -> String {
     let sum = |flow: Flow| flow.sum(movements.iter().copied());
     let held: i128 = movements.iter().map(|movement| flow::changes(movement)[1]).sum();

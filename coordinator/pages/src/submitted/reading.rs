@@ -1,4 +1,4 @@
-//! Fetches the bundle of a job for its owner.
+//! Fetches a job's bundle (its private command, environment and list of files) for the job's owner.
 
 use super::Submitted;
 use crate::{output, request_context::RequestContext};

@@ -26,7 +26,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// A request to the apply thread.
+/// A request to the thread that applies committed log entries.
 #[derive(Debug)]
 pub(super) enum ApplyRequest {
     Apply {
@@ -37,7 +37,7 @@ pub(super) enum ApplyRequest {
     Restore(u64),
 }
 
-/// The state owned by the apply thread.
+/// The state owned by the thread that applies committed log entries.
 #[derive(Debug)]
 pub(super) struct ApplyThread {
     pub(super) applier: Applier,

@@ -25,18 +25,18 @@ use std::{
 };
 use tokio::sync::{oneshot, watch};
 
-/// The limits on batches and bytes queued for the archive thread.
+/// The limits on the batches and bytes of log entries that are queued for the archive thread.
 const QUEUE_BATCHES: usize = 256;
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// The interval between checks for entries that the queue dropped.
+/// The interval at which the archive thread checks for log entries that its full queue dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The delay before a failed disk write is retried.
+/// The delay before a failed write to the log archive is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of newest archive files whose hashes are reported at start-up, because they may not
 /// have been attested before the last shutdown.
 const REPORTED_AT_START: u64 = 16;
 
-/// The sending end of the archive thread's queues.
+/// The sending end of the queues of the thread that archives the log.
 #[derive(Debug, Clone)]
 pub(super) struct ArchiveSender {
     batches: SyncSender<Vec<Committed>>,
@@ -45,7 +45,7 @@ pub(super) struct ArchiveSender {
     queued_bytes: Arc<AtomicUsize>,
 }
 
-/// The receiving end of the archive thread's queues.
+/// The receiving end of the queues of the thread that archives the log.
 #[derive(Debug)]
 pub(super) struct ArchiveReceiver {
     batches: Receiver<Vec<Committed>>,
@@ -67,7 +67,8 @@ impl ArchiveSender {
     /// contains them is published.
     pub(super) fn closed(&self, closings: impl Iterator<Item = (u64, u64)>) {
         for closing in closings {
-            // If the thread has exited, it has already reported the reason.
+            // A failed send is ignored, because an archive thread that has exited has already
+            // reported the reason.
             let _ = self.closings.send(closing);
         }
     }
@@ -88,7 +89,7 @@ fn size(entries: &[Committed]) -> usize {
     entries.iter().map(|entry| entry.data.len()).sum()
 }
 
-/// The state owned by the archive thread.
+/// The state owned by the thread that archives the log.
 #[derive(Debug)]
 pub(super) struct ArchiveThread {
     pub(super) archiver: Archiver,

@@ -17,12 +17,12 @@ use tokio::sync::watch;
 /// The capacity of the queue, in batches. The apply thread blocks when the queue is full.
 const QUEUE_BATCHES: usize = 64;
 
-/// A request to the block hashing thread.
+/// A request to the thread that computes the hashes for ledger blocks.
 #[derive(Debug)]
 pub(super) enum BlockHashRequest {
-    /// Applied entries, in log order.
+    /// Applied log entries to hash, in log order.
     Entries(Vec<(Committed, Option<Landmark>)>),
-    /// Restarts hashing because a snapshot replaced the state.
+    /// Restarts the hashing of ledger blocks because a snapshot replaced the state.
     Reset(BlockHasher),
 }
 

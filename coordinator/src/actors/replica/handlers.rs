@@ -63,7 +63,7 @@ impl Handler<TransferLeader> for ReplicaActor {
             ProposeError::Members(reason) => Status::failed_precondition(reason),
             error => Status::unavailable(error.to_string()),
         });
-        // The caller may have stopped waiting.
+        // A failed send is ignored, because the caller may have stopped waiting for the reply.
         let _ = answer.send(begun);
         self.schedule(ctx);
     }

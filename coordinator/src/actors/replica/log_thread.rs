@@ -11,12 +11,12 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// A request to the log thread.
+/// A request to the thread that writes the Raft log.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all requests are writes")]
 pub(super) enum LogRequest {
     Write(Write),
-    /// Retries the writes that failed.
+    /// Retries the log writes that failed.
     Retry,
 }
 

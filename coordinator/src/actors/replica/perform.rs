@@ -15,7 +15,7 @@ use matrixai_proto::v1::{Envelope, SubmitReply};
 use matrixai_state::drilling::InquiryCase;
 use tonic::{Status, metadata::MetadataValue};
 
-/// The interval between scans for sessions whose actor has stopped.
+/// The interval between scans for worker sessions whose actor has stopped.
 const SWEEP_MS: u64 = 1_000;
 /// The interval between refreshes of the member list and replication progress, which status
 /// displays and peer admission use.
@@ -70,7 +70,7 @@ impl ReplicaActor {
         }
     }
 
-    /// Performs an action that the core requested.
+    /// Performs an action that the coordinator's pure decision logic (the core) requested.
     fn perform_action(&mut self, action: DriverAction, ctx: &Context<Self>) {
         match action {
             DriverAction::Reply { caller, reply } => self.reply(caller, reply),
@@ -175,7 +175,7 @@ impl ReplicaActor {
         });
     }
 
-    /// Computes a state root on a blocking thread.
+    /// Computes a state root (the hash of the whole state) on a blocking thread.
     fn compute_root(&self, due: RootDue, ctx: &Context<Self>) {
         let RootDue { epoch, index, view } = due;
         let (runtime, done) = (self.runtime.clone(), self.completions(ctx));
@@ -186,7 +186,7 @@ impl ReplicaActor {
         });
     }
 
-    /// Runs an inquiry (the recomputation of a drilling work unit) in a background task.
+    /// Runs an inquiry (the recomputation of part of a benchmark work unit) in a background task.
     fn inquire(&self, case: InquiryCase, ctx: &Context<Self>) {
         let (referee, done) = (self.referee.clone(), self.completions(ctx));
         self.runtime.spawn(async move {
@@ -238,7 +238,7 @@ impl ReplicaActor {
         self.metrics.set_role(self.replica.raft_status().role.as_str());
     }
 
-    /// Periodically removes sessions whose actor stopped without notifying the replica.
+    /// Periodically removes worker sessions whose actor stopped without notifying the replica.
     pub(super) fn sweep_sessions(&mut self) {
         let now = self.now();
         if now.saturating_sub(self.swept_at) < SWEEP_MS {

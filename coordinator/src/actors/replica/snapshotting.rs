@@ -25,7 +25,7 @@ use tokio::{runtime::Handle, time::timeout};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum response size in bytes, which covers one chunk and its framing.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// The maximum number of chunks queued for the disk.
+/// The maximum number of chunks of a fetched snapshot that are queued for the disk.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
 /// The dependencies of the tasks that write and fetch snapshots.
@@ -39,7 +39,7 @@ pub(super) struct SnapshotTasks {
 }
 
 impl SnapshotTasks {
-    /// Writes a snapshot.
+    /// Writes a snapshot of the state to disk.
     pub(super) fn save(&self, header: SnapshotHeader, view: Arc<State>, done: CompletionSender) {
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics.clone());
         let (history, runtime) = (self.history.clone(), self.runtime.clone());

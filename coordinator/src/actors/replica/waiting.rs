@@ -13,9 +13,9 @@ pub(super) struct PendingReplies<T> {
     waiting: BTreeMap<u64, oneshot::Sender<Result<T, Status>>>,
 }
 
-/// The callers that are waiting for the outcome of an envelope.
+/// The callers that are waiting for the outcome of a submitted envelope of commands.
 pub(super) type Callers = PendingReplies<SubmitReply>;
-/// The callers that are waiting for a view of the state.
+/// The callers that are waiting for a read-only view of the state.
 pub(super) type Readers = PendingReplies<Arc<State>>;
 
 impl<T> Default for PendingReplies<T> {

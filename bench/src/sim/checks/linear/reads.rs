@@ -15,7 +15,7 @@ const OPEN_MAX: usize = 100_000;
 /// A search state: the reads explained so far and the changes that precede the last of them.
 #[derive(Clone)]
 struct Prefix {
-    /// A bit set of the operations that this state includes.
+    /// A bit set of the operations that this prefix of the history includes.
     done: Vec<u64>,
     balance: i128,
     reads: usize,

@@ -4,7 +4,7 @@
 //! bit, it must be divisible by the lowest bit that remains. Simulated transfers have nearly unique
 //! low bits (`people.rs`), so a balance reveals which of them it includes.
 
-/// The error returned when the search exhausts its step budget.
+/// The error returned when the subset-sum search exhausts its step budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OutOfSteps;
 
@@ -33,7 +33,7 @@ pub(super) fn subsets(
 
 struct Subsets<'a> {
     changes: &'a [i128],
-    /// The positions of the changes, ordered by their lowest set bit.
+    /// The positions of the balance changes, ordered by the lowest set bit of their amounts.
     order: Vec<usize>,
     /// The minimum and maximum sum of the changes from each position of the order onwards.
     bounds: Vec<(i128, i128)>,

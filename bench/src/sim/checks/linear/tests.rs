@@ -5,7 +5,7 @@ use super::{Op, OpEffect, SearchResult, decide, reads, search};
 use crate::sim::rng::Rng;
 use stateright::semantics::{ConsistencyTester as _, LinearizabilityTester, SequentialSpec};
 
-/// The number of small random histories to test.
+/// The number of small random operation histories on which the linearizability search is tested.
 const HISTORIES: u64 = 1_500;
 const STEPS: u64 = 100_000;
 

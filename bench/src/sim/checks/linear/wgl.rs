@@ -86,26 +86,26 @@ impl Links {
 }
 
 struct Search<'a> {
-    /// The operations, in invocation order.
+    /// The operations to linearize, in invocation order.
     ops: &'a [Op],
     /// The answered operations in response order. `reads` is the subset of reads.
     answered: Vec<usize>,
     reads: Vec<usize>,
     links: Links,
-    /// A bit set of the operations ordered so far.
+    /// A bit set of the operations that the search has placed in its sequential order so far.
     done: Vec<u64>,
     seen: HashSet<Vec<u64>>,
     balance: u128,
-    /// The remaining step budget for reachability checks.
+    /// The remaining step budget for checking whether an observed balance is still reachable.
     reach_steps: Cell<u64>,
     /// A read and a bit set of changes that together produce the balance it saw.
     witness: RefCell<Option<(usize, Vec<u64>)>>,
     order: Vec<usize>,
-    /// The number of responses that are not explained yet.
+    /// The number of responses that the sequential order built so far does not explain yet.
     left: usize,
 }
 
-/// The operations that may follow the current partial order.
+/// The operations that may come next in the sequential order that the search is building.
 #[derive(Default)]
 struct Choice {
     candidates: std::vec::IntoIter<usize>,

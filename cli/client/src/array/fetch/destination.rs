@@ -24,7 +24,7 @@ const OCCUPIED: &str = "an entry of another type already has this path";
 const LEADS_OUT: &str = "it is a link that leads out of the folder, or through another link";
 const SENSITIVE: &str = "it is, or links to, something hidden, a key or a part of an environment";
 
-/// The reason why a path is not written.
+/// The reason why a task's output file is not written to its local path.
 pub(super) type Refusal = &'static str;
 
 #[derive(Debug)]

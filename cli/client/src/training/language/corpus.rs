@@ -22,15 +22,15 @@ const HEADER_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(super) enum CorpusContent {
     Records(Vec<TextRecord>),
-    /// The contents of the `--tokens` file.
+    /// The training data as token ids, read from the `--tokens` file.
     Ids(String),
 }
 
 #[derive(Debug)]
 pub(super) struct Corpus {
-    /// A description of the data for display.
+    /// A description of the training data for display.
     pub(super) title: String,
-    /// The SHA-256 of the file as stored on disk, before decompression.
+    /// The SHA-256 of the training data file as stored on disk, before decompression.
     pub(super) hash: Hash,
     pub(super) content: CorpusContent,
     pub(super) report: DataReport,

@@ -23,7 +23,8 @@ const TRIALS: u32 = 64;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Estimate {
     pub(super) seconds: f64,
-    /// The sum of each machine's hourly price in minor units times its paid seconds.
+    /// The sum over all machines of the hourly price, in minor units of money, times the seconds
+    /// for which the machine is paid.
     pub(super) price_seconds: u128,
 }
 
@@ -77,7 +78,8 @@ impl Estimate {
                 let mut pool: Vec<usize> = (0..machines.len())
                     .filter(|index| machines[*index].owner != prover.owner)
                     .collect();
-                // Members act as verifiers only if no other machine is eligible.
+                // The machines that train also verify the training only if no other machine is
+                // eligible.
                 if pool.first().is_some_and(|first| *first < selection.non_members.len()) {
                     pool.retain(|index| *index < selection.non_members.len());
                 }

@@ -104,7 +104,7 @@ impl RentalPlan {
         let max_hourly_price = selection.price_limit.saturating_mul(selection.machines.into());
         let mut duration_s =
             options.duration_s.unwrap_or(worst_s.saturating_mul(DURATION_FACTOR).max(RENTAL_S_MIN));
-        // The extra minor units cover the rounding up of each machine's rent and of the fee.
+        // The small extra amount covers the rounding up of each machine's rent and of the fee.
         let hold = |seconds: u64| {
             with_fee(max_hourly_price, seconds) + 2 * u128::from(selection.machines) + 1
         };
@@ -141,7 +141,7 @@ impl RentalPlan {
         Ok(Self { spec, order, selection, expected_s, expected_cost, reserved })
     }
 
-    /// Returns the summary that the user sees before funds are reserved.
+    /// Returns the summary of the rental that the user sees before funds are reserved.
     pub(super) fn summary_lines(&self, public: bool) -> Vec<String> {
         let Self { spec, selection, .. } = self;
         let (time, rent) = (

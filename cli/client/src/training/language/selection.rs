@@ -8,15 +8,17 @@ const DEFAULT_MACHINES_MAX: usize = 3;
 /// A larger selection is preferred if it reaches this fraction of the fastest selection's speed.
 const SPEED_FRACTION_MIN: f64 = 0.85;
 
-/// An offered machine that could take part.
+/// An offered machine that could take part in the training job.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Candidate {
     pub(super) owner: Vec<u8>,
-    /// The price in minor units per hour.
+    /// The machine's price per hour, in minor units of money.
     pub(super) price: u128,
-    /// The measured `fgemm` speed in operations per second.
+    /// The machine's measured speed on the `fgemm` matrix product benchmark, in operations per
+    /// second.
     pub(super) speed: u64,
-    /// The ratio of expected training speed to `fgemm` speed.
+    /// The ratio of the machine's expected training speed to its speed on the `fgemm` matrix
+    /// product benchmark.
     pub(super) gain: f64,
     /// Whether the round-trip time is so short that the machine must share a network with the
     /// coordinators.
@@ -29,7 +31,7 @@ pub(super) struct MachineSelection {
     pub(super) members: Vec<Candidate>,
     /// The other machines within the price limit. Verifiers are elected from these first.
     pub(super) non_members: Vec<Candidate>,
-    /// The speed of the slowest member.
+    /// The speed of the slowest machine that is selected to train.
     pub(super) slowest: u64,
     /// The sum of the members' prices, in minor units per hour. `price_limit` is the lowest limit
     /// that admits all members and a verifier.

@@ -21,7 +21,7 @@ const INDEX: &str = "model.safetensors.index.json";
 
 #[derive(Debug)]
 pub(super) enum ModelSource {
-    /// A local directory, by its canonical path.
+    /// The model is in a local directory, given by its canonical path.
     Directory(PathBuf),
     /// A model on the Hub, and the observer of its downloads.
     Hub(HubRevision, Arc<dyn Observer>),

@@ -21,8 +21,8 @@ use matrixai_proto::{
 use matrixai_protocol::language::LanguageSpec;
 use std::sync::LazyLock;
 
-/// The number of offers from which machines are selected, taken in order of price per unit of
-/// speed.
+/// The number of market offers from which training machines are selected, taken in order of price
+/// per unit of speed.
 const OFFERS_CONSIDERED: u32 = 100;
 /// The number of rounds whose checkpoints and deltas must fit on a member's disk. A long training
 /// job has about this many rounds.

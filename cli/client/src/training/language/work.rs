@@ -22,7 +22,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// `WIDTH_OPS` is the additional cost per unit of hidden size.
 const LAYER_OPS: f64 = 150_000.0;
 const WIDTH_OPS: f64 = 1_500.0;
-/// The cost of the softmax per logit.
+/// The estimated cost of the softmax, in operations per logit.
 const LOGIT_OPS: f64 = 100.0;
 /// The cost per step of updating and repacking a trainable parameter. `FROZEN_OPS` is the cost of
 /// reading a frozen parameter from memory.
@@ -33,14 +33,15 @@ const FROZEN_OPS: f64 = 50.0;
 const HASH_OPS: f64 = 700.0;
 /// The cost of reading, checking, converting and packing a parameter when a model is loaded.
 const LOAD_OPS: f64 = 2_000.0;
-/// The forward pass's share of the total cost of an example.
+/// The forward pass's share of the total computation for one training example.
 const FORWARD_SHARE: f64 = 0.4;
 
 /// The default ratio of training speed to measured `fgemm` speed. Training uses fused multiply-add,
 /// whereas `fgemm` is measured without it. That makes no difference on a CPU with separate adders
 /// and halves the speed on others, so this value is the geometric mean of the two cases.
 pub(super) const DEFAULT_GAIN: f64 = 1.4;
-/// A measured ratio outside these bounds is discarded as noise.
+/// A measured ratio of training speed to benchmark speed that lies outside these bounds is
+/// discarded as noise.
 const GAIN_BOUNDS: (f64, f64) = (0.7, 3.5);
 /// The dimensions of the benchmark model and batch, and of the `fgemm` work unit that they are
 /// compared with. Each takes about 10⁹ operations.

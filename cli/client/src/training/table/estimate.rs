@@ -10,21 +10,23 @@ use matrixai_protocol::{money::estimated_cost, spec::TrainingSpec, split::larges
 const SEGMENT_OVERHEAD_MS: u128 = 100;
 /// Time of a round that is not billed: combining the deltas and agreeing on the result.
 const ROUND_OVERHEAD_MS: u128 = 200;
-/// Time for matching, for the two beacons and for the verdict.
+/// The time that a training job needs for matching its order, for two randomness beacon values and
+/// for the verdict on its proof.
 const START_AND_END_MS: u128 = 2_000;
 
 /// The speed and price of a machine, which are all that the estimate needs.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rate {
     pub(super) ops_per_s: u64,
-    /// The price per hour, in minor units.
+    /// The machine's price per hour, in minor units of money.
     pub(super) price_per_hour: u128,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Estimate {
     pub(super) seconds: u64,
-    /// The cost in minor units, including the fee, rounded up to two significant digits.
+    /// The training job's estimated cost in minor units of money, including the fee, rounded up to
+    /// two significant digits.
     pub(super) cost: u128,
 }
 
@@ -38,7 +40,8 @@ impl Estimate {
         for (machine, share) in
             machines.iter().zip(largest_remainder(spec.virtual_workers, &speeds))
         {
-            // An MLP trains at about the measured `fgemm` speed.
+            // An MLP trains at about the speed that was measured with the `fgemm` matrix product
+            // benchmark.
             let segment_ms = u128::from(spec.task_ops()) * 1_000
                 / u128::from(machine.ops_per_s.max(1))
                 + SEGMENT_OVERHEAD_MS;

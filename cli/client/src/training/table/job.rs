@@ -149,9 +149,9 @@ impl TableJob {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Origin {
     JobFile,
-    /// `train --label`, which has an option for every setting.
+    /// The job comes from `train --label`, which has an option for every setting.
     Train,
-    /// `up --csv`, which has an option only for the label.
+    /// The job comes from `up --csv`, which has an option only for the label.
     Up,
 }
 

@@ -39,7 +39,7 @@ pub(super) struct DataSection {
     /// the label last. A plain file needs `features`, `classes` and `scale`; without all three, the
     /// file is read as a general table, using `label` and the keys after it.
     pub(super) features: Option<u32>,
-    /// The number of classes of a plain file.
+    /// The number of classes in the labels of a plain data file.
     pub(super) classes: Option<u32>,
     /// The number by which the features of a plain file are divided.
     pub(super) scale: Option<u32>,
@@ -106,7 +106,8 @@ pub(super) struct TrainingSection {
     /// The learning rate of the outer Nesterov step, which applies the mean weight change of a
     /// round (DiLoCo). The default is 1.
     pub(super) outer_rate: Option<f64>,
-    /// The momentum of the outer step. The default is 0.
+    /// The momentum of the outer optimiser step, which combines the machines' updates after each
+    /// round. The default is 0.
     pub(super) outer_momentum: Option<f64>,
     /// The target accuracy on the validation set, from 0 (the default) to 1.
     pub(super) target: Option<f64>,

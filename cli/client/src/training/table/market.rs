@@ -17,7 +17,7 @@ use matrixai_protocol::spec::TrainingSpec;
 use std::{collections::BTreeSet, time::Duration};
 
 pub(super) const OWNERS_MIN: u32 = 2;
-/// The number of offers examined, cheapest first.
+/// The number of market offers that are examined for the prediction, cheapest first.
 const OFFERS_MAX: u32 = 100;
 /// How long to wait for a coordinator. The wait is short, because a table can also be planned
 /// without a cluster.
@@ -32,23 +32,23 @@ const PARAMETER_BYTES: u64 = 16;
 /// The market as one buyer sees it now.
 #[derive(Debug)]
 pub struct MarketSnapshot {
-    /// Offers that fit the order's query.
+    /// The offers whose machines satisfy the order's query.
     fitting: Offers,
     /// Offers regardless of the query, since a machine that only replays need not fit it.
     all: Offers,
     /// The owner and memory in bytes of each machine of other accounts that is in good standing;
     /// `None` if there are more machines than a coordinator lists.
     enrolled: Option<Vec<(Vec<u8>, u64)>>,
-    /// Minor units that the buyer can reserve.
+    /// The amount that the buyer can reserve for the job, in minor units of money.
     spendable: u128,
     pub(super) fee_bp: u32,
 }
 
-/// Offers of other accounts whose machines are measured, the cheapest first.
+/// Other accounts' offers of machines whose speed has been measured, cheapest first.
 #[derive(Debug, Clone)]
 struct Offers {
     candidates: Vec<Candidate>,
-    /// Whether these are all, rather than the first page.
+    /// Whether the list holds all such offers, rather than only the first page of results.
     is_complete: bool,
 }
 
@@ -230,7 +230,7 @@ impl Offers {
         };
         let mut candidates: Vec<Candidate> =
             reply.listings.into_iter().filter_map(usable).collect();
-        // Sort as the ledger does when it matches offers.
+        // Sort the offers in the order that the ledger uses when it matches them.
         candidates
             .sort_by_key(|candidate| (candidate.rate.price_per_hour, candidate.offer.made_ms));
         Ok(Self { candidates, is_complete: reply.total <= OFFERS_MAX })

@@ -44,7 +44,7 @@ pub struct PlannedMachine {
     pub id: Vec<u8>,
     /// The account that owns the machine.
     pub owner: Vec<u8>,
-    /// The price per hour, in minor units.
+    /// The machine's price per hour, in minor units of money.
     pub price_per_hour: u128,
     /// The measured `fgemm` speed, in operations per second.
     pub ops_per_s: u64,

@@ -23,10 +23,10 @@ pub(super) struct Summary {
 /// is available.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrainingEstimate {
-    /// One line of description per machine.
+    /// One line of description for each machine that is expected to train.
     pub(super) machines: Vec<String>,
     pub(super) expected_s: u64,
-    /// The expected cost, in minor units.
+    /// The expected cost of training, in minor units of money.
     pub(super) expected_cost: Option<u128>,
 }
 

@@ -62,7 +62,7 @@ fn reader() -> InputReader {
     InputReader::new("")
 }
 
-/// Writes a table of 60 rows in which `size` determines `kind`.
+/// Writes a test table of 60 rows in which the `size` column determines the `kind` column.
 fn table(directory: &Path) -> std::path::PathBuf {
     let row = |at: usize| {
         let size = at * 7 % 10;

@@ -59,7 +59,8 @@ pub(super) async fn content(
         Some(Err(problem)) if problem.status != StatusCode::FORBIDDEN => {
             (card("output", "Output", &paragraph(&problem.message)), false)
         }
-        // The browser has not signed its read claim yet.
+        // The browser has not yet signed its read claim, which proves the right to read a private
+        // job.
         Some(Err(_)) => (
             card(
                 "output",

@@ -11,7 +11,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// Renders the charts of a language model or a tabular model.
+/// Renders the learning curves of a language model or a tabular model.
 pub(super) fn cards(job: &v1::Job, evaluation: Option<&Evaluation>) -> Html {
     let spec = job.spec.clone().unwrap_or_default();
     match evaluation {
