@@ -55,7 +55,8 @@ const UPLOADS_MAX: usize = 64;
 /// The maximum number of concurrent client downloads.
 const DOWNLOADS_MAX: usize = 512;
 
-/// The maximum time that a download waits for a free slot.
+/// The maximum time that an artifact download waits when the limit on concurrent downloads has been
+/// reached.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the file in the store's directory that records each account's usage.
@@ -65,7 +66,7 @@ const AUDIENCES_FILE: &str = "audiences";
 /// The name of the subdirectory for transient artifacts, which are only in transit between
 /// machines. It may use half of the store's limit in addition.
 const TRANSIENT_DIR: &str = "passing";
-/// The maximum number of concurrent fetches from peers.
+/// The maximum number of artifacts that are fetched from other coordinators at the same time.
 const FETCHES_MAX: usize = 32;
 
 /// The idle timeout of a transfer. An upload that times out keeps the data received so far.
@@ -91,7 +92,8 @@ pub(crate) struct UploadSource {
 #[derive(Debug, Clone)]
 pub(crate) struct ArtifactStore {
     disk: Arc<DiskStore>,
-    /// The store for transient artifacts. See `artifacts/transient.rs`.
+    /// The store for artifacts that are only in transit between machines. See
+    /// `artifacts/transient.rs`.
     transient: Arc<DiskStore>,
     quota: Arc<Quota>,
     audiences: Arc<Audiences>,

@@ -47,11 +47,11 @@ use matrixai_state::{Applied, Effect, GenesisError, State};
 pub struct AuditCounts {
     /// The number of log entries replayed.
     pub entries: u64,
-    /// The number of envelopes, each with a verified signature.
+    /// The number of envelopes (signed batches of commands) whose signature the audit verified.
     pub envelopes: u64,
-    /// The number of commands in those envelopes.
+    /// The number of commands in the envelopes that the audit checked.
     pub commands: u64,
-    /// The number of ledger movements.
+    /// The number of ledger movements (changes to an account's money) that the audit checked.
     pub movements: u64,
     /// The number of epochs that closed.
     pub epochs: u64,
@@ -92,9 +92,9 @@ pub struct Auditor {
 /// The result of a successful audit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditVerdict {
-    /// The numbers of items checked.
+    /// The numbers of log entries, commands and other items that the audit checked.
     pub counts: AuditCounts,
-    /// The index of the last entry.
+    /// The index of the last log entry that the audit replayed.
     pub index: u64,
     /// The state root after the last entry.
     pub root: Hash,
@@ -192,7 +192,8 @@ impl Auditor {
         self.state.state()
     }
 
-    /// Returns the numbers of items checked so far.
+    /// Returns the numbers of log entries, commands and other items that the audit has checked so
+    /// far.
     pub fn counts(&self) -> AuditCounts {
         self.counts
     }

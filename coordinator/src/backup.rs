@@ -35,13 +35,13 @@ pub struct SnapshotSummary {
     pub cluster_id: Hash,
     /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// The term of that entry.
+    /// The Raft term of the last log entry that the snapshot includes.
     pub term: u64,
     /// The node ids of the voting members.
     pub voters: Vec<u64>,
     /// The ledger time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The root of the state.
+    /// The hash of the whole state in the snapshot (the state root).
     pub root: Hash,
     /// The number of accounts.
     pub accounts: usize,

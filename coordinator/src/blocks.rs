@@ -34,7 +34,7 @@ pub struct BlockLoader(Loader);
 #[derive(Debug)]
 pub struct BlockChecker {
     state: State,
-    /// The log index and the root of the starting state.
+    /// The log index and the state hash from which the replay of the block starts.
     start: (u64, Hash),
     hasher: BlockHasher,
     signatures: SignatureChecker,

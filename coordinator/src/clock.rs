@@ -71,11 +71,11 @@ fn slept_ms() -> u64 {
     u64::try_from(all - awake).unwrap_or(0)
 }
 
-/// The clock that timestamps log entries.
+/// The source of ledger time, which timestamps log entries.
 #[derive(Debug)]
 pub struct LedgerClock {
     me: u64,
-    /// The ids of the coordinators whose clocks count, in ascending order.
+    /// The ids of the voting coordinators, whose clocks determine ledger time, in ascending order.
     voters: Vec<u64>,
     /// Each coordinator's clock as an offset from the local monotonic clock, with the time of the
     /// reading.
@@ -105,7 +105,7 @@ impl LedgerClock {
         Self { me, voters, readings: BTreeMap::new(), applied_ms: 0, anchor: None }
     }
 
-    /// Replaces the set of voters whose clocks count.
+    /// Replaces the set of voting coordinators whose clocks determine ledger time.
     pub fn set_voters(&mut self, voters: impl Iterator<Item = u64>) {
         self.voters.clear();
         self.voters.extend(voters);
@@ -260,7 +260,7 @@ mod tests {
         let night = 8 * 3_600_000;
         let mut clock = agreed(1_000_000);
         clock.tick(1_000_100, 100);
-        // After waking, the node has only its own clock reading.
+        // After waking from suspension, the coordinator has only its own clock reading.
         clock.tick(1_000_200 + night, 200 + night);
         assert_eq!(clock.stamp(), Some(1_000_200 + night));
         clock.record_reading(2, 1_000_300 + night, 300 + night);
@@ -311,7 +311,8 @@ mod tests {
 
     #[test]
     fn a_learner_does_not_believe_its_own_clock() {
-        // The learner knows only a membership with a single voter.
+        // The non-voting coordinator (learner) knows only of a cluster membership with a single
+        // voter.
         let mut clock = LedgerClock::new(4, vec![1]);
         clock.tick(1_000_000 + DAY, 0);
         assert_eq!(clock.stamp(), None);

@@ -16,7 +16,7 @@ use std::{
 
 /// The default settings file, which documents every setting.
 pub const DEFAULTS: &str = include_str!("default.toml");
-/// The maximum number of addresses in `join` or `introduce`.
+/// The maximum number of coordinator addresses in the `join` or `introduce` setting.
 const JOIN_MAX: usize = 64;
 
 /// The complete configuration of a coordinator.
@@ -139,9 +139,10 @@ pub struct ArchiveConfig {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnknownKeyLimits {
-    /// The sustained rate in envelopes per second; 0 disables the limit.
+    /// The sustained rate at which keys without an account may submit envelopes, per second; 0
+    /// disables the limit.
     pub per_s: u32,
-    /// The maximum burst, in envelopes.
+    /// The maximum number of envelopes that keys without an account may submit in a burst.
     pub burst: u32,
 }
 

@@ -81,7 +81,7 @@ const REVIEW_INTERVAL_MS: u64 = 200;
 const STALL_MS: u64 = 500;
 /// The interval at which this release's rules version is announced until the state records it.
 const ANNOUNCE_INTERVAL_MS: u64 = 2_000;
-/// The maximum number of sessions listed in one status message.
+/// The maximum number of worker sessions listed in one status message to the other coordinators.
 const STATUS_SESSIONS_MAX: usize = 100_000;
 
 /// The pure decision logic of one coordinator.
@@ -110,18 +110,19 @@ pub struct Core {
     inquiries: Inquiries,
     membership: Membership,
     upgrade: Upgrade,
-    /// The peer links that were most recently requested.
+    /// The most recently requested list of other coordinators to keep connections to.
     links: Vec<PeerAddress>,
     /// The times of the last status broadcast, the last clock warning and the last review.
     status_sent_at: Option<u64>,
     warned_at: Option<u64>,
     reviewed_at: Option<u64>,
-    /// The time at which this release's rules version was last announced.
+    /// The time at which this coordinator last announced the version of the state machine's rules
+    /// that it supports.
     announced_at: Option<u64>,
 }
 
 impl Core {
-    /// Creates a core that knows only the replicated state.
+    /// Creates the coordinator's decision logic, which initially knows only the replicated state.
     pub fn new(config: CoreConfig, state: Arc<State>) -> Self {
         let CoreConfig {
             me,

@@ -36,7 +36,8 @@ const NODE_KEY: &str = "node.key";
 const BOOTSTRAP_KEY: &str = "founding.key";
 /// The name of the marker file that records that a Raft log exists.
 const LOG_BEGUN: &str = "log-begun";
-/// The name of the file that holds the era.
+/// The name of the file that holds the era, which identifies the cluster's history since it was
+/// last restored from a snapshot.
 const ERA: &str = "era";
 /// The name of the directory that a freshly formatted file system contains.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -64,7 +65,7 @@ pub enum DataDirError {
     /// The directory's contents are invalid or belong to another program or cluster.
     #[error("{path}: {what}")]
     Foreign {
-        /// The offending file.
+        /// The file in the data directory that has the problem.
         path: PathBuf,
         /// A description of the problem.
         what: String,
@@ -255,7 +256,7 @@ impl DataDir {
         Ok(BootstrapKey { key: founder.public_key(), path, servers })
     }
 
-    /// Deletes the bootstrap key.
+    /// Deletes the key that authorises bootstrapping a cluster on this coordinator.
     pub(crate) fn remove_bootstrap_key(&self) -> Result<(), DataDirError> {
         let path = self.root.join(BOOTSTRAP_KEY);
         match fs::remove_file(&path) {

@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The capacity of the buffer. A request for older events fails.
+/// The number of events that the in-memory ring buffer holds. A request for older events fails.
 pub(crate) const EVENTS_MAX: usize = 10_000;
 
 /// An event with its position in the log.
@@ -21,7 +21,7 @@ pub(crate) struct LoggedEvent {
     pub(crate) index: u64,
     /// The ledger time of that entry, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
-    /// The event itself.
+    /// The event that the log entry caused.
     pub(crate) event: Event,
 }
 
@@ -55,7 +55,7 @@ struct Ring {
 }
 
 impl EventRing {
-    /// Creates an empty buffer.
+    /// Creates an empty ring buffer of events.
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self { ring: Mutex::default(), pushed: watch::Sender::new(0) })
     }

@@ -57,7 +57,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a statement query waits for the index to catch up with its view.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum number of movements in one response.
+/// The maximum number of ledger movements in one page of an account statement.
 pub(crate) const STATEMENT_MAX: usize = 1_000;
 
 /// This coordinator's account statement index. Dropping it stops the writer thread.
@@ -74,7 +74,8 @@ struct Running {
     index_files: Arc<SharedIndex>,
     queue: SyncSender<WriterMessage>,
     limiter: Arc<QueueLimiter>,
-    /// The newest log index whose movements have been written.
+    /// The newest log index whose ledger movements have been written to the account statement
+    /// index.
     written: watch::Receiver<u64>,
     /// The index of the newest dropped entry, and the total number of movements up to it.
     dropped: Mutex<Option<(u64, u64)>>,

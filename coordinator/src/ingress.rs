@@ -55,16 +55,17 @@ const HOLDING_KEY_BYTES_MAX: usize = 256;
 const NEW_KEY_COMMANDS_MAX: usize = 4;
 const NEW_KEY_BYTES_MAX: usize = 1 << 10;
 
-/// Whether a state view knows the signer of an envelope.
+/// Whether the key that signed an envelope is known in a read-only copy (view) of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SignerStatus {
     /// The signer is, or once was, an account, a machine or a node.
     Known,
-    /// The view does not know the signing key.
+    /// The signing key is not known in this copy of the state.
     Unknown,
 }
 
-/// The reason that an envelope is answered without being proposed.
+/// The reason that the coordinator answers a signed envelope itself instead of proposing it to the
+/// Raft log.
 #[derive(Debug)]
 pub(crate) enum Rejection {
     /// The state machine would refuse the envelope, so it is refused without taking space in the
@@ -210,7 +211,8 @@ fn decode_batch(envelope: &Envelope) -> Result<Batch, Rejection> {
     decode_strict(&envelope.payload).map_err(|error| malformed(&error))
 }
 
-/// Verifies a worker's session claim and returns its payload.
+/// Verifies the signed claim with which a worker opens its session, and returns the claim's
+/// payload.
 pub(crate) fn session_claim(claim: &Envelope, state: &State) -> Result<SessionClaim, Status> {
     let payload: SessionClaim = verify_claim(claim, SESSION, state)?;
     let too_long = payload.holding.iter().any(|key| key.len() > HOLDING_KEY_BYTES_MAX);
@@ -373,7 +375,8 @@ pub(crate) fn check_possession(
     let accounts = match account {
         Some(account) => [Some(account), None],
         None => match owner_of(&signer) {
-            // The state machine refuses these signers with a specific refusal.
+            // Machine and coordinator keys pass this check, because the state machine gives them a
+            // more specific refusal.
             Owner::Machine(_) | Owner::Node(_) => return Ok(()),
             Owner::Account(account) | Owner::Retired(account) => {
                 [Some(first), Some(AccountId(account))]

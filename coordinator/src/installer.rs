@@ -5,7 +5,7 @@ use ring::digest::{Context, Digest, SHA256};
 use std::io;
 use tokio::{fs::File, io::AsyncReadExt as _, sync::OnceCell};
 
-/// The size of each read, in bytes.
+/// The number of bytes of the executable that are read at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Opens the running executable, even if an upgrade has since replaced the file.

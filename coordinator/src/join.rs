@@ -48,7 +48,7 @@ pub(crate) struct JoinRecord {
 }
 
 impl JoinPeer {
-    /// Converts a node's state row.
+    /// Converts a coordinator's row in the replicated state to an entry of the join record.
     pub(crate) fn of(row: &NodeRow) -> Self {
         Self {
             id: row.id.0,
@@ -87,7 +87,8 @@ impl JoinRecord {
 pub(crate) struct JoinInfo {
     /// The genesis of the cluster.
     pub(crate) genesis: Vec<u8>,
-    /// The cluster's era; see [`crate::identity::DataDir::era`].
+    /// The cluster's era, which identifies its history since it was last restored from a snapshot;
+    /// see [`crate::identity::DataDir::era`].
     pub(crate) era: Vec<u8>,
     /// This coordinator's node id and peers.
     pub(crate) join_record: JoinRecord,

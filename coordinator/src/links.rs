@@ -20,7 +20,8 @@ use std::{
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// The lifetime of a peer claim, in milliseconds.
+/// The lifetime of the signed claim that authenticates this coordinator to another, in
+/// milliseconds.
 const CLAIM_TTL_MS: u64 = 600_000;
 /// The TCP connection timeout. Coordinators are expected to be close to each other.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -38,7 +38,7 @@ struct OutputRequests {
 pub(crate) struct TaskProgress {
     /// The key of the assignment.
     pub(crate) key: String,
-    /// The completed fraction, in millionths.
+    /// The fraction of the assignment that the worker has completed, in millionths.
     pub(crate) done_e6: u32,
 }
 
@@ -144,7 +144,8 @@ impl LiveState {
         if requests.open.get(&number).is_some_and(|(asked, _)| *asked == machine)
             && let Some((_, sender)) = requests.open.remove(&number)
         {
-            // The caller may have stopped waiting.
+            // A send error is ignored because the caller may have stopped waiting for the task's
+            // output.
             sender.send(task).ok();
         }
     }

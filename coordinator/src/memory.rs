@@ -10,7 +10,8 @@ use std::{hint::black_box, io, os::unix::process::CommandExt as _, process::Comm
 const NO_PURGE: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "-1");
 /// The size of each allocation when memory is reserved, in bytes.
 const BLOCK: usize = 1 << 20;
-/// The stride, in bytes, that touches every page of an allocation.
+/// The size of a virtual memory page in bytes, used as the stride that touches every page of an
+/// allocation.
 const PAGE: usize = 4 << 10;
 
 /// Re-executes this process with allocator purging disabled, unless the variable is already set. If

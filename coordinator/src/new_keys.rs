@@ -33,7 +33,8 @@ impl NewKeyLimiter {
         Self { bucket: Mutex::new(TokenBucket::new(limits)), begun: Instant::now(), permits }
     }
 
-    /// Acquires a permit for one more check, if one is available.
+    /// Acquires a permit for one more concurrent check of envelopes from unknown keys, if a permit
+    /// is available.
     pub(crate) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.permits.clone().try_acquire_owned().ok()
     }

@@ -13,7 +13,8 @@ pub type EnvelopeId = (Key, CommandId);
 /// The id of a waiting caller, assigned by the code that holds its reply channel.
 pub type Caller = u64;
 
-/// The maximum number of pending envelopes.
+/// The maximum number of submitted envelopes (signed batches of commands) that may be waiting to be
+/// decided.
 pub const PENDING_MAX: usize = 65_536;
 /// The maximum number of pending envelopes per key, so that one signer cannot take every slot.
 pub const PENDING_PER_KEY_MAX: u32 = 2_048;
@@ -67,7 +68,7 @@ struct Slot {
 enum Stage {
     /// The envelope has not been proposed yet, and these are its bytes.
     Queued(Vec<u8>),
-    /// The envelope is part of the proposal with this number.
+    /// The envelope is part of the proposed Raft log entry with this proposal number.
     Proposed(u64),
 }
 

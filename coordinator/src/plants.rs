@@ -3,7 +3,7 @@
 //! state crates by name. They exist only with the `plants` feature, which no release build enables;
 //! without it, `planted` is a constant `false`.
 
-/// Whether this build supports injected bugs.
+/// Whether this build supports the bugs that are injected on purpose to test the simulator.
 pub const POSSIBLE: bool = cfg!(feature = "plants");
 
 /// A bug that can be injected into the coordinator. The set is closed.
@@ -13,7 +13,7 @@ pub enum Plant {
     ReadUnconfirmed,
     /// A bounded-staleness read is answered from the last confirmed view, however old it is.
     BoundIgnored,
-    /// A snapshot is renamed into place without being synced.
+    /// This injected bug renames a snapshot into place without syncing it to disk.
     SnapshotUnsynced,
     /// A snapshot fetched from a peer is renamed into place without being synced.
     InstallUnsynced,
@@ -23,11 +23,12 @@ pub enum Plant {
     UnreadableRefuses,
     /// The monotonic clock does not count the time for which the machine was suspended.
     SleepUncounted,
-    /// The Raft log is compacted before its entries are archived.
+    /// This injected bug compacts the Raft log before its entries are archived.
     CutUnsealed,
-    /// The ledger clock follows only the local wall clock.
+    /// This injected bug makes ledger time follow only this coordinator's wall clock.
     OwnClockOnly,
-    /// A leader that a member does not know keeps its leadership.
+    /// This injected bug lets a Raft leader keep its leadership although another cluster member
+    /// does not know it.
     StrangerLeads,
 }
 
@@ -46,7 +47,7 @@ impl Plant {
         Self::StrangerLeads,
     ];
 
-    /// Returns the bug's name, as used by `--plant`.
+    /// Returns the name of the injectable bug, as used by the simulator's `--plant` option.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ReadUnconfirmed => "read-unconfirmed",

@@ -28,7 +28,8 @@ pub(crate) struct NodeView {
     /// The first entry still in the Raft log, and the last entry of the newest snapshot.
     pub(crate) log_first: u64,
     pub(crate) snapshot: u64,
-    /// The missing resource, while the Raft log cannot be written.
+    /// The shortage of disk space or file descriptors that currently prevents writes to the Raft
+    /// log, if any.
     pub(crate) disk_full: Option<NoSpace>,
     /// The Raft membership.
     pub(crate) members: Members,

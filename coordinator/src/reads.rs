@@ -26,12 +26,12 @@ const READ_TIMEOUT_MS: u64 = 5_000;
 /// The consistency that a read requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
-    /// The view includes every write acknowledged anywhere before the read started.
+    /// The read must see every write that any coordinator acknowledged before the read started.
     Linearizable,
     /// The view includes every write acknowledged anywhere at least `age_ms` before the read
     /// started.
     Bounded {
-        /// The maximum staleness, in milliseconds.
+        /// The maximum staleness of the state that the read accepts, in milliseconds.
         age_ms: u64,
     },
 }
@@ -65,7 +65,8 @@ struct ReadIndexRequest<T> {
 }
 
 impl<T> ReadQueue<T> {
-    /// Creates an empty queue whose request contexts count up from `first_context`.
+    /// Creates an empty queue of reads, whose Raft ReadIndex requests are numbered upwards from
+    /// `first_context`.
     pub fn new(first_context: u64) -> Self {
         Self {
             next_context: first_context,
@@ -77,7 +78,7 @@ impl<T> ReadQueue<T> {
         }
     }
 
-    /// Whether the applied state already satisfies `mode`.
+    /// Whether the applied state is already fresh enough for a read with the consistency `mode`.
     pub fn is_fresh(&self, mode: ReadMode, now: u64) -> bool {
         match mode {
             ReadMode::Linearizable => false,

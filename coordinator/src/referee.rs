@@ -25,19 +25,21 @@ use tokio::{sync::Semaphore, task::spawn_blocking, time::sleep};
 const FETCH_ATTEMPTS_MAX: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The result of an inquiry.
+/// The result of an inquiry, in which a coordinator recomputes part of a disputed benchmark work
+/// unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InquiryOutcome {
     /// The positions of the parties whose results are wrong, in ascending order.
     pub wrong: Vec<u32>,
-    /// The first recomputed row that differs from one of the lists.
+    /// The first recomputed result row whose digest differs from the one that one of the machines
+    /// revealed.
     pub row: Option<u64>,
 }
 
-/// One party's row digests; `None` if they are missing or invalid.
+/// The per-row digests of one machine's benchmark result; `None` if they are missing or invalid.
 type Rows = Option<Vec<u64>>;
 
-/// Recomputes disputed work units, one at a time.
+/// The referee recomputes disputed benchmark work units, one at a time.
 #[derive(Debug)]
 pub(crate) struct Referee {
     artifacts: ArtifactStore,
@@ -227,7 +229,8 @@ mod tests {
         Workload::new(Kernel::Igemm, [4, 5, 6, 2, 0, 0, 0, 0]).unwrap()
     }
 
-    /// Returns a party that reveals these rows and claims their digest.
+    /// Returns a party to a benchmark dispute that reveals these per-row digests and claims the
+    /// result that they hash to.
     fn party(rows: &[u64]) -> (Hash, Option<Hash>) {
         (digest(&workload().header(&SEED), rows), Some([1; 32]))
     }
@@ -312,7 +315,7 @@ mod tests {
             found(&agreed, all(&agreed)),
             InquiryOutcome { wrong: vec![0, 1], row: Some(3) }
         );
-        // The correct rows do not hash to the agreed result.
+        // The correct rows of the benchmark do not hash to the result on which the machines agreed.
         assert_eq!(found(&agreed, all(&truth)).wrong, [0, 1]);
     }
 

@@ -197,7 +197,7 @@ impl<S: LogStore> Replica<S> {
         std::mem::take(&mut self.work)
     }
 
-    /// Whether [`Replica::drain`] has more work to do.
+    /// Whether the replica has pending work that another call to [`Replica::drain`] would process.
     pub fn is_busy(&self) -> bool {
         self.busy && !self.stopped
     }

@@ -82,7 +82,7 @@ struct Inner {
 #[derive(Debug)]
 pub(crate) struct BootstrapRequest {
     pub(crate) genesis: Vec<u8>,
-    /// The claim that proves the operator's authorisation.
+    /// The signed claim that proves that the operator is authorised to bootstrap the cluster.
     pub(crate) claim: Option<Envelope>,
     pub(crate) answer: oneshot::Sender<Result<(), Status>>,
 }
@@ -106,7 +106,7 @@ pub(crate) struct Running {
     pub(crate) snapshots: SnapshotStore,
     /// The sealed files of the log archive.
     pub(crate) archive_files: Arc<SealedFiles>,
-    /// The head of the local archive.
+    /// The log position up to which this coordinator has archived the log.
     pub(crate) archived: watch::Receiver<ArchiveHead>,
     /// The starting state of the newest block that this coordinator has hashed completely.
     pub(crate) block_start: watch::Receiver<Option<BlockStart>>,
@@ -173,7 +173,7 @@ impl Shared {
 
     /// Sets a notice for the operator, which every status response includes.
     pub(crate) fn notify_operator(&self, notice: String) {
-        // Only the first notice is kept.
+        // Only the first notice for the operator is kept, and later ones are ignored.
         let _ = self.0.notice.set(notice);
     }
 
@@ -241,7 +241,8 @@ impl Shared {
         while self.view().await.is_err() {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
         }
-        // The flag is set only once.
+        // The flag that says that this coordinator has caught up is set only once, so later calls
+        // are ignored.
         let _ = self.0.caught_up.set(());
     }
 
@@ -449,7 +450,8 @@ impl Shared {
     }
 }
 
-/// Parses the `bounded:MS` consistency.
+/// Parses the read consistency `bounded:MS`, which accepts a state that is up to MS milliseconds
+/// stale.
 fn parse_bounded(consistency: &str) -> Option<ReadMode> {
     let age_ms = consistency.strip_prefix("bounded:")?.parse().ok()?;
     Some(ReadMode::Bounded { age_ms })

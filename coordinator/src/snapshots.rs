@@ -43,9 +43,9 @@ pub struct SnapshotHeader {
     format: u32,
     /// The id of the cluster.
     pub cluster_id: Hash,
-    /// The index of the last entry that the state includes.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
-    /// The term of that entry.
+    /// The Raft term of the last log entry that the snapshot includes.
     pub term: u64,
     /// The Raft membership after that entry, as encoded by the consensus crate.
     pub members: Vec<u8>,
@@ -61,7 +61,7 @@ impl SnapshotHeader {
 /// Identifies a snapshot file compactly enough to be sent in Raft messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRef {
-    /// The index of the last entry that the state includes.
+    /// The index of the last log entry that the snapshot includes.
     pub index: u64,
     /// The file's length in bytes.
     pub bytes: u64,
@@ -70,7 +70,7 @@ pub struct SnapshotRef {
 }
 
 impl SnapshotRef {
-    /// Encodes the reference for use in Raft messages.
+    /// Encodes this reference to a snapshot file for use in Raft messages.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("plain data always encodes")
     }
@@ -95,25 +95,25 @@ pub enum Error {
     /// The file is corrupt or is not a snapshot.
     #[error("{}: {error}", path.display())]
     File {
-        /// The path of the file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// The framing error.
+        /// The error in the snapshot file's framing.
         error: FramingError,
     },
     /// The state inside the file is corrupt.
     #[error("{}: {error}", path.display())]
     State {
-        /// The path of the file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// The decoding error.
+        /// The error from decoding the state in the snapshot.
         error: LoadError,
     },
     /// The file's header does not match its contents, or the file belongs to another cluster.
     #[error("{}: {what}", path.display())]
     Foreign {
-        /// The path of the file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// A description of the mismatch.
+        /// A description of how the snapshot differs from what was expected.
         what: String,
     },
 }

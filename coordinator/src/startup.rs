@@ -195,7 +195,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Returns the coordinator's ready line, with its addresses and key.
+    /// Returns the contents of the line that the coordinator prints when it is ready, including its
+    /// addresses and key.
     pub fn ready(&self) -> &Ready {
         &self.ready
     }
@@ -362,7 +363,8 @@ async fn serve(
         node: running.map_or(0, |running| running.node),
         founding_key: shared.bootstrap_key().map(|founding| founding.path.display().to_string()),
     };
-    // The coordinator keeps serving even if the receiver has gone.
+    // The coordinator keeps serving even if nobody is waiting for its readiness notification any
+    // more.
     let _ = ready.send(ready_line);
 
     let mut stopping = stopping;

@@ -61,7 +61,7 @@ impl From<State> for StateMachine {
     }
 }
 
-/// Loads a snapshot from its chunks, whichever release wrote it.
+/// A loader that rebuilds the state from a snapshot's chunks, whichever release wrote the snapshot.
 #[derive(Debug, Default)]
 pub struct StateLoader {
     current: Loader,

@@ -19,7 +19,7 @@ use tokio::{
 };
 use tonic::Status;
 
-/// The maximum size of a chunk, in bytes.
+/// The maximum size of one chunk of a job's standard input, in bytes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
 /// The limits on jobs that stream concurrently, and on calls waiting for one job's input.
 const STREAMS_MAX: usize = 65_536;
@@ -53,7 +53,8 @@ struct Stream {
     /// The size of the whole input, once the client has read its end.
     size: Option<u64>,
     abandoned: bool,
-    /// The waiting workers with their offsets, oldest first.
+    /// The workers that are waiting for standard input, with the offsets that they want to read,
+    /// oldest first.
     readers: Vec<(u64, oneshot::Sender<ReadStdinReply>)>,
     reader_arrived: Arc<Notify>,
 }
@@ -85,7 +86,8 @@ impl Stream {
                 self.final_reply(offset)
             };
             match reply {
-                // If the worker's call has timed out, it will ask again.
+                // If the worker's call has timed out, the reply is dropped, and the worker will ask
+                // for the input again.
                 Some(reply) => drop(reader.send(reply)),
                 None => self.readers.push((offset, reader)),
             }

@@ -33,7 +33,7 @@ impl Submission {
         let (Ok(key), Ok(command_id)) =
             (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
         else {
-            // The caller may have stopped waiting.
+            // A send error is ignored because the caller may have stopped waiting.
             let _ = answer.send(Err(Status::invalid_argument(
                 "key must be 32 bytes long and command_id 16 bytes long",
             )));

@@ -106,7 +106,7 @@ fn accept(envelope: Envelope, waiter: Waiter) -> Option<Submission> {
     match waiter {
         Waiter::Outcome(answer) => Submission::new(&envelope, answer),
         Waiter::Envelope(sender) => {
-            // The caller may have stopped waiting.
+            // A send error is ignored because the caller may have stopped waiting.
             let _ = sender.send(Ok(envelope));
             None
         }
@@ -115,7 +115,7 @@ fn accept(envelope: Envelope, waiter: Waiter) -> Option<Submission> {
 
 /// Notifies the waiting caller that its envelope was rejected.
 fn reject(rejection: Rejection, waiter: Waiter) {
-    // The caller may have stopped waiting.
+    // Send errors are ignored because the caller may have stopped waiting.
     match waiter {
         Waiter::Outcome(answer) => drop(answer.send(rejection.into_reply())),
         Waiter::Envelope(sender) => drop(sender.send(Err(rejection))),

@@ -50,7 +50,7 @@ impl<T> Default for Verifier<T> {
         Self {
             queue: Mutex::new(Queue { waiting: VecDeque::new(), busy: 0 }),
             known: KnownKeys::default(),
-            // The value is cached because the query reads files.
+            // The number of CPUs is cached because querying it reads files.
             tasks: thread::available_parallelism().map_or(1, usize::from),
         }
     }

@@ -24,7 +24,7 @@ const ENTRY: u8 = 1;
 const MORE: u8 = 2;
 const SEAL: u8 = 3;
 
-/// The size of a part's header, in bytes.
+/// The size in bytes of the header that starts each part of an archive file.
 pub const HEADER_BYTES: usize = 8 + 32 + 8 + 4 + 8 + 32 + 32;
 /// The size of an entry record without its payload, in bytes.
 pub const FRAME_BYTES: usize = 1 + 4 + 8 + 8 + 32;
@@ -40,7 +40,7 @@ pub struct PartHeader {
     pub cluster_id: Hash,
     /// The number of this part within the archive file, starting at 0.
     pub part: u32,
-    /// The boundary after which the archive file starts.
+    /// The position in the log at which the previous epoch ended and this archive file starts.
     pub before: ArchiveHead,
 }
 
@@ -62,9 +62,9 @@ pub enum ArchiveCorruption {
     /// A part or an archive file is missing, duplicated or out of order.
     #[error("expected {expected}, found {found}")]
     Misplaced {
-        /// A description of the expected part.
+        /// A description of the archive file part that was expected next.
         expected: String,
-        /// A description of the part that was found.
+        /// A description of the archive file part that was found instead.
         found: String,
     },
     /// An entry's bytes do not match its stored hash.
@@ -76,12 +76,12 @@ pub enum ArchiveCorruption {
     /// An entry is intact but has the wrong index.
     #[error("expected entry {expected}, found entry {found}")]
     Order {
-        /// The expected index.
+        /// The log index that the next archived entry should have had.
         expected: u64,
-        /// The index that was found.
+        /// The log index that the archived entry actually has.
         found: u64,
     },
-    /// The next bytes are not a valid record.
+    /// The next bytes of the archive file are not a valid record.
     #[error(
         "found an invalid record where entry {index} or the end of the archive file was expected"
     )]
@@ -99,14 +99,14 @@ pub enum ArchiveCorruption {
     #[error("the entries up to {index} have the content hash {}, but the archive file was sealed \
         with {}", hex::encode(.found), hex::encode(.expected))]
     Content {
-        /// The index of the last entry.
+        /// The index of the last log entry in the archive file.
         index: u64,
         /// The content hash stored in the seal record.
         expected: Hash,
         /// The content hash computed from the entries.
         found: Hash,
     },
-    /// The data ends before the seal record.
+    /// The archive file is truncated: its data ends before the final seal record.
     #[error("the archive file is truncated after entry {after}")]
     Truncated {
         /// The index of the last complete entry.
@@ -114,10 +114,10 @@ pub enum ArchiveCorruption {
     },
 }
 
-/// An item that the decoder has read.
+/// An item that the decoder has read from an archive file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ArchiveItem {
-    /// The header of a new part.
+    /// The header that starts a new part of the archive file.
     Part(PartHeader),
     /// The next log entry of the archive file, with its hash.
     Entry(ArchiveEntry, Hash),
@@ -248,7 +248,7 @@ impl Fields<'_> {
 enum DecoderState {
     /// A new archive file must start next, after the given boundary if it is known.
     BetweenFiles(Option<ArchiveHead>),
-    /// The decoder is inside a part.
+    /// The decoder is reading the records of one part of an archive file.
     InPart { hasher: ArchiveHasher, part: u32 },
     /// The next part of the current file must start next.
     BetweenParts { hasher: ArchiveHasher, part: u32 },

@@ -34,12 +34,12 @@ pub struct ArchiveHasher {
 }
 
 impl ArchiveHasher {
-    /// Starts hashing the archive file that follows the boundary `before`.
+    /// Starts hashing the archive file of the epoch that begins after the log position `before`.
     pub fn after(before: ArchiveHead) -> Self {
         Self { before, content: Sha256::with_prefix(CONTENT_DOMAIN), entries: 0 }
     }
 
-    /// Returns the boundary after which the archive file starts.
+    /// Returns the position in the log after which the archive file starts.
     pub const fn before(&self) -> ArchiveHead {
         self.before
     }

@@ -26,7 +26,8 @@ use std::path::{Path, PathBuf};
 /// The maximum size of an archive file that can be packed, in bytes. The file is held in memory
 /// while it is packed or read.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 4 << 20;
-/// The size in bytes at which a pack stops accepting records.
+/// The size in bytes at which a pack file, which holds many compressed archive files, stops
+/// accepting more.
 const PACK_BYTES: u64 = 64 << 20;
 const MAGIC: &[u8; 8] = b"MXpack\0\x01";
 const EXTENSION: &str = ".pack";
@@ -54,7 +55,7 @@ pub(super) struct Packs<'a> {
     pub(super) cluster_id: Hash,
 }
 
-/// The decoded fields of a record before its zstd frame.
+/// The decoded fields that precede the zstd frame in a record of a pack file.
 struct Prefix {
     segment: ArchiveFile,
     frame_bytes: usize,
@@ -67,7 +68,7 @@ impl Packs<'_> {
         self.dir.join(name(pack))
     }
 
-    /// Returns the numbers of the packs in ascending order.
+    /// Returns the numbers of the pack files in the directory, in ascending order.
     pub(super) fn numbers(&self) -> Result<Vec<u32>, FilesError> {
         let number = |file: &String| {
             file.strip_suffix(EXTENSION)?.parse().ok().filter(|number| name(*number) == *file)

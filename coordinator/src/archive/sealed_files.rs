@@ -19,11 +19,11 @@ use std::{
     sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
-/// The file name extension of a part.
+/// The file name extension of each part of an archive file.
 const EXTENSION: &str = ".seg";
-/// The suffix added to the name of a quarantined part.
+/// The suffix added to the name of a corrupt archive file part when it is quarantined.
 const QUARANTINE_SUFFIX: &str = ".damaged";
-/// The size of each read, in bytes.
+/// The number of bytes that are read from an archive file at a time.
 const READ_BYTES: usize = 1 << 20;
 
 /// The reason that an archive file could not be read.
@@ -511,7 +511,7 @@ impl Iterator for ArchiveEntries {
                 Ok(Some(ArchiveItem::Entry(entry, _))) => return Some(Ok(entry)),
                 Ok(Some(ArchiveItem::Part(_) | ArchiveItem::More)) => continue,
                 Ok(Some(ArchiveItem::Sealed(sealed))) if sealed == self.sealed => continue,
-                // The seal has changed since the file was indexed.
+                // The archive file's final seal record has changed since the file was indexed.
                 Ok(Some(ArchiveItem::Sealed(sealed))) => {
                     ArchiveCorruption::Seal { index: sealed.head.index }
                 }

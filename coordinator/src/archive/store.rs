@@ -35,7 +35,7 @@ pub enum ArchiveError {
     HashMismatch {
         /// The hash that a majority attested or that the following file records.
         expected: Hash,
-        /// The hash of the fetched file.
+        /// The hash of the archive file that was fetched from another coordinator.
         found: Hash,
     },
 }

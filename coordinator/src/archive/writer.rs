@@ -132,7 +132,7 @@ impl ArchiveWriter {
         })
     }
 
-    /// Deletes the parts written so far.
+    /// Abandons the unfinished archive file and deletes the parts written so far.
     pub fn abandon(self) {
         let Self { files, dir, mark, hasher, part, .. } = self;
         for part in 0..=part {

@@ -68,14 +68,14 @@ impl Audience {
     }
 }
 
-/// The audiences that this coordinator has recorded for each artifact.
+/// The sets of permitted readers (audiences) that this coordinator has recorded for each artifact.
 #[derive(Debug)]
 pub(crate) struct Audiences {
     path: PathBuf,
     /// The append-only file. Its lock serialises changes, so readers of the map never wait for the
     /// disk.
     file: Mutex<File>,
-    /// Each artifact's audiences, oldest first.
+    /// The sets of readers that may access each artifact, oldest first.
     entries: RwLock<BTreeMap<Hash, Vec<Audience>>>,
 }
 
@@ -173,7 +173,7 @@ impl Audiences {
         place()
     }
 
-    /// Removes the audiences of deleted artifacts. Blocks on disk I/O.
+    /// Removes the access control entries of deleted artifacts. Blocks on disk I/O.
     pub(super) fn prune(&self, held: impl Fn(&Hash) -> bool) {
         let all: Vec<Hash> = self.read().keys().copied().collect();
         for hash in all.into_iter().filter(|hash| !held(hash)) {

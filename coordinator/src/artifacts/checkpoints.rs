@@ -86,7 +86,7 @@ impl ArtifactStore {
     }
 }
 
-/// The state of one garbage collection pass.
+/// The state of one garbage collection pass over the stored task checkpoints.
 struct Sweep<'a> {
     disk: &'a DiskStore,
     quota: &'a Quota,
@@ -330,7 +330,8 @@ mod tests {
             .sweep(SeenManifests::default(), live(&[first], 1_000), 5_000, false)
             .await
             .unwrap();
-        // The live manifest has not been replicated to this coordinator yet.
+        // The manifest of the checkpoint that is still in use has not been replicated to this
+        // coordinator yet.
         let (seen, bytes) =
             store.artifacts.sweep(seen, live(&[[7; 32]], 50_000), 60_000, true).await.unwrap();
         assert_eq!(bytes, 0);

@@ -33,7 +33,7 @@ pub(crate) enum DiskError {
     /// The artifact exceeds the maximum size.
     #[error("an artifact may be at most {max} bytes, but this one declares {size}")]
     TooLarge {
-        /// The declared size, in bytes.
+        /// The artifact's size as declared by the uploader, in bytes.
         size: u64,
         /// The maximum size, [`ARTIFACT_BYTES_MAX`].
         max: u64,
@@ -43,7 +43,7 @@ pub(crate) enum DiskError {
     Full {
         /// The store's directory.
         path: PathBuf,
-        /// The number of bytes requested.
+        /// The number of bytes of storage that the upload needs.
         need: u64,
         /// The number of bytes left under the limit; 0 if the disk itself is full.
         free: u64,
@@ -62,7 +62,7 @@ pub(crate) enum DiskError {
     /// The upload sent more bytes than it declared.
     #[error("the upload exceeds its declared size of {size} bytes")]
     ExceedsDeclaredSize {
-        /// The declared size, in bytes.
+        /// The artifact's size as declared by the uploader, in bytes.
         size: u64,
     },
     /// The upload ended early. The data received is kept, so the upload can resume.
@@ -70,7 +70,7 @@ pub(crate) enum DiskError {
     Incomplete {
         /// The number of bytes received so far.
         received: u64,
-        /// The declared size, in bytes.
+        /// The artifact's size as declared by the uploader, in bytes.
         size: u64,
     },
     /// The data does not match the artifact's hash and has been discarded.

@@ -31,7 +31,8 @@ const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The interval at which the store's ledger time is updated and short-lived artifacts are
 /// collected.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval between searches for checkpoint parts that no manifest references.
+/// The interval between searches for stored parts of task checkpoints that no checkpoint manifest
+/// references.
 const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 const DAY_MS: u64 = 86_400_000;
 
@@ -146,7 +147,8 @@ impl ArtifactStore {
             if !old.is_empty() {
                 named(&mut old);
             }
-            // Checkpoint parts have their own garbage collection.
+            // The parts of task checkpoints are skipped here because they have their own garbage
+            // collection.
             old.retain(|hash| matches!(checkpoints::origin(&disk, hash), Ok(None)));
             old.iter().try_fold(0, |bytes, hash| {
                 let removed = disk.remove_if_before(hash, before_ms)?;
@@ -234,7 +236,8 @@ fn exclude_bundle(disk: &DiskStore, hash: &Hash, from: &mut BTreeSet<Hash>) {
     }
 }
 
-/// Removes the programs of recent or proposed drilling campaigns from the deletion set.
+/// Removes the programs of recent or proposed benchmark (drilling) campaigns from the set of
+/// artifacts to delete.
 fn exclude_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
     let open = |row: &&CampaignRow| row.drawn < row.units || row.drawn_ms >= before_ms;
     let drawn = state.campaigns().filter(open).filter_map(|row| row.program);

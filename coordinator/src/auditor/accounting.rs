@@ -13,7 +13,8 @@ pub struct AuditLedger {
     accounts: HashMap<AccountId, (i128, i128)>,
     total: i128,
     movements: Option<u64>,
-    /// The command count at the last comparison of all accounts.
+    /// The number of commands that had been replayed when the auditor last compared all accounts
+    /// with the state.
     compared_at: u64,
 }
 

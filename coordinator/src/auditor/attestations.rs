@@ -27,7 +27,7 @@ pub struct ReplayedEpoch {
     pub root: Hash,
     /// The hash of the epoch's archive file, if the previous file's hash is known.
     pub segment: Option<Hash>,
-    /// The voters at the epoch's close. Only their attestations count.
+    /// The voting coordinators at the time the epoch closed. Only their attestations count.
     pub voters: Vec<NodeId>,
 }
 
@@ -35,7 +35,8 @@ pub struct ReplayedEpoch {
 /// hash.
 type Vote = (u64, Hash, Option<Hash>);
 
-/// Tracks the epochs that a majority has not yet confirmed.
+/// Tracks the replayed epochs that a majority of coordinators has not yet confirmed with signed
+/// attestations.
 #[derive(Debug)]
 pub struct AttestationChecker {
     hasher: ArchiveHasher,
@@ -44,7 +45,8 @@ pub struct AttestationChecker {
     replayed: BTreeMap<u64, ReplayedEpoch>,
     votes: BTreeMap<u64, BTreeMap<NodeId, Vote>>,
     closed: u64,
-    /// Epochs before this one are compared, but not counted.
+    /// The first epoch that the audit's totals include. Earlier epochs are checked, but not
+    /// counted.
     counted_from: u64,
     roots: u64,
     segments: u64,

@@ -9,9 +9,9 @@ use std::fmt;
 pub enum DiscrepancyKind {
     /// Part of the log source is corrupt, missing or out of order.
     Log,
-    /// An entry is malformed.
+    /// A log entry is malformed.
     Entry,
-    /// An envelope is malformed.
+    /// An envelope (a signed batch of commands) in a log entry is malformed.
     Envelope,
     /// An envelope belongs to another cluster.
     Cluster,
@@ -30,7 +30,7 @@ pub enum DiscrepancyKind {
 }
 
 impl DiscrepancyKind {
-    /// Returns the stable, machine-readable name.
+    /// Returns the stable, machine-readable name of this kind of discrepancy.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -65,7 +65,7 @@ pub struct Discrepancy {
     pub index: u64,
     /// The last entry that may contain the discrepancy; equal to `index` if the location is exact.
     pub through: u64,
-    /// The envelope concerned, if any.
+    /// The signed envelope in which the audit found the discrepancy, if any.
     pub envelope: Option<EnvelopeLocation>,
     /// The kind of check that failed.
     pub kind: DiscrepancyKind,

@@ -20,12 +20,12 @@ use std::collections::BTreeMap;
 const RETAINED_BYTES_MAX: usize = 256 << 20;
 const RETAINED_ENTRIES_MAX: usize = 65_536;
 
-/// A problem with a signed entry.
+/// A problem that a continuous audit found in a log entry that a coordinator signed.
 #[derive(Debug)]
 pub enum FollowError {
     /// The entry is not validly signed or was not requested, which proves nothing against anyone.
     Unusable(String),
-    /// The retained statement and the new one contradict each other.
+    /// A new signed statement about a log entry contradicts one that the auditor received earlier.
     Contradiction(Box<[Testimony; 2]>),
     /// No honest leader would propose the entry, or a majority has attested a different log.
     Difference(Box<Discrepancy>),

@@ -20,7 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The progress of a running audit.
 #[derive(Debug, Clone, Copy)]
 pub struct AuditProgress {
-    /// The numbers of items checked so far.
+    /// The numbers of log entries, commands and other items that the audit has checked so far.
     pub counts: AuditCounts,
     /// The index of the last entry checked.
     pub index: u64,

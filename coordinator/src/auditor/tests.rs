@@ -98,7 +98,7 @@ fn an_honest_log_passes_from_memory_and_from_segments() {
     assert_eq!(verdict.attested, Some(log.heads[3]));
     assert!(counts.commands > counts.envelopes && counts.envelopes > counts.entries, "{counts:?}");
 
-    // With a small part size, every archive file has several parts.
+    // With a small size limit per file on disk, every archive file is split into several parts.
     let dir = sealed(&log, &log.entries, 300);
     let verdict = audit_dir(dir.path(), &genesis()).unwrap();
     assert_eq!(verdict.index, log.heads[EPOCHS].index);
@@ -133,7 +133,7 @@ fn an_audit_from_an_epoch_replays_everything_and_counts_the_rest() {
         (whole.root, whole.money, whole.attested)
     );
 
-    // Entries before the counted epoch are checked as well.
+    // The audit also checks the log entries before the epoch at which it starts counting.
     let mut entries = log.entries.clone();
     let first = entries[2].data.len() - 1;
     entries[2].data[first] ^= 1;
@@ -170,7 +170,7 @@ fn a_flipped_byte_is_named_by_its_entry() {
             (DiscrepancyKind::Log, entries[2].index, entries[2].index)
         );
     }
-    // The header and the seal are corrupted next.
+    // The test now corrupts the archive file's header and its final seal record.
     let mut bytes = honest.clone();
     bytes[60] ^= 1;
     fs::write(&path, bytes).unwrap();

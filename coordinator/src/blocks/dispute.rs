@@ -23,7 +23,7 @@ pub struct BlockAudit {
     found: Option<(u64, BlockFindings)>,
 }
 
-/// The replay's verdict on one signed statement.
+/// The verdict on one signed statement about a block, reached by replaying the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockVerdict {
     /// The signer: "machine ID", "node N", or "key KEY" for a coordinator that joined after the

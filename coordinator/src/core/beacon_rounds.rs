@@ -18,19 +18,21 @@ const OMISSIONS_PER_WARNING: u32 = 10;
 /// participating voter's share. Without that share nobody is elected.
 const ELECTION_WAIT_MS: u64 = 2_000;
 
-/// The shares and the timing of beacon rounds.
+/// The coordinators' contributions (shares) to the rounds of the randomness beacon, and the timing
+/// of those rounds.
 #[derive(Debug)]
 pub(super) struct BeaconRounds {
     me: u64,
     seed: [u8; 32],
     cluster_id: Hash,
     beat_ms: u64,
-    /// The time at which the last round was applied locally.
+    /// The time at which this coordinator applied the last round of the randomness beacon.
     applied_at: Option<u64>,
     /// Each coordinator's newest share and its round number. Only this node's own share is known to
     /// be valid.
     shares: BTreeMap<u64, (u64, Vec<u8>)>,
-    /// The number of consecutive rounds that omitted this node's share.
+    /// The number of consecutive rounds of the randomness beacon that omitted this coordinator's
+    /// contribution.
     omissions: u32,
     pub(super) idle: IdleTracker,
 }
@@ -97,7 +99,7 @@ impl BeaconRounds {
         self.shares.get(&self.me).cloned().unwrap_or_default()
     }
 
-    /// Records a share received from another coordinator.
+    /// Records another coordinator's contribution (share) to a round of the randomness beacon.
     pub(super) fn record_share(&mut self, state: &State, from: u64, beat: u64, share: Vec<u8>) {
         let known = state.node(NodeId(from)).is_some();
         if known && from != self.me && share.len() == vrf::PROOF_BYTES {
@@ -153,14 +155,15 @@ impl BeaconRounds {
         (shares.len() >= state.majority()).then_some(Beat { number, shares })
     }
 
-    /// Returns the VRF input for the next round's shares.
+    /// Returns the VRF input from which each coordinator computes its contribution to the next
+    /// round of the randomness beacon.
     fn alpha(&self, state: &State) -> Hash {
         let (_, r) = state.beacon();
         beacon::alpha(&self.cluster_id, next_round(state), &r)
     }
 }
 
-/// Returns the number of the next beacon round.
+/// Returns the number of the next round of the randomness beacon.
 fn next_round(state: &State) -> u64 {
     state.beacon().0 + 1
 }

@@ -25,7 +25,7 @@ const FINDINGS_KEPT: usize = 4;
 #[derive(Debug, Clone)]
 pub struct PresentedTicket {
     pub ticket: v1::EnterTicket,
-    /// The ticket's candidacy for each writer seat that it could win.
+    /// The election ticket's candidacy for each of the block writer seats that it could win.
     pub runners: [Option<Contender>; SEATS],
 }
 

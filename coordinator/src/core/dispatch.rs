@@ -6,7 +6,7 @@ use super::{SessionId, ToWorker};
 use matrixai_state::{State, ids::MachineId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The local sessions and the assignments sent to each.
+/// The worker sessions connected to this coordinator, and the work assignments sent to each.
 #[derive(Debug, Default)]
 pub(super) struct Dispatch {
     sessions: BTreeMap<SessionId, Session>,
@@ -55,7 +55,7 @@ impl Dispatch {
         }
     }
 
-    /// Closes the sessions that are not alive.
+    /// Closes the worker sessions for which `alive` returns false.
     pub(super) fn retain(&mut self, alive: impl Fn(SessionId) -> bool) {
         let gone: Vec<SessionId> = self.sessions.keys().copied().filter(|id| !alive(*id)).collect();
         gone.into_iter().for_each(|id| self.close(id));

@@ -20,7 +20,8 @@ const TRAILING_MS_MIN: u64 = 20_000;
 /// Tracks whether the cluster is idle, as seen by this coordinator.
 #[derive(Debug, Default)]
 pub(super) struct IdleTracker {
-    /// The number of beacon rounds applied since the last activity.
+    /// The number of rounds of the randomness beacon that were applied since the cluster's last
+    /// activity.
     idle_rounds: u64,
     /// A cache for one log index: whether that state needs every beacon round, and the ledger time
     /// at which it next needs an entry.
@@ -37,12 +38,12 @@ impl IdleTracker {
         }
     }
 
-    /// Records an applied beacon round.
+    /// Records that a round of the randomness beacon was applied.
     pub(super) fn on_round(&mut self) {
         self.idle_rounds = self.idle_rounds.saturating_add(1);
     }
 
-    /// Returns the beacon to its full rate.
+    /// Returns the randomness beacon, which slows down on an idle cluster, to its full rate.
     pub(super) fn wake(&mut self) {
         self.idle_rounds = 0;
     }

@@ -13,19 +13,21 @@ use std::collections::BTreeMap;
 
 /// The delay before a lost finding is resent or an inconclusive inquiry is retried.
 const RETRY_MS: u64 = 3_000;
-/// The timeout after which a running inquiry is abandoned.
+/// The timeout after which the recomputation of a disputed benchmark work unit (an inquiry) is
+/// abandoned.
 const INQUIRY_TIMEOUT_MS: u64 = 60_000;
 
-/// The next action for an inquiry.
+/// The next action in an inquiry, in which a coordinator recomputes a disputed benchmark work unit.
 #[derive(Debug)]
 pub(super) enum InquiryStep {
-    /// Recompute this work unit.
+    /// The coordinator must recompute this disputed benchmark work unit.
     Recompute(Box<InquiryCase>),
-    /// Report this finding to the log.
+    /// The coordinator must report this result of its recomputation to the log.
     Report(ReportFinding),
 }
 
-/// This node's finding on a work unit, for a given number of revealed rows.
+/// This coordinator's result from recomputing a disputed benchmark work unit, for a given number of
+/// revealed result rows.
 #[derive(Debug)]
 struct InquiryResult {
     shown: u32,
@@ -33,7 +35,8 @@ struct InquiryResult {
     since: u64,
 }
 
-/// This node's running and completed inquiries.
+/// This coordinator's running and completed recomputations of disputed benchmark work units
+/// (inquiries).
 #[derive(Debug)]
 pub(super) struct Inquiries {
     me: NodeId,
@@ -74,8 +77,8 @@ impl Inquiries {
         self.running =
             self.running.filter(|(_, since)| now.saturating_sub(*since) < INQUIRY_TIMEOUT_MS);
         let mut steps = Vec::new();
-        // Machines' solo work units come last, because any new key can create an unlimited number
-        // of them.
+        // The benchmark work units that a machine computes alone are rechecked last, because any
+        // new key can create an unlimited number of them.
         let (own, others): (Vec<_>, Vec<_>) = cases.into_iter().partition(|(_, case)| case.own);
         for (unit, case) in others.into_iter().chain(own) {
             match self.results.get_mut(&unit) {

@@ -68,7 +68,8 @@ pub(super) struct Liveness {
 #[derive(Debug, Clone, Copy)]
 struct LastSeen {
     at: u64,
-    /// The time until which the report keeps the machine live.
+    /// The time until which the last report of its worker session keeps the machine counted as
+    /// online.
     until: u64,
     round_trip_us: u64,
 }
@@ -178,7 +179,8 @@ impl Liveness {
             changes.extend(gone.take(CHANGES_MAX));
         }
         if changes.len() >= CHANGES_MAX {
-            // More changes remain, so the next review checks again immediately.
+            // More machines have gone online or offline than were handled, so the next review
+            // checks again immediately.
             self.checked_at = None;
         }
         changes

@@ -18,21 +18,23 @@ const ENVELOPES_PER_ENTRY_MAX: usize = 16;
 /// The subject of one of this node's commands. At most one command per subject is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
-    /// The beacon round with this number.
+    /// The command concerns the round of the randomness beacon with this number.
     BeaconRound(u64),
-    /// The liveness of a machine.
+    /// The command reports whether this machine is online.
     Machine(MachineId),
     /// The attestation of an epoch's state root.
     Root(u64),
-    /// The rules version that this release supports.
+    /// The command announces the version of the state machine's rules that this release supports.
     Rules,
-    /// The finding of an inquiry into a work unit.
+    /// The command reports this coordinator's result from recomputing a disputed benchmark work
+    /// unit.
     Unit(UnitId),
-    /// The election ticket that a machine has presented.
+    /// The command enters this machine's ticket in the election of block writers.
     Ticket(MachineId),
-    /// The election of this block's writers.
+    /// The command signs the election of the machines that check and sign this block of log
+    /// entries.
     Election(u64),
-    /// The attestation of this block.
+    /// The command attests this block of log entries.
     Block(u64),
     /// The signature on the pending handover of the coordinators' keys.
     Handover,
@@ -60,7 +62,7 @@ struct InFlightCommand {
     envelope_id: Option<CommandId>,
 }
 
-/// An envelope in flight.
+/// An envelope of this coordinator's own commands that has been submitted but not yet decided.
 #[derive(Debug)]
 struct InFlightEnvelope {
     subjects: Vec<Subject>,
@@ -85,7 +87,8 @@ impl OwnCommands {
         &self.signer
     }
 
-    /// Whether a command on this subject is queued or in flight.
+    /// Whether one of this coordinator's own commands about `subject` is queued or awaiting a
+    /// decision.
     pub(super) fn is_in_flight(&self, subject: Subject) -> bool {
         self.in_flight.contains_key(&subject)
     }
@@ -145,7 +148,7 @@ impl OwnCommands {
     pub(super) fn decided(&mut self, command_id: &CommandId) {
         let Some(sent) = self.envelopes.remove(command_id) else { return };
         for subject in sent.subjects {
-            // The subject may already be in a newer envelope.
+            // A newer envelope may already contain another command about the same subject.
             if self
                 .in_flight
                 .get(&subject)

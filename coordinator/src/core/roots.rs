@@ -21,7 +21,7 @@ const SEGMENT_WAIT_MS: u64 = 500;
 /// keeps.
 const EPOCHS_KEPT: usize = 16;
 
-/// The values that this node computed for one epoch.
+/// The state root and the archive file hash that this coordinator computed for one epoch.
 #[derive(Debug, Default)]
 struct LocalEpoch {
     index: u64,

@@ -213,7 +213,7 @@ impl Harness {
         PeerStatus { beat: number + 1, share, ..PeerStatus::default() }
     }
 
-    /// Drives the next beacon round to completion.
+    /// Drives the next round of the randomness beacon to completion.
     fn beacon_round(&mut self) -> Vec<Action> {
         let share = self.share(2);
         self.status(2, share);
@@ -467,7 +467,8 @@ fn a_follower_broadcasts_its_share_and_sessions_immediately_and_then_periodicall
     assert_eq!(status.sessions, [HeldSession { machine: vec![1; 20], round_trip_us: 300 }]);
 }
 
-/// Creates a leader with two connected machines and a drilling work unit leased to both.
+/// Creates a leader with two connected machines and a benchmark (drilling) work unit leased to
+/// both.
 fn drilling() -> (Harness, [MachineId; 2]) {
     let mut harness = Harness::leader();
     let machines = [harness.machine(1), harness.machine(2)];

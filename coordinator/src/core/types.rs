@@ -32,7 +32,7 @@ pub enum ToWorker {
     Withdraw(String),
 }
 
-/// An input to the core.
+/// An input to the coordinator's pure decision logic (`Core`).
 #[derive(Debug)]
 pub enum Event {
     /// A timer tick, with the local wall clock reading `wall_ms`.
@@ -80,7 +80,7 @@ pub enum Event {
         machine: MachineId,
         holding: Vec<String>,
     },
-    /// A session's round-trip time was measured, in microseconds.
+    /// The round-trip time to a connected worker was measured, in microseconds.
     SessionMeasured {
         session: SessionId,
         round_trip_us: u64,
@@ -112,14 +112,16 @@ pub enum Event {
         index: u64,
         hash: Hash,
     },
-    /// A machine presented a block writer election ticket.
+    /// A machine presented its ticket for the election of the machines that check and sign a block
+    /// of log entries.
     TicketPresented(Box<PresentedTicket>),
     /// This coordinator has hashed all entries of a block.
     BlockHashed {
         block: u64,
         findings: BlockFindings,
     },
-    /// An [`Errand::Inquire`] finished. `found` is `None` if the inquiry was inconclusive.
+    /// The recomputation of a disputed benchmark work unit has finished. `found` is `None` if it
+    /// was inconclusive.
     InquiryFinished {
         unit: UnitId,
         shown: u32,
@@ -127,7 +129,7 @@ pub enum Event {
     },
 }
 
-/// An action that the core requests.
+/// An action that the coordinator's pure decision logic (`Core`) asks its caller to perform.
 #[derive(Debug)]
 pub enum Action {
     /// Proposes an encoded log entry.
@@ -161,7 +163,7 @@ pub enum DriverAction {
     Broadcast(PeerStatus),
     /// Sets the exact list of coordinators to keep links to.
     Links(Vec<PeerAddress>),
-    /// Recomputes a disputed work unit off the replica's thread. The result returns as
+    /// Recomputes a disputed benchmark work unit off the replica's thread. The result returns as
     /// [`Event::InquiryFinished`].
     Inquire(Box<InquiryCase>),
 }
@@ -184,7 +186,7 @@ pub enum PeerRefusal {
     OtherEra,
     /// The peer is connected to another process with the same node key.
     Duplicate,
-    /// The peer's log does not contain this node yet.
+    /// The other coordinator's log does not list this node as a cluster member yet.
     Unknown {
         /// The highest node id that the peer knows.
         highest_known: u64,
@@ -210,7 +212,7 @@ pub enum Reply {
     TimedOut,
 }
 
-/// The fixed configuration of a core.
+/// The fixed configuration of the coordinator's decision logic (`Core`).
 #[derive(Debug)]
 pub struct CoreConfig {
     pub me: u64,

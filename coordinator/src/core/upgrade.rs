@@ -12,10 +12,11 @@ const SILENT_MS: u64 = 1_000;
 /// The delay before the entry that ends the old rules is proposed again, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 
-/// The rules versions that the other coordinators support.
+/// The versions of the state machine's rules that the other coordinators support.
 #[derive(Debug, Default)]
 pub(super) struct Upgrade {
-    /// Each peer's rules version and the time of its last status.
+    /// The version of the state machine's rules that each other coordinator supports, and the time
+    /// of its last status message.
     others: BTreeMap<u64, (u32, u64)>,
     /// The time at which this node started waiting for peers' statuses.
     since: Option<u64>,
@@ -23,7 +24,7 @@ pub(super) struct Upgrade {
 }
 
 impl Upgrade {
-    /// Records the rules version that a peer reported.
+    /// Records the version of the state machine's rules that another coordinator reported.
     pub(super) fn record_version(&mut self, from: u64, rules: u32, now: u64) {
         self.others.insert(from, (rules, now));
     }

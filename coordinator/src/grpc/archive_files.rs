@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-/// The number of bytes of entries read at a time.
+/// The number of bytes of log entries that are read from an archive file at a time.
 const PAGE_BYTES: usize = 1 << 20;
 /// The time after which a reader that reads nothing is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ pub(super) async fn export(
         let (page, rest) = match read {
             Ok(read) => read,
             Err(status) => {
-                // The reader may have disconnected.
+                // A send error is ignored because the client may have disconnected.
                 let _ = reader.0.send(Err(status)).await;
                 return None;
             }

@@ -191,7 +191,8 @@ impl ArtifactsService {
         Ok(UploadSource { audience, can_read: reads, partial_name: own_name })
     }
 
-    /// Returns the length of the claim signer's interrupted private upload.
+    /// Returns the number of bytes received so far of an interrupted private upload by the key that
+    /// signed `claim`.
     async fn received(&self, claim: Option<&Envelope>, sha256: &Hash) -> Result<u64, Status> {
         let Some(claim) =
             claim.filter(|claim| read_access::has_valid_claim(&self.shared, claim, sha256))

@@ -262,7 +262,7 @@ impl Cluster for ClusterService {
                 let page = match replica.export(next, end).await {
                     Ok(page) => page,
                     Err(status) => {
-                        // The reader may have disconnected.
+                        // A send error is ignored because the client may have disconnected.
                         let _ = sender.send(Err(status)).await;
                         return;
                     }
@@ -276,7 +276,7 @@ impl Cluster for ClusterService {
                          retry once this one has fetched the missing archive files. The log of a \
                          restored cluster starts at its snapshot"
                     );
-                    // The reader may have disconnected.
+                    // A send error is ignored because the client may have disconnected.
                     let _ = sender.send(Err(Status::out_of_range(reason))).await;
                     return;
                 };

@@ -8,7 +8,7 @@ use matrixai_proto::v1::{
 use matrixai_state::ids::UnitId;
 use tonic::{Request, Response, Status};
 
-/// The implementation of the `Drilling` gRPC service.
+/// The implementation of the `Drilling` gRPC service, which reports on verified benchmarks.
 #[derive(Debug)]
 pub(crate) struct DrillingService {
     pub(crate) shared: Shared,

@@ -20,7 +20,7 @@ use matrixai_state::{
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-/// The default number of rows per page.
+/// The default number of rows in one page of a paginated market listing.
 const PAGE_DEFAULT: usize = 10;
 
 /// The implementation of the `Market` gRPC service.

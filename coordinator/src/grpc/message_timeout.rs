@@ -42,7 +42,8 @@ impl DeadlineBody {
 }
 
 impl FramePosition {
-    /// Advances over `bytes`, and returns whether a message ended within them.
+    /// Advances the position in the gRPC stream over `bytes`, and returns whether a message ended
+    /// within them.
     fn advance(&mut self, mut bytes: &[u8]) -> bool {
         let mut ended = false;
         while !bytes.is_empty() {

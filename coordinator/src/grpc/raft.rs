@@ -18,7 +18,8 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// The time within which a new stream must send its claim.
+/// The time within which a coordinator that opens a stream must send the signed claim that
+/// authenticates it.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of acknowledgements queued for the network. They only signal liveness, so
 /// further ones are dropped.
@@ -74,7 +75,8 @@ impl peer_server::Peer for PeerService {
                     if let Err(status) = result {
                         tracing::debug!(from, status = status.message(), "a peer's stream ended \
                             with an error");
-                        // The peer may have disconnected.
+                        // A send error is ignored because the other coordinator may have
+                        // disconnected.
                         let _ = acks.send(Err(status)).await;
                     }
                 }

@@ -126,7 +126,7 @@ where
     let work = work(sender.clone());
     tokio::spawn(async move {
         if let Err(status) = work.await {
-            // The reader may have disconnected.
+            // A send error is ignored because the receiver may have disconnected.
             let _ = sender.send(Err(status)).await;
         }
     });

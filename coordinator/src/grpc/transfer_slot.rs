@@ -17,7 +17,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// of a million accounts takes ten minutes.
 const RATE_MIN: u64 = 1 << 20;
 
-/// A slot that at most one reader holds at a time.
+/// The permit for a large transfer, which at most one downloading client holds at a time.
 #[derive(Debug)]
 pub(super) struct TransferSlot(Mutex<Option<Arc<Reader>>>);
 
@@ -29,7 +29,7 @@ struct Reader {
     preempted: Notify,
 }
 
-/// A reader's hold on a slot, which is released on drop.
+/// A client's hold on the permit for a large transfer, which is released on drop.
 #[derive(Debug)]
 pub(super) struct SlotGuard {
     slot: &'static TransferSlot,
@@ -37,7 +37,7 @@ pub(super) struct SlotGuard {
 }
 
 impl TransferSlot {
-    /// Creates a free slot.
+    /// Creates a transfer slot that no client holds.
     pub(super) const fn new() -> Self {
         Self(Mutex::new(None))
     }
@@ -71,9 +71,9 @@ impl Reader {
 }
 
 impl SlotGuard {
-    /// Starts measuring the reader's rate, once the data is ready.
+    /// Starts measuring the client's download rate, once the data is ready.
     pub(super) fn begin(&self, now: Instant) {
-        // Only the first call has an effect.
+        // Only the first call sets the start time of the transfer.
         let _ = self.reader.begun.set(now);
     }
 
@@ -82,7 +82,7 @@ impl SlotGuard {
         self.reader.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Resolves when another reader has preempted this one.
+    /// Resolves when another client has taken the transfer slot away from this one.
     pub(super) async fn preempted(&self) {
         self.reader.preempted.notified().await;
     }

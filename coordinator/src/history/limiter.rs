@@ -43,7 +43,7 @@ impl QueueLimiter {
         true
     }
 
-    /// Releases the capacity of consumed items.
+    /// Releases the queue capacity of items that the consumer has processed.
     pub(super) fn release(&self, items: usize, weight: usize) {
         let mut usage = self.lock();
         usage.items = usage.items.saturating_sub(items);

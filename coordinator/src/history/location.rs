@@ -18,7 +18,7 @@ use std::{
 /// The format version of the metadata and the rows. An index with another version is rebuilt.
 const FORMAT: u32 = 8;
 
-/// The index's metadata: its format, its cluster and its progress.
+/// The metadata of the account statement index: its format, its cluster and its progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Meta {
     pub(super) format: u32,

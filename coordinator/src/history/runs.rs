@@ -17,13 +17,13 @@ use matrixai_state::{Movement, effect::Reference, ids::AccountId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The number of runs of one level that are merged together.
+/// The number of sorted runs of one level of the account statement index that are merged together.
 const MERGE_FAN_IN: usize = 8;
 /// The maximum number of rows in a merged run, about 65 MB.
 const RUN_ROWS_MAX: u64 = 3 << 17;
 /// The number of rows for which buffer capacity is retained between runs.
 const RETAINED_ROWS: usize = 1 << 16;
-/// The size of a row's header, in bytes.
+/// The size in bytes of the header of a row in the account statement index.
 const HEAD_BYTES: usize = 20 + 8 + 4;
 
 /// The list of runs in ascending sequence order, stored in the index's metadata.
@@ -41,7 +41,7 @@ struct Run {
     bytes: u64,
 }
 
-/// A buffer of encoded rows.
+/// A buffer of encoded rows of the account statement index.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     bytes: Vec<u8>,
@@ -57,7 +57,7 @@ struct RowSpan {
     end: usize,
 }
 
-/// The body of a row, which only readers decode.
+/// The body of an account statement row, which is decoded only when a statement is read.
 #[derive(Debug, Serialize, Deserialize)]
 struct RowBody<Text> {
     index: u64,
@@ -164,7 +164,7 @@ impl Runs {
         if rows.len() == 0 {
             return Ok(Vec::new());
         }
-        // The new rows are written directly into the merged run.
+        // The new rows are written directly into the sorted run that the merge produces.
         let (mut level, mut count) = (0, rows.len() as u64);
         let mut merged = Vec::new();
         while let Some(from) = self.merge_start(level, count) {
@@ -187,7 +187,7 @@ impl Runs {
         Ok(merged.iter().map(|run| run.id).collect())
     }
 
-    /// Returns the ids of all runs.
+    /// Returns the ids of all sorted runs in the account statement index.
     pub(super) fn ids(&self) -> BTreeSet<u64> {
         self.runs.iter().map(|run| run.id).collect()
     }

@@ -10,7 +10,7 @@ pub(crate) struct MovementRecord {
     pub(crate) sequence: u64,
     /// The index of the log entry that caused the movement.
     pub(crate) index: u64,
-    /// The ledger time of that entry, in milliseconds.
+    /// The ledger time of the log entry that caused the movement, in milliseconds.
     pub(crate) now_ms: u64,
     /// The account that the movement belongs to.
     pub(crate) account: AccountId,
@@ -44,12 +44,13 @@ pub(crate) struct Statement {
 /// The reason that a statement is unavailable or the index cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HistoryError {
-    /// Even a new, empty index could not be created.
+    /// The account statement index could not be opened, and even a new, empty one could not be
+    /// created.
     #[error("{what} {}: {reason}", path.display())]
     Open {
         /// The operation that failed, as a verb phrase.
         what: &'static str,
-        /// The index's directory.
+        /// The directory of the account statement index.
         path: PathBuf,
         /// The underlying error message.
         reason: String,

@@ -34,7 +34,7 @@ pub(super) enum StoreError {
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FilesError),
-    /// The stored data is malformed.
+    /// The stored data of the account statement index is malformed.
     #[error("{0}")]
     Format(String),
 }
@@ -88,7 +88,7 @@ impl Store {
         Err(FilesError::NoSpace { path: self.rows.clone(), needed })
     }
 
-    /// Reads the metadata. Returns `None` for a new directory.
+    /// Reads the metadata of the account statement index. Returns `None` for a new directory.
     pub(super) fn metadata(&self) -> Result<Option<Vec<u8>>, StoreError> {
         let mut bytes = match self.files.read(&self.metadata, 0, METADATA_BYTES_MAX) {
             Err(FilesError::Missing { .. }) => return Ok(None),
@@ -101,7 +101,7 @@ impl Store {
         Ok(Some(bytes))
     }
 
-    /// Durably replaces the metadata.
+    /// Durably replaces the metadata of the account statement index.
     pub(super) fn write_metadata(&self, metadata: &[u8]) -> Result<(), StoreError> {
         let unfinished = self.metadata.with_extension(&UNFINISHED[1..]);
         let mut file = self.files.create(&unfinished)?;
@@ -159,7 +159,8 @@ impl Store {
         Ok(block.as_ref().map_or(0, Block::end))
     }
 
-    /// Reads a run's block list.
+    /// Reads the list of the blocks of rows that make up one sorted run of the account statement
+    /// index.
     pub(super) fn blocks(&self, run: RunFile) -> Result<Vec<Block>, StoreError> {
         let length = self.files.len(&self.path(run.id))?.saturating_sub(run.rows_bytes);
         let list = self.read(run.id, run.rows_bytes, length)?;
@@ -169,7 +170,7 @@ impl Store {
         }
     }
 
-    /// Removes the files of runs that the metadata no longer references.
+    /// Removes the files of sorted runs that the account statement index no longer references.
     pub(super) fn remove(&self, runs: &[u64]) -> Result<(), StoreError> {
         Ok(runs.iter().try_for_each(|run| self.files.remove(&self.path(*run)))?)
     }
@@ -184,17 +185,17 @@ impl Store {
         Ok(())
     }
 
-    /// Reads all rows of a run.
+    /// Reads all rows of one sorted run of the account statement index.
     pub(super) fn rows(&self, run: RunFile) -> Result<Vec<u8>, StoreError> {
         self.read(run.id, 0, run.rows_bytes)
     }
 
-    /// Reads the rows of one block of a run.
+    /// Reads the rows of one block within a sorted run of the account statement index.
     pub(super) fn block(&self, run: u64, block: &Block) -> Result<Vec<u8>, StoreError> {
         self.read(run, block.offset, block.length.into())
     }
 
-    /// Reads exactly `length` bytes of a run's file.
+    /// Reads exactly `length` bytes from the file of a sorted run.
     fn read(&self, run: u64, offset: u64, length: u64) -> Result<Vec<u8>, StoreError> {
         let wanted =
             usize::try_from(length).map_err(|error| StoreError::Format(error.to_string()))?;

@@ -107,7 +107,7 @@ async fn entries_delivered_again_change_nothing() {
     assert_eq!(metrics.history_rebuilds.get(), 0);
 }
 
-/// Creates an index with one of Alice's movements and closes it.
+/// Creates an account statement index with one ledger movement on Alice's account, and closes it.
 async fn with_a_movement(path: &Path, metrics: &Arc<Metrics>) {
     let history = started(path, &CLUSTER, metrics);
     history.record(1, 11, vec![movement(1, ALICE)]);
@@ -211,7 +211,7 @@ async fn a_full_disk_is_retried_and_dropped_movements_are_reported() {
     assert_eq!(statement.complete_from, all + 1, "it says what is missing");
 }
 
-/// Starts an index on a disk with injectable failures.
+/// Starts an account statement index on a disk with injectable failures.
 fn started_on(disk: &FaultyFiles, path: &Path, metrics: &Arc<Metrics>) -> History {
     let history = History { files: Arc::new(disk.clone()), ..History::new(path, metrics.clone()) };
     history.start(&CLUSTER, 0, 0).unwrap();

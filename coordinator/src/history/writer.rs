@@ -32,10 +32,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// considered corrupt if other files can be written.
 const FAILURES_MAX: u32 = 5;
 
-/// The name under which this directory is reported as full.
+/// The name under which the directory of the account statement index is reported when its disk is
+/// full.
 const DISK: &str = "history";
 
-/// A message to the index writer.
+/// A message to the thread that writes the account statement index.
 #[derive(Debug)]
 pub(super) enum WriterMessage {
     Entry(Entry),
@@ -48,7 +49,7 @@ pub(super) enum WriterMessage {
     Flush,
 }
 
-/// The movements of one applied log entry.
+/// The ledger movements (changes to accounts' money) that one applied log entry caused.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) index: u64,
@@ -208,7 +209,7 @@ impl Drop for Writer {
     }
 }
 
-/// The messages that are written to the index together.
+/// The queued messages that are written to the account statement index in one batch.
 #[derive(Default)]
 struct Batch {
     messages: Vec<WriterMessage>,

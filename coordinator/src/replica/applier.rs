@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Applier {
     state: StateMachine,
-    /// The newest version of the rules that this applier supports.
+    /// The newest version of the state machine's rules with which log entries can be applied here.
     rules: u32,
     /// The term of the newest applied entry, and the membership as of that entry.
     term: u64,
@@ -26,15 +26,16 @@ pub struct Applier {
 pub struct AppliedBatch {
     /// The index of the newest applied entry.
     pub index: u64,
-    /// The state after the batch, if a view is needed.
+    /// A read-only copy of the state after the batch of log entries, if one is needed.
     pub view: Option<Arc<State>>,
     /// The result of each entry, in order, without its events and movements.
     pub entries: Vec<Applied>,
-    /// The term of the last entry.
+    /// The Raft term of the last log entry in the batch.
     pub term: u64,
-    /// The membership after the last entry.
+    /// The Raft membership after the last log entry in the batch.
     pub members: Members,
-    /// The newest epoch that closed in the batch.
+    /// The newest epoch that closed in the batch of log entries, whose state root must now be
+    /// computed.
     pub root_due: Option<RootDue>,
     /// The reason that the state was replaced, if it was.
     pub replaced: Option<StateReplacement>,
@@ -66,7 +67,7 @@ impl AppliedBatch {
 pub struct RootDue {
     /// The epoch that closed.
     pub epoch: u64,
-    /// The index of the closing entry.
+    /// The index of the log entry that closed the epoch.
     pub index: u64,
     /// The state at the epoch's close, behind an `Arc` so that this request is cheap to move.
     pub view: Arc<State>,
@@ -83,7 +84,7 @@ pub struct EntryOutput {
     pub events: Vec<Event>,
     /// The ledger movements that the entry produced.
     pub movements: Vec<Movement>,
-    /// The state after the entry, if block hashing needs it.
+    /// The state after the log entry, if it is needed to compute the hashes of a block of entries.
     pub landmark: Option<Box<Landmark>>,
 }
 

@@ -18,7 +18,7 @@ use matrixai_consensus::{Committed, LogStore};
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 impl<S: LogStore> Replica<S> {
-    /// Sends committed entries to the applier.
+    /// Sends committed log entries to the applier, which applies them to the state machine.
     pub(super) fn apply(&mut self, entries: Vec<Committed>, now: u64) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD_BYTES).sum();

@@ -48,7 +48,7 @@ pub struct Compaction {
     bytes: usize,
     /// The index, term and membership of the newest applied entry.
     at: (u64, u64, Members),
-    /// The newest archived epoch and its last entry.
+    /// The newest archived epoch and the index of its last log entry.
     sealed: (u64, u64),
     /// Whether a warning has been logged that a snapshot is waiting for the archive.
     warned: bool,
@@ -136,7 +136,7 @@ impl Compaction {
         follows
     }
 
-    /// Records that the running snapshot is durable.
+    /// Records that the snapshot that was being written is now durable.
     pub(super) fn finished(&mut self, index: u64) {
         self.running = false;
         self.saved(index);

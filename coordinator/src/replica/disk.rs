@@ -10,7 +10,8 @@ const RETRY_MS: u64 = 250;
 /// Tracks whether the log's disk accepts writes.
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
-    /// The missing resource, and the time of the last failure.
+    /// The shortage of disk space or file descriptors, and the time at which a write to the log
+    /// last failed.
     full: Option<(NoSpace, u64)>,
     retrying: bool,
 }

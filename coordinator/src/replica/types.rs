@@ -33,7 +33,8 @@ pub enum Input {
         from: u64,
         /// The encoded Raft messages.
         raft: Vec<Vec<u8>>,
-        /// The sender's clock, beacon share and sessions.
+        /// The sending coordinator's clock reading, its contribution to the randomness beacon, and
+        /// its worker sessions.
         status: Option<PeerStatus>,
     },
     /// Messages to a peer are being lost.
@@ -41,11 +42,11 @@ pub enum Input {
         /// The peer's node id.
         peer: u64,
     },
-    /// A reader requests a view of the state.
+    /// A reader requests a read-only copy (view) of the state.
     View {
         /// The reader to answer.
         reader: ReaderId,
-        /// The required consistency.
+        /// The consistency that the read requires.
         mode: ReadMode,
     },
     /// All log writes up to this number are durable.
@@ -56,7 +57,7 @@ pub enum Input {
     /// A log write failed, and later writes wait behind it. If [`StoreError::is_retryable`] holds,
     /// they are all retried on [`Io::RetryWrites`].
     WriteFailed {
-        /// The store's error.
+        /// The error that the Raft log store returned.
         error: StoreError,
     },
     /// The applier has applied a batch or restored a snapshot.
@@ -70,7 +71,7 @@ pub enum Input {
     },
     /// The requested snapshot could not be written, and will be retried later.
     SnapshotFailed {
-        /// The error message.
+        /// The reason that the snapshot could not be saved.
         reason: String,
     },
     /// A snapshot of the current state has been requested.
@@ -80,7 +81,7 @@ pub enum Input {
         /// The last entry that the snapshot includes.
         index: u64,
     },
-    /// Fetching an offered snapshot failed.
+    /// Downloading a snapshot that another coordinator offered has failed.
     FetchFailed {
         /// The last entry that the snapshot would include.
         index: u64,
@@ -89,18 +90,18 @@ pub enum Input {
     Sealed {
         /// The epoch of the newest archive file.
         epoch: u64,
-        /// The last entry in that file.
+        /// The index of the last log entry in the newest archive file.
         through: u64,
-        /// The hash of that file.
+        /// The hash of the newest archive file.
         hash: Hash,
     },
     /// The state root requested by [`Io::ComputeRoot`] has been computed.
     RootComputed {
         /// The epoch that closed.
         epoch: u64,
-        /// The log index of the state.
+        /// The log index at which the state root was computed.
         index: u64,
-        /// The state root.
+        /// The computed hash of the whole state (the state root).
         root: Hash,
     },
 }
@@ -108,7 +109,7 @@ pub enum Input {
 /// An I/O request from the replica to its driver.
 #[derive(Debug)]
 pub enum Io {
-    /// Performs an action that the core requested.
+    /// Performs an action that the coordinator's decision logic (`Core`) requested.
     Core(DriverAction),
     /// Sends Raft messages to a peer. They may be lost, which the driver reports with
     /// [`Input::Unreachable`].
@@ -125,11 +126,12 @@ pub enum Io {
     RetryWrites,
     /// Reports, for status displays, that the log's disk has become full or has recovered.
     DiskFull(Option<NoSpace>),
-    /// Applies entries, possibly none. It completes with [`Input::Applied`].
+    /// Applies committed log entries, possibly none, to the state. The request completes with
+    /// [`Input::Applied`].
     Apply {
         /// The committed entries that follow the current state.
         entries: Vec<Committed>,
-        /// Whether a view of the resulting state is needed.
+        /// Whether a read-only copy (view) of the state is needed after the entries are applied.
         view: bool,
     },
     /// Replaces the applier's state with a fetched snapshot. It completes with [`Input::Applied`].
@@ -142,13 +144,13 @@ pub enum Io {
     SaveSnapshot {
         /// The log position of the snapshot.
         header: SnapshotHeader,
-        /// The state to save.
+        /// The state to save in the snapshot.
         view: Arc<State>,
     },
     /// Fetches a snapshot from the peer that offers it. It completes with
     /// [`Input::SnapshotFetched`] or [`Input::FetchFailed`].
     FetchSnapshot {
-        /// The node id of the offering peer.
+        /// The node id of the coordinator that offered the snapshot.
         from: u64,
         /// The snapshot to fetch.
         reference: SnapshotRef,
@@ -158,16 +160,16 @@ pub enum Io {
         /// The number of envelopes in the entry.
         envelopes: usize,
     },
-    /// Answers waiting reads with a view.
+    /// Answers waiting reads with a read-only copy (view) of the state.
     View {
-        /// The readers to answer.
+        /// The ids of the waiting reads to answer.
         readers: Vec<ReaderId>,
-        /// The view of the state.
+        /// The read-only copy of the state with which the reads are answered.
         view: Arc<State>,
     },
     /// Refuses a read.
     RefuseRead {
-        /// The reader to refuse.
+        /// The id of the waiting read that is refused.
         reader: ReaderId,
         /// The reason for the refusal.
         reason: ReadRefusal,
@@ -179,7 +181,7 @@ pub enum Io {
         /// The envelope to forward.
         envelope: Envelope,
     },
-    /// Computes the root of a view off the replica's thread.
+    /// Computes the hash of a copy of the state (the state root) off the replica's thread.
     ComputeRoot(RootDue),
     /// Reports that this node's Raft role, leader or term has changed.
     StatusChanged(RaftStatus),

@@ -16,7 +16,8 @@ const VIEW_INTERVAL_MS: u64 = 200;
 /// Tracks the batches sent to the applier and the views requested from it.
 #[derive(Debug)]
 pub(super) struct ViewTracker {
-    /// The newest view, which may lag the applied index.
+    /// The newest read-only copy (view) of the state, which may lag behind the last applied log
+    /// entry.
     pub(super) newest: Arc<State>,
     /// The index of the newest applied entry.
     pub(super) applied: u64,
@@ -25,7 +26,8 @@ pub(super) struct ViewTracker {
     pub(super) sent_through: u64,
     pub(super) requested_through: u64,
     requested_at: Option<u64>,
-    /// The sizes of the batches queued at the applier, in order.
+    /// The sizes of the batches of log entries that are queued to be applied to the state, in
+    /// order.
     batches: VecDeque<usize>,
     bytes: usize,
 }

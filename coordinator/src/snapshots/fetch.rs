@@ -11,7 +11,7 @@ use matrixai_protocol::sha256;
 use matrixai_state::ids::Hash;
 use std::path::PathBuf;
 
-/// The size of one chunk, in bytes.
+/// The size of the chunks in which a snapshot is downloaded, in bytes.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The suffix of a file that is still being downloaded.
 const PARTIAL_SUFFIX: &str = ".part";
@@ -34,7 +34,7 @@ impl SnapshotChunk {
     }
 }
 
-/// The reason that a chunk was rejected.
+/// The reason that a downloaded chunk of a snapshot was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotChunkError {
     /// A disk operation failed.
@@ -44,7 +44,7 @@ pub enum SnapshotChunkError {
     /// [`SnapshotDownload::next`].
     #[error("the snapshot chunk at byte {offset} is out of order or corrupt")]
     Invalid {
-        /// The offset that the chunk claimed.
+        /// The offset in the snapshot file that the chunk claimed to have.
         offset: u64,
     },
 }

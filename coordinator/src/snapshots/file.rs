@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 /// The magic bytes at the start of every snapshot file.
 const MAGIC: &[u8] = b"MatrixAI/snapshot-file/v1\n";
-/// The maximum size of a frame, in bytes.
+/// The maximum size of one checksummed frame of a snapshot file, in bytes.
 const FRAME_BYTES_MAX: usize = 2 << 20;
 /// The size of a frame's header, which holds its length and hash.
 const HEAD_BYTES: usize = 4 + 32;

@@ -19,7 +19,7 @@ use wasmi::{
 /// The state machine of an earlier release.
 #[derive(Debug)]
 pub(crate) struct Release {
-    /// The newest rules version that the release applies.
+    /// The newest version of the state machine's rules that the earlier release can apply.
     pub(crate) last: u32,
     /// The magic bytes at the start of the release's snapshots.
     magic: &'static [u8],
@@ -99,7 +99,8 @@ impl fmt::Debug for RulesModule {
 }
 
 impl RulesModule {
-    /// Instantiates a release's module without a state.
+    /// Instantiates an earlier release's state machine from its WebAssembly module, without loading
+    /// a state.
     pub(crate) fn new(release: &'static Release) -> Result<Self, ModuleError> {
         let mut bytes = Vec::new();
         let unpacked = GzDecoder::new(release.file).read_to_end(&mut bytes);
@@ -135,7 +136,8 @@ impl RulesModule {
         })
     }
 
-    /// Instantiates a release's module with the initial state of a genesis.
+    /// Instantiates an earlier release's WebAssembly state machine with the initial state that a
+    /// cluster's genesis defines.
     pub(crate) fn genesis(release: &'static Release, bytes: &[u8]) -> Result<Self, ModuleError> {
         let mut module = Self::new(release)?;
         module.write_input(bytes)?;
@@ -167,7 +169,8 @@ impl RulesModule {
         Ok(Some(module))
     }
 
-    /// Activates this module's rules before the entry `index` is applied.
+    /// Activates the rules of this WebAssembly state machine before the log entry `index` is
+    /// applied.
     pub(crate) fn begin(&mut self, index: u64) -> Result<(), ModuleError> {
         let begin = call::<u64, ()>(&self.instance, &self.store, "begin")?;
         self.run(begin, index)

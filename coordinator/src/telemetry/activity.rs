@@ -21,7 +21,7 @@ const JOB_BUCKETS_S: &[f64] =
     &[0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 120.0, 600.0, 1_800.0, 7_200.0, 21_600.0, 86_400.0];
 const TRAINING: &str = "training";
 const ARRAY: &str = "array";
-/// The causes of payments to machine owners and to the treasury.
+/// The kinds of ledger movement that count as payments to machine owners and to the treasury.
 const PAID: [Cause; 6] = [
     Cause::PayRent,
     Cause::PayTraining,

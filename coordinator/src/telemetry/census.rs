@@ -56,7 +56,7 @@ const STATES: [&str; 13] = [
 const UNMEASURED: &str = "unmeasured";
 const CLASSES: [&str; 4] = ["laptop", "workstation", "accelerator", UNMEASURED];
 
-/// The cached metrics of the last scan, and their expiry time.
+/// The cached metrics from the last scan of the replicated state, and their expiry time.
 #[derive(Debug, Default)]
 pub(super) struct Census {
     sheet: MetricsPage,
@@ -282,7 +282,7 @@ fn zeros<const N: usize>(labels: [&'static str; N]) -> BTreeMap<&'static str, f6
     labels.map(|label| (label, 0.0)).into()
 }
 
-/// Converts minor units to MAI.
+/// Converts an amount of money from minor units to whole units of the currency (MAI).
 pub(super) fn mai(units: u128) -> f64 {
     units as f64 / MAI as f64
 }

@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 
 /// The maximum number of accounts in a response.
 const ACCOUNTS_MAX: usize = 1_000;
-/// The number of jobs, trades or work units in a response, and of machines per page.
+/// The number of jobs, trades or benchmark work units in a response, and of machines per page of
+/// the machine list.
 const ROWS: usize = 100;
 
 /// The query parameter that selects a page of a long list.

@@ -14,12 +14,14 @@ use matrixai_state::{blocks::light::coordinators, ids::cluster_id};
 use prost::Message as _;
 use std::collections::BTreeSet;
 
-/// The misbehaviour that two contradicting statements prove.
+/// The misbehaviour of a coordinator that two of its signed statements prove by contradicting each
+/// other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Equivocation {
-    /// The kind of misbehaviour: "changed", "dropped" or "doubled".
+    /// The kind of misbehaviour: the coordinator "changed", "dropped" or "doubled" part of the log.
     pub kind: &'static str,
-    /// The index of the later of the two entries.
+    /// The index of the later of the two log entries about which the contradicting statements were
+    /// signed.
     pub index: u64,
     /// The keys that signed the statements, which may be the same. At least one of them has lied.
     pub signers: [Vec<u8>; 2],
@@ -27,7 +29,8 @@ pub struct Equivocation {
     pub explanation: String,
 }
 
-/// An equivocation by keys that are proven to belong to coordinators.
+/// A pair of contradicting statements about the log (an equivocation), signed by keys that are
+/// proven to belong to coordinators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvenEquivocation {
     /// The id of the cluster. The verifier must check that this is the intended cluster.

@@ -103,7 +103,8 @@ fn honest_coordinators_are_followed_also_where_an_envelope_was_sent_twice() {
     let mut entries = LogBuilder::log(0).entries;
     entries.push(ArchiveEntry { index: AT as u64 + 2, ..entries[AT].clone() });
     let (mut follower, one, other) = (follower(), Node::new(1, &entries), Node::new(2, &entries));
-    // A coordinator that has restarted since does not know the outcomes.
+    // A coordinator that has restarted since it applied the log entry no longer knows the outcomes
+    // of its commands.
     let statement =
         Some(statement((&signer(3), &cluster_id(&genesis())), 1, &entries[0].data, None));
     follower.check_entry(SignedEntry { statement, ..one.signed(0) }).unwrap();
@@ -186,7 +187,7 @@ fn an_invented_acknowledgement_is_proven_when_all_have_forgotten_the_outcomes() 
     let sign = |seed, decided| {
         statement((&signer(seed), &cluster_id), AT as u64 + 1, &honest[AT].data, decided)
     };
-    // The statement uses the Merkle tree of the previous entry.
+    // The invented acknowledgement uses the Merkle tree of outcomes from the previous log entry.
     let invented = Acknowledgement {
         statement: Some(sign(1, liar.log[AT - 1].root())),
         ..liar.acknowledged(AT - 1, 0)

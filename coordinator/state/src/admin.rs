@@ -23,15 +23,15 @@ use crate::{
 };
 use rights::Right;
 
-/// The maximum number of open proposals.
+/// The maximum number of proposals for administrative actions that may be open at once.
 pub const PROPOSALS_OPEN_MAX: u64 = 64;
 /// The maximum number of open proposals per account, so that one operator cannot use up the
 /// network's limit.
 pub const PROPOSALS_PER_ACCOUNT_MAX: usize = 16;
 /// The maximum total number of open proposals from guests: ordinary users who want to sponsor a
-/// drilling campaign.
+/// benchmark (drilling) campaign.
 pub const PROPOSALS_OF_GUESTS_MAX: usize = 16;
-/// The maximum lifetime of a proposal, in ms (30 days).
+/// The maximum lifetime of a proposal for an administrative action, in ms (30 days).
 pub const PROPOSAL_LIFE_MS_MAX: u64 = 2_592_000_000;
 
 impl State {

@@ -29,7 +29,7 @@ use crate::{ids::AgreementId, invariants::ensure, rows::time::Timer, state::Stat
 pub const AWAY_DEFAULT_S: u64 = 300;
 
 impl State {
-    /// Returns the agreement with the given id.
+    /// Returns the rental agreement with the given id.
     pub fn agreement(&self, id: AgreementId) -> Option<&AgreementRow> {
         self.agreements.rows.get(&id)
     }
@@ -56,7 +56,7 @@ fn change(state: &mut State, id: AgreementId, change: impl FnOnce(&mut Agreement
     }
 }
 
-/// Deducts the last `unpaid_ms` from the billable time of an agreement.
+/// Deducts the last `unpaid_ms` milliseconds from the billable time of a rental agreement.
 pub(crate) fn waive(state: &mut State, now_ms: u64, agreement: AgreementId, unpaid_ms: u64) {
     change(state, agreement, |row| {
         // As after a lost connection, the next pay period unlocks the funds that were locked for

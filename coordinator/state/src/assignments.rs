@@ -43,14 +43,16 @@ pub struct TrainingContext {
     pub beacon: Hash,
 }
 
-/// The inputs from which a model is reduced.
+/// The inputs of a reduction, which combines a training round's weight updates (deltas) into the
+/// next model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reduction {
     /// The number of rounds that the resulting model has been trained for; 0 is the initial model.
     pub round: u32,
     /// The previous weights and outer momentum, or `None` for the initial model.
     pub before: Option<(Hash, Hash)>,
-    /// The round's deltas, in order of virtual worker.
+    /// The weight updates (deltas) of the training round, ordered by the virtual worker that
+    /// computed them.
     pub deltas: Vec<Hash>,
 }
 
@@ -61,33 +63,36 @@ pub struct Reduction {
     reason = "a machine has few assignments at a time, and they are boxed where they are queued"
 )]
 pub enum Task {
-    /// Compute a drilling work unit and commit to its digest. This occupies the machine's slot.
+    /// The machine computes a benchmark (drilling) work unit and commits to the digest of its
+    /// result. This occupies the machine's slot for work.
     Drill {
-        /// The work unit to compute.
+        /// The benchmark work unit to compute.
         unit: UnitId,
         /// The lease's fencing token.
         attempt: u32,
-        /// The kernel and its parameters.
+        /// The benchmark kernel that the work unit ran, and its parameters.
         workload: Workload,
-        /// The seed from which the work unit's inputs are generated.
+        /// The seed from which the benchmark work unit's inputs are generated.
         seed: Hash,
-        /// The artifact that contains the program, if the work unit runs one.
+        /// The artifact that contains the program, if the benchmark work unit runs one.
         program: Option<Hash>,
     },
-    /// Reveal a work unit's digest, now that all machines have committed.
+    /// The machine reveals the digest of its result for a benchmark work unit, now that all
+    /// machines have committed to theirs.
     Reveal {
-        /// The work unit to reveal.
+        /// The benchmark work unit whose result digest must be revealed.
         unit: UnitId,
     },
     /// Answer a row challenge by submitting the rows from which the machine's digest was computed.
     ShowRows {
-        /// The challenged work unit.
+        /// The benchmark work unit for which the machine must provide the per-row digests of its
+        /// result.
         unit: UnitId,
-        /// The kernel and its parameters.
+        /// The benchmark kernel that the work unit ran, and its parameters.
         workload: Workload,
-        /// The seed from which the work unit's inputs were generated.
+        /// The seed from which the benchmark work unit's inputs were generated.
         seed: Hash,
-        /// The artifact that contains the program, if the work unit runs one.
+        /// The artifact that contains the program, if the benchmark work unit runs one.
         program: Option<Hash>,
     },
     /// Compute one round for each of these virtual workers, in order, and report each. This
@@ -99,7 +104,8 @@ pub enum Task {
         round: u32,
         /// The lease's fencing token.
         attempt: u32,
-        /// The virtual workers that have not been reported yet.
+        /// The virtual workers (fixed shares of the training data) whose results for this round
+        /// have not been reported yet.
         virtual_workers: Vec<u32>,
         /// The artifact with the weights from which the round starts.
         weights: Hash,
@@ -113,7 +119,8 @@ pub enum Task {
         round: u32,
         /// The previous weights and outer momentum, or `None` for the initial model.
         before: Option<(Hash, Hash)>,
-        /// The round's deltas, in order of virtual worker.
+        /// The weight updates (deltas) of the training round, ordered by the virtual worker that
+        /// computed them.
         deltas: Vec<Hash>,
     },
     /// Replay one training segment and report the resulting trace root. This occupies the machine's
@@ -121,15 +128,15 @@ pub enum Task {
     Replay {
         /// The training job.
         context: TrainingContext,
-        /// The index of the segment.
+        /// The index of the training segment, which is one virtual worker's steps in one round.
         segment: u64,
-        /// The segment's round, counted from 0.
+        /// The training round to which the segment of steps belongs, counted from 0.
         round: u32,
-        /// The segment's virtual worker.
+        /// The virtual worker (a fixed share of the training data) whose steps make up the segment.
         virtual_worker: u32,
         /// The lease's fencing token.
         attempt: u32,
-        /// The artifact with the weights from which the segment's round started.
+        /// The artifact with the model weights at the start of the training round that is replayed.
         weights: Hash,
         /// The initial model, which the verifier evaluates on the validation set.
         first: Hash,
@@ -148,18 +155,19 @@ pub enum Task {
         kept: Vec<Hash>,
         /// The artifacts to store on one coordinator, for as long as the job needs them.
         passing: Vec<Hash>,
-        /// Whether another member was also asked and should upload first.
+        /// Whether another machine of the training job was also asked to upload the artifacts and
+        /// should do so first.
         standby: bool,
     },
     /// Open the sealed trace of a segment, now that a verifier has reported its replay.
     Open {
         /// The training job.
         job: JobId,
-        /// The index of the segment.
+        /// The index of the training segment, which is one virtual worker's steps in one round.
         segment: u64,
-        /// The segment's round, counted from 0.
+        /// The training round to which the segment of steps belongs, counted from 0.
         round: u32,
-        /// The segment's virtual worker.
+        /// The virtual worker (a fixed share of the training data) whose steps make up the segment.
         virtual_worker: u32,
     },
     /// Run the tasks in a range of an array job's chunks, and report each chunk when it is done.
@@ -173,18 +181,18 @@ pub enum Task {
         guest: bool,
         /// The lease's fencing token.
         attempt: u32,
-        /// The first unreported chunk of the lease.
+        /// The first chunk of tasks in the lease whose results have not been reported.
         first: u32,
-        /// The exclusive end of the lease's chunk range.
+        /// The exclusive end of the range of task chunks that the lease covers.
         end: u32,
         /// The chunks in the range that need not run, as `(first, count)` ranges.
         reported: Vec<(u32, u32)>,
-        /// The partial reports of unfinished chunks in the range.
+        /// The reports on those chunks in the leased range in which only some tasks have finished.
         parts: Vec<(u32, PartialReportRow)>,
         /// Whether failed tasks must be returned, because none of the job's tasks has succeeded on
         /// this machine and other machines can run them.
         unproven: bool,
-        /// The job's chunking and the resources of each task.
+        /// The division of the job's tasks into chunks, and the resources that each task needs.
         spec: ArraySpec,
         /// The program that each task runs.
         program: Program,
@@ -204,7 +212,8 @@ pub enum Task {
         checkpoint: String,
         /// The checkpoint manifests from which tasks in these chunks resume.
         checkpoints: Vec<(u64, Hash)>,
-        /// The job's privacy settings and its bundle.
+        /// The job's privacy settings and its bundle, the private artifact with its command,
+        /// environment and list of files.
         custody: Option<matrixai_protocol::array::Custody>,
         /// The agreement under which the job's owner rents the machine, if any.
         agreement: Option<AgreementId>,
@@ -215,7 +224,7 @@ pub enum Task {
         job: JobId,
         /// The lease's fencing token.
         attempt: u32,
-        /// The first chunk that may be returned.
+        /// The first chunk of leased tasks that the machine may give back.
         from: u32,
         /// Whether running tasks must also be stopped, and returned once they have exited.
         stop: bool,
@@ -226,33 +235,37 @@ pub enum Task {
     },
     /// Confirm that the machine has started to serve a rental agreement, which starts billing.
     Begin {
-        /// The agreement to start.
+        /// The rental agreement that the machine must start.
         agreement: AgreementId,
     },
-    /// Do work that concerns blocks of the log.
+    /// The machine does work towards producing blocks, which are ranges of log entries that elected
+    /// machines check and sign.
     Block(BlockTask),
 }
 
-/// The work that machines do for blocks of the log.
+/// The work that machines do towards producing blocks, which are ranges of log entries that elected
+/// machines check and sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockTask {
     /// Compute a solo work unit, which no other machine gets, and commit to its digest. The
     /// assignment is withdrawn as soon as there is other work.
     OwnUnit {
-        /// The sequence number of the machine's work unit.
+        /// The sequence number of the benchmark work unit that the machine computes alone to earn
+        /// election weight.
         number: u64,
-        /// The size of the work unit.
+        /// The size of the benchmark work unit that the machine computes alone.
         size: u32,
     },
     /// Compute an election ticket, and submit it if it has a realistic chance to win.
     Ticket {
         /// The block's number.
         block: u64,
-        /// The VRF input over which the ticket is computed.
+        /// The VRF input over which the machine computes its ticket for the election of block
+        /// writers.
         alpha: Hash,
-        /// The machine's weight.
+        /// The machine's weight in the election of block writers.
         weight: u64,
-        /// The total weight of all machines.
+        /// The total weight of all machines in the election of block writers.
         total_weight: u64,
     },
     /// Apply the entries of this block, and sign it with the resulting log hash and state root.

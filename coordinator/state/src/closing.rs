@@ -32,7 +32,7 @@ pub enum CloseReason {
     /// Results differ, were not verified in time, or the job's files were unavailable, but no party
     /// was proven wrong.
     Undecided,
-    /// Another order preempted the machine.
+    /// Another order preempted the rental and took over the machine.
     Interrupted,
     /// Successive machines could not run the job, and reported that the fault was theirs.
     MachinesFailed,
@@ -52,7 +52,7 @@ pub enum Fault {
 }
 
 impl CloseReason {
-    /// All reasons, in the order of their stored positions.
+    /// All reasons for which a job or a rental can end, in the order of their stored positions.
     pub const ALL: [CloseReason; 13] = [
         CloseReason::Completed,
         CloseReason::Buyer,
@@ -69,7 +69,7 @@ impl CloseReason {
         CloseReason::Prerequisite,
     ];
 
-    /// Returns the name used on the wire.
+    /// Returns the name of the party at fault as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             CloseReason::Completed => "completed",
@@ -108,7 +108,7 @@ impl CloseReason {
 }
 
 impl Fault {
-    /// Returns the name used on the wire.
+    /// Returns the name of the party at fault as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Fault::Provider => "provider",

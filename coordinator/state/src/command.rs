@@ -45,11 +45,12 @@ pub enum Command {
     EnrolMachine(EnrolMachine),
     /// Command 5 revokes a machine's key.
     RevokeMachine(RevokeMachine),
-    /// Command 6 publishes a drilling campaign.
+    /// Command 6 publishes a benchmark (drilling) campaign, which is a series of work units.
     PublishCampaign(PublishCampaign),
-    /// Command 7 commits to the result of a drilling work unit.
+    /// Command 7 commits a machine to its result for a benchmark (drilling) work unit without
+    /// revealing it.
     CommitUnit(CommitUnit),
-    /// Command 8 reveals the result of a drilling work unit.
+    /// Command 8 reveals a machine's result for a benchmark (drilling) work unit.
     RevealUnit(RevealUnit),
     /// Command 9 offers a machine for rent.
     MakeOffer(MakeOffer),
@@ -63,19 +64,21 @@ pub enum Command {
     TaskDone(TaskDone),
     /// Command 14 reports the model after a training round.
     RoundReduced(RoundReduced),
-    /// Command 15 reports a verifier's replay of a training segment.
+    /// Command 15 reports the result of a verifier machine's recomputation of one segment of a
+    /// training job's steps.
     SegmentReplayed(SegmentReplayed),
-    /// Command 16 opens the sealed trace of a challenged segment.
+    /// Command 16 reveals the hidden commitment to the steps of a training segment that was chosen
+    /// for verification.
     TraceOpened(TraceOpened),
     /// Command 17 reports that a machine cannot run a task.
     TaskFailed(TaskFailed),
     /// Command 18 proposes an administrative action.
     Propose(Propose),
-    /// Command 19 approves a proposal.
+    /// Command 19 approves a proposal for an administrative action.
     Approve(Approve),
-    /// Command 20 withdraws a proposal.
+    /// Command 20 withdraws a proposal for an administrative action.
     WithdrawProposal(WithdrawProposal),
-    /// Command 30 adds the next beacon round.
+    /// Command 30 adds the next round of the randomness beacon.
     Beat(Beat),
     /// Command 31 reports that a machine is online.
     MachineOnline(MachineOnline),
@@ -83,7 +86,8 @@ pub enum Command {
     MachineLost(MachineLost),
     /// Command 33 attests the state root of an epoch.
     AttestRoot(AttestRoot),
-    /// Command 34 announces the newest rules version that a coordinator supports.
+    /// Command 34 announces the newest version of the state machine's rules that a coordinator
+    /// supports.
     AnnounceRules(AnnounceRules),
     /// Command 40 reserves funds for another account.
     HoldFunds(HoldFunds),
@@ -109,13 +113,15 @@ pub enum Command {
     SetPayout(SetPayout),
     /// Command 63 reports that a machine has started to serve an agreement.
     AgreementStarted(AgreementStarted),
-    /// Command 64 renews an agreement.
+    /// Command 64 renews a rental agreement.
     RenewAgreement(RenewAgreement),
     /// Command 65 burns the signer's funds.
     BurnFunds(BurnFunds),
-    /// Command 80 answers a row challenge for a drilling result.
+    /// Command 80 answers a challenge to provide the per-row digests behind a benchmark (drilling)
+    /// result.
     ShowRows(ShowRows),
-    /// Command 81 reports a coordinator's finding in an inquiry.
+    /// Command 81 reports a coordinator's result from recomputing part of a benchmark work unit (an
+    /// inquiry).
     ReportFinding(ReportFinding),
     /// Command 90 records an auditor's attestation of a machine.
     AttestMachine(AttestMachine),
@@ -129,7 +135,7 @@ pub enum Command {
     BlocksDone(BlocksDone),
     /// Command 102 declares a machine's capacity for array jobs.
     DeclareCapacity(DeclareCapacity),
-    /// Command 103 returns unstarted chunks of a lease.
+    /// Command 103 gives back leased chunks of tasks that the machine has not started.
     BlocksReturned(BlocksReturned),
     /// Command 104 puts an array job on hold or releases it.
     HoldJob(HoldJob),
@@ -141,20 +147,21 @@ pub enum Command {
     AppendTasks(AppendTasks),
     /// Command 108 declares a machine's spare capacity.
     DeclareRoom(DeclareRoom),
-    /// Command 109 reports part of a chunk.
+    /// Command 109 reports the finished tasks of a chunk of tasks that is not complete yet.
     BlockPart(BlockPart),
     /// Command 110 records a task's checkpoint.
     SaveCheckpoint(SaveCheckpoint),
     /// Command 111 shares a private job with another account.
     ShareJob(ShareJob),
-    /// Command 112 reports the time that a rented machine spent fetching.
+    /// Command 112 reports the time that a rented machine spent downloading data.
     ReportFetching(ReportFetching),
-    /// Commands 120 to 125 elect block writers and sign blocks.
+    /// Commands 120 to 125 elect the machines that check blocks of log entries, and record the
+    /// signatures on those blocks.
     Block(Box<BlockCommand>),
 }
 
 impl Command {
-    /// Returns the command's number on the wire.
+    /// Returns the command's field number in the protobuf encoding.
     pub const fn number(&self) -> u32 {
         match self {
             Command::CreateAccount(_) => 1,
@@ -288,21 +295,24 @@ pub struct TaskDone {
     pub job: JobId,
     /// The training round, counted from 0.
     pub round: u32,
-    /// The index of the virtual worker.
+    /// The index of the virtual worker, the fixed share of the training data that this task
+    /// processed.
     pub virtual_worker: u32,
     /// The lease's fencing token.
     pub attempt: u32,
-    /// SHA-256 of the delta artifact.
+    /// The SHA-256 of the artifact that holds the weight update (delta) that the task computed.
     pub delta: Hash,
-    /// The sealed commitment to the claimed step trace.
+    /// The salted hash by which the machine commits to the trace of its training steps without
+    /// revealing it.
     pub sealed_trace: Hash,
-    /// The public marks of the trace, for a language model.
+    /// For a language model, the short public hashes (marks) of points in the trace of training
+    /// steps.
     pub marks: Vec<u64>,
     /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
 }
 
-/// Reports the reduced model after `round` training rounds.
+/// Reports the model that results from combining all weight updates after `round` training rounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundReduced {
     /// The training job.
@@ -311,11 +321,13 @@ pub struct RoundReduced {
     pub round: u32,
     /// SHA-256 of the weights artifact.
     pub weights: Hash,
-    /// SHA-256 of the outer momentum artifact.
+    /// The SHA-256 of the artifact that holds the momentum of the outer optimiser, which combines
+    /// each round's weight updates.
     pub momentum: Hash,
-    /// The number of correct predictions on the rows that monitor progress.
+    /// The number of correct predictions on the data set rows that are used to monitor training
+    /// progress.
     pub watch_correct: u32,
-    /// The number of rows that monitor progress.
+    /// The number of data set rows that are used to monitor training progress.
     pub watch_total: u32,
     /// The checkpoint's metrics, which a language model reports instead of an accuracy.
     pub reading: Option<matrixai_protocol::reading::CheckpointReading>,
@@ -323,7 +335,8 @@ pub struct RoundReduced {
     pub cpu_us: u64,
 }
 
-/// Reports a verifier's replay of one training segment.
+/// Reports a verifier machine's recomputation of one training segment, which is one virtual
+/// worker's steps in one round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReplayed {
     /// The training job.
@@ -332,9 +345,9 @@ pub struct SegmentReplayed {
     pub segment: u64,
     /// The lease's fencing token.
     pub attempt: u32,
-    /// The Merkle root of the verifier's own step trace.
+    /// The Merkle root of the trace of training steps that the verifier recomputed.
     pub trace_root: Hash,
-    /// The SHA-256 of the verifier's own delta.
+    /// The SHA-256 of the weight update (delta) that the verifier recomputed.
     pub delta: Hash,
     /// The number of correct predictions of the initial model on the validation set.
     pub first_correct: u32,
@@ -346,22 +359,25 @@ pub struct SegmentReplayed {
     pub cpu_us: u64,
     /// The fingerprints of the models that the verifier was asked to recompute.
     pub remade: Vec<Hash>,
-    /// The public marks of the verifier's trace, for a language model.
+    /// For a language model, the short public hashes (marks) of points in the verifier's trace of
+    /// training steps.
     pub marks: Vec<u64>,
-    /// Whether the verifier saw one of the proof's six conditions fail.
+    /// Whether one of the six conditions of the proof of training failed during the verifier's
+    /// replay.
     pub condition_failed: bool,
 }
 
-/// Opens the sealed trace commitment of a challenged training segment.
+/// Reveals the Merkle root and the salt behind a machine's commitment to a training segment that
+/// was chosen for verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceOpened {
     /// The training job.
     pub job: JobId,
-    /// The index of the challenged segment.
+    /// The index of the training segment that was chosen for verification.
     pub segment: u64,
-    /// The Merkle root of the claimed trace.
+    /// The Merkle root of the trace of training steps that the machine claims to have computed.
     pub trace_root: Hash,
-    /// The salt with which the trace was sealed.
+    /// The salt that was hashed into the machine's commitment to its trace of training steps.
     pub salt: Hash,
 }
 
@@ -433,12 +449,12 @@ pub struct Beat {
     pub shares: Vec<BeatShare>,
 }
 
-/// One coordinator's contribution to a beacon round.
+/// One coordinator's contribution to a round of the randomness beacon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeatShare {
     /// The contributing coordinator.
     pub node: NodeId,
-    /// The ECVRF proof over the round's input (alpha).
+    /// The coordinator's ECVRF proof over the input (alpha) of this round of the randomness beacon.
     pub proof: [u8; 80],
 }
 
@@ -482,7 +498,7 @@ pub struct AttestRoot {
     pub segment: Option<Hash>,
 }
 
-/// Announces the newest rules that a coordinator's build supports.
+/// Announces the newest version of the state machine's rules that a coordinator's build supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnounceRules {
     /// The newest supported rules version.
@@ -492,7 +508,7 @@ pub struct AnnounceRules {
 /// Reserves some of the signer's money for another account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldFunds {
-    /// The payee, who may post or void the hold.
+    /// The payee, who may collect (post) or release (void) the reserved money.
     pub to: AccountId,
     /// The amount to reserve.
     pub amount: Money,
@@ -505,7 +521,7 @@ pub struct HoldFunds {
 /// Collects held funds. The hold's payee sends this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PostHold {
-    /// The hold to collect.
+    /// The reservation of money (hold) from which the payee collects.
     pub hold: HoldId,
     /// The amount to collect, or `None` for all of it.
     pub amount: Option<Money>,
@@ -514,7 +530,7 @@ pub struct PostHold {
 /// Releases held funds back to the payer. The hold's payee sends this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoidHold {
-    /// The hold to release.
+    /// The reservation of money (hold) to release back to the payer.
     pub hold: HoldId,
 }
 

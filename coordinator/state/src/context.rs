@@ -24,7 +24,7 @@ pub(crate) const MATCH_STEPS_PER_ENTRY_MAX: u32 = 65_536;
 pub(crate) enum SchedulingRequest {
     /// This machine may be free for pending work.
     Machine(MachineId),
-    /// This array job may have pending chunks for idle machines.
+    /// This array job may have unassigned chunks of tasks for idle machines.
     Array(JobId),
 }
 
@@ -104,7 +104,8 @@ impl Context {
     }
 
     fn request_scheduling(&mut self, request: SchedulingRequest) {
-        // Handlers often request the same machine several times in a row.
+        // Command handlers often ask to schedule the same machine several times in a row, so a
+        // repeated request is dropped.
         if self.to_schedule.back() != Some(&request) {
             self.to_schedule.push_back(request);
         }
@@ -131,7 +132,7 @@ impl Context {
     }
 }
 
-/// The details of a movement other than its amounts.
+/// The details of a movement of money, other than its amounts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MovementDetails<'a> {
     pub(crate) cause: Cause,

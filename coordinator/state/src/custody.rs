@@ -37,10 +37,10 @@ pub enum Contents {
 }
 
 impl Contents {
-    /// All variants.
+    /// All roles that an artifact can have in its job.
     pub const ALL: [Self; 3] = [Self::Given, Self::Made, Self::Secret];
 
-    /// Returns the name used on the wire.
+    /// Returns the name of this artifact role as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Given => "given",
@@ -55,7 +55,7 @@ impl Contents {
 pub struct AccessScope {
     /// The owner of the job to which the artifacts belong.
     pub owner: AccountId,
-    /// The job's vault.
+    /// The job's vault: the random id that groups its private artifacts for access control.
     pub vault: Vault,
     /// The role of the artifacts in their job.
     pub contents: Contents,

@@ -36,7 +36,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::drilling::WorkloadError;
 
-/// The maximum number of commands per envelope.
+/// The maximum number of commands in one envelope (a signed batch of commands).
 pub const COMMANDS_MAX: usize = 8_192;
 /// The maximum number of envelopes per log entry. An entry of 1 MiB cannot hold this many
 /// well-formed envelopes.
@@ -88,7 +88,7 @@ pub(crate) enum DecodedCommand<'a> {
         duration_s: u64,
         memo: &'a str,
     },
-    /// A command that collects all or part of a hold.
+    /// A command that collects all or part of the money that was reserved for the signer.
     Post { hold: HoldId, amount: Option<Money> },
     /// A command that amends a waiting order.
     AmendOrder(AmendOrder),

@@ -48,14 +48,14 @@ use crate::{
 use matrixai_protocol::drilling::{Kernel, Workload, commitment};
 use std::collections::BTreeSet;
 
-/// The maximum number of work units in a campaign.
+/// The maximum number of work units in a benchmark campaign.
 pub const UNITS_MAX: u32 = 10_000;
 
-/// The maximum number of machines in a work unit's quorum.
+/// The maximum number of machines that compute the same benchmark work unit.
 pub const REDUNDANCY_MAX: u32 = 7;
-/// The maximum interval between two work units of a campaign, in ms.
+/// The maximum interval between two work units of a benchmark campaign, in ms.
 pub const INTERVAL_MS_MAX: u64 = 86_400_000;
-/// The maximum number of campaigns that still have work units to assign.
+/// The maximum number of benchmark campaigns that still have work units to assign.
 pub const CAMPAIGNS_OPEN_MAX: u64 = 64;
 
 /// Publishes a campaign for a single administrator, if the approval threshold allows that.
@@ -104,7 +104,7 @@ pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Wor
     Ok(workload)
 }
 
-/// Publishes a campaign. A refusal leaves the state unchanged.
+/// Publishes a benchmark campaign. A refusal leaves the state unchanged.
 pub(crate) fn publish(
     state: &mut State,
     ctx: &mut Context,
@@ -134,8 +134,8 @@ pub(crate) fn publish(
     Ok(id)
 }
 
-/// Records a machine's commitment to its result, which ends its lease and stops the timing of the
-/// unit.
+/// Records a machine's commitment to its result for a benchmark work unit, which ends its lease and
+/// stops the timing of the unit.
 pub(crate) fn commit_unit(
     state: &mut State,
     ctx: &mut Context,
@@ -179,7 +179,8 @@ pub(crate) fn commit_unit(
     Outcome::DONE
 }
 
-/// Records a machine's digest and salt, which must match its commitment.
+/// Records the digest and salt that a machine reveals for its benchmark result, which must match
+/// its earlier commitment.
 pub(crate) fn reveal_unit(
     state: &mut State,
     ctx: &mut Context,
@@ -222,12 +223,12 @@ pub(crate) fn reveal_unit(
 }
 
 impl State {
-    /// Returns the artifact hash of the program that a work unit runs, if it runs one.
+    /// Returns the artifact hash of the program that a benchmark work unit runs, if it runs one.
     pub(crate) fn program_of(&self, unit: &UnitRow) -> Option<Hash> {
         self.drilling.campaigns.get(&unit.campaign).and_then(|campaign| campaign.program)
     }
 
-    /// Returns the work units, newest first.
+    /// Returns the benchmark work units, newest first.
     pub fn newest_units(&self) -> impl Iterator<Item = &UnitRow> {
         self.drilling
             .unit_order
@@ -237,7 +238,7 @@ impl State {
     }
 }
 
-/// Checks the invariants of drilling.
+/// Checks the invariants of the state's tables for verified benchmarking (drilling).
 pub(crate) fn check(state: &State) -> Result<(), String> {
     if state.drilling.unit_order.len() != state.drilling.units.len() {
         return Err("two units have had the same id".to_owned());

@@ -61,7 +61,7 @@ fn job_pay(row: &JobRow, machine: MachineId) -> Money {
         .fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
 
-/// Adds the machines of a newly matched job to the index.
+/// Adds the machines that were just rented for a job to the index of pending earnings.
 pub(crate) fn job_matched(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     for key in job_keys(row) {

@@ -28,14 +28,15 @@ pub const HALVING_EPOCHS_MAX: u64 = 10_000_000_000;
 pub const DISPUTE_S_MAX: u64 = 604_800;
 /// One hundred per cent, in basis points.
 pub(crate) const WHOLE_BP: u32 = 10_000;
-/// The number of halvings after which every amount is zero.
+/// The number of halvings of the emission of new money after which the emitted amount is always
+/// zero.
 const PERIODS_MAX: u64 = 127;
 
 /// A cluster's economic parameters; see the module documentation. The default emits, burns and
 /// issues nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Economy {
-    /// The amount that each epoch of the first period emits.
+    /// The amount of new money that each epoch creates before the first halving.
     pub emission: Money,
     /// The number of epochs between halvings. It must be positive if anything is emitted.
     pub halving_epochs: u64,
@@ -54,7 +55,7 @@ pub struct Economy {
     /// The time, in seconds, during which earnings under an agreement can be refunded because one
     /// of the machine's proofs is rejected.
     pub dispute_s: u64,
-    /// The initial block policy, which the administrators can change.
+    /// The initial policy for producing blocks of log entries, which the administrators can change.
     pub blocks: BlockPolicy,
 }
 

@@ -29,13 +29,13 @@ pub enum Effect {
     },
     /// A beacon round was applied, so the coordinator must send its share for the next one.
     Beat {
-        /// The number of the applied round.
+        /// The number of the round of the randomness beacon that was applied.
         number: u64,
         /// The coordinators that contributed shares, as a bit mask in which node N sets bit N
         /// mod 64.
         shared: u64,
     },
-    /// The coordinators must recompute this work unit for an inquiry.
+    /// The coordinators must recompute this benchmark work unit to check the machines' results.
     Inquiry(UnitId),
     /// The newest block has entered another stage, or the administrators have changed the block
     /// policy.
@@ -50,7 +50,8 @@ pub enum Effect {
 pub struct Event {
     /// The event's dotted name, such as "job.matched".
     pub kind: &'static str,
-    /// The id of the job, machine, work unit, account, offer or campaign that the event concerns.
+    /// The id of the job, machine, benchmark work unit, account, offer or benchmark campaign that
+    /// the event concerns.
     pub subject: [u8; 20],
     /// A one-sentence description of the event.
     pub text: String,
@@ -65,9 +66,9 @@ pub enum Cause {
     Transfer,
     /// Money was reserved for a job or an order.
     Hold,
-    /// A machine was paid for a training lease.
+    /// A machine's owner was paid for training work.
     PayTraining,
-    /// A machine was paid for a verification lease.
+    /// A machine's owner was paid for replaying part of a training job to verify it.
     PayVerification,
     /// A fee was paid to the treasury.
     Fee,
@@ -75,7 +76,7 @@ pub enum Cause {
     Refund,
     /// An account reserved money for another account.
     HoldPlaced,
-    /// The payee collected money from a hold.
+    /// The payee collected money that had been reserved for it.
     HoldPosted,
     /// Held money was refunded because the hold was voided or only partly collected.
     HoldVoided,
@@ -83,9 +84,11 @@ pub enum Cause {
     HoldLapsed,
     /// Money was minted at the close of an epoch, according to the genesis.
     Emission,
-    /// The administrators minted money for the issuer.
+    /// The administrators minted money into the account that the genesis names as the currency's
+    /// issuer.
     Issue,
-    /// The administrators burned money from the issuer's account.
+    /// The administrators burned money from the account that the genesis names as the currency's
+    /// issuer.
     Redeem,
     /// A share of a fee was burned, or an account burned its own money.
     Burn,
@@ -102,12 +105,13 @@ pub enum Cause {
     /// A machine's deposit was burned because the machine was proven to have reported a wrong
     /// result.
     Slash,
-    /// A reward was paid from the campaign budget for drilling, or from the treasury for blocks.
+    /// A reward was paid, either from the campaign budget for benchmark (drilling) work or from the
+    /// treasury for producing blocks.
     Reward,
     /// Part of the fee on earnings was paid back from the subsidy budget.
     Subsidy,
-    /// Money was reserved for the machines of a drilling campaign, or refunded when the campaign
-    /// ended.
+    /// Money was reserved for the machines of a benchmark (drilling) campaign, or refunded when the
+    /// campaign ended.
     Campaign,
     /// Reserved money was refunded because the job or order needs less than its limit.
     Unspent,
@@ -118,7 +122,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All variants.
+    /// All reasons for which money can move.
     const ALL: [Cause; 27] = [
         Cause::Faucet,
         Cause::Transfer,
@@ -149,7 +153,7 @@ impl Cause {
         Cause::OrderLapsed,
     ];
 
-    /// Returns the name used on the wire.
+    /// Returns the name of this cause of a money movement as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Cause::Faucet => "faucet",
@@ -182,7 +186,7 @@ impl Cause {
         }
     }
 
-    /// Returns the cause with this wire name.
+    /// Returns the cause of a money movement that has this name in API messages.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|cause| cause.as_str() == name)
     }
@@ -252,17 +256,17 @@ pub enum Reference {
     Job(JobId),
     /// The movement belongs to this two-phase transfer.
     Hold(HoldId),
-    /// The movement belongs to the close of this epoch.
+    /// The movement of money happened when this epoch closed.
     Epoch(u64),
     /// The movement was decided by this administrative proposal.
     Proposal(ProposalId),
-    /// The movement belongs to this standalone order.
+    /// The movement of money belongs to this rental order, which is not part of a job.
     Order(OrderId),
     /// The movement belongs to this rental agreement.
     Agreement(AgreementId),
-    /// The movement concerns this machine's deposit or drilling rewards.
+    /// The movement of money concerns this machine's deposit or its benchmark (drilling) rewards.
     Machine(MachineId),
-    /// The movement belongs to this sponsored drilling campaign.
+    /// The movement of money belongs to this sponsored benchmark (drilling) campaign.
     Campaign(CampaignId),
 }
 
@@ -286,7 +290,7 @@ pub struct Movement {
     pub balance: Money,
     /// The held funds after the movement.
     pub held: Money,
-    /// The object to which the movement belongs.
+    /// The job, order or other object to which the movement of money belongs.
     pub reference: Option<Reference>,
     /// The memo of a transfer or hold, or an external reference. It is never empty.
     pub memo: Option<Memo>,

@@ -40,7 +40,8 @@ const READ_AHEAD: usize = 48;
 /// its own envelope.
 const BYTES_PER_MOVEMENT: usize = 128;
 
-/// A decoded envelope and the results of prefetching for it.
+/// A decoded envelope (a signed batch of commands), with the results of the lookups that were made
+/// for it in advance.
 struct Prepared<'a> {
     opened: DecodedEnvelope<'a>,
     /// The number of decoded commands that belong to this envelope.
@@ -213,7 +214,7 @@ fn apply_one(
 ) -> EnvelopeResult {
     let DecodedEnvelope { key, command_id, expires_ms, payload, .. } = prepared.opened;
     let result = |index, outcomes| EnvelopeResult { key, command_id, index, outcomes };
-    // The previous envelope may have opened the account.
+    // The previous envelope in the log entry may have just opened the signer's account.
     let signer =
         prepared.signer.or_else(|| state.accounts.keys().find_hashed(prepared.signer_hash, &key));
     let payload = windows::digest(payload);

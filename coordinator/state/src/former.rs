@@ -8,7 +8,7 @@
 
 use crate::part::BadPage;
 
-/// The parts of a snapshot of rules version 4, in order.
+/// The names of the tables and other parts of the state in a snapshot of rules version 4, in order.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -25,10 +25,12 @@ const PARTS: &[&str] = &[
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
 ];
 
-/// A function that converts a page from the previous format to the current one.
+/// A function that converts a page of table rows from the previous release's format to the current
+/// one.
 type Convert = fn(&[u8]) -> Result<Vec<u8>, BadPage>;
 
-/// The parts whose row format has changed, with their converters.
+/// The parts of the state whose row format has changed since the previous release, with their
+/// converters.
 const CHANGED: &[(&str, Convert)] = &[];
 
 /// Returns the name of the part with this number in a previous-version snapshot, and the page

@@ -20,9 +20,9 @@ pub const NODES_MAX: usize = 15;
 pub const ADMINS_MAX: usize = 64;
 /// The maximum length of a network name or an address, in bytes.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The maximum interval between beacon rounds, in ms.
+/// The maximum interval between rounds of the randomness beacon, in ms.
 pub const BEAT_MS_MAX: u64 = 60_000;
-/// The maximum machine timeout, in ms.
+/// The upper limit for the timeout after which a silent machine counts as offline, in ms.
 pub const MACHINE_TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The maximum fee, in basis points: 100% on top of the payment.
 pub const FEE_BP_MAX: u32 = 10_000;
@@ -40,7 +40,7 @@ pub struct GenesisNode {
     pub web: String,
 }
 
-/// A validated genesis.
+/// A validated genesis, which holds the initial coordinators and parameters of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Genesis {
     /// The encoded genesis, from which the cluster id is derived.
@@ -59,13 +59,13 @@ pub struct Genesis {
     pub faucet_total: Money,
     /// The fee on payments, in basis points.
     pub fee_bp: u32,
-    /// The interval between beacon rounds, in ms.
+    /// The interval between rounds of the randomness beacon, in ms.
     pub beat_ms: u64,
-    /// The beacon's initial value, R_0.
+    /// The initial value of the randomness beacon, R_0.
     pub r0: Hash,
     /// The time without a live session after which a machine counts as offline, in ms.
     pub machine_timeout_ms: u64,
-    /// The number of beacon rounds per epoch.
+    /// The number of rounds of the randomness beacon in one epoch.
     pub epoch_beats: u32,
     /// The ledger time at which the cluster starts, in ms.
     pub created_ms: u64,
@@ -79,9 +79,10 @@ pub struct Genesis {
     pub economy: Economy,
     /// The policy by which machines' earned credit counts towards computing power.
     pub power: PowerPolicy,
-    /// Whether the correct machines are credited when the results of a drilling work unit differ.
+    /// Whether the correct machines are credited when the results of a benchmark (drilling) work
+    /// unit differ.
     pub credit_correct: bool,
-    /// Whether new machines are benchmarked even while no campaign is open.
+    /// Whether new machines are benchmarked even while no benchmark campaign is open.
     pub benchmarks_newcomers: bool,
     /// The deposit required for each machine that is offered.
     pub stake: Money,
@@ -96,7 +97,7 @@ pub enum GenesisError {
     /// The genesis has a format that this version does not read.
     #[error("genesis has format {0}, this version reads format {FORMAT}")]
     Format(u32),
-    /// A field is out of range.
+    /// A field of the genesis is out of range.
     #[error("genesis: {field} {problem}")]
     Field {
         /// The name of the invalid field.

@@ -86,11 +86,11 @@ id!(
     AgreementId
 );
 id!(
-    /// The id of a drilling campaign, created by `PublishCampaign`.
+    /// The id of a benchmark (drilling) campaign, created by `PublishCampaign`.
     CampaignId
 );
 id!(
-    /// The id of a drilling work unit: SHA-256("MatrixAI/unit/v1" || campaign || number
+    /// The id of a benchmark (drilling) work unit: SHA-256("MatrixAI/unit/v1" || campaign || number
     /// LE32)[..20].
     UnitId
 );
@@ -101,7 +101,7 @@ id!(
 );
 
 id!(
-    /// The id of a hold, created by `HoldFunds`.
+    /// The id of a hold (money reserved for another account), created by `HoldFunds`.
     HoldId
 );
 
@@ -133,7 +133,7 @@ impl AccountId {
     pub const FAUCET: AccountId = AccountId::system(b"faucet");
     /// The budget from which the network subsidises earnings.
     pub const SUBSIDY: AccountId = AccountId::system(b"subsidy");
-    /// The budget from which drilling campaigns are paid.
+    /// The budget from which benchmark (drilling) campaigns are paid.
     pub const CAMPAIGNS: AccountId = AccountId::system(b"campaigns");
     /// All system accounts with their names.
     pub const SYSTEM: [(AccountId, &'static str); 6] = [
@@ -178,7 +178,7 @@ impl CampaignId {
 }
 
 impl UnitId {
-    /// Returns the id of a campaign's work unit with this number, counted from 0.
+    /// Returns the id of a benchmark campaign's work unit with this number, counted from 0.
     pub fn of(campaign: CampaignId, number: u32) -> Self {
         Self(derive(&[b"MatrixAI/unit/v1", &campaign.0, &number.to_le_bytes()]))
     }

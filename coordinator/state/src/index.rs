@@ -19,7 +19,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The number of entries per page, which makes a page 8 KiB.
+/// The number of entries in one copy-on-write page of the hash table, which makes a page 8 KiB.
 const PAGE: usize = 1_024;
 /// The bit that marks an entry as occupied. The bits below it are the row position, and those above
 /// it are the hash tag.
@@ -97,7 +97,8 @@ fn round(v: &mut [u64; 4]) {
 /// A hash index that maps the hashes of keys to row positions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
-    /// The pages of entries. Their number is zero or a power of two.
+    /// The copy-on-write pages that hold the hash table's entries. The number of pages is zero or a
+    /// power of two.
     pages: Vec<Arc<[u64; PAGE]>>,
     len: usize,
 }
@@ -258,7 +259,7 @@ mod tests {
         let salted = HashKey::salted(&cluster, [0x1234_5678_9abc_def0, 0x0fed_cba9_8765_4321]);
         let mut homes = BTreeMap::new();
         crafted.iter().for_each(|id| *homes.entry(home(salted, *id)).or_insert(0) += 1);
-        // The mean is four ids per bucket.
+        // On average, four ids fall into each bucket of the hash table.
         assert!(homes.len() > 200 && homes.values().all(|count| *count < 20), "{homes:?}");
     }
 

@@ -37,7 +37,8 @@ pub use crate::rows::jobs::{
 pub const NAME_BYTES_MAX: usize = 64;
 /// The maximum length of a failure's description, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 256;
-/// The time within which members must report a reduction, in ms.
+/// The time within which a training job's machines must report the model that results from
+/// combining a round's weight updates, in ms.
 pub const REDUCE_MS_MAX: u64 = 120_000;
 /// The number of its own failures after which a member gets no more work.
 pub const FAILURES_MAX: u32 = 3;

@@ -71,7 +71,8 @@ impl<R: Identified> Keyed<R> {
         self.rows.get(place)
     }
 
-    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    /// Returns the row at a position for modification. This copies the row's table page if another
+    /// copy of the state shares that page.
     pub(crate) fn at_mut(&mut self, place: RowPosition) -> Option<&mut R> {
         self.rows.get_mut(place)
     }

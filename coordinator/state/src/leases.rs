@@ -83,7 +83,8 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, leas
     }
     let slot = state.machines.get(&machine).and_then(|row| row.slot);
     if let Some(slot) = slot.filter(|slot| slot.lease == lease) {
-        // The remaining work units of a drilling set keep the slot.
+        // The machine's compute slot stays occupied by the remaining benchmark (drilling) work
+        // units that were assigned together with this one.
         let along = state.queues.rows.get_mut(&machine).and_then(|queue| queue.along.pop());
         let next = along.map(|(unit, attempt)| Lease::Drill { unit, attempt });
         state.machines.set_slot(&machine, next.map(|lease| Slot { lease, ..slot }));

@@ -32,7 +32,8 @@ use crate::{
 
 /// The maximum length of a transfer's memo, in bytes.
 pub const MEMO_BYTES_MAX: usize = 256;
-/// The window of the faucet's daily limit, in ms.
+/// The length of the window over which the daily limit on drawing test money from the faucet
+/// applies, in ms.
 const DAY_MS: u64 = 86_400_000;
 /// The number of faucet draws recorded per account. Beyond this, the two oldest are merged at the
 /// later time, which bounds the record without ever allowing too much.

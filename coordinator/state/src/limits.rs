@@ -92,7 +92,7 @@ pub(crate) fn transfer_bucket(state: &mut State, old: &Key, new: Key) {
     }
 }
 
-/// Removes the token buckets that are full again.
+/// Removes the rate limiter's token buckets that have refilled completely.
 pub(crate) fn expire(state: &mut State, now_ms: u64) {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
         let Some((full_ms, key)) = state.usage.rate_expiry.first().map(|(due, ())| *due) else {

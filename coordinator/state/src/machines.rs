@@ -22,11 +22,11 @@ use crate::{
 
 /// The maximum number of machines per account.
 pub const MACHINES_PER_ACCOUNT_MAX: u32 = 10_000;
-/// The maximum length of a string in an inventory, in bytes.
+/// The maximum length of a string in a machine's hardware inventory, in bytes.
 pub const INVENTORY_TEXT_BYTES_MAX: usize = 128;
 /// The maximum number of instruction set extensions in an inventory.
 pub const INVENTORY_ISA_MAX: usize = 32;
-/// The maximum number of GPUs in an inventory.
+/// The maximum number of GPUs in a machine's hardware inventory.
 pub const INVENTORY_GPUS_MAX: usize = 16;
 /// Length of an ed25519 signature.
 const SIGNATURE_BYTES: usize = 64;

@@ -5,7 +5,7 @@ use matrixai_protocol::money::{self as formulas, DecimalMai};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, fmt};
 
-/// The number of minor units in one MAI.
+/// The number of minor units in one MAI, the cluster's unit of money.
 pub const MAI: u128 = formulas::UNIT;
 
 /// An amount in minor units; 10^9 of them are one MAI.
@@ -152,13 +152,13 @@ impl Money {
         i128::try_from(self.0).expect("no amount exceeds Money::MAX")
     }
 
-    /// Returns this amount as a negative change.
+    /// Returns this amount as a negative change to a balance.
     pub(crate) fn loss(self) -> i128 {
         self.gain().saturating_neg()
     }
 }
 
-/// Formats the wire form: the number of minor units.
+/// Formats the amount as in API messages: as a decimal number of minor units.
 impl fmt::Display for Money {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -55,7 +55,7 @@ impl State {
     }
 }
 
-/// Records the newest rules version that a node's build supports.
+/// Records the newest version of the state machine's rules that a coordinator's build supports.
 pub(crate) fn announce_rules(
     state: &mut State,
     ctx: &mut Context,
@@ -95,7 +95,7 @@ pub(crate) fn check_add(state: &State, key: &Key, grpc: &str, web: &str) -> Resu
     check_addresses(state, None, grpc, web)
 }
 
-/// Adds a coordinator as a learner. [`check_add`] must have succeeded.
+/// Adds a coordinator as a non-voting Raft member (learner). [`check_add`] must have succeeded.
 pub(crate) fn add(state: &mut State, ctx: &mut Context, key: Key, grpc: &str, web: &str) {
     let last = state.nodes.rows.last().map_or(0, |(id, _)| id.0);
     let id = NodeId(last.saturating_add(1));
@@ -187,7 +187,8 @@ pub(crate) fn set_address(
     ctx.event("node.moved", subject(node), format!("Node {node} is now at {grpc}."));
 }
 
-/// Checks that every voter has announced support for a rules version.
+/// Checks that every voting coordinator has announced support for a version of the state machine's
+/// rules.
 pub(crate) fn check_announced(state: &State, version: u32) -> Result<(), Refusal> {
     match state.voters().find(|row| row.rules_version < version) {
         Some(row) => Err(Refusal::RulesNotAnnounced(Detail::new(format_args!(

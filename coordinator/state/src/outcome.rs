@@ -61,7 +61,7 @@ impl Detail {
     }
 }
 
-/// A detail is serialised as nothing.
+/// A refusal's explanatory detail is omitted when the refusal is serialised.
 impl Serialize for Detail {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_unit()
@@ -74,7 +74,8 @@ impl<'de> Deserialize<'de> for Detail {
     }
 }
 
-/// All details compare equal, so that wording does not distinguish refusals.
+/// All explanatory details of refusals compare equal, so that their wording does not distinguish
+/// one refusal from another.
 impl PartialEq for Detail {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -134,7 +135,7 @@ macro_rules! refusals {
 }
 
 refusals! {
-    // 1–19: the envelope and its signer, in order of precedence.
+    // Refusals 1–19 concern the envelope and its signer, in order of precedence.
     Malformed(detail) = 1, "malformed", "the envelope or command is not well-formed";
     WrongCluster = 2, "wrong_cluster", "the envelope was signed for another cluster; check that \
         you are connected to the intended cluster";
@@ -151,7 +152,7 @@ refusals! {
     WindowFull = 9, "window_full", "this key has sent too many envelopes that have not expired \
         yet; wait until some expire, or use shorter expiry times";
 
-    // 20–39: accounts and money.
+    // Refusals 20–39 concern accounts and money.
     BadAmount(detail) = 20, "bad_amount", "an amount must be a decimal number of minor units, at \
         most 10^27";
     ZeroAmount = 21, "zero_amount", "the amount must be above zero";
@@ -171,7 +172,7 @@ refusals! {
     NotAdmin = 32, "not_admin", "only an admin account may do this";
     BadKey = 33, "bad_key", "the recovery key must differ from the account's own key";
 
-    // 40–59: machines.
+    // Refusals 40–59 concern machines.
     UnknownMachine = 40, "unknown_machine", "there is no such machine";
     NotYourMachine = 41, "not_your_machine", "the machine belongs to another account";
     MachineRevoked = 42, "machine_revoked", "the machine was revoked by its owner";
@@ -184,7 +185,7 @@ refusals! {
     TooManyMachines = 47, "too_many_machines", "the account has reached the limit of 10,000 \
         enrolled machines";
 
-    // 60–79: the market.
+    // Refusals 60–79 concern the market.
     ZeroPrice = 60, "zero_price", "a price must be above zero";
     ZeroDuration = 61, "zero_duration", "a duration must be above zero";
     BadDuration = 62, "bad_duration", "a rent lasts at most 30 days, and the shortest is no longer \
@@ -203,7 +204,7 @@ refusals! {
         ask for fewer machines or a smaller job";
     BadStartDeadline = 71, "bad_start_deadline", "the start deadline is over 30 days";
 
-    // 80–99: drilling.
+    // Refusals 80–99 concern verified benchmarking (drilling).
     UnknownKernel = 80, "unknown_kernel", "the kernel must be igemm, fgemm, memwalk, qmlp or \
         program";
     BadParams(detail) = 81, "bad_params", "the kernel's parameters are out of range";
@@ -222,7 +223,7 @@ refusals! {
     UnitClosed = 91, "unit_closed", "the work unit has already been decided";
     BadInterval = 92, "bad_interval", "the interval between work units must be at most one day";
 
-    // 100–129: jobs.
+    // Refusals 100–129 concern jobs.
     BadSpec(detail) = 100, "bad_spec", "the training job's specification is invalid";
     BadName = 101, "bad_name", "a job's name must have 1 to 64 bytes and no control characters";
     UnknownJob = 102, "unknown_job", "there is no such job";
@@ -239,7 +240,7 @@ refusals! {
     DetailTooLong = 112, "detail_too_long", "the failure description is longer than 256 bytes; \
         shorten it";
 
-    // 150–169: coordinators.
+    // Refusals 150–169 concern coordinators.
     WrongBeat = 150, "wrong_beat", "this is not the next beacon round";
     TooFewShares = 151, "too_few_shares", "a beacon round needs shares from a majority of the \
         voting coordinators";
@@ -257,7 +258,7 @@ refusals! {
     TooManyCampaigns = 94, "too_many_campaigns", "64 campaigns still have unassigned work units, \
         which is the limit; wait until one has assigned all of its units";
 
-    // 160–199: administration, membership, limits, rules.
+    // Refusals 160–199 concern administration, cluster membership, limits and rules versions.
     NodeRemoved = 160, "node_removed", "this coordinator was removed from the cluster, and its id \
         and key cannot be reused";
     NotAllowed = 161, "not_allowed", "the account's role does not allow this";
@@ -301,7 +302,7 @@ refusals! {
     NotReady = 185, "not_ready", "a machine must be online and benchmarked before it can be \
         offered; `machine explain` shows what is missing";
 
-    // 200–209: two-phase transfers.
+    // Refusals 200–209 concern two-phase transfers.
     UnknownHold = 200, "unknown_hold", "there is no such open hold; it may have been posted or \
         voided, or have expired";
     NotYourHold = 201, "not_your_hold", "only a hold's payee may post or void it";
@@ -310,15 +311,15 @@ refusals! {
         wait until one is posted or voided, or expires";
     HoldExceeded = 204, "hold_exceeded", "the amount exceeds the amount on hold";
 
-    // Later additions for the market.
+    // These refusals concern the market and were added later.
     BadQuery(detail) = 72, "bad_query", "the query is invalid";
-    // Later additions for envelopes.
+    // These refusals concern envelopes (signed batches of commands) and were added later.
     LinkedRefused = 10, "linked_refused", "this command was not applied, because it is linked to \
         another command of the envelope that was refused";
     TooManyLinked = 11, "too_many_linked", "the log entry has reached its limit of linked \
         envelopes; send the same envelope again shortly";
 
-    // 210–219: the economy.
+    // Refusals 210–219 concern the issuance of money and the rest of the economy.
     NoIssuer = 210, "no_issuer", "the genesis names no issuer, so money cannot be issued or \
         redeemed";
     IssueCap = 211, "issue_cap", "the outstanding issued amount would exceed the cap in the \
@@ -327,7 +328,8 @@ refusals! {
         each reference can be used only once";
     BadReference = 213, "bad_reference", "an external reference must have 1 to 64 bytes";
 
-    // Later additions for the market, and 220–239: orders and agreements.
+    // These refusals were added later for the market. Numbers 220–239 concern orders and rental
+    // agreements.
     BadLeast = 73, "bad_least", "an order takes at least one machine at once, and at most as many \
         as it wants";
     BadOrderExpiry = 220, "bad_order_expiry", "an order waits until a time that is ahead, by at \
@@ -342,18 +344,18 @@ refusals! {
     NotYourAgreement = 226, "not_your_agreement", "only the buyer or the seller may end an \
         agreement, only the buyer may renew it, and only its machine may start it";
     AgreementClosed = 227, "agreement_closed", "the agreement has already ended";
-    // Later additions for keys.
+    // These refusals concern signing keys and were added later.
     KeyRetired = 12, "key_retired", "this key has been replaced and can no longer sign; use the \
         account's current key";
     NotRecoveryKey = 34, "not_recovery_key", "this is not the account's recovery key";
     TooManyKeys = 35, "too_many_keys", "the account has reached the limit of 1,024 key changes of \
         this kind";
-    // Later additions for agreements.
+    // These refusals concern rental agreements and were added later.
     NoRenewal = 228, "no_renewal", "the rental cannot be renewed: the offer was withdrawn, expires \
         too soon or has a shorter maximum duration, or the machine is being preempted; place a new \
         order instead";
     BadAway = 229, "bad_away", "a machine may stay away for at most 30 days";
-    // Later additions for offers.
+    // These refusals concern offers of machines and were added later.
     BadDisk(detail) = 230, "bad_disk", "an offer cannot include more disk space than its machine \
         has";
     BadReserve = 231, "bad_reserve", "the reserve price for preempting a rental must be at least \
@@ -367,16 +369,17 @@ refusals! {
     // Refusals for array jobs.
     BadArray(detail) = 113, "bad_array", "the array job or its program is invalid";
     BadBlocks = 114, "bad_blocks", "the reported chunks or task counts do not match the lease";
-    // Later additions for drilling.
+    // These refusals concern verified benchmarking (drilling) and were added later.
     NotDisputed = 240, "not_disputed", "there is no open inquiry into this work unit";
     StaleFinding = 241, "stale_finding", "the finding is outdated because more rows have been \
         submitted, or it would accept two different results";
-    // Later additions for array jobs.
+    // These refusals concern array jobs and were added later.
     NotLent = 115, "not_lent", "there is no loan of machines between these accounts; the machines' \
         owner must first run `machine lend`";
     BadCheckpoint = 117, "bad_checkpoint", "the checkpoint is too large, or its task is not in the \
         lease, or the job has no checkpoint directory";
-    // Refusals for blocks.
+    // These refusals concern blocks, which are ranges of log entries that elected machines check
+    // and sign.
     NoBlocks = 250, "no_blocks", "this cluster produces no blocks; its admins can enable them with \
         `admin blocks`";
     BlockClosed = 251, "block_closed", "there is no such block, or its current stage does not \
@@ -390,7 +393,8 @@ refusals! {
         the emission, and blocks need epochs of at least two beacon rounds";
 }
 
-/// Formats the refusal's sentence, followed by its detail.
+/// Formats the sentence that explains why a command was refused, followed by any detail about this
+/// particular case.
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.sentence())?;

@@ -6,7 +6,8 @@ use matrixai_protocol::sha256;
 use serde::{Serialize, de::DeserializeOwned};
 use std::ops::{Deref, DerefMut};
 
-/// The reason that a snapshot page is invalid for its part.
+/// The reason that a page of rows in a snapshot is invalid for the part of the state, such as a
+/// table, that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BadPage(pub(crate) String);
 
@@ -22,7 +23,8 @@ impl From<postcard::Error> for BadPage {
     }
 }
 
-/// The position of an iteration over a part's pages.
+/// The position of an iteration over the pages of rows that make up one part of the state, such as
+/// a table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) group: usize,
@@ -31,11 +33,12 @@ pub(crate) struct Cursor {
 
 /// A part of the state: a table of any structure, or a singleton value.
 pub(crate) trait Part {
-    /// Creates an empty part, whose hash indexes use the given key.
+    /// Creates an empty part of the state, such as a table, whose hash indexes use the given secret
+    /// key.
     fn empty(hash_key: HashKey) -> Self
     where
         Self: Sized;
-    /// Returns the root hash over all pages.
+    /// Returns the root hash over all the pages of rows in this part of the state.
     fn root(&self) -> Hash;
     /// Returns the hash that the part contributes to the state root under this name.
     fn named_hash(&self, name: &str) -> Hash {
@@ -118,15 +121,17 @@ macro_rules! subsystem {
         }
 
         impl $subsystem {
-            /// The names under which the subsystem's parts are stored.
+            /// The names under which the subsystem's tables and other parts of the state are
+            /// stored.
             pub(crate) const PARTS: &'static [&'static str] = &[$($part,)*];
 
-            /// Creates the subsystem with every part empty.
+            /// Creates the subsystem with all of its tables and other parts empty.
             pub(crate) fn empty(hash_key: $crate::index::HashKey) -> Self {
                 Self { $($field: $crate::part::Part::empty(hash_key),)* }
             }
 
-            /// Returns the part at this position in `PARTS`.
+            /// Returns the table or other part of the state whose name is at this position in
+            /// `PARTS`.
             pub(crate) fn part(&self, number: usize) -> Option<&dyn $crate::part::Part> {
                 let parts: [&dyn $crate::part::Part; Self::PARTS.len()] = [$(&self.$field,)*];
                 parts.get(number).copied()

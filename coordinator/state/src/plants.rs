@@ -5,19 +5,21 @@
 /// The closed list of bugs that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// The ledger time follows each entry's timestamp, even backwards.
+    /// This injected bug makes ledger time follow each log entry's timestamp, even backwards.
     TimeRunsBack,
-    /// A drilling commitment is accepted whatever its fencing token.
+    /// This injected bug accepts a machine's commitment to a benchmark result without checking the
+    /// lease's fencing token.
     AttemptUnchecked,
-    /// A drilling lease never times out.
+    /// This injected bug prevents a machine's lease on a benchmark work unit from ever timing out.
     LateReportTaken,
     /// A training task is paid when it is reported, before any replay.
     PaidOnReport,
-    /// The treasury receives a job's fee without anyone paying it.
+    /// This injected bug credits a job's fee to the treasury without debiting anyone.
     FeeFromNowhere,
     /// A transfer debits the sender before it checks that the receiver exists.
     RefusalKeepsMoney,
-    /// Loading a snapshot drops its envelope deduplication records.
+    /// This injected bug drops the records that detect duplicate envelopes when a snapshot is
+    /// loaded.
     SnapshotForgetsEnvelopes,
     /// A machine loses its tasks as soon as it is unreachable, whatever their jobs allow.
     OutageEndsTasks,

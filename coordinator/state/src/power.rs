@@ -22,8 +22,8 @@ use crate::{
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-/// The minimum duration of a work unit in microseconds, which is the resolution of the ledger's
-/// clock.
+/// The minimum duration recorded for a benchmark work unit, in microseconds, which is the
+/// resolution of the ledger's clock.
 const ELAPSED_US_MIN: u64 = 1_000;
 
 /// The number of consecutive missed units after which a machine is temporarily excluded from
@@ -54,7 +54,8 @@ impl PowerRow {
         }
     }
 
-    /// Returns all credit ever earned, in micro-ut.
+    /// Returns all the credit that the machine has ever earned for verified work, in millionths of
+    /// a unit of computing power (micro-ut).
     pub fn total_micro_ut(&self) -> u128 {
         self.drilling_micro_ut.saturating_add(self.training_micro_ut)
     }
@@ -65,7 +66,8 @@ impl PowerRow {
         if machine.is_some_and(MachineRow::is_unresponsive) { 0 } else { self.effective.power }
     }
 
-    /// Whether the machine has a reliable `fgemm` speed.
+    /// Whether the machine has a reliable speed measurement for the `fgemm` matrix multiplication
+    /// benchmark.
     pub(crate) fn has_fgemm(&self) -> bool {
         self.speeds.get(&Kernel::Fgemm).is_some_and(|speed| !speed.provisional())
     }
@@ -88,14 +90,15 @@ pub(crate) fn minus_round_trip(whole_us: u64, round_trip_us: u64) -> u64 {
         .max(ELAPSED_US_MIN)
 }
 
-/// Records that a machine was sampled for a work unit.
+/// Records that a machine was randomly chosen to compute a benchmark work unit.
 pub(crate) fn record_sampled(state: &mut State, machine: MachineId) {
     let row = effective::row(state, machine);
     row.units_drawn = row.units_drawn.saturating_add(1);
     unconfirmed::update_newcomer(state, machine);
 }
 
-/// Records a speed sample for an accepted unit whose duration has become known.
+/// Records a sample of a machine's speed from an accepted benchmark work unit whose duration has
+/// become known.
 pub(crate) fn record_duration(
     state: &mut State,
     ctx: &mut Context,
@@ -138,7 +141,8 @@ pub(crate) fn record_accepted(
         row.memory_bytes = row.memory_bytes.max(workload.memory_bytes());
     }
     (row.consecutive_valid, row.missed) = (row.consecutive_valid.saturating_add(1), 0);
-    // The duration is unknown until the rest of the unit's batch has been committed.
+    // A benchmark work unit's duration is unknown until the machine has committed to the results of
+    // the rest of its batch.
     if elapsed_us > 0 {
         sample(state, machine, workload, elapsed_us);
     }
@@ -146,14 +150,15 @@ pub(crate) fn record_accepted(
     index_sync::machine_changed(state, ctx, machine);
 }
 
-/// Records that a machine's result was rejected or that the machine forfeited a unit.
+/// Records that a machine's benchmark result was rejected, or that the machine forfeited a
+/// benchmark work unit.
 pub(crate) fn record_lost(state: &mut State, machine: MachineId) {
     let row = effective::row(state, machine);
     row.units_lost = row.units_lost.saturating_add(1);
     row.consecutive_valid = 0;
 }
 
-/// Records that a machine failed to deliver or reveal a unit.
+/// Records that a machine failed to deliver or reveal its result for a benchmark work unit.
 pub(crate) fn missed(state: &mut State, machine: MachineId) {
     record_lost(state, machine);
     let now_ms = state.head.now_ms();

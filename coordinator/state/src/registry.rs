@@ -18,9 +18,9 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The number of rows per page.
+/// The number of rows in one copy-on-write page of the table.
 const PAGE: usize = 32;
-/// The number of pages per group.
+/// The number of table pages in one copy-on-write group of pages.
 const GROUP: usize = 64;
 const GROUP_ROWS: usize = GROUP * PAGE;
 
@@ -39,20 +39,22 @@ pub(crate) trait Record: Clone + Serialize + DeserializeOwned {
 
 /// A copy-on-write map from keys to rows, in insertion order.
 pub(crate) struct Registry<R> {
-    /// The groups of pages. All groups and pages except the last are full.
+    /// The table's pages of rows, in groups that are copied on write. All groups and pages except
+    /// the last are full.
     groups: Vec<Group<R>>,
     len: usize,
     index: Index,
     hash_key: HashKey,
 }
 
-/// A group of pages that is shared as a unit.
+/// A group of pages of table rows, which copies of the state share until one of them writes to it.
 type Group<R> = Arc<Vec<Arc<Page<R>>>>;
 
 struct Page<R> {
-    /// The page's cached hash, which is cleared whenever a row may have changed.
+    /// The cached hash of this page of table rows, which is cleared whenever a row may have
+    /// changed.
     hash: OnceLock<Hash>,
-    /// The rows, stored inline to avoid another indirection.
+    /// The rows of this table page, stored inline to avoid another indirection.
     rows: [Option<R>; PAGE],
 }
 
@@ -75,7 +77,8 @@ impl<R: Record> Registry<R> {
         self.prefetch_at(hashes.iter().filter_map(|hash| self.index.find(*hash, |_| true)));
     }
 
-    /// Prefetches the rows at these positions, and the page metadata that a write reads.
+    /// Prefetches the rows at these positions into the CPU cache, with the metadata of their table
+    /// pages, which a write also reads.
     #[inline(never)]
     pub(crate) fn prefetch_at(&self, positions: impl Iterator<Item = RowPosition>) {
         black_box(positions.fold(0, |seen, position| {
@@ -118,12 +121,14 @@ impl<R: Record> Registry<R> {
         self.row(position).map(Record::value)
     }
 
-    /// Returns a key's row for modification. This copies its page if a view shares it.
+    /// Returns a key's row for modification. This copies the row's table page if another copy of
+    /// the state shares that page.
     pub(crate) fn get_mut(&mut self, key: &R::Key) -> Option<&mut R::Value> {
         self.at_mut(self.find(key)?)
     }
 
-    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    /// Returns the row at a position for modification. This copies the row's table page if another
+    /// copy of the state shares that page.
     pub(crate) fn at_mut(&mut self, position: RowPosition) -> Option<&mut R::Value> {
         let position = position as usize;
         let group = Arc::make_mut(self.groups.get_mut(position / GROUP_ROWS)?);
@@ -246,14 +251,14 @@ impl<R: Serialize> Page<R> {
     }
 }
 
-/// A page is cloned only in order to be written, so the clone has no cached hash.
+/// A page of table rows is cloned only in order to be modified, so the clone has no cached hash.
 impl<R: Clone> Clone for Page<R> {
     fn clone(&self) -> Self {
         Self { rows: self.rows.clone(), hash: OnceLock::new() }
     }
 }
 
-/// Cloning copies only pointers to shared pages.
+/// Cloning the table copies only pointers, so the clone shares its pages of rows with the original.
 impl<R> Clone for Registry<R> {
     fn clone(&self) -> Self {
         let Self { groups, len, index, hash_key } = self;

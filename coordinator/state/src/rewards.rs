@@ -32,11 +32,13 @@ use crate::{
 const PAYOUT_DIVISOR: u64 = 8;
 /// The share of a fee that is paid back to the seller as a subsidy, in basis points.
 const SUBSIDY_BP: u32 = 5_000;
-/// The maximum number of machines that are paid for drilling in one log entry.
+/// The maximum number of machines that are paid their benchmark (drilling) rewards in one log
+/// entry.
 const PAID_PER_ENTRY_MAX: usize = 256;
 
 impl State {
-    /// Returns the open epoch's drilling credit and remaining subsidy.
+    /// Returns the credit that machines have earned for benchmark (drilling) work in the current
+    /// epoch, and the epoch's remaining subsidy.
     pub fn rewards(&self) -> &Rewards {
         &self.rewards.budgets
     }
@@ -49,7 +51,7 @@ pub(crate) fn promised(state: &State) -> Money {
     owing.fold(purse::pledged(state), |sum, left| sum.checked_add(left).unwrap_or(Money::MAX))
 }
 
-/// Adds the credit of a verified work unit to a machine's total for the open epoch.
+/// Adds the credit for a verified benchmark work unit to a machine's total for the current epoch.
 pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u128) {
     // If no emission goes to campaigns, there will never be a reward to share, so nothing is
     // recorded.
@@ -83,7 +85,8 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     }
 }
 
-/// Pays the drilling rewards of closed epochs, to a bounded number of machines per log entry.
+/// Pays the benchmark (drilling) rewards of closed epochs, to a bounded number of machines per log
+/// entry.
 pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
     for _ in 0..PAID_PER_ENTRY_MAX {
         let Some(((epoch, machine), credit)) =
@@ -115,7 +118,8 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// Pays a machine for a work unit from its campaign's purse, which is part of the campaigns budget.
+/// Pays a machine for a benchmark work unit from its campaign's escrow (purse), which is part of
+/// the campaigns budget.
 pub(crate) fn pay_for_unit(
     state: &mut State,
     ctx: &mut Context,

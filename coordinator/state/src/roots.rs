@@ -18,10 +18,10 @@ use crate::{
     state::State,
 };
 
-/// The number of epochs whose roots are retained.
+/// The number of closed epochs whose state roots (hashes of the whole state) are retained.
 pub const EPOCHS_RETAINED: u64 = 16;
 
-/// Closes an epoch after every `epoch_beats`-th beacon round.
+/// Closes an epoch after every `epoch_beats` rounds of the randomness beacon.
 pub(crate) fn beat_applied(state: &mut State, ctx: &mut Context, number: u64) {
     let beats = u64::from(state.genesis.epoch_beats);
     if number.checked_rem(beats) != Some(0) {

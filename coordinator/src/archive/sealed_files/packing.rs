@@ -76,7 +76,7 @@ impl Storage {
         Ok(self.location(epoch))
     }
 
-    /// Records that an archive file is stored unpacked.
+    /// Records that an archive file is stored separately and has not been moved into a pack file.
     pub(super) fn add_unpacked(&self, segment: &ArchiveFile) {
         let mut index = self.index();
         index.packed.remove(&segment.epoch());

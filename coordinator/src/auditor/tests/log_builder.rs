@@ -45,7 +45,7 @@ pub(crate) fn genesis() -> Vec<u8> {
 pub(crate) struct LogBuilder {
     pub(crate) state: State,
     pub(crate) entries: Vec<ArchiveEntry>,
-    /// The boundary at the end of each epoch.
+    /// The log position and archive hash at the end of each epoch.
     pub(crate) heads: Vec<ArchiveHead>,
     hasher: ArchiveHasher,
     now_ms: u64,

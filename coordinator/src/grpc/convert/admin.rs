@@ -43,7 +43,8 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
     }
 }
 
-/// Returns the protobuf name of the policy for drilling work units whose results disagree.
+/// Returns the protobuf name of the policy for benchmark (drilling) work units whose results
+/// disagree.
 const fn disagreement(credit_the_right: bool) -> &'static str {
     if credit_the_right { "wrong_lose" } else { "all_lose" }
 }

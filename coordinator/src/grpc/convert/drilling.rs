@@ -1,4 +1,5 @@
-//! Converts drilling campaigns, work units and measured speeds to protobuf messages.
+//! Converts benchmark (drilling) campaigns, their work units and machines' measured speeds to
+//! protobuf messages.
 
 use matrixai_proto::v1;
 use matrixai_state::{
@@ -7,7 +8,8 @@ use matrixai_state::{
     ids::MachineId,
 };
 
-/// Returns all campaigns, the newest work units and the current beacon value.
+/// Returns all benchmark (drilling) campaigns, the newest work units and the current value of the
+/// randomness beacon.
 pub(crate) fn drilling(state: &State, newest_units: usize) -> v1::GetDrillingReply {
     let (beat, beacon) = state.beacon();
     let units = state.newest_units().take(newest_units);
@@ -39,7 +41,8 @@ fn campaign(state: &State, row: &CampaignRow) -> v1::Campaign {
     }
 }
 
-/// Converts a work unit. Result digests appear only as hashes, and only after the verdict.
+/// Converts a benchmark work unit to its protobuf form. Result digests appear only as hashes, and
+/// only after the verdict.
 pub(crate) fn unit(row: &UnitRow) -> v1::Unit {
     v1::Unit {
         id: row.id.0.to_vec(),
@@ -73,7 +76,7 @@ fn replica(unit: &UnitRow, row: &Replica) -> v1::Replica {
     }
 }
 
-/// Returns a machine's measured speeds, one per kernel.
+/// Returns a machine's measured speeds, one per benchmark kernel.
 pub(super) fn speeds(state: &State, machine: MachineId) -> Vec<v1::Speed> {
     let Some(power) = state.power(machine) else { return Vec::new() };
     let speed = |(kernel, row): (

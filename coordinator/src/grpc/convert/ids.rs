@@ -1,4 +1,4 @@
-//! Resolves the abbreviated ids that users copy from a page.
+//! Resolves the abbreviated ids that users copy from a web page to full ids.
 
 use matrixai_state::State;
 use tonic::Status;

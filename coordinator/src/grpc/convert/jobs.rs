@@ -25,7 +25,7 @@ enum Detail {
     /// of long training jobs fits into one response. It has only the last round, and no per-round
     /// shares, replays or drilling counts.
     Summary,
-    /// The complete job.
+    /// The message includes all details of the job.
     Full,
 }
 
@@ -50,7 +50,7 @@ impl AnyJob {
         }
     }
 
-    /// Converts the job with full detail.
+    /// Converts the job to a protobuf message with full detail.
     pub(crate) fn to_wire(&self, state: &State) -> v1::Job {
         self.to_wire_with(state, Detail::Full)
     }
@@ -288,8 +288,8 @@ fn digest(state: &State) -> Vec<v1::Digest> {
     epoch.attested.iter().map(digest).collect()
 }
 
-/// Counts the drilling work units assigned to the job's machines, and how many of them were
-/// accepted.
+/// Counts the benchmark (drilling) work units assigned to the job's machines, and how many of them
+/// were accepted.
 fn drilling_counts(state: &State, row: &JobRow) -> (u32, u32) {
     let members: BTreeSet<MachineId> = row.members.iter().map(|member| member.machine).collect();
     let mut drawn = (0u32, 0u32);

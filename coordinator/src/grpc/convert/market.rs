@@ -127,7 +127,7 @@ pub(crate) fn listing(state: &State, listed: &ListedMachine<'_>) -> v1::Listing 
     }
 }
 
-/// Converts a price suggestion, which is based on comparable machines.
+/// Converts a price suggestion, which is based on comparable machines, to its protobuf form.
 pub(crate) fn suggestion(found: &PriceSuggestion) -> v1::SuggestPriceReply {
     v1::SuggestPriceReply {
         speed: found.speed,
@@ -234,7 +234,7 @@ fn agreement(state: &State, row: &AgreementRow) -> v1::Agreement {
     }
 }
 
-/// Converts the explanation of why an order is still unfilled.
+/// Converts the explanation of why a rental order is still unfilled to its protobuf form.
 pub(crate) fn explanation(found: Explanation) -> v1::ExplainOrderReply {
     let (change, cost) = found.change.unzip();
     let (change, to) = match change {

@@ -12,7 +12,8 @@ use matrixai_state::{
 const MACHINES_MAX: usize = 1_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// Converts the policy that combines drilling and training credit into computing power.
+/// Converts the policy that combines credit for benchmarks (drilling) and training into computing
+/// power to its protobuf form.
 pub(super) fn policy(policy: PowerPolicy) -> v1::PowerPolicy {
     let PowerPolicy { combination, training_times, training_free_ut } = policy;
     v1::PowerPolicy {

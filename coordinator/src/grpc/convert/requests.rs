@@ -6,7 +6,7 @@ use tonic::Status;
 /// The number of rows returned if a request sets no limit.
 pub(crate) const LIST_DEFAULT: usize = 100;
 
-/// The number of work units returned if a request sets no limit.
+/// The number of benchmark work units that a listing returns if the request sets no limit.
 pub(crate) const UNITS_DEFAULT: usize = 20;
 
 /// The maximum number of rows in a response.

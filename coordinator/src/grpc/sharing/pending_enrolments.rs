@@ -13,7 +13,7 @@ use std::{
 
 /// The time after which a request expires unless it is repeated. Workers repeat it every second.
 const TTL: Duration = Duration::from_secs(10);
-/// The interval at which expired requests release their slots.
+/// The interval at which expired machine enrolment requests are removed to make room for new ones.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The limits on pending machines per invitation, per address, and in total (at most 32 MiB).
 const PER_INVITATION_MAX: usize = 16;
@@ -146,7 +146,7 @@ impl PendingRequest {
 mod tests {
     use super::*;
 
-    /// Returns the request of machine `number`, under its own invitation.
+    /// Returns an enrolment request from test machine `number`, which has an invitation of its own.
     fn request(number: usize, network: usize) -> EnrolmentRequest {
         let (mut machine, invitation) = ([0; 20], (number as u64).to_be_bytes());
         machine[..8].copy_from_slice(&invitation);

@@ -70,13 +70,13 @@ struct Member {
     replica: Replica<MemoryStore>,
     writer: MemoryWriter,
     applier: Applier,
-    /// Whether the applier is paused.
+    /// Whether the test has paused the application of committed entries on this cluster member.
     held: bool,
     to_apply: VecDeque<ToApply>,
     /// Whether the log writer is paused.
     stuck: bool,
     to_write: Vec<Write>,
-    /// The shortage that the replica has reported.
+    /// The shortage of disk space or file descriptors that the replica has reported.
     full: Option<NoSpace>,
     replies: Vec<(Caller, Reply)>,
     views: Vec<(ReaderId, Arc<State>)>,
@@ -357,7 +357,7 @@ impl TestCluster {
         self.member(id).replies.clone()
     }
 
-    /// Takes the views with which a member has answered reads.
+    /// Removes and returns the copies of the state with which a cluster member has answered reads.
     pub(super) fn read(&mut self, id: u64) -> Vec<(ReaderId, Arc<State>)> {
         std::mem::take(&mut self.member(id).views)
     }

@@ -66,7 +66,7 @@ pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount
     Outcome::DONE
 }
 
-/// The effect of a recovery command that passed validation.
+/// The effect of an account recovery command that passed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Recovery {
     /// The account's key must be replaced.

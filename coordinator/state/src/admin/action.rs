@@ -28,7 +28,7 @@ impl Action {
             | Action::PromoteNode(_)
             | Action::RemoveNode(_)
             | Action::SetNodeAddress { .. } => Right::ProposeOperations,
-            // Any participant may propose a campaign whose reward it pays itself.
+            // Any participant may propose a benchmark campaign whose reward it pays itself.
             Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::Participate,
             Action::PublishCampaign(_) => Right::ProposeOperations,
             Action::SetFee(_)

@@ -14,11 +14,12 @@ pub(crate) enum Right {
     /// The right to enrol machines, offer them and submit jobs. Auditors lack it, so that they are
     /// neither competitors nor customers of anyone.
     Participate,
-    /// The right to propose operational changes: coordinator membership and drilling campaigns.
+    /// The right to propose operational changes: coordinator membership and benchmark (drilling)
+    /// campaigns.
     ProposeOperations,
     /// The right to propose any administrative action.
     ProposeAnything,
-    /// The right to approve proposals.
+    /// The right to approve proposals for administrative actions.
     Approve,
 }
 

@@ -126,7 +126,7 @@ pub(crate) fn started(
             if online { (Some(now_ms), None) } else { (None, Some(now_ms)) };
     });
     if interruptible {
-        // From now on other orders may preempt the agreement.
+        // From now on, other orders may preempt the rental and take over its machine.
         index_sync::machine_changed(state, ctx, machine);
     }
     ctx.notify_machine(machine);

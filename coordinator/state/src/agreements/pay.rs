@@ -42,7 +42,8 @@ impl AgreementRow {
         pay.fee_paid(self.fee_bp).unwrap_or(left).at_most(left)
     }
 
-    /// Returns the sum of the paid and the locked amounts.
+    /// Returns the provider's earnings from a rental: the amount already paid out plus the amount
+    /// still locked for the dispute window.
     pub(crate) fn paid_and_locked(&self) -> Money {
         self.paid.checked_add(self.locked).unwrap_or(Money::MAX)
     }
@@ -63,7 +64,7 @@ impl AgreementRow {
             .saturating_sub(self.fees)
     }
 
-    /// Whether the agreement still has pay to release, now or later.
+    /// Whether the rental agreement still has money to release to the provider, now or later.
     pub(crate) fn earns(&self) -> bool {
         if self.closed.is_some() { !self.locked.is_zero() } else { self.started_ms.is_some() }
     }

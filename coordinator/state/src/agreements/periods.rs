@@ -1,4 +1,5 @@
-//! Pay periods of agreements, and the dispute window that follows each.
+//! The pay periods of rental agreements, and the dispute window after each, during which the pay
+//! stays locked.
 
 use crate::state::State;
 

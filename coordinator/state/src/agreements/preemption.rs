@@ -38,7 +38,7 @@ impl AgreementRow {
             .filter(|_| self.closed.is_none() && self.started_ms.is_some() && self.next.is_none())
     }
 
-    /// Whether preemption has moved the agreement's end before its agreed term.
+    /// Whether preemption by another order makes the rental end before its agreed term.
     pub(super) fn is_cut_short(&self) -> bool {
         self.started_ms.is_some_and(|started_ms| self.end_ms < after(started_ms, self.duration_s))
     }

@@ -1,9 +1,9 @@
-//! The table of agreements.
+//! The table of rental agreements.
 
 use crate::{ids::AgreementId, keyed::Keyed, part::subsystem, rows::agreements::AgreementRow};
 
 subsystem! {
-    /// All agreements, open and closed.
+    /// All rental agreements, open and closed.
     Agreements {
         pub(super) rows: Keyed<AgreementRow> = "agreements",
     }

@@ -1,4 +1,5 @@
-//! Builds the assignments that machines receive for their array leases.
+//! Builds the assignment messages that tell machines to run the tasks that they have leased from
+//! array jobs.
 
 use super::{gang, grace, partial_reports, remaining, trials};
 use crate::{
@@ -8,7 +9,8 @@ use crate::{
     state::State,
 };
 
-/// Builds the assignment that a machine receives for an array lease.
+/// Builds the assignment message that tells a machine to run the tasks that it has leased from an
+/// array job.
 pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
     let (row, lease) = (state.arrays.rows.get(&job)?, state.arrays.leases.get(&(job, attempt))?);
     let program = state.arrays.programs.get(&job)?.clone();

@@ -54,7 +54,7 @@ pub(crate) fn declare_capacity(
     let previous = state.arrays.capacities.get(&machine).cloned();
     let mut row = previous.clone().unwrap_or_default();
     if cmd.declared_ms < row.declared_ms {
-        // A newer declaration has already been applied.
+        // A newer declaration of the machine's capacity has already been applied.
         return Outcome::DONE;
     }
     (row.room, row.host, row.declared_ms) = (room.clone(), cmd.host.clone(), cmd.declared_ms);
@@ -68,7 +68,8 @@ pub(crate) fn declare_capacity(
     }
     state.machines.set_undrilled(&machine, cmd.undrilled);
     if state.has_blocks() {
-        // The machine's solo work units start or stop.
+        // Notify the machine, because the benchmark work units that it computes alone may now start
+        // or stop.
         ctx.notify_machine(machine);
     }
     set_by_worker(state, ctx, machine, cmd.paused || cmd.shutting_down);
@@ -77,7 +78,8 @@ pub(crate) fn declare_capacity(
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
         returns::revoke(state, ctx, machine, leases);
     }
-    // A machine that only pauses keeps its leases.
+    // A machine that only pauses, without changing its capacity, keeps the tasks that it has
+    // leased.
     let same = |previous: CapacityRow| (previous.room, allowed) == (room.clone(), cmd.programs);
     if features_changed || !previous.is_some_and(same) {
         parallel_leases::set_spare(state, machine, None);

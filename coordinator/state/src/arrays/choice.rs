@@ -18,14 +18,15 @@ use crate::{
 /// The next action of an idle machine.
 #[derive(Debug)]
 pub(super) enum Choice {
-    /// The machine takes tasks of this job.
+    /// The idle machine takes tasks from this array job.
     Take(JobId),
     /// The machine is waiting for a gang and backfills tasks of this job, which end before the gang
     /// starts.
     Backfill(JobId),
     /// The machine is the last one that a gang needs, so the gang starts.
     StartGang(GangPlacement),
-    /// The machine waits for a gang.
+    /// The machine stays idle to wait for a gang, which is a job whose tasks must all start
+    /// together.
     Wait,
 }
 

@@ -95,7 +95,8 @@ pub(super) fn close(
     let suffix = if reason.is_empty() { String::new() } else { format!(" {reason}") };
     ctx.event(event, job, format!("Array {job} is {}.{suffix}", to.as_str()));
     if gang {
-        // Machines may have been waiting for this gang.
+        // Machines may have been kept idle for this job if it is a gang, whose tasks must all start
+        // together.
         lending::wake_machines(state, owner);
     }
     renting::release_rentals(state, ctx, owner, job);

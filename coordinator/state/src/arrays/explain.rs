@@ -20,7 +20,7 @@ const BUSY_MAX: usize = 3;
 /// A group of tasks that have the same status for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskStatusGroup {
-    /// The number of tasks in the group.
+    /// The number of an array job's tasks in this group, which all have the same status.
     pub tasks: u64,
     /// The status of the tasks: "done", "runs", "next" or "waits".
     pub state: &'static str,

@@ -29,13 +29,14 @@ use crate::{
 };
 use std::{cmp::Reverse, collections::BTreeMap, iter};
 
-/// The maximum number of machines that are scanned for one gang.
+/// The maximum number of machines that are scanned to place one gang (a job whose tasks all run at
+/// once).
 const SCANNED_MAX: usize = 1_024;
 
 /// A set of machines with capacity for a whole gang, and the number of tasks that each one gets.
 #[derive(Debug)]
 pub(super) struct GangPlacement {
-    /// The gang's job id.
+    /// The id of the gang-scheduled job that is being placed.
     pub(super) job: JobId,
     machines: Vec<(MachineId, u32)>,
 }
@@ -73,7 +74,7 @@ fn eligible_machines<'a>(
         .filter(move |machine| fits(state, *machine, job))
 }
 
-/// Returns whether a machine is idle or only drilling.
+/// Returns whether a machine is idle or only running benchmark (drilling) work.
 fn is_free(state: &State, machine: MachineId) -> bool {
     let slot = state.machines.get(&machine).and_then(|row| row.slot);
     let free = slot.is_none_or(|slot| matches!(slot.lease, Lease::Drill { .. }));
@@ -148,7 +149,7 @@ pub(super) fn begin(
         let start = LeaseStart::now(concurrency(state, job, *machine));
         attempts
             .push((*machine, lease::grant(state, ctx, job, *machine, first..end, None, start)?));
-        // This prevents another gang from selecting the machine.
+        // Marking the machine as busy prevents another gang-scheduled job from selecting it.
         pools::mark_busy(state, *machine);
         first = end;
     }

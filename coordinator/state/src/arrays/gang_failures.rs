@@ -1,4 +1,5 @@
-//! Task failures in gangs, which restart or fail the whole gang.
+//! Task failures in gang-scheduled jobs, whose tasks all run at once, so that a failure restarts or
+//! fails the whole job.
 
 use super::{close, gang};
 use crate::{

@@ -121,7 +121,8 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
     ensure(!row.spec.gang || whole, || {
         format!("gang {id} is only partly leased: {} of its tasks are pending", row.waiting)
     })?;
-    // Speculative copies are skipped, because their originals hold the same chunks.
+    // The leases of speculative copies are skipped, because the original leases cover the same
+    // chunks of tasks.
     let leased = state.array_leases(id).filter(|(_, lease)| lease.original().is_none());
     let leased = leased.flat_map(|(attempt, _)| state.array_remaining_chunks(id, attempt));
     let reported = state.array_reports(id, 0).map(|(first, report)| (first, report.count));

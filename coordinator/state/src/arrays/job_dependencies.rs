@@ -72,7 +72,7 @@ pub(super) fn on_closed(state: &mut State, ctx: &mut Context, job: JobId, closed
     }
 }
 
-/// Notifies a bounded number of a closed job's dependents.
+/// Notifies a bounded number of the jobs that depend on a job that has closed.
 pub(super) fn notify_dependents(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(closed) =
         state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.closed)
@@ -150,7 +150,8 @@ pub(crate) fn hold(
     let gang = row.spec.gang;
     run_queue::reindex(state, cmd.job);
     if gang {
-        // Machines may have been waiting for this gang.
+        // Machines may have been kept idle for this job if it is a gang, whose tasks must all start
+        // together.
         lending::wake_machines(state, owner);
     }
     ctx.schedule_array(cmd.job);

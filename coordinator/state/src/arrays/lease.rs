@@ -23,7 +23,7 @@ const DEADLINE_MARGIN_MS: u64 = 120_000;
 const QUICK_MS: u64 = 100;
 const QUEUED_MAX: u8 = 250;
 
-/// How a lease starts on its machine.
+/// The way in which a lease of array job tasks starts on its machine.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaseStart {
     /// The number of tasks that run concurrently.
@@ -33,7 +33,8 @@ pub(super) struct LeaseStart {
 }
 
 impl LeaseStart {
-    /// Starts the lease immediately, or as soon as the machine has finished its drilling work unit.
+    /// Starts the leased tasks immediately, or as soon as the machine has finished its benchmark
+    /// (drilling) work unit.
     pub(super) const fn now(at_once: u32) -> Self {
         Self { concurrency: at_once, queued: false }
     }
@@ -72,7 +73,8 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
     let row = state.arrays.rows.get(&job);
     let (owner, closed) = (row.map(|row| row.owner), row.is_some_and(|row| row.state.closed()));
     if closed && has_rented(state, job) {
-        // The job's rentals end with its last lease.
+        // The machines rented for the job are released once the job's last lease of tasks has
+        // ended.
         state.timers.set(state.head.now_ms(), Timer::Job(job));
     }
     if let (Some(owner), Some(member)) =
@@ -234,7 +236,8 @@ pub(super) fn deadline_ms(row: &ArrayRow, tasks: u64, at_once: u32, start_ms: u6
     // A task that reaches its time limit still gets its grace period.
     let limit_ms =
         u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
-    // A gang is retried as a whole, under new leases.
+    // A gang-scheduled job is retried as a whole under new leases, so each lease allows only one
+    // attempt per task.
     let attempts = if row.spec.gang { 1 } else { u64::from(row.spec.retries).saturating_add(1) };
     let rounds = tasks.div_ceil(at_once.max(1).into()).saturating_mul(attempts);
     start_ms.saturating_add(limit_ms.saturating_mul(rounds)).saturating_add(DEADLINE_MARGIN_MS)

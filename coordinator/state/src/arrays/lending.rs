@@ -18,7 +18,8 @@ use crate::{
 use matrixai_protocol::calendar::format_utc;
 use std::{iter, ops::RangeInclusive};
 
-/// The maximum fair-share weight.
+/// The maximum fair-share weight that a machine owner can give to an account that borrows its
+/// machines.
 const WEIGHT_MAX: u32 = 1_000;
 /// The maximum number of accounts that an account lends to (itself included), and the maximum
 /// number that it borrows from.
@@ -73,7 +74,8 @@ pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Ou
     Outcome::DONE
 }
 
-/// Accepts a loan from another account, or stops using it.
+/// Accepts another account's offer to lend its machines free of charge, or stops using those
+/// machines.
 pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) -> Outcome {
     let BorrowMachines { lender: owner, ends } = cmd;
     if user != owner && !ends && state.arrays.borrowed.range(keys_of(user)).count() >= LOANS_MAX {
@@ -109,7 +111,7 @@ pub(super) fn fair_share_order(state: &State, owner: AccountId, cores: u32) -> V
         .loans
         .range(keys_of(owner))
         .filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
-    // The owner wins ties.
+    // When accounts are tied in the fair-share order, the machine's owner comes first.
     let turns = rows
         .map(|((_, user), row)| (row.fair_share_rank(state.head.now_ms()), *user != owner, *user));
     let mut turns: Vec<(u128, bool, AccountId)> = turns.collect();
@@ -135,7 +137,7 @@ pub(super) fn usable_machines(state: &State, user: AccountId) -> impl Iterator<I
     lenders(state, user).flat_map(|owner| own_machines(state, owner))
 }
 
-/// Returns whether `user` has accepted a loan from `owner`.
+/// Returns whether `user` has accepted a loan of machines from `owner`.
 pub(super) fn is_lent(state: &State, owner: AccountId, user: AccountId) -> bool {
     state.arrays.loans.get(&(owner, user)).is_some_and(|row| row.accepted)
 }
@@ -246,7 +248,8 @@ pub(super) fn release_cores(state: &mut State, machine: MachineId, user: Account
         let hours_ms = row.under_limit_ms(now_ms);
         state.timers.set(hours_ms, Timer::Loan(user));
     } else if row.cores_max > 0 {
-        // Another machine may now fit within the loan's core limit.
+        // Another machine may now fit within the limit on the number of cores that the borrower may
+        // use.
         wake_machines(state, user);
     }
     remove_if_ended(state, owner, user);
@@ -292,7 +295,7 @@ impl State {
         self.arrays.loans.range(keys_of(owner)).map(|((_, user), row)| (*user, row))
     }
 
-    /// Returns the loans that an account has accepted, by lender.
+    /// Returns the loans of machines that an account has accepted, by lender.
     pub fn borrowed_by(&self, user: AccountId) -> impl Iterator<Item = (AccountId, &LoanRow)> {
         let owners = self.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner);
         owners.filter_map(move |owner| Some((owner, self.arrays.loans.get(&(owner, user))?)))

@@ -29,7 +29,7 @@ pub(crate) struct Candidates {
     pub(crate) machines: Vec<MachineId>,
     /// Whether the remaining machines can be skipped once the job has no pending chunks.
     pub(crate) until_leased: bool,
-    /// Whether the list may have been truncated.
+    /// Whether the list of candidate machines may have been truncated.
     truncated: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     Some(Candidates { machines, until_leased: false, truncated: more })
 }
 
-/// Returns whether an array job has chunks that are not leased.
+/// Returns whether an array job has chunks of tasks that are not leased to any machine.
 pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
     state.arrays.rows.get(&job).is_some_and(|row| row.waiting > 0)
 }
@@ -77,7 +77,7 @@ pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
 /// other jobs are made to yield capacity.
 pub(crate) fn after_offer(state: &mut State, ctx: &mut Context, job: JobId, offered: &Candidates) {
     if offered.truncated && has_pending(state, job) {
-        // The next log entry continues with more machines.
+        // The job is offered to more machines when the next log entry is applied.
         state.timers.set(ctx.now_ms, Timer::Job(job));
     } else {
         preemption::preempt_for(state, ctx, job);

@@ -119,7 +119,8 @@ pub(crate) fn machine_lost(
     }
 }
 
-/// Resumes the leases of a machine that is online again.
+/// Resumes the task leases that were suspended while a machine was unreachable, now that it is
+/// online again.
 pub(crate) fn machine_online(state: &mut State, machine: MachineId) {
     let held: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
     for (job, attempt) in &held {
@@ -130,7 +131,7 @@ pub(crate) fn machine_online(state: &mut State, machine: MachineId) {
     }
 }
 
-/// Removes the suspension of a lease, if it has one.
+/// Resumes a lease of tasks if it was suspended because its machine was unreachable.
 fn resume(state: &mut State, job: JobId, attempt: u32) {
     let Some(until_ms) = state.arrays.suspended.remove(&(job, attempt)) else { return };
     // A lease has one kind of timer, so a deadline in the same millisecond shares this one.
@@ -141,7 +142,7 @@ fn resume(state: &mut State, job: JobId, attempt: u32) {
     }
 }
 
-/// Ends a suspended lease whose machine has not returned in time.
+/// Ends a suspended lease of tasks whose machine has not come back online in time.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     let is_over =
         state.suspended_until_ms(job, attempt).is_some_and(|until_ms| until_ms <= ctx.now_ms);

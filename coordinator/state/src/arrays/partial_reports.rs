@@ -20,7 +20,8 @@ use crate::{
 const SENT_MAX: usize = 1_024;
 
 impl State {
-    /// Returns a job's partial reports, starting at chunk `from`.
+    /// Returns an array job's reports on chunks in which only some tasks have finished, starting at
+    /// chunk `from`.
     pub fn array_partial_reports(
         &self,
         job: JobId,

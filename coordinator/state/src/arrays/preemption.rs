@@ -19,7 +19,8 @@ use crate::{
     state::State,
 };
 
-/// The maximum number of machines that are scanned for one job.
+/// The maximum number of machines that are scanned for tasks to preempt in favour of one urgent
+/// job.
 const SCANNED_MAX: usize = 1_024;
 /// A lease that is expected to end within this time, in ms, is not preempted.
 pub(super) const SOON_MS: u64 = 1_000;
@@ -31,7 +32,8 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
     };
     let (owner, priority, blocks) = (row.owner, row.spec.priority, row.spec.chunks());
     let gang = row.spec.gang;
-    // Tasks in queued leases count as pending too.
+    // Tasks that are leased but still queued behind other work on their machine count as pending
+    // too.
     let queued = state.array_leases(job).filter(|(attempt, lease)| {
         parallel_leases::is_queued(state, lease.machine, (job, *attempt))
     });
@@ -84,7 +86,7 @@ pub(super) fn preempt_for(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     victims.into_iter().for_each(|machine| preempt_leases(state, ctx, machine, owner, priority));
     if soon {
-        // Check again, in case the lease does not end as expected.
+        // Check the urgent job again soon, in case the preempted lease does not end as expected.
         state.timers.set(ctx.now_ms.saturating_add(SOON_MS), Timer::Job(job));
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 use std::ops::Range;
 
 impl State {
-    /// Returns a lease's remaining chunks as `(first, count)` ranges.
+    /// Returns the chunks of tasks that remain unreported in a lease, as `(first, count)` ranges.
     pub fn array_remaining_chunks(&self, job: JobId, attempt: u32) -> Vec<(u32, u32)> {
         let lease = self.arrays.leases.get(&(job, attempt));
         lease.map_or_else(Vec::new, |lease| in_lease(self, job, attempt, lease.first, lease.end))
@@ -132,7 +132,7 @@ pub(super) fn is_unreported(state: &State, job: JobId, chunks: &Range<u32>) -> b
     })
 }
 
-/// Returns whether a chunk has been reported.
+/// Returns whether the results of a chunk of an array job's tasks have been reported.
 pub(super) fn is_reported(state: &State, job: JobId, chunk: u32) -> bool {
     reported_until(state, job, chunk) > chunk
 }
@@ -194,7 +194,7 @@ pub(super) fn partially_reported_tasks(state: &State, job: JobId, first: u32, en
     parts.map(|(_, part)| u64::from(part.tasks)).fold(0, u64::saturating_add)
 }
 
-/// Removes the reports that speculative copies made for these chunks.
+/// Removes the results that speculative copies of tasks reported for these chunks.
 pub(super) fn remove_reports(state: &mut State, job: JobId, chunks: Range<u32>) {
     let found = state.arrays.reports.range((job, chunks.start)..(job, chunks.end));
     let found: Vec<u32> = found.map(|((_, first), _)| *first).collect();

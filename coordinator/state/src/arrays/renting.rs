@@ -28,7 +28,7 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
     let rented: Vec<AgreementId> =
         state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement).collect();
-    // The remainder of a lost agreement may have been reordered.
+    // If a rented machine was lost, a new order may have been placed for the rest of its rental.
     let reorders = rented.iter().filter_map(|agreement| state.agreements.get(agreement)?.reorder);
     let ordered: Vec<OrderId> = reorders
         .chain([job.into()])
@@ -42,7 +42,8 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     }
     for agreement in rented {
         state.arrays.rentals.remove(&(job, agreement));
-        // The refusal for an agreement that has already ended is ignored.
+        // If the rental agreement has already ended, the command is refused, and that refusal is
+        // ignored.
         ending::end(state, ctx, owner, &EndAgreement { agreement });
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn on_pause_changed(state: &mut State, ctx: &mut Context, machine: Ma
     }
 }
 
-/// Removes one chunk from a lease and makes it pending again.
+/// Removes one chunk of tasks from a machine's lease and returns it to the job's pending work.
 pub(super) fn requeue_chunk(
     state: &mut State,
     ctx: &mut Context,
@@ -84,7 +84,7 @@ pub(super) fn requeue_chunk(
     if let Some((copy, machine)) =
         lease.copy().and_then(|copy| Some((copy, state.arrays.leases.get(&(job, copy))?.machine)))
     {
-        // The speculative copy may hold the same chunk.
+        // The lease that runs a speculative copy of these tasks may hold the same chunk.
         lease::remove(state, job, copy);
         leases::end(state, ctx, machine, Lease::Array { job, attempt: copy });
     }

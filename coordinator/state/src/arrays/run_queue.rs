@@ -27,7 +27,8 @@ pub(super) fn reindex(state: &mut State, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job) else { return };
     let (turn, has_pending) = (row.queue_key(), row.waiting > 0);
     let (in_queue, in_tails) = (has_pending && row.may_run(), !has_pending && row.state.is_live());
-    // Avoid needless writes, because a write copies a shared page.
+    // Avoid needless writes, because a write copies a page of table rows that is shared with other
+    // copies of the state.
     for (table, wanted) in
         [(&mut state.arrays.run_queue, in_queue), (&mut state.arrays.tails, in_tails)]
     {

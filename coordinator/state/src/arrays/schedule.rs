@@ -95,7 +95,7 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, id: JobId) {
     state.arrays.schedules.insert(id, schedule);
 }
 
-/// Submits the next run and returns its id.
+/// Submits the next run of a recurring job and returns the run's job id.
 fn submit_next(
     state: &mut State,
     ctx: &mut Context,

@@ -12,7 +12,7 @@ use crate::{
 
 /// The target maximum duration of a lease while another account is waiting for the machine, in ms.
 pub(super) const SLICE_MS: u64 = 1_000;
-/// The maximum number of machines that are scanned for one job.
+/// The maximum number of machines that are scanned when a job's turn to share them has come.
 const SCANNED_MAX: usize = 256;
 
 /// Returns whether another account that may use a machine has pending tasks.

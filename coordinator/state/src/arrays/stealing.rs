@@ -78,7 +78,7 @@ pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
 enum StealOutcome {
     /// The idle machine received a speculative copy of the slowest chunks, with this fencing token.
     Copy(u32),
-    /// Another machine was asked to return chunks.
+    /// Another machine was asked to give back chunks of tasks that it has not started.
     Requested,
     None,
 }
@@ -100,7 +100,8 @@ impl Thief {
 
 /// Tries to steal or copy work from the job's leases that are expected to end last.
 fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> StealOutcome {
-    // A gang's tasks cannot move to another machine individually.
+    // The tasks of a gang-scheduled job must run together, so they cannot move to another machine
+    // individually.
     let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else {
         return StealOutcome::None;
     };
@@ -116,7 +117,8 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
         let lease = state.arrays.leases.get(&(job, attempt)).copied();
         let others = |lease: &ArrayLease| lease.machine != machine && lease.original().is_none();
         let Some(lease) = lease.filter(others) else { continue };
-        // An unreachable machine cannot be asked, and is not late.
+        // An unreachable machine cannot be asked to give back tasks, and its tasks do not count as
+        // late.
         if [attempt]
             .into_iter()
             .chain(lease.copy())
@@ -137,7 +139,8 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
         };
         let late = ctx.now_ms > lease.expected_ms;
         let retained_end = match lease.state {
-            // After `BEHIND_MS`, steal the whole lease.
+            // If the leased tasks are not known to have started after `BEHIND_MS`, the idle machine
+            // steals all of them.
             LeaseState::Running if start_is_unknown(state, job, attempt, &lease) => {
                 let from_ms = lease.since_ms.saturating_add(BEHIND_MS);
                 if copied.is_none() && ctx.now_ms >= from_ms {
@@ -162,9 +165,10 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                 lease.end
             }
             LeaseState::Begun => lease.end,
-            // The lease's machine should have answered the request by now.
+            // The machine that holds the lease should have answered the request to give back tasks
+            // by now.
             LeaseState::Asked { from, .. } if late => from,
-            // The unfinished chunks will be returned soon.
+            // The lease's unfinished chunks of tasks will be returned to the job soon.
             LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => {
                 continue;
             }
@@ -249,7 +253,7 @@ fn split_point(
     let waits = parallel_leases::is_queued(state, lease.machine, (job, attempt));
     let at_once = if waits { 0 } else { concurrency(state, job, lease.machine) };
     let started = at_once.div_ceil(thief.blocks.block_tasks.max(1));
-    // The unstarted chunks are at the end of the lease.
+    // The chunks of tasks that have not started are at the end of the leased range.
     let left = state
         .array_remaining_chunks(job, attempt)
         .into_iter()

@@ -24,7 +24,7 @@ use matrixai_protocol::array::{
 };
 use std::collections::BTreeSet;
 
-/// The maximum length of an architecture name, in bytes.
+/// The maximum length of the name of a CPU architecture, in bytes.
 pub(super) const ARCH_BYTES_MAX: usize = 32;
 
 /// Submits an array job. The checks are, in order: its name, its parameters, its program, its
@@ -71,7 +71,8 @@ pub(crate) fn submit(
     if let Err(reason) = check_custody(custody.as_ref(), &program) {
         return Refusal::BadArray(Detail::new(reason)).into();
     }
-    // A job's machines can open only the job's own vault.
+    // A job's machines can read only the private artifacts in the job's own access control group
+    // (vault).
     let inherited = checkpoints_of.as_ref().and_then(|(of, _)| state.output_scope(*of));
     if inherited
         .is_some_and(|drawer| custody.as_ref().is_none_or(|custody| custody.vault != drawer.vault))
@@ -216,7 +217,7 @@ fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'s
     if custody.container && !has_bundle {
         return Err("a container needs a bundle");
     }
-    // The name is shown to users in explanations.
+    // The architecture name is validated because it is shown to users in explanations.
     if custody.arch.len() > ARCH_BYTES_MAX || custody.arch.contains(char::is_control) {
         return Err(
             "the architecture must be a name of at most 32 bytes without control characters",
@@ -236,7 +237,7 @@ pub(super) fn open(
     rent: Option<PlaceOrder>,
 ) -> Result<(), Refusal> {
     let (id, owner) = (row.id, row.owner);
-    // The job's order counts against the limit too.
+    // The job's order to rent machines also counts against the account's limit.
     check_new(state, owner, id, if rent.is_some() { 2 } else { 1 })?;
     if let Some(order) = rent {
         renting::rent(state, ctx, owner, id, order)?;

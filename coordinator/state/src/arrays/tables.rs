@@ -33,7 +33,7 @@ subsystem! {
         /// The number of times that a machine was lost while running a lease that started at this
         /// chunk.
         pub(super) crashes: Table<(JobId, u32), u32, 64> = "array_crashes",
-        /// Partial reports of unfinished chunks.
+        /// The reports on chunks of tasks in which only some tasks have finished.
         pub(super) partial_reports: Table<(JobId, u32), PartialReportRow, 64> = "array_parts",
         /// Chunks that were given back from the middle of a lease, by job, fencing token and chunk.
         pub(super) gaps: Table<(JobId, u32, u32), (), 64> = "array_gaps",
@@ -42,15 +42,17 @@ subsystem! {
         pub(super) capacities: Table<MachineId, CapacityRow, 64> = "capacities",
         /// Rental agreements that end with an array job.
         pub(super) rentals: Table<(JobId, AgreementId), (), 64> = "array_rents",
-        /// Available machines that accept array jobs, by their current user.
+        /// The available machines that accept array jobs, indexed by the account that currently
+        /// uses them.
         pub(super) pools: Table<(AccountId, MachineId), (), 64> = "crews",
-        /// The available machines that are idle, by their current user.
+        /// The available machines that are idle, indexed by the account that currently uses them.
         pub(super) idle: Table<(AccountId, MachineId), (), 64> = "idle",
-        /// Busy machines with spare capacity, by their current user.
+        /// The busy machines that have spare capacity, indexed by the account that currently uses
+        /// them.
         pub(super) with_spare: Table<(AccountId, MachineId), (), 64> = "roomy",
         /// Loans of machines, by lender and borrower.
         pub(super) loans: Table<(AccountId, AccountId), LoanRow, 64> = "loans",
-        /// Accepted loans, by borrower and lender.
+        /// The accepted loans of machines, indexed by borrower and lender.
         pub(super) borrowed: Table<(AccountId, AccountId), (), 64> = "borrowed",
         /// The schedules of recurring jobs.
         pub(super) schedules: Table<JobId, ScheduleRow, 4> = "schedules",

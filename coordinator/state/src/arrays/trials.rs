@@ -179,7 +179,8 @@ pub(super) fn program_failed(
         schedule_recheck(state, ctx.now_ms, job);
     }
     if matching::is_barred(state, job, machine) {
-        // The machine also loses its queued leases of this job.
+        // The machine on which the job's program failed also loses the job's tasks that are queued
+        // on it.
         let waits = |lease: &(JobId, u32)| {
             lease.0 == job && parallel_leases::is_queued(state, machine, *lease)
         };

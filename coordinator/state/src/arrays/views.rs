@@ -54,7 +54,8 @@ impl State {
 
     /// Returns an array job's reports from chunk `from` onwards, each with its first chunk.
     pub fn array_reports(&self, id: JobId, from: u32) -> impl Iterator<Item = (u32, &ReportRow)> {
-        // The report that covers the chunk may start before it.
+        // A report covers a range of chunks, so the one that covers chunk `from` may start before
+        // it.
         let before = self.arrays.reports.at_or_before(&(id, from)).filter(|((of, _), _)| *of == id);
         let before = before.map(|((_, first), _)| *first);
         self.arrays
@@ -80,7 +81,8 @@ impl State {
             .done
             .saturating_add(waiting)
             .saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
-        // Partial reports may already cover some tasks of pending chunks.
+        // Some tasks in chunks that are waiting for a machine may already have been reported as
+        // finished.
         row.spec
             .tasks
             .saturating_add(arrays::partial_reports::tasks_done_in_pending(self, row.id))

@@ -16,7 +16,7 @@ use crate::{
 };
 use matrixai_protocol::{beacon, vrf};
 
-/// Applies the next beacon round.
+/// Applies the next round of the randomness beacon.
 pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &Beat) -> Outcome {
     let before = state.beats.newest.r;
     let (next, outputs) = match verified(state, cmd) {

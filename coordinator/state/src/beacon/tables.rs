@@ -11,7 +11,7 @@ subsystem! {
     /// The state of the network's random beacon.
     Beats {
         pub(super) newest: Singleton<Beacon> = "beacon",
-        /// Jobs, indexed by the beacon round at which they advance.
+        /// The waiting jobs, indexed by the round of the randomness beacon at which they advance.
         pub(super) awaiting: Table<(u64, JobId), ()> = "awaiting_beat",
     }
 }
@@ -21,12 +21,12 @@ impl Beats {
         &self.newest
     }
 
-    /// Returns whether any job is waiting for a beacon round.
+    /// Returns whether any job is waiting for a round of the randomness beacon.
     pub(crate) const fn is_awaited(&self) -> bool {
         !self.awaiting.is_empty()
     }
 
-    /// Stores the latest beacon round.
+    /// Stores the latest round of the randomness beacon.
     pub(crate) fn set(&mut self, beacon: Beacon) {
         *self.newest = beacon;
     }

@@ -56,7 +56,8 @@ impl BlockRow {
         self.reward.part(1, SEAT_PARTS)
     }
 
-    /// Returns the total pay of all seats.
+    /// Returns the total pay for all the seats of a block's writers, the elected machines that
+    /// check and sign it.
     pub(super) fn seats_pay(&self) -> Money {
         self.seat_pay().times(SEATS as u64).expect("the seats' pay is a part of the reward")
     }

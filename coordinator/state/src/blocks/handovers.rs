@@ -28,11 +28,13 @@ pub(super) const fn is_majority(some: usize, all: usize) -> bool {
     some > all / 2
 }
 
-/// A handover that still needs signatures.
+/// A handover from one set of voting coordinators to the next that still needs signatures from the
+/// previous set.
 struct PendingHandover {
     number: u64,
     from: Vec<Key>,
-    /// The new voters and the signatures collected so far.
+    /// The new set of voting coordinators and the signatures collected so far for the handover to
+    /// them.
     row: HandoverRow,
 }
 

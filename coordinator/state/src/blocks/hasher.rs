@@ -56,7 +56,7 @@ impl State {
     }
 }
 
-/// The running hashes of the entries since a block cut.
+/// The running hashes of the log entries since the last block boundary (cut).
 #[derive(Debug)]
 struct Span {
     start: State,
@@ -68,12 +68,12 @@ struct Span {
 /// the block that is in progress.
 #[derive(Debug, Default)]
 pub struct BlockHasher {
-    /// The spans between cuts, oldest first and without gaps.
+    /// The hashed ranges of log entries between block boundaries, oldest first and without gaps.
     spans: Vec<Span>,
 }
 
 impl BlockHasher {
-    /// Creates a hasher for the entries that follow this state.
+    /// Creates a block hasher for the log entries that follow this state.
     pub fn after(state: &State) -> Self {
         // A coordinator on standby sees no landmarks, so it could not hash the block that starts
         // here.

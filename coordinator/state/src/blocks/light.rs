@@ -16,13 +16,13 @@ use matrixai_protocol::{
     vrf,
 };
 
-/// The reason that the state cannot prove a receipt.
+/// The reason that the state cannot prove that a training job's receipt is in a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoProof {
-    /// A proof may become available later.
+    /// A proof that the job's receipt is in a block may become available later.
     #[error("the block that holds this receipt is not written and signed yet")]
     NotYet,
-    /// This receipt will never have a proof.
+    /// There will never be a proof that this job's receipt is in a block.
     #[error(
         "no retained block holds a receipt of this job: blocks hold only the training jobs that \
          closed while blocks were enabled"
@@ -36,7 +36,7 @@ pub enum NoProof {
     Unlinked,
 }
 
-/// The facts that a verified receipt proof establishes.
+/// The facts established by a verified proof that a training job's receipt is in a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvenReceipt {
     /// The cluster for which the proof holds. The verifier must check that this is the expected

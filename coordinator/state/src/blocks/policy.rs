@@ -20,7 +20,8 @@ impl State {
         self.blocks.chain().map(|chain| chain.policy).unwrap_or_default()
     }
 
-    /// Returns whether new blocks are produced.
+    /// Returns whether the cluster produces new blocks, which are ranges of log entries that
+    /// elected machines check and sign.
     pub fn has_blocks(&self) -> bool {
         self.block_policy().block_bp > 0
     }
@@ -34,7 +35,7 @@ impl State {
         }
     }
 
-    /// Returns the nominal length of a block, in ms.
+    /// Returns the nominal time that one block of log entries covers, in ms.
     pub fn block_ms(&self) -> u64 {
         self.block_epochs().saturating_mul(epoch_ms(&self.genesis))
     }

@@ -1,4 +1,5 @@
-//! The tables of blocks.
+//! The state's tables for blocks, which are ranges of log entries that elected machines check and
+//! sign.
 
 use crate::{
     ids::{Hash, JobId, MachineId},
@@ -18,7 +19,8 @@ subsystem! {
         /// The most recent blocks, by number.
         pub(super) rows: Table<u64, BlockRow, 4> = "blocks",
         pub(super) weights: Table<MachineId, WeightRow, 64> = "weights",
-        /// The receipt leaves of closed training jobs, in closing order.
+        /// The Merkle leaf hashes of the receipts of closed training jobs, in the order in which
+        /// the jobs closed.
         pub(super) receipts: Table<u64, (JobId, Hash), 64> = "receipts",
         /// The handovers, numbered from 1. The last one may not have a majority of signatures yet.
         pub(super) handovers: Table<u64, HandoverRow, 4> = "handovers",

@@ -43,12 +43,13 @@ impl State {
         self.blocks.weights.get(&machine)
     }
 
-    /// Returns the weights of all machines, in order of machine id.
+    /// Returns all machines' weights in the election of block writers, in order of machine id.
     pub fn weights(&self) -> impl Iterator<Item = (MachineId, &WeightRow)> {
         self.blocks.weights.iter().map(|(machine, row)| (*machine, row))
     }
 
-    /// Returns the sum of all weights, saturating at `u64::MAX`.
+    /// Returns the sum of all machines' weights in the election of block writers, saturating at
+    /// `u64::MAX`.
     pub fn total_weight(&self) -> u64 {
         self.blocks.chain().map_or(0, |chain| u64::try_from(chain.weight).unwrap_or(u64::MAX))
     }
@@ -67,7 +68,7 @@ impl State {
         self.daily_block_rewards().part(weight, self.total_weight())
     }
 
-    /// Returns a machine's weight at the cut of the newest block.
+    /// Returns a machine's election weight as it was fixed at the end of the newest block.
     pub(super) fn fixed_weight(&self, machine: MachineId) -> u64 {
         let at_cut = |row: &WeightRow| {
             if row.fixed.0 == self.blocks.newest() { row.fixed.1 } else { row.weight }
@@ -76,7 +77,8 @@ impl State {
     }
 }
 
-/// Credits a machine's weight with solo work units worth `micro_ut`.
+/// Adds to a machine's election weight for benchmark work units that it computed alone, worth
+/// `micro_ut` millionths of a unit of computing power.
 pub(crate) fn credit_drilling(
     state: &mut State,
     ctx: &mut Context,

@@ -25,7 +25,8 @@ use matrixai_protocol::{
 };
 
 impl BlockRow {
-    /// Returns the block's header completed with these findings.
+    /// Returns the block's header, completed with the hashes that were computed from its log
+    /// entries (`findings`).
     pub fn header_with(&self, findings: &BlockFindings) -> BlockHeader {
         BlockHeader { log: findings.log, root: findings.root, ..self.header }
     }
@@ -75,7 +76,8 @@ pub(super) fn write(
         return Err(Refusal::BadStatement);
     }
     if let Some(first) = row.statement_of(&key) {
-        // After a restore, block numbers repeat with different elections.
+        // After the cluster is restored from a snapshot, block numbers repeat, but with different
+        // elections of block writers.
         let same_election = [first.header.alpha, header.alpha] == [row.header.alpha; 2];
         let in_time = ctx.now_ms.saturating_sub(row.ended_ms) < blocks::EQUIVOCATION_WINDOW_MS;
         let equivocates = first.header != header && same_election && in_time;

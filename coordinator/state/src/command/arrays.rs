@@ -41,11 +41,11 @@ pub struct SubmitArray {
     pub rent: Option<PlaceOrder>,
     /// Whether the job starts on hold.
     pub held: bool,
-    /// Whether late tasks may get speculative copies.
+    /// Whether late tasks may be duplicated on idle machines (speculative execution).
     pub copies: bool,
     /// A cron expression that makes this a recurring job. If it is empty, the job runs once, now.
     pub every: String,
-    /// Whether tasks may be appended.
+    /// Whether more tasks may be appended to the job after its submission.
     pub open: bool,
     /// Whether the job may preempt its owner's lower-priority tasks.
     pub urgent: bool,
@@ -68,7 +68,7 @@ pub struct SubmitArray {
 /// Grants or revokes an account's read access to one of the signer's private jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareJob {
-    /// The private job.
+    /// The private job to which access is granted or revoked.
     pub job: JobId,
     /// The account whose access changes.
     pub account: AccountId,
@@ -121,7 +121,7 @@ pub struct BorrowMachines {
     pub ends: bool,
 }
 
-/// Reports that a machine has finished a range of chunks.
+/// Reports that a machine has finished a range of chunks of an array job's tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlocksDone {
     /// The array job.
@@ -130,7 +130,7 @@ pub struct BlocksDone {
     pub attempt: u32,
     /// The first chunk of the range. The machine has reported none of these chunks before.
     pub first: u32,
-    /// The number of chunks.
+    /// The number of consecutive chunks of tasks that the report covers.
     pub count: u32,
     /// The number of tasks in these chunks that failed permanently.
     pub failed: u64,
@@ -149,7 +149,7 @@ pub struct BlockPart {
     pub job: JobId,
     /// The lease's fencing token.
     pub attempt: u32,
-    /// The index of the chunk.
+    /// The index of the partly finished chunk of tasks.
     pub chunk: u32,
     /// The number of finished tasks in the chunk.
     pub tasks: u32,
@@ -163,16 +163,16 @@ pub struct BlockPart {
     pub records: Hash,
 }
 
-/// Returns chunks of a lease that the machine has not started.
+/// Gives back leased chunks of tasks that the machine has not started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlocksReturned {
     /// The array job.
     pub job: JobId,
     /// The lease's fencing token.
     pub attempt: u32,
-    /// The new exclusive end of the lease's chunk range.
+    /// The new exclusive end of the range of task chunks that the lease covers.
     pub end: u32,
-    /// The chunks before `end` that are returned too.
+    /// The individual chunks of tasks before `end` that are also given back.
     pub before: Vec<u32>,
 }
 
@@ -188,7 +188,7 @@ pub struct SaveCheckpoint {
     /// The manifest artifact that lists the files, or `None` if the task has only started to write
     /// them.
     pub manifest: Option<Hash>,
-    /// The total size of the files, in bytes.
+    /// The total size of the checkpoint's files, in bytes.
     pub bytes: u64,
     /// The ledger time from which the directory held exactly these files, in ms.
     pub from_ms: u64,
@@ -209,10 +209,10 @@ pub enum Programs {
 }
 
 impl Programs {
-    /// All variants.
+    /// All settings for which accounts' programs a machine runs.
     pub const ALL: [Programs; 3] = [Programs::None, Programs::Owner, Programs::Renters];
 
-    /// Returns the name used on the wire.
+    /// Returns the name of this dependency condition as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Programs::None => "none",
@@ -235,21 +235,21 @@ impl Programs {
 /// The state in which a job's dependencies must end for the job to start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DependencyCondition {
-    /// The dependencies must complete successfully.
+    /// The jobs on which this job depends must complete successfully.
     #[default]
     Completed,
-    /// The dependencies must fail or be cancelled.
+    /// The jobs on which this job depends must fail or be cancelled.
     Failed,
-    /// The dependencies may end in any state.
+    /// The jobs on which this job depends may end in any state.
     Any,
 }
 
 impl DependencyCondition {
-    /// All variants.
+    /// All conditions that a job can place on the way in which its dependencies end.
     pub const ALL: [DependencyCondition; 3] =
         [DependencyCondition::Completed, DependencyCondition::Failed, DependencyCondition::Any];
 
-    /// Returns the name used on the wire.
+    /// Returns the name of this dependency condition as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             DependencyCondition::Completed => "completed",
@@ -290,7 +290,7 @@ pub struct DeclareCapacity {
     pub paused: bool,
     /// Whether the worker is shutting down without finishing its current work.
     pub shutting_down: bool,
-    /// Whether the machine opts out of drilling.
+    /// Whether the machine opts out of verified benchmarking (drilling).
     pub undrilled: bool,
     /// The machine's free memory, in bytes.
     pub free_bytes: u64,

@@ -1,4 +1,4 @@
-//! Commands for offers, orders and agreements.
+//! Commands for the offers, orders and rental agreements of the machine market.
 
 use crate::{
     ids::{AgreementId, MachineId, OfferId, OrderId},
@@ -80,11 +80,11 @@ pub struct PlaceOrder {
 pub struct AmendOrder {
     /// The order to amend.
     pub order: OrderId,
-    /// The number of machines that the order still wants.
+    /// The new number of machines that the amended order still asks for.
     pub machines: Option<u32>,
     /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Option<Money>,
-    /// The maximum total cost of the order's future agreements.
+    /// The maximum total cost of the rental agreements that the order will still create.
     pub total_limit: Option<Money>,
     /// The ledger time until which the order waits, in ms.
     pub expires_ms: Option<u64>,
@@ -115,23 +115,23 @@ pub struct AmendOffer {
 /// Ends an agreement at the request of its buyer or its seller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndAgreement {
-    /// The agreement to end.
+    /// The rental agreement to end.
     pub agreement: AgreementId,
 }
 
 /// Reports that a rented machine has started to serve its agreement. Billing starts now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgreementStarted {
-    /// The agreement that has started.
+    /// The rental agreement that has started on the machine.
     pub agreement: AgreementId,
 }
 
 /// Extends a rental at the agreement's existing price, at the buyer's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewAgreement {
-    /// The agreement to extend.
+    /// The rental agreement to extend.
     pub agreement: AgreementId,
-    /// The additional duration, in seconds.
+    /// The time by which the rental is extended, in seconds.
     pub duration_s: u64,
 }
 
@@ -151,8 +151,8 @@ pub struct SubmitTraining {
 /// Reports that a rented machine spent time fetching images and inputs while no task was running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReportFetching {
-    /// The number of bytes fetched.
+    /// The number of bytes that the rented machine downloaded.
     pub bytes: u64,
-    /// The time spent fetching, in ms.
+    /// The time that the rented machine spent downloading, in ms.
     pub took_ms: u64,
 }

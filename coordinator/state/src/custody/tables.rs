@@ -13,7 +13,8 @@ subsystem! {
         /// The settings of training jobs and array jobs. A job without a row is public and has no
         /// bundle.
         pub(super) rows: Table<JobId, Custody, 16> = "custodies",
-        /// Read grants, as `(owner, vault, reader)`.
+        /// The grants of read access to jobs' private artifacts, as `(owner, vault, reader)`. A
+        /// vault id groups the artifacts of one job and its retries.
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",
     }
 }

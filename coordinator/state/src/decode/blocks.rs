@@ -1,4 +1,4 @@
-//! Decodes the commands for blocks from their wire forms.
+//! Decodes the commands that concern blocks of log entries from their protobuf forms.
 
 use crate::{
     command::blocks::BlockCommand,

@@ -1,4 +1,4 @@
-//! Decodes standalone orders and the order terms of jobs.
+//! Decodes rental orders, both those placed on their own and those that are part of a job.
 
 use super::{DecodedCommand, array, money, other, preference, query};
 use crate::{

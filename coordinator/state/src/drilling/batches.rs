@@ -25,7 +25,7 @@ use crate::{
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-/// The maximum number of work units in a batch.
+/// The maximum number of benchmark work units that are assigned to a machine in one batch.
 const BATCH_UNITS_MAX: u64 = 8;
 /// The maximum duration of a batch at the machine's speed, in ms. Other work may have to wait this
 /// long for the slot.
@@ -42,8 +42,8 @@ const LONG_MICRO_UT: u128 = 700;
 /// because their duration is all waiting.
 const SHORT_MICRO_UT: u128 = 3;
 
-/// Returns the operations that a machine has committed in its current uninterrupted run of units of
-/// this kernel.
+/// Returns the number of operations in the benchmark work units of this kernel that a machine has
+/// completed in its current uninterrupted run.
 pub(super) fn before_ops(queue: Option<&QueueRow>, kernel: Kernel) -> u128 {
     let run = queue.and_then(|queue| queue.run).filter(|run| run.kernel == kernel);
     run.map_or(0, |run| run.ops)
@@ -145,8 +145,8 @@ pub(super) fn committed(
             us.map(|us| u64::try_from(us).unwrap_or(u64::MAX))
         };
         let mut elapsed_us = if replica.drawn_ms < run.since_ms {
-            // The unit waited for other work, during which the machine could already have computed
-            // it.
+            // The benchmark work unit was queued behind other work, and the machine could already
+            // have computed it during that wait.
             let Some(minimum_us) = speed_us(fastest).filter(|_| !quick) else { continue };
             each_us.max(minimum_us)
         } else {

@@ -1,5 +1,5 @@
-//! Verdicts on work units: when a quorum is complete, which members are excluded, and which are
-//! credited.
+//! Verdicts on benchmark work units: when enough machines have reported, which of them are
+//! excluded, and which are credited.
 
 use super::{inquiry, reassign};
 use crate::{
@@ -22,7 +22,8 @@ use crate::{
 const FILLED_PER_MS: u64 = 1 << 16;
 
 impl UnitRow {
-    /// Returns the number of digests that a verdict requires.
+    /// Returns the number of machines' result digests that are needed to decide this benchmark work
+    /// unit.
     const fn digests_required(&self) -> usize {
         if self.unconfirmed { 1 } else { DECIDERS_MIN }
     }
@@ -42,7 +43,7 @@ impl UnitRow {
     }
 }
 
-/// Whether an open unit has fewer members than its quorum.
+/// Whether an undecided benchmark work unit is assigned to fewer machines than it requires.
 pub(super) fn lacks_members(state: &State, unit: UnitId) -> bool {
     state.drilling.units.get(&unit).is_some_and(|row| {
         row.state == UnitState::Open && row.active().count() < row.quorum as usize
@@ -69,7 +70,8 @@ pub(super) fn on_quorum_short(state: &mut State, ctx: &mut Context, unit: UnitId
     }
 }
 
-/// Requests the reveals once every member has committed.
+/// Asks the machines of a benchmark work unit to reveal their results, once all of them have
+/// committed to one.
 pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Open)
     else {
@@ -90,7 +92,7 @@ pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Decides the unit once every member has revealed.
+/// Decides a benchmark work unit once all of its machines have revealed their results.
 pub(super) fn after_reveal(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let complete =
         |row: &UnitRow| row.active().all(|replica| replica.state == ReplicaState::Revealed);
@@ -99,8 +101,8 @@ pub(super) fn after_reveal(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Handles the reveal deadline: members that have not revealed are excluded, and the unit is
-/// decided.
+/// Handles the deadline for revealing benchmark results: machines that have not revealed theirs are
+/// excluded, and the work unit is decided.
 pub(crate) fn on_reveal_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) =
         state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Revealing)
@@ -121,7 +123,8 @@ pub(crate) fn on_reveal_due(state: &mut State, ctx: &mut Context, unit: UnitId) 
     decide(state, ctx, unit);
 }
 
-/// Decides a unit by the protocol's rule: all digests must be bit-identical, or nobody is credited.
+/// Decides a benchmark work unit by the protocol's rule: all machines' result digests must be
+/// bit-identical, or nobody is credited.
 fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let checked = state.drilling.units.get(&unit).and_then(|row| spot_check_target(state, row));
     let checked = checked.and_then(|old| old.replicas.iter().find_map(|replica| replica.digest));
@@ -142,7 +145,7 @@ fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
     close(state, ctx, unit, verdict);
 }
 
-/// Returns the accepted unit that `row` spot-checks, if `row` is a spot check.
+/// If `row` is a spot check, returns the previously accepted benchmark work unit that it repeats.
 fn spot_check_target<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
     match row.source {
         UnitOrigin::Canary(old) => state.drilling.units.get(&old),

@@ -17,10 +17,12 @@ const PARAMS: [u32; 8] = [512, 512, 512, 34, 0, 0, 0, 0];
 /// sampled for all of them.
 const UNITS: u32 = 6;
 const REDUNDANCY: u32 = 3;
-/// The maximum number of unmeasured machines that are examined.
+/// The maximum number of machines without a measured speed that are examined for the built-in
+/// benchmark campaign.
 const SEEN_MAX: usize = 64;
 
-/// Adds units for unmeasured machines to the built-in campaign if no campaign is open.
+/// Adds work units for machines without a measured speed to the built-in benchmark campaign, if no
+/// campaign is open.
 pub(super) fn renew(state: &mut State, ctx: &Context) {
     let drills = |machine: &MachineId| state.machines.get(machine).is_some_and(MachineRow::drills);
     let wanted =

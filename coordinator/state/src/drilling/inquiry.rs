@@ -50,24 +50,26 @@ pub const INQUIRY_MS_MAX: u64 = 60_000;
 const TAKEN_OVER_MICRO_UT_MAX: u128 = 300_000;
 const TAKEN_OVER_BYTES_MAX: u64 = 1 << 30;
 
-/// An inquiry for which a coordinator has to compute a finding.
+/// A benchmark work unit that a coordinator must recompute, in part or in full, to check the
+/// machines' results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InquiryCase {
-    /// The work unit under inquiry.
+    /// The benchmark work unit to recompute.
     pub unit: UnitId,
-    /// The workload that was computed.
+    /// The benchmark kernel and parameters that the machines computed.
     pub workload: Workload,
-    /// The seed from which the inputs are generated.
+    /// The seed from which the benchmark's inputs are generated.
     pub seed: Hash,
-    /// The artifact hash of the program, if the unit runs one.
+    /// The artifact hash of the program, if the benchmark work unit runs one.
     pub program: Option<Hash>,
-    /// The verification method.
+    /// The method by which the coordinator verifies the machines' benchmark results.
     pub method: Method,
     /// The number of parties that have uploaded their row digests; see [`Inquiry::shown`].
     pub shown: u32,
     /// Each party's result digest and the artifact hash of its row digests.
     pub parties: Vec<(Hash, Option<Hash>)>,
-    /// Whether one machine computed the unit alone, so that no other machine waits for the finding.
+    /// Whether one machine computed the benchmark work unit alone, so that no other machine waits
+    /// for the coordinators' result.
     pub own: bool,
 }
 
@@ -97,7 +99,8 @@ impl State {
     }
 }
 
-/// Opens an inquiry into the results of a unit.
+/// Opens an inquiry, in which the coordinators recompute a benchmark work unit to check the
+/// machines' results.
 pub(super) fn open(
     state: &mut State,
     ctx: &mut Context,
@@ -134,8 +137,8 @@ pub(super) fn take_over(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Lists the unit for the coordinators while its inquiry has something to decide, and unlists it
-/// otherwise.
+/// Keeps a benchmark work unit on the list of those that coordinators must recompute for as long as
+/// its inquiry has something to decide.
 fn update_pending(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let inquiry = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref());
     if inquiry.is_some_and(|inquiry| inquiry.is_ready(ctx.now_ms)) {
@@ -167,7 +170,8 @@ pub(crate) fn show_rows(
         Some(_) => return Refusal::AlreadyRevealed.into(),
         None => party.rows = Some(cmd.rows),
     }
-    // Earlier findings are discarded, because they were computed without these rows.
+    // The coordinators' earlier findings are discarded, because they were computed without this
+    // machine's per-row digests.
     inquiry.findings.clear();
     leases::queue_mut(state, machine).rows.retain(|unit| *unit != cmd.unit);
     ctx.notify_machine(machine);
@@ -251,7 +255,7 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     let right: BTreeSet<Hash> = upheld.map(|party| party.digest).collect();
     let mut cleared = Vec::new();
     for party in inquiry.parties.iter_mut().filter(|party| party.judgement != Judgement::Wrong) {
-        // This also clears an offline party that had the same result.
+        // This also exonerates an offline machine that reported the same correct benchmark result.
         if right.contains(&party.digest) {
             party.judgement = Judgement::Right;
             cleared.push(party.machine);

@@ -12,7 +12,8 @@ use crate::{
 const MICRO_PER_UT: u128 = 1_000_000;
 
 impl UnitRow {
-    /// Returns the credit that a member earned for this unit, in micro-ut.
+    /// Returns the credit that a machine earned for this benchmark work unit, in millionths of a
+    /// unit of computing power (micro-ut).
     pub fn earned_micro_ut(&self, replica: &Replica) -> u128 {
         let right = || {
             let inquiry = self.inquiry.as_ref().filter(|inquiry| inquiry.credited);
@@ -21,7 +22,8 @@ impl UnitRow {
         };
         let credited = replica.state == ReplicaState::Revealed
             && (self.state == UnitState::Accepted || right());
-        // Solo units add to a machine's weight, not to its power.
+        // Benchmark work units that a machine computes alone add to its weight in block elections,
+        // not to its computing power.
         if credited && !matches!(self.source, UnitOrigin::Own(_)) {
             self.workload.credit_micro_ut()
         } else {
@@ -29,7 +31,8 @@ impl UnitRow {
         }
     }
 
-    /// Returns a sentence that describes the status or outcome of one member's work on this unit.
+    /// Returns a sentence that describes the status or outcome of one machine's work on this
+    /// benchmark work unit.
     pub fn describe_outcome(&self, replica: &Replica) -> String {
         let credit = format_ut(self.workload.credit_micro_ut());
         if let UnitOrigin::Own(one_in) = self.source {
@@ -116,7 +119,8 @@ impl UnitRow {
         }
     }
 
-    /// Describes the outcome for a member of a unit whose results differed.
+    /// Describes the outcome for one machine of a benchmark work unit whose machines reported
+    /// different results.
     fn describe_dispute(&self, replica: &Replica, inquiry: &Inquiry, credit: &str) -> String {
         let wrong = |party: &&Party| party.judgement == Judgement::Wrong;
         let wrong: Vec<MachineId> =
@@ -161,7 +165,8 @@ impl UnitRow {
     }
 }
 
-/// Formats micro-ut as ut with six decimals.
+/// Formats an amount of computing power, given in millionths of the unit ut, as ut with six
+/// decimals.
 fn format_ut(micro: u128) -> String {
     let (whole, rest) = (micro.checked_div(MICRO_PER_UT), micro.checked_rem(MICRO_PER_UT));
     format!("{}.{:06}", whole.unwrap_or(0), rest.unwrap_or(0))

@@ -25,7 +25,7 @@ use crate::{
 const CLOSED_AFTER_MS: u64 = 600_000;
 
 impl State {
-    /// Returns the purse from which a sponsored campaign pays its machines.
+    /// Returns the escrow (purse) from which a sponsored benchmark campaign pays its machines.
     pub fn purse(&self, campaign: CampaignId) -> Option<&CampaignFund> {
         self.drilling.purses.get(&campaign)
     }

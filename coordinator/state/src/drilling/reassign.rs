@@ -20,7 +20,8 @@ use crate::{
 use matrixai_protocol::drilling::{canary_draw, unit_seed};
 use std::collections::BTreeSet;
 
-/// The maximum number of consecutive reassignments of a work unit.
+/// The maximum number of consecutive times that a benchmark work unit is reassigned because its
+/// machines disagreed.
 const REASSIGNMENTS_MAX: usize = 3;
 
 /// One unit in this many triggers a spot check that costs as much as a whole unit. Single-row spot
@@ -31,7 +32,7 @@ const ROW_CHECK_FACTOR: u64 = 4;
 /// row digests for at least this many units.
 pub(super) const CHECKABLE_MAX: u64 = 512;
 
-/// Returns a unit followed by the chain of units from which it was reassigned.
+/// Returns a benchmark work unit, followed by the chain of earlier disputed units that it replaces.
 fn lineage(state: &State, unit: UnitId) -> Vec<&UnitRow> {
     let before =
         |row: &&UnitRow| row.source.predecessor().and_then(|unit| state.drilling.units.get(&unit));
@@ -40,17 +41,20 @@ fn lineage(state: &State, unit: UnitId) -> Vec<&UnitRow> {
         .collect()
 }
 
-/// Queues a disputed unit for reassignment from the next beacon round on.
+/// Queues a disputed benchmark work unit for reassignment from the next round of the randomness
+/// beacon on.
 pub(super) fn request(state: &mut State, unit: UnitId) {
     let lineage = lineage(state, unit);
-    // A disputed spot check is not reassigned, because its campaign has lost no unit.
+    // A disputed spot check only repeated an accepted benchmark work unit, so its campaign has lost
+    // nothing and it is not reassigned.
     let wanted = lineage.first().is_some_and(|row| !matches!(row.source, UnitOrigin::Canary(_)));
     if wanted && lineage.len() <= REASSIGNMENTS_MAX {
         state.drilling.again.insert((state.beats.newest().number.saturating_add(1), unit), ());
     }
 }
 
-/// Removes and returns the units that are due for reassignment, oldest request first.
+/// Removes and returns the disputed benchmark work units that are due for reassignment, oldest
+/// request first.
 pub(super) fn take_due(state: &mut State, limit: usize) -> Vec<UnitId> {
     let last = (state.beats.newest().number, UnitId([0xff; 20]));
     let keys: Vec<(u64, UnitId)> =
@@ -61,8 +65,8 @@ pub(super) fn take_due(state: &mut State, limit: usize) -> Vec<UnitId> {
     keys.into_iter().map(|(_, unit)| unit).collect()
 }
 
-/// Reassigns a disputed unit. If too few machines are eligible, the attempt is repeated until
-/// `SHORT_MS_MAX` has passed.
+/// Reassigns a disputed benchmark work unit. If too few machines are eligible, the attempt is
+/// repeated until `SHORT_MS_MAX` has passed.
 pub(super) fn draw(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, unit: UnitId) {
     let Some(old) = state.drilling.units.get(&unit) else { return };
     let arbiter = old.inquiry.as_ref().is_some_and(|inquiry| inquiry.method == Method::Quorum);
@@ -102,7 +106,8 @@ pub(super) fn spot_check(
         state.drilling.checkable.remove(&key);
         inquiry::open(state, ctx, id, method, parties);
     } else if method.is_none() && roll == 0 {
-        // The unit is too large for the coordinators, so only other machines can recompute it.
+        // The benchmark work unit is too large for the coordinators, so only other machines can
+        // recompute it.
         assign_to_new_owners(state, ctx, pool, id, UnitOrigin::Canary(id));
     }
 }

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of quorums and replacements sampled in one beacon round.
 const DRAWS_PER_BEAT_MAX: usize = 64;
-/// The maximum number of work units queued for one machine.
+/// The maximum number of benchmark work units queued for one machine.
 const DRILLS_WAITING_MAX: usize = 16;
 /// The maximum number of machines examined for one quorum. If this many do not yield a quorum, they
 /// have too few distinct owners.
@@ -38,13 +38,15 @@ const CANDIDATES_SEEN_MAX: usize = 1_024;
 /// unit, all quorums remain equally likely.
 const COHORT_SIZE: usize = 32;
 const COHORT_NETWORK_MIN: usize = 4 * COHORT_SIZE;
-/// The placeholder unit id that seeds the sampling of a cohort.
+/// The placeholder that replaces a benchmark work unit's id in the random seed when a cohort of
+/// machines is sampled.
 const NO_UNIT: UnitId = UnitId([0; 20]);
 /// The maximum number of times that one machine is sampled for one unit. The second attempt, after
 /// a forfeit, serves networks that have no other machine.
 const ATTEMPTS_OF_A_MACHINE_MAX: usize = 2;
 
-/// A machine that is eligible for sampling, with the free capacity of its drilling queue.
+/// A machine that may be sampled for a benchmark work unit, with the free capacity of its queue of
+/// such units.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     machine: MachineId,
@@ -63,7 +65,8 @@ impl Candidate {
         }
         let queue = state.queues.get(&machine);
         let waiting = queue.map_or(0, |queue| queue.drills.len());
-        // A machine with an unanswered row challenge gets no new units.
+        // A machine that has not answered a request for the per-row digests of an earlier result
+        // gets no new benchmark work units.
         let capacity = DRILLS_WAITING_MAX.checked_sub(waiting).filter(|capacity| *capacity > 0);
         let capacity = capacity.filter(|_| queue.is_none_or(|queue| queue.rows.is_empty()))?;
         let payee = keys::payee(state, row.owner);
@@ -97,9 +100,9 @@ pub(super) struct CandidatePool {
     /// The pool indices from which this round's quorums are sampled first (see [`COHORT_SIZE`]);
     /// empty in small networks.
     cohort: Vec<usize>,
-    /// Machines that have no accepted unit and have rarely been sampled.
+    /// The machines that have no accepted benchmark result yet and have rarely been sampled.
     newcomers: Vec<MachineId>,
-    /// The machines that were given units in this round.
+    /// The machines that were given benchmark work units in this round of the randomness beacon.
     drawn: BTreeSet<MachineId>,
 }
 
@@ -130,7 +133,7 @@ pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
             drawn && is_due(state, ctx.now_ms, *campaign)
         });
     }
-    // Scheduling happens last, so that an idle machine gets several units at once.
+    // Scheduling happens last, so that an idle machine gets several benchmark work units at once.
     for machine in pool.drawn {
         ctx.schedule_machine(machine);
     }
@@ -151,7 +154,8 @@ impl CandidatePool {
         Self { machines, candidates: BTreeMap::new(), cohort, newcomers, drawn: BTreeSet::new() }
     }
 
-    /// Returns the machine at a pool index, if it is eligible.
+    /// Returns the machine at an index of the sampling pool, if it is eligible for a benchmark work
+    /// unit.
     fn candidate_at(&mut self, state: &State, index: usize) -> Option<Candidate> {
         let machine = *self.machines.get(index)?;
         *self.candidates.entry(index).or_insert_with(|| Candidate::of(state, machine))
@@ -250,7 +254,8 @@ fn is_due(state: &State, now_ms: u64, campaign: CampaignId) -> bool {
     })
 }
 
-/// Assigns a campaign's next unit. Returns `false` if too few machines can take it.
+/// Assigns the next work unit of a benchmark campaign. Returns `false` if too few machines can take
+/// it.
 fn draw_unit(
     state: &mut State,
     ctx: &mut Context,
@@ -287,7 +292,7 @@ fn draw_unit(
     true
 }
 
-/// The description of a new work unit whose quorum has been chosen.
+/// The description of a new benchmark work unit whose machines have been chosen.
 pub(super) struct NewUnit {
     pub(super) id: UnitId,
     pub(super) campaign: CampaignId,
@@ -298,7 +303,7 @@ pub(super) struct NewUnit {
     pub(super) unconfirmed: bool,
 }
 
-/// Creates a work unit and assigns it to the chosen machines.
+/// Creates a benchmark work unit and assigns it to the chosen machines.
 pub(super) fn create_unit(
     state: &mut State,
     ctx: &mut Context,
@@ -329,7 +334,7 @@ pub(super) fn create_unit(
     add_members(state, ctx, pool, id, chosen);
 }
 
-/// Stores a new unit, evicting the oldest if the table is full.
+/// Stores a new benchmark work unit, evicting the oldest if the table is full.
 pub(super) fn store_unit(state: &mut State, ctx: &mut Context, unit: UnitRow) {
     state.drilling.unit_order.insert((ctx.index, unit.id), ());
     state.drilling.units.insert(unit.id, unit);
@@ -365,7 +370,8 @@ fn count_drawn(state: &mut State, now_ms: u64, row: &CampaignRow) {
     }
 }
 
-/// Removes and returns the units that are waiting for more members, oldest request first.
+/// Removes and returns the benchmark work units that are waiting for more machines, oldest request
+/// first.
 fn take_short(state: &mut State) -> Vec<UnitId> {
     let last = (state.beats.newest().number, UnitId([0xff; 20]));
     let keys: Vec<(u64, UnitId)> = state
@@ -411,7 +417,7 @@ fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: U
     }
 }
 
-/// Adds the chosen machines to a unit's quorum.
+/// Adds the chosen machines to those that compute a benchmark work unit.
 fn add_members(
     state: &mut State,
     ctx: &mut Context,

@@ -37,7 +37,8 @@ const WAITING_MAX: u32 = 4;
 /// The maximum number of solo units processed in one beacon round. The remaining units go first in
 /// the next round.
 const DRAWN_PER_BEAT_MAX: usize = 4_096;
-/// A solo unit uses at most the machine's memory divided by this number.
+/// A benchmark work unit that a machine computes alone uses at most the machine's memory divided by
+/// this number.
 const MEMORY_PARTS: u64 = 4;
 
 impl State {
@@ -49,7 +50,8 @@ impl State {
         eligible_progress(self, machine).filter(|_| idle).map(|row| (row.number, row.size))
     }
 
-    /// Returns the artifacts with the row digests of solo units that passed their check.
+    /// Returns the artifacts with the per-row result digests of the benchmark work units that
+    /// machines computed alone and that passed their check.
     pub fn checked_own_rows(&self) -> impl Iterator<Item = Hash> {
         let own =
             self.drilling.units.iter().filter(|(_, row)| matches!(row.source, UnitOrigin::Own(_)));
@@ -59,7 +61,8 @@ impl State {
     }
 }
 
-/// Returns a machine's solo progress if the machine may commit to its next unit.
+/// Returns a machine's progress through the benchmark work units that it computes alone, if it may
+/// commit to the result of the next one.
 fn eligible_progress(state: &State, machine: MachineId) -> Option<OwnRow> {
     if !state.has_blocks() || !state.machines.get(&machine)?.drills() {
         return None;
@@ -79,7 +82,8 @@ fn shrunk(size: u32, took_ms: u64, unit_ms: u64) -> u32 {
     size.saturating_sub(took_ms.checked_div(unit_ms).and_then(u64::checked_ilog2).unwrap_or(0))
 }
 
-/// Records a machine's commitment to its solo unit and issues the next unit.
+/// Records a machine's commitment to the result of a benchmark work unit that it computed alone,
+/// and issues its next unit.
 pub(crate) fn commit(
     state: &mut State,
     ctx: &mut Context,
@@ -101,7 +105,8 @@ pub(crate) fn commit(
     let grows = quick
         && own_workload(larger).is_some_and(|workload| workload.memory_bytes() <= memory_max_bytes);
 
-    // A machine whose units remain short must not be checked more often than other machines.
+    // A machine that keeps finishing its benchmark work units quickly must not be checked more
+    // often than other machines.
     let every_ms = if quick && !grows {
         took_ms.max(state.genesis.beat_ms / 2).clamp(1, unit_ms)
     } else {

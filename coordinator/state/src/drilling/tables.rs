@@ -1,4 +1,4 @@
-//! The tables of drilling.
+//! The state's tables for verified benchmarking (drilling).
 
 use crate::{
     ids::{CampaignId, MachineId, UnitId},
@@ -11,29 +11,32 @@ use crate::{
 };
 
 subsystem! {
-    /// Drilling campaigns, their work units, and the queues of pending work on them.
+    /// Benchmark (drilling) campaigns, their work units, and the queues of pending work on them.
     Drilling {
         pub(super) campaigns: Table<CampaignId, CampaignRow> = "campaigns",
         pub(super) units: Table<UnitId, UnitRow, 32> = "units",
-        /// Campaigns that still have units to assign.
+        /// The benchmark campaigns that still have work units to assign.
         pub(super) drawing: Table<CampaignId, ()> = "drawing",
-        /// Units ordered by the log index at which they were created.
+        /// The benchmark work units, ordered by the log index at which they were created.
         pub(super) unit_order: Table<(u64, UnitId), ()> = "unit_order",
         /// Units that lack members, by the beacon round that will sample replacements.
         pub(super) short_units: Table<(u64, UnitId), ()> = "short_units",
-        /// Online machines that have no reliable speed yet.
+        /// The online machines whose speed has not been reliably benchmarked yet.
         pub(super) newcomers: Table<MachineId, ()> = "newcomers",
         pub(super) purses: Table<CampaignId, CampaignFund> = "purses",
-        /// Disputed units, by the beacon round that will reassign them.
+        /// The disputed benchmark work units, indexed by the round of the randomness beacon that
+        /// will reassign them.
         pub(super) again: Table<(u64, UnitId), ()> = "again",
-        /// Units on which the coordinators have to compute a finding now.
+        /// The benchmark work units that the coordinators must now recompute to check the machines'
+        /// results.
         pub(super) inquiries: Table<UnitId, ()> = "inquiries",
-        /// Accepted units that are eligible for a spot check, by the log index at which they were
-        /// accepted.
+        /// The accepted benchmark work units that may be repeated as a spot check, indexed by the
+        /// log index at which they were accepted.
         pub(super) checkable: Table<(u64, UnitId), ()> = "checkable",
-        /// Each machine's progress through its solo units.
+        /// Each machine's progress through the benchmark work units that it computes alone.
         pub(super) own: Table<MachineId, OwnRow, 64> = "own",
-        /// Committed solo units that are waiting for the beacon to decide whether they are checked.
+        /// The benchmark work units that machines have computed alone and that are waiting for the
+        /// randomness beacon to decide whether they are checked.
         pub(super) own_draws: Table<OwnKey, OwnUnit, 64> = "own_draws",
     }
 }
@@ -47,7 +50,7 @@ impl Drilling {
         &self.units
     }
 
-    /// Returns the online machines that have no reliable speed yet.
+    /// Returns the online machines whose speed has not been reliably benchmarked yet.
     pub(crate) fn newcomer_ids(&self) -> impl Iterator<Item = MachineId> {
         self.newcomers.iter().map(|(machine, ())| *machine)
     }
@@ -65,7 +68,7 @@ impl Drilling {
         .min()
     }
 
-    /// Whether any campaign still has units to assign.
+    /// Whether any benchmark campaign still has work units to assign.
     pub(crate) const fn has_open_campaigns(&self) -> bool {
         !self.drawing.is_empty()
     }

@@ -18,9 +18,11 @@ use crate::{
 use matrixai_protocol::drilling::{Kernel, Workload};
 use std::collections::BTreeSet;
 
-/// The maximum number of unconfirmed units in progress at once.
+/// The maximum number of benchmark work units in progress at once that have too few machines to
+/// confirm each other's results.
 const UNCONFIRMED_MAX: usize = 4;
-/// The number of units for which a new machine is given priority in sampling.
+/// The number of benchmark work units for which a new machine is given priority when machines are
+/// sampled.
 const NEWCOMERS_DRAWN_MAX: u32 = 8;
 
 /// Whether a machine is online and has no reliable speed yet. A machine that has been sampled many
@@ -32,7 +34,8 @@ pub(super) fn is_newcomer(state: &State, machine: MachineId) -> bool {
     state.machines.online().contains(&machine) && state.power.get(&machine).is_none_or(new)
 }
 
-/// Updates the index of new machines after a change to a machine's presence, speeds or unit count.
+/// Updates the index of machines that still need benchmarking, after a change to a machine's online
+/// status, speeds or number of work units.
 pub(crate) fn update_newcomer(state: &mut State, machine: MachineId) {
     if !is_newcomer(state, machine) {
         state.drilling.newcomers.remove(&machine);
@@ -41,7 +44,7 @@ pub(crate) fn update_newcomer(state: &mut State, machine: MachineId) {
     }
 }
 
-/// Whether a machine's speed for a kernel is missing or provisional.
+/// Whether a machine's measured speed for a benchmark kernel is missing or provisional.
 pub(super) fn lacks_speed(state: &State, machine: MachineId, kernel: Kernel) -> bool {
     let speed = state.power.get(&machine).and_then(|row| row.speeds.get(&kernel));
     kernel != Kernel::Program && speed.is_none_or(SpeedRow::provisional)

@@ -1,4 +1,4 @@
-//! Leases on work units: starting them, timing them out and forfeiting them.
+//! Machines' leases on benchmark work units: starting them, timing them out and forfeiting them.
 
 use crate::{
     context::Context,
@@ -34,7 +34,7 @@ pub(crate) fn start_lease(
     Some(due_ms)
 }
 
-/// Handles the expiry of a lease on a work unit.
+/// Handles the expiry of a machine's lease on a benchmark work unit.
 pub(crate) fn on_lease_due(
     state: &mut State,
     ctx: &mut Context,

@@ -21,7 +21,8 @@ impl Earnings {
         self.rows.insert((owner, machine, by), ());
     }
 
-    /// Removes an entry whose pay has been released or forfeited.
+    /// Removes an entry from the index of pending earnings once its pay has been released or
+    /// forfeited.
     pub(crate) fn end(&mut self, owner: AccountId, machine: MachineId, by: Earning) {
         self.rows.remove(&(owner, machine, by));
     }

@@ -53,7 +53,8 @@ pub(super) fn end(
         format!("{text} The {complete} complete rounds of {wanted} will be proven and paid."),
     );
     match stage {
-        // The members finish the current reduction, which produces the final model.
+        // The job's machines finish combining the current round's weight updates, which produces
+        // the final model.
         Stage::Reducing => {}
         Stage::Computing => {
             drop_round(state, ctx, job, complete);

@@ -55,7 +55,7 @@ pub(super) fn exclude_unresponsive(state: &mut State, job: JobId) {
         .for_each(|machine| member_status::set_status(state, job, machine, MemberStatus::Lost));
 }
 
-/// Reactivates the lost members whose machines are available.
+/// Reactivates the machines that dropped out of a training job and are available again.
 pub(super) fn rejoin(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let returning: Vec<MachineId> = row
@@ -86,7 +86,7 @@ pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, job: JobId, m
     }
 }
 
-/// Handles a member's machine being lost, revoked or suspended.
+/// Handles the loss, revocation or suspension of a machine that takes part in a training job.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
     let permanent =
         state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());

@@ -16,13 +16,13 @@ use crate::{
 /// machine. The market gives a training job at most one machine per owner.
 const ACCUSERS_MIN: usize = 2;
 
-/// A delta that has been proven false.
+/// A weight update (delta) in a training job that has been proven false.
 #[derive(Debug)]
 pub(super) struct ProvenFalseDelta {
-    /// The delta's round, counted from 0.
+    /// The training round of the false weight update, counted from 0.
     pub(super) round: u32,
     pub(super) culprit: MachineId,
-    /// The active members that have not reported the delta as false.
+    /// The training job's active machines that have not reported the weight update as false.
     pub(super) bystanders: Vec<MachineId>,
 }
 

@@ -1,4 +1,4 @@
-//! Changes to the status of a training job's members.
+//! Changes to the status of the machines that take part in a training job (its members).
 
 use crate::{
     ids::{JobId, MachineId},

@@ -18,7 +18,7 @@ use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
 /// The number of copies of an MLP that a member holds at once: weights, outer momentum, delta and
 /// gradient.
 const MODEL_COPIES: u64 = 4;
-/// The size of one parameter, in bytes.
+/// The size of one model parameter, in bytes.
 const PARAMETER_BYTES: u64 = 4;
 
 /// Returns the minimum memory for a training job, in bytes: its data set plus the copies of its

@@ -21,10 +21,11 @@ use matrixai_protocol::{
     training::{leaf, optstate_hash},
 };
 
-/// The hash that precedes the first leaf of the checkpoint chain.
+/// The hash that precedes the first link in the hash chain of a training job's model checkpoints.
 const NO_LEAF: Hash = [0; 32];
 
-/// Starts the reduction that produces the model after `round` rounds.
+/// Starts the reduction, in which the job's machines combine their weight updates into the model
+/// after `round` training rounds.
 pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     (row.stage, row.round, row.tasks_done) = (Stage::Reducing, round, 0);
@@ -97,7 +98,8 @@ pub(crate) fn round_reduced(
     Outcome::DONE
 }
 
-/// Returns whether a machine still has to report a reduction.
+/// Returns whether a machine still has to report the model that results from combining a training
+/// round's weight updates.
 pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
     machine.job.and_then(|job| state.jobs.rows.get(&job)).is_some_and(|row| {
         row.state == JobState::Training

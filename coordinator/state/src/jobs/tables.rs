@@ -1,4 +1,5 @@
-//! The tables of training jobs. Their rows are large, so short pages keep copy-on-write cheap.
+//! The tables of training jobs. Their rows are large, so each copy-on-write page of a table holds
+//! only a few rows to keep copying cheap.
 
 use crate::{
     ids::{JobId, MachineId},

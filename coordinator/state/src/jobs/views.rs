@@ -44,13 +44,15 @@ impl State {
             .map(|((_, _, worker), row)| (*worker, row))
     }
 
-    /// Returns the challenged segments of a job, in order.
+    /// Returns the segments of a training job's steps that were chosen for verification by replay,
+    /// in order.
     pub fn replays_of(&self, job: JobId) -> impl DoubleEndedIterator<Item = &ReplayRow> {
         self.verdicts.replays().range((job, 0)..=(job, u64::MAX)).map(|(_, row)| row)
     }
 }
 
-/// Checks the invariants of training jobs and of machines' slots.
+/// Checks the invariants of training jobs and of machines' compute slots, which each hold one lease
+/// at a time.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.jobs() {
         check_members(state, row)?;

@@ -3,7 +3,7 @@
 use crate::{ids::MachineId, part::subsystem, rows::machines::QueueRow, table::Table};
 
 subsystem! {
-    /// The leases that are waiting for each machine's slot.
+    /// The leases that are queued until each machine has finished its current work.
     Queues {
         pub(super) rows: Table<MachineId, QueueRow, 64> = "queues",
     }
@@ -18,7 +18,7 @@ impl Queues {
         self.rows.get(machine)
     }
 
-    /// Returns a machine's queue for modification by the scheduler.
+    /// Returns a machine's queue of waiting leases for modification by the scheduler.
     pub(crate) fn get_mut(&mut self, machine: &MachineId) -> Option<&mut QueueRow> {
         self.rows.get_mut(machine)
     }

@@ -14,7 +14,7 @@ use crate::{
     state::State,
 };
 
-/// An agreement with its buyer and its seller.
+/// A rental agreement with its buyer and its seller.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Parties {
     pub(crate) agreement: AgreementId,
@@ -25,7 +25,7 @@ pub(crate) struct Parties {
 /// The source from which a seller is paid.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum PaymentSource {
-    /// The payment comes from the buyer's hold.
+    /// The payment comes from the money that the buyer has reserved.
     Hold,
     /// The payment comes from earnings that are locked on the seller's own account.
     Locked,
@@ -154,7 +154,7 @@ pub(crate) fn pay(
     }
 }
 
-/// Charges the fee to the buyer's hold.
+/// Charges the fee for a rental to the money that the buyer has reserved.
 pub(crate) fn charge(state: &mut State, ctx: &mut Context, parties: Parties, fee: Money) {
     let (buyer, reference) = (parties.buyer, Reference::Agreement(parties.agreement));
     if !fee.is_zero() {

@@ -20,7 +20,8 @@ use crate::{
 };
 use matrixai_protocol::sha256;
 
-/// The maximum length of an external reference, in bytes.
+/// The maximum length in bytes of the external reference under which administrators record a
+/// monetary action.
 pub const REFERENCE_BYTES_MAX: usize = 64;
 
 impl State {
@@ -67,7 +68,8 @@ pub(crate) fn pay_out(
     change(state, ctx, to, Change::GainBalance(amount), details(from.account()));
 }
 
-/// Mints an epoch's emission into the budgets when the epoch closes.
+/// Mints an epoch's new money (its emission) into the network's budget accounts when the epoch
+/// closes.
 pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
     let economy = &state.genesis.economy;
     let amount = economy.emission_of(epoch);

@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-/// A requested hold.
+/// A request to reserve money for another account (a hold).
 #[derive(Debug)]
 pub(crate) struct NewHold<'a> {
     pub(crate) payer: AccountId,
@@ -140,7 +140,7 @@ pub(crate) fn hold(state: &mut State, ctx: &mut Context, hold: NewHold<'_>) -> O
     Outcome::created(id)
 }
 
-/// Collects all or part of a hold, and refunds the rest.
+/// Pays all or part of the reserved money to its payee, and refunds the rest.
 pub(crate) fn post(
     state: &mut State,
     ctx: &mut Context,
@@ -163,7 +163,7 @@ pub(crate) fn post(
     Outcome::DONE
 }
 
-/// Releases a hold back to its payer.
+/// Releases reserved money back to its payer.
 pub(crate) fn void(
     state: &mut State,
     ctx: &mut Context,
@@ -177,7 +177,7 @@ pub(crate) fn void(
     Outcome::DONE
 }
 
-/// Refunds the holds that have expired.
+/// Refunds the reservations of money (holds) that have expired.
 pub(crate) fn expire(state: &mut State, ctx: &mut Context) {
     for _ in 0..EXPIRED_PER_ENTRY_MAX {
         let Some((due_ms, place)) = state.ledger.hold_expiry.first().map(|(key, ())| *key) else {

@@ -12,7 +12,7 @@ subsystem! {
     Usage {
         /// The limits of accounts that have custom ones.
         pub(super) own: Table<AccountId, Limits> = "limits",
-        /// The token buckets that are not full, by key.
+        /// The rate limiter's token buckets that are not full, by signing key.
         pub(super) rates: Table<Key, RateRow> = "rates",
         /// The token buckets, indexed by the time at which they will be full.
         pub(super) rate_expiry: Table<(u64, Key), ()> = "rate_expiry",

@@ -54,7 +54,7 @@ impl State {
         sentences.chain(trials::describe_machine(self, row.id)).collect()
     }
 
-    /// Explains why a machine is temporarily excluded from drilling, if it is.
+    /// Explains why a machine is temporarily excluded from benchmark (drilling) work, if it is.
     fn explain_drilling_backoff(&self, row: &MachineRow) -> Option<String> {
         let power = self
             .power

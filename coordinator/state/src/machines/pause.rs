@@ -24,7 +24,7 @@ impl MachineRow {
         self.available() && !self.is_paused() && !self.is_unresponsive()
     }
 
-    /// Returns whether the machine may be sampled for drilling once it has time.
+    /// Returns whether the machine may be sampled for benchmark (drilling) work once it has time.
     pub fn drills(&self) -> bool {
         self.accepts_work() && !self.undrilled
     }

@@ -56,7 +56,8 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
             Lease::Replay { job, segment, attempt } => {
                 replay_leases::verifier_gone(state, ctx, job, segment, attempt)
             }
-            // The jobs of these leases were notified above.
+            // The training and array jobs that hold these leases were already notified above that
+            // the machine is lost.
             Lease::Train { .. } | Lease::Array { .. } => {}
         }
     }
@@ -90,7 +91,8 @@ pub(crate) fn revoke(
     Outcome::DONE
 }
 
-/// Permanently excludes a machine whose result was proven wrong from drilling and from the market.
+/// Permanently excludes a machine whose result was proven wrong from benchmark (drilling) work and
+/// from the market.
 pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, reason: &str) {
     power::forfeited(state, machine);
     let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.proven_wrong()) else {

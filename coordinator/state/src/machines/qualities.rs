@@ -25,16 +25,19 @@ use crate::{
     state::State,
 };
 
-/// The percentage of a machine's memory that a memwalk must fill.
+/// The percentage of a machine's memory that the `memwalk` memory benchmark must fill to confirm
+/// the claimed size.
 const FILLED_PERCENT: u64 = 90;
 
-/// Returns the largest claimed memory size that a memwalk of `filled` bytes confirms.
+/// Returns the largest claimed memory size that is confirmed by a `memwalk` memory benchmark that
+/// filled `filled` bytes.
 pub(crate) fn measured_by(filled: u64) -> u64 {
     (filled / FILLED_PERCENT).saturating_mul(100)
 }
 
 impl MachineRow {
-    /// Returns whether a verified work unit has filled the machine's memory.
+    /// Returns whether a verified benchmark has filled the machine's memory, which confirms its
+    /// claimed size.
     pub(crate) fn has_memory_measured(&self, power: Option<&PowerRow>) -> bool {
         let filled = power.map_or(0, |power| power.memory_bytes);
         filled > 0 && self.inventory.ram_bytes <= measured_by(filled)

@@ -84,7 +84,7 @@ impl Machines {
         self.change(machine, |row| row.programs = programs);
     }
 
-    /// Sets whether a machine opts out of drilling.
+    /// Sets whether a machine opts out of verified benchmarking (drilling).
     pub(crate) fn set_undrilled(&mut self, machine: &MachineId, undrilled: bool) {
         self.change(machine, |row| row.undrilled = undrilled);
     }

@@ -34,7 +34,8 @@ use std::borrow::Cow;
 const BYTES_PER_GIB: u128 = 1 << 30;
 const MICRO: u128 = 1_000_000;
 
-/// The values of the `rent` attribute.
+/// The values of the `rent` attribute, by which queries select offers according to their kind of
+/// rental.
 const ON_DEMAND: &str = "on-demand";
 const INTERRUPTIBLE: &str = "interruptible";
 
@@ -73,7 +74,7 @@ pub(crate) struct MachineRows<'a> {
 }
 
 impl<'a> MachineRows<'a> {
-    /// Collects the rows of a machine.
+    /// Collects the table rows from which a machine's queryable attributes are computed.
     pub(crate) fn of(state: &'a State, machine: &'a MachineRow) -> Self {
         Self {
             machine: Some(machine),
@@ -101,7 +102,8 @@ impl<'a> MachineRows<'a> {
         self.machine?.quality(self.power, quality)
     }
 
-    /// Returns a numeric attribute's value and provenance.
+    /// Returns a numeric attribute's value and its provenance, such as whether it was claimed or
+    /// measured.
     fn number_with_provenance(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
         let whole = |value| Some(Number::whole(value));
         let gib = |bytes: u64| Number::ratio(bytes.into(), BYTES_PER_GIB);
@@ -199,7 +201,7 @@ pub(crate) struct OfferRows<'a> {
 }
 
 impl<'a> OfferRows<'a> {
-    /// Collects the rows of an offer.
+    /// Collects the table rows from which an offer's queryable attributes are computed.
     pub(crate) fn of(state: &'a State, offer: &'a OfferRow) -> Self {
         let of: MachineId = offer.machine;
         Self::new(
@@ -255,7 +257,8 @@ impl<'a> OfferRows<'a> {
         self.of.machine.map_or(0, |row| row.inventory.ram_bytes)
     }
 
-    /// Returns a numeric attribute's value and provenance.
+    /// Returns a numeric attribute's value and its provenance, such as whether it was claimed or
+    /// measured.
     fn number_with_provenance(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
         let of_ledger = match attribute {
             NumberAttribute::Price => Number::money(self.price()),
@@ -341,7 +344,7 @@ impl AttributeSource for OfferRows<'_> {
     }
 }
 
-/// Returns the provenance of a text attribute that is defined.
+/// Returns the provenance, such as claimed or measured, of a text attribute that has a value.
 const fn text_provenance(attribute: TextAttribute) -> Provenance {
     match attribute {
         TextAttribute::Owner

@@ -21,11 +21,13 @@ pub(crate) struct BookIndex {
     pub(crate) engine: Engine<RowPosition, RowPosition>,
     pub(crate) offers: Slots,
     pub(crate) orders: Slots,
-    /// The rows that changed since an atomic (linked) envelope began.
+    /// The offers and orders that have changed since the start of an atomic (linked) batch of
+    /// commands.
     pub(crate) changed: Option<ChangedRows>,
 }
 
-/// The engine slot of each row, indexed by table position.
+/// The matching engine's slot for each offer or order, indexed by the position of its row in the
+/// state's table.
 #[derive(Debug, Default)]
 pub(crate) struct Slots(pub(crate) Vec<Slot>);
 

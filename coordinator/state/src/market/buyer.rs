@@ -61,7 +61,7 @@ pub(crate) fn check_machine(query: &Query) -> Result<(), Detail> {
     }
 }
 
-/// A buyer as evaluated by the buyer conditions of offers.
+/// A buyer's attributes, against which an offer's conditions on who may rent it are evaluated.
 pub(super) struct Buyer {
     id: AccountId,
     standing: BuyerProfile,

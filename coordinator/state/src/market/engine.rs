@@ -48,7 +48,7 @@ use std::{
 pub struct Fill<O> {
     /// The caller's id of the offer.
     pub offer: O,
-    /// The offer's slot in the engine.
+    /// The index (slot) under which the matching engine stores the offer.
     pub slot: Slot,
     /// The offer's terms.
     pub ask: Ask,
@@ -63,12 +63,13 @@ pub struct Fill<O> {
 pub(super) struct Scratch<O> {
     pub(super) queries: Vec<Slot>,
     fills: Vec<Fill<O>>,
-    /// The offers that the pass is matching.
+    /// The offers that the current matching pass compares with the waiting orders.
     offers: Vec<Slot>,
     frontier: Vec<Frontier>,
     /// The frontier index and rank of the order that was examined last.
     last: Option<(usize, Rank)>,
-    /// Stale ladder entries found during a search, to be removed afterwards.
+    /// The stale entries that a search found in a price-sorted list (ladder), to be removed
+    /// afterwards.
     stale: Vec<Rank>,
 }
 
@@ -85,7 +86,7 @@ struct Frontier {
     query: Slot,
     /// The lowest price among the accepted offers. Orders with a lower limit are skipped.
     lowest: Money,
-    /// The query's next order to examine.
+    /// The next order to examine among the waiting orders that share this query.
     next: Option<(Rank, Slot)>,
 }
 
@@ -98,7 +99,8 @@ const NARROW_TOTAL_MAX: usize = 8_000_000;
 /// The number of cheapest feasible offers that are ranked for an order with a preference. More are
 /// ranked if the order wants so many machines that these might not suffice.
 pub const PREFERRED: usize = 256;
-/// Each this many bytes of a preference's text cost one extra unit of work budget per ranked offer.
+/// Ranking an offer costs one extra unit of the matching work budget for every this many bytes of
+/// the order's preference expression.
 const PREFERENCE_BYTES_PER_UNIT: usize = 32;
 /// The maximum number of queries without orders that stay cached for reuse.
 const IDLE_MAX: usize = 4_096;
@@ -110,15 +112,17 @@ pub struct Engine<O, B> {
     free_asks: Vec<Slot>,
     bids: Vec<Option<BidEntry<B>>>,
     free_bids: Vec<Slot>,
-    /// The common ladder of all offers in the book.
+    /// The list of all offers in the order book, in price-time priority (the common price ladder).
     ladder: Ladder,
     queries: Vec<QueryEntry>,
     by_text: BTreeMap<Arc<str>, Slot>,
     free_queries: Vec<Slot>,
-    /// Queries that have waiting orders but no ladder of their own.
+    /// The queries that have waiting orders but no price-sorted list (ladder) of matching offers of
+    /// their own.
     broad: Vec<Slot>,
     access: AccessIndex,
-    /// The total number of offers in all narrow queries.
+    /// The total number of offers that satisfy the narrow queries, which each keep their own sorted
+    /// list of matching offers.
     narrow_total: usize,
     /// The number of queries that mention the price. While this is zero, the offers' price
     /// attributes are not kept up to date.
@@ -127,7 +131,7 @@ pub struct Engine<O, B> {
     /// could be mistaken for a current one only if it went unvisited, with its offer keeping the
     /// same rank, for four billion increments.
     stamps: u32,
-    /// Queries without orders, longest idle first.
+    /// The cached queries that no waiting order uses any more, longest unused first.
     idle: VecDeque<Slot>,
     /// Buffers kept between calls to avoid allocation.
     scratch: Scratch<O>,
@@ -166,7 +170,7 @@ struct QueryEntry {
     /// The number of waiting orders that use this query.
     orders: usize,
     on_price: bool,
-    /// Whether the query is in the `idle` queue.
+    /// Whether the query is in the `idle` queue of cached queries that no order uses.
     idle: bool,
 }
 
@@ -183,7 +187,8 @@ enum SearchStrategy {
 }
 
 impl<O> AskEntry<O> {
-    /// Whether a ladder entry still describes this offer.
+    /// Whether an entry in a price-sorted list (ladder) still describes this offer and is not
+    /// stale.
     fn is_current(&self, rank: Rank, handle: SlotHandle) -> bool {
         self.stamp == handle.stamp && self.ask.in_book() && self.ask.rank() == rank
     }
@@ -320,7 +325,8 @@ impl<O, B> fmt::Debug for Engine<O, B> {
     }
 }
 
-/// Whether a ladder entry still describes a current offer.
+/// Whether an entry in a price-sorted list (ladder) still describes a current offer and is not
+/// stale.
 fn offer_is_current<O>(asks: &[Option<AskEntry<O>>], rank: Rank, handle: SlotHandle) -> bool {
     asks.get(handle.slot as usize)
         .and_then(Option::as_ref)

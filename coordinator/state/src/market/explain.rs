@@ -118,28 +118,30 @@ pub struct ConditionFailures {
     pub condition: String,
     /// The number of offers that fail this condition, regardless of other conditions.
     pub offers: u64,
-    /// The number of those offers for which the condition is undefined.
+    /// The number of offers that fail this condition because it is undefined for them.
     pub undefined: u64,
-    /// The number of offers that fail only this condition.
+    /// The number of offers that fail this condition of the order and no other.
     pub alone: u64,
 }
 
 /// A change to one term of an order that would let it match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OrderChange {
-    /// A new maximum price per machine, in minor units per hour.
+    /// The suggested change sets a new maximum price per machine for the order, in minor units per
+    /// hour.
     PriceLimit(Money),
-    /// A new limit on the total cost of the agreements.
+    /// The suggested change sets a new limit on the total cost of the order's rentals.
     TotalLimit(Money),
-    /// A new rental duration, in seconds.
+    /// The suggested change sets a new rental duration for the order, in seconds.
     Duration(u64),
-    /// The order also accepts preemptible machines.
+    /// The suggested change makes the order accept preemptible machines too.
     Interruptible,
-    /// A new time limit for a machine to start, in seconds.
+    /// The suggested change sets a new time limit for a rented machine to start, in seconds.
     StartDeadline(u64),
-    /// A relaxed machine query.
+    /// The suggested change replaces the order's machine query with this less strict one.
     Query(Query),
-    /// A smaller number of machines, still all-or-nothing.
+    /// The suggested change reduces the order to this number of machines, which must still all be
+    /// rented together.
     Machines(u32),
 }
 
@@ -166,7 +168,7 @@ struct Candidate<'a> {
     row: &'a OfferRow,
     /// The offer's current hourly price.
     price: Money,
-    /// The current renter's grace period, in seconds.
+    /// The grace period that the machine's current renter gets before being preempted, in seconds.
     notice_s: u64,
     /// A bit mask of the conditions that the offer fails.
     fails: u64,
@@ -206,7 +208,7 @@ impl State {
                 });
             }
         });
-        // Sort in the book's price-time priority.
+        // Sort the candidate offers in the order book's price-time priority.
         candidates.sort_unstable_by_key(|candidate| (candidate.price, candidate.row.sequence));
         let needed = needed(order);
         let search = ChangeSearch { state: self, order, needed, candidates: &candidates };
@@ -340,7 +342,8 @@ impl ChangeSearch<'_> {
             let taken = taken.filter(|_| is_funded(limit_now, duration_s, money));
             found.extend(taken.map(|(_, cost)| (OrderChange::Duration(duration_s), cost)));
         }
-        // Jobs never take preemptible machines.
+        // An order that belongs to a job never rents preemptible machines, so that change is
+        // suggested only for other orders.
         if self.order.job.is_none() {
             let taken =
                 without(Requirement::OnDemand.bit()).filter(|(_, cost)| within_budget(cost));

@@ -34,7 +34,7 @@ const MODELS: [(&[&str], u64, &[u64]); 14] = [
 /// A machine's claimed GPUs, after the claim has passed the plausibility checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlausibleGpus<'a> {
-    /// The model name without vendor and brand prefixes.
+    /// The GPU model name without vendor and brand prefixes.
     pub model: &'a str,
     /// The nominal memory of one GPU in GiB. Drivers reserve up to an eighth of it.
     pub ram_gib: Option<u64>,

@@ -26,7 +26,8 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// The offers and orders that are deferred in the matching backlog.
+/// The offers and orders whose matching was postponed to later log entries because the work budget
+/// ran out.
 #[derive(Debug, Default)]
 struct Deferred {
     offers: BTreeSet<OfferId>,
@@ -117,7 +118,8 @@ pub(crate) fn begin_link(state: &mut State) {
     with_index(state, |index, _| index.changed = Some(ChangedRows::default()));
 }
 
-/// Stops tracking changes after an atomic envelope has succeeded.
+/// Stops tracking changes to the order book once an atomic batch of commands has succeeded, because
+/// they will not be rolled back.
 pub(crate) fn end_link(state: &mut State) {
     with_index(state, |index, _| index.changed = None);
 }
@@ -132,7 +134,8 @@ pub(crate) fn undo_link(state: &mut State, mut live: LazyBookIndex) {
     let deferred = deferred(state);
     with_index(state, |index, state| {
         for place in touched.offers {
-            // The position may have held a different offer during the envelope.
+            // This table position may have held a different offer during the atomic batch of
+            // commands that is being rolled back.
             index.remove_offer(place);
             let Some(row) = state.market.offers.at(place) else { continue };
             let open = available(state, row) && !deferred.offers.contains(&row.id);
@@ -164,7 +167,7 @@ pub(super) fn is_built(state: &State) -> bool {
     state.live.0.is_some()
 }
 
-/// Calls `act` on the engine, if one has been built.
+/// Calls `act` on the in-memory matching engine, if one has been built.
 pub(super) fn with_index(state: &mut State, act: impl FnOnce(&mut BookIndex, &State)) {
     if let Some(mut index) = state.live.0.take() {
         act(&mut index, state);
@@ -224,7 +227,8 @@ impl BookIndex {
         slot
     }
 
-    /// Synchronises an offer with its row, including its attributes if `attributes_changed`.
+    /// Updates an offer in the matching engine from its table row, including its attributes if
+    /// `attributes_changed`.
     pub(super) fn sync_offer(
         &mut self,
         state: &State,
@@ -303,7 +307,8 @@ impl BookIndex {
         orders.for_each(|place| self.withhold_order(place));
     }
 
-    /// Synchronises an order with its row and returns its engine slot.
+    /// Updates an order in the matching engine from its table row, and returns the index (slot)
+    /// under which the engine stores it.
     pub(super) fn sync_order(&mut self, place: RowPosition, row: &OrderRow) -> Slot {
         self.touch_order(place);
         let Some(slot) = self.orders.get(place) else { return self.add_order(place, row) };
@@ -369,7 +374,7 @@ fn ask(state: &State, row: &OfferRow, open: bool) -> Ask {
     }
 }
 
-/// Converts an order row to the engine's representation.
+/// Converts an order's table row to the matching engine's representation.
 pub(super) fn bid(row: &OrderRow) -> Bid {
     Bid {
         buyer: row.buyer,

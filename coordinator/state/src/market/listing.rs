@@ -22,7 +22,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 /// The maximum number of machines on one page of a listing.
 pub const PAGE_MAX: usize = 100;
-/// The number of operations for which price-performance is quoted.
+/// The number of arithmetic operations whose cost is quoted as a machine's price-performance.
 pub const PRICED_OPS: u128 = 1_000_000_000_000_000;
 /// Two machines are similar if their speeds differ by at most this factor.
 pub const SIMILARITY_FACTOR: u64 = 2;
@@ -42,7 +42,8 @@ pub enum Ranking {
     Price,
     /// Highest speed first.
     Speed,
-    /// Highest effective computing power first, with ties broken by total power.
+    /// Machines with the highest recently earned computing power come first, with ties broken by
+    /// the total that they have ever earned.
     Power,
     /// Highest reliability first. Machines without a record come last.
     Reliability,
@@ -103,7 +104,8 @@ pub struct ListedMachine<'a> {
 /// minor units per hour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PriceSuggestion {
-    /// The machine's `fgemm` speed, in operations per second.
+    /// The machine's speed in the `fgemm` matrix multiplication benchmark, in operations per
+    /// second.
     pub speed: u64,
     /// The current asking price of each similar machine, in ascending order.
     pub asked: Vec<Money>,

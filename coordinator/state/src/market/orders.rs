@@ -75,7 +75,8 @@ pub(crate) fn place_with_id(
     array: Option<JobId>,
 ) -> Result<(), Refusal> {
     check(state, ctx, &cmd)?;
-    // An envelope id can be reused after the envelope has expired.
+    // An order with this id may already exist, because an envelope id can be reused after the
+    // envelope has expired.
     if state.market.orders.contains(&id) {
         return Err(Refusal::IdReused);
     }
@@ -283,7 +284,8 @@ pub(crate) fn amend(
     let (sequence, standing) = (next_sequence(state), BuyerProfile::of(state, buyer, ctx.now_ms));
     if let Some(row) = state.market.orders.at_mut(place) {
         row.buyer_profile = standing;
-        // An all-or-nothing order stays all-or-nothing.
+        // An order that must be filled completely or not at all keeps that property when its number
+        // of machines changes.
         row.least = if row.least == row.wanted { wanted } else { row.least.min(wanted) };
         (row.wanted, row.price_limit, row.money, row.due_ms, row.sequence) =
             (wanted, price_limit, money, due_ms, sequence);

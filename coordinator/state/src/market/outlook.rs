@@ -263,7 +263,8 @@ impl State {
             if !duplicate && self.order_failures(order, row).fails == 0 {
                 machines.insert(row.machine);
                 owners.insert(row.owner);
-                // The side that was in the book first sets the price.
+                // Whichever of the offer and the order entered the order book first sets the trade
+                // price.
                 let older = row.sequence < order.sequence;
                 prices.push(if older { price } else { order.price_limit });
             }

@@ -15,7 +15,7 @@ pub(crate) struct PreemptionCost {
     /// The price in minor units per hour: the reserve price of the current agreement or of the
     /// offer, whichever is higher.
     pub(crate) price: Money,
-    /// The current renter's grace period, in seconds.
+    /// The grace period that the machine's current renter gets before being preempted, in seconds.
     pub(crate) notice_s: u64,
     /// The current renter, who cannot preempt their own rental.
     pub(crate) tenant: AccountId,
@@ -24,7 +24,7 @@ pub(crate) struct PreemptionCost {
 /// Returns the cost of preempting the current rental under an offer, or `None` if there is no
 /// preemptible rental.
 pub(super) fn preemption_cost(state: &State, offer: &OfferRow) -> Option<PreemptionCost> {
-    // Nearly every offer returns here.
+    // Nearly every offer is not a rented, preemptible one, so the function usually returns here.
     let offered = offer.interruption.filter(|_| offer.status == OfferStatus::Rented)?;
     let machine = state.machines.get(&offer.machine).filter(|row| row.accepts_work())?;
     let agreement =

@@ -13,14 +13,15 @@ subsystem! {
     /// The market's offers, orders and trades.
     Market {
         pub(super) offers: Keyed<OfferRow> = "offers",
-        /// The open offers, by price class.
+        /// The open offers, indexed by buckets of approximate price (price classes).
         pub(super) book: Table<(PriceClass, OfferId), (), 64> = "book",
         /// The open and rented offers of each machine, with their table positions.
         pub(super) machine_offers: Table<(MachineId, OfferId), RowPosition, 64> = "machine_offers",
         /// The offer under which each rented machine was rented.
         pub(super) rented: Table<MachineId, OfferId> = "rented",
         pub(super) orders: Keyed<OrderRow> = "orders",
-        /// The matching work that exceeded earlier entries' budgets, in FIFO order.
+        /// The offers and orders that still need matching because earlier log entries ran out of
+        /// their work budget, in FIFO order.
         pub(super) backlog: Table<u64, Fresh, 4> = "backlog",
         pub(super) trades: Table<u64, TradeRow, 32> = "trades",
         /// The offers that are billed by the second instead of by the hour. Entries are never

@@ -50,7 +50,8 @@ impl EffectivePower {
         })
     }
 
-    /// Closes every hour that has ended by `now_ms`.
+    /// Folds the credit of every hour that has ended by `now_ms` into the machine's decaying
+    /// average of computing power.
     fn catch_up(&mut self, now_ms: u64, policy: &PowerPolicy, mut on_day: impl FnMut(DailyPower)) {
         let hour = now_ms / HOUR_MS;
         while self.open.hour < hour {
@@ -78,7 +79,8 @@ impl EffectivePower {
     }
 }
 
-/// Adds credit in micro-ut to a machine's current hour.
+/// Adds credit for verified work, in millionths of a unit of computing power (micro-ut), to a
+/// machine's total for the current hour.
 pub(super) fn earn(
     state: &mut State,
     machine: MachineId,
@@ -118,7 +120,8 @@ pub(crate) fn rental_ended(state: &mut State, machine: MachineId) {
     }
 }
 
-/// Handles a machine's hourly timer by closing the elapsed hours.
+/// Handles a machine's hourly timer by folding the credit of the elapsed hours into its average
+/// computing power.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.power.rows.get_mut(&machine) else { return };
     row.effective.due_ms = None;

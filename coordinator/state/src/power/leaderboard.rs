@@ -17,15 +17,18 @@ use std::{
 /// The computing power of one machine, or of all machines of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerSummary {
-    /// The effective power, in units of 2^-20 ut per day.
+    /// The effective computing power, a decaying average of earned credit, in 2^-20 credit units
+    /// (ut) per day.
     pub power: u64,
-    /// The drilling average from which the effective power is computed.
+    /// The average credit from benchmark (drilling) work, which is one input to the effective
+    /// computing power.
     pub drilling: u64,
-    /// The training average from which the effective power is computed.
+    /// The average credit from training work, which is one input to the effective computing power.
     pub training: u64,
-    /// The total credit ever earned, in micro-ut.
+    /// The total credit ever earned for verified work, in millionths of a unit of computing power
+    /// (micro-ut).
     pub total_micro_ut: u128,
-    /// The number of machines included.
+    /// The number of machines whose computing power this summary combines.
     pub machines: u32,
 }
 

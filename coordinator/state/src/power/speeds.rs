@@ -15,7 +15,8 @@ pub(crate) fn measured_fgemm(state: &State, machine: MachineId) -> Option<u64> {
     if speed.provisional() { None } else { Some(speed.median()) }
 }
 
-/// Whether a machine has a reliable `fgemm` speed.
+/// Whether a machine has a reliable speed measurement for the `fgemm` matrix multiplication
+/// benchmark.
 pub(crate) fn has_fgemm(state: &State, machine: MachineId) -> bool {
     state.power.rows.get(&machine).is_some_and(PowerRow::has_fgemm)
 }

@@ -8,12 +8,14 @@ use crate::{
 };
 
 subsystem! {
-    /// The drilling rewards that have been earned and not yet paid.
+    /// The rewards for benchmark (drilling) work that have been earned and not yet paid.
     RewardBooks {
         pub(super) budgets: Singleton<Rewards> = "rewards",
-        /// Unpaid drilling credit, by epoch and machine.
+        /// The credit for benchmark (drilling) work that has not been rewarded yet, by epoch and
+        /// machine.
         pub(super) drilled: Table<(u64, MachineId), u64> = "drilled",
-        /// The unpaid reward and credit of each closed epoch.
+        /// The benchmark reward that remains to be paid for each closed epoch, and the machines'
+        /// credit that it is still owed for.
         pub(super) epochs: Table<u64, UnpaidRewards> = "reward_epochs",
     }
 }

@@ -44,7 +44,7 @@ impl AccountRole {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(C, align(64))]
 pub struct AccountRow {
-    /// The free balance.
+    /// The account's free balance, which excludes money that is reserved.
     pub balance: Money,
     /// The money that is reserved for the account's jobs and for other accounts.
     pub held: Money,
@@ -56,7 +56,8 @@ pub struct AccountRow {
     pub(crate) niche: Niche,
     /// The number of the account's open offers, orders and jobs.
     pub open: u32,
-    /// The number of the account's open holds for other accounts.
+    /// The number of open reservations of money (holds) that the account has made for other
+    /// accounts.
     pub holds: u32,
     /// The number of machines that the account has ever enrolled.
     pub machines: u32,

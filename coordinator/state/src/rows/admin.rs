@@ -74,7 +74,7 @@ pub struct ProposalRow {
 /// numbers are those of `AdminAction` in admin.proto.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Action 1 adds a coordinator as a learner.
+    /// Action 1 adds a coordinator as a non-voting Raft member (learner).
     AddNode {
         /// The new coordinator's key.
         key: Key,
@@ -83,7 +83,7 @@ pub enum Action {
         /// The `host:port` of the coordinator's web server.
         web: String,
     },
-    /// Action 2 promotes a learner to a voter.
+    /// Action 2 promotes a non-voting coordinator (learner) to a voting Raft member.
     PromoteNode(NodeId),
     /// Action 3 removes a coordinator permanently.
     RemoveNode(NodeId),
@@ -114,9 +114,9 @@ pub enum Action {
     },
     /// Action 8 sets the number of administrators that must approve a proposal.
     SetThreshold(u32),
-    /// Action 9 publishes a campaign of drilling work units.
+    /// Action 9 publishes a campaign of benchmark (drilling) work units.
     PublishCampaign(PublishCampaign),
-    /// Action 10 switches to the next rules version.
+    /// Action 10 switches the cluster to the next version of the state machine's rules.
     SwitchRules(u32),
     /// Action 11 sets the minimum account balance.
     SetMinimumBalance(Money),
@@ -131,10 +131,11 @@ pub enum Action {
     },
     /// Action 15 sets how machines' earned credit counts towards computing power.
     SetPowerPolicy(PowerPolicy),
-    /// Action 80 sets whether correct machines are credited when the results of a drilling work
-    /// unit differ.
+    /// Action 80 sets whether correct machines are credited when the results of a benchmark
+    /// (drilling) work unit differ.
     SetDisagreement {
-        /// Whether the policy is `wrong_lose` rather than `all_lose`.
+        /// Whether only the wrong machines lose their credit when benchmark results differ
+        /// (`wrong_lose`), rather than all of them (`all_lose`).
         credit_correct: bool,
     },
     /// Action 70 sets the deposit required for each machine that is offered.

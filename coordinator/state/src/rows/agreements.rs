@@ -75,7 +75,8 @@ pub struct AgreementRow {
     /// The order as it was at the match, from which the remainder of a lost agreement is reordered.
     /// It is `None` after the close.
     pub original_order: Option<Box<OrderRow>>,
-    /// The replacement order for the remainder of this agreement.
+    /// The order that was placed to rent a replacement machine for the remaining time of this
+    /// agreement.
     pub reorder: Option<OrderId>,
     /// The terms on which the rental may be preempted, as offered at the match. It is `None` for an
     /// on-demand rental.
@@ -131,7 +132,7 @@ impl AgreementRow {
 /// The agreement that takes over a preempted machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SuccessorAgreement {
-    /// The succeeding agreement.
+    /// The id of the rental agreement that takes over the preempted machine.
     pub agreement: AgreementId,
     /// The latest ledger time at which the succeeding agreement gets the machine, in ms.
     pub at_ms: u64,

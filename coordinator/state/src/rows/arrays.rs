@@ -22,7 +22,7 @@ pub const FAILURES_IN_A_ROW_MAX: u32 = 16;
 /// The fixed-point shift of speeds, which are measured in tasks per 2²⁰ ms.
 pub(crate) const SPEED_SHIFT: u32 = 20;
 
-/// The half-life of a loan's recorded usage, in ms (one day).
+/// The half-life of the recorded usage of borrowed machines, in ms (one day).
 pub(crate) const HALF_LIFE_MS: u64 = 86_400_000;
 /// The additional time, in ms (ten minutes), for which cores in use are charged in the fair-share
 /// order, so that an account that is using none goes first.
@@ -52,7 +52,7 @@ pub enum ArrayState {
 }
 
 impl ArrayState {
-    /// Returns the name used on the wire.
+    /// Returns the name of this array job state as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             ArrayState::Waiting => "waiting",
@@ -115,7 +115,8 @@ pub struct ArrayRow {
     pub started_ms: u64,
     /// The ledger time of the close, in ms, or 0 before it.
     pub closed_ms: u64,
-    /// The number of pending chunks, which are neither leased nor done.
+    /// The number of the job's pending chunks of tasks, which are neither leased to a machine nor
+    /// done.
     pub waiting: u32,
     /// The number of dependencies that must still end before any task is leased.
     pub after: u32,
@@ -127,7 +128,7 @@ pub struct ArrayRow {
     pub(crate) dependents: Vec<JobId>,
     /// Whether the owner has put the job on hold, so that no more tasks start.
     pub held: bool,
-    /// Whether late tasks may get speculative copies.
+    /// Whether late tasks may be duplicated on idle machines (speculative execution).
     pub copies: bool,
     /// Whether tasks may still be appended. The job cannot complete until this is false.
     pub open: bool,
@@ -139,9 +140,10 @@ pub struct ArrayRow {
     pub failed: u64,
     /// The claimed total running time of the tasks, in microseconds.
     pub ran_us: u64,
-    /// The number of fencing tokens issued so far.
+    /// The number of fencing tokens issued so far for the job's leases.
     pub attempts: u32,
-    /// The number of leases that have failed since the last report.
+    /// The number of the job's leases that have failed since a machine last reported finished
+    /// tasks.
     pub failures_in_a_row: u32,
     /// The number of times that a gang has restarted because one of its tasks failed.
     pub restarts: u32,
@@ -163,7 +165,8 @@ pub struct ArrayMember {
     pub tasks: u64,
     /// The time for which the machine has had tasks of the job, in ms.
     pub busy_ms: u64,
-    /// The ledger time up to which `busy_ms` is counted, in ms.
+    /// The ledger time up to which the machine's time on this job has been added to `busy_ms`, in
+    /// ms.
     pub counted_ms: u64,
     /// The machine's speed in tasks per 2²⁰ ms, or 0 before its first report.
     pub speed: u64,
@@ -182,7 +185,7 @@ pub struct ArrayMember {
 /// A report of a range of chunks, stored under its first chunk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportRow {
-    /// The number of chunks in the report.
+    /// The number of consecutive chunks of tasks that the report covers.
     pub count: u32,
     /// The machine that ran the chunks.
     pub machine: MachineId,
@@ -196,7 +199,7 @@ pub struct ReportRow {
     pub reported_ms: u64,
 }
 
-/// A machine's capacity for array jobs, and its additional leases.
+/// A machine's capacity for array jobs, and the leases that it holds in addition to its main one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapacityRow {
     /// The resources that tasks may use.
@@ -222,7 +225,7 @@ pub struct CapacityRow {
     /// The account under which the machine is indexed: its current user, if it is available and
     /// accepts array jobs.
     pub(crate) user: Option<AccountId>,
-    /// Whether the machine is also indexed as idle.
+    /// Whether the machine is also listed in the index of idle machines.
     pub(crate) idle: bool,
 }
 
@@ -302,16 +305,18 @@ pub enum LeaseState {
     Running,
     /// The machine has been asked to return the unstarted chunks from `from` onwards.
     Asked {
-        /// The first chunk that may be returned.
+        /// The first chunk of leased tasks that the machine may give back.
         from: u32,
-        /// The machine that gets the first chance at the returned chunks.
+        /// The machine that gets the first chance to take over the chunks of tasks that are given
+        /// back.
         by: MachineId,
     },
     /// The machine was asked to return chunks, and has started all of those that it kept.
     Begun,
     /// The lease is in its grace period: no more tasks start, and running tasks are told to stop.
     Ending {
-        /// The first chunk that was unreported when the machine was notified.
+        /// The first chunk of tasks that was still unreported when the machine was told that its
+        /// lease is ending.
         from: u32,
         /// The ledger time at which the lease is taken away, in ms.
         at_ms: u64,
@@ -340,7 +345,7 @@ pub struct ArrayLease {
     /// The first chunk that the machine has not reported itself. Later chunks of the range may
     /// already be reported.
     pub first: u32,
-    /// The exclusive end of the lease's chunk range.
+    /// The exclusive end of the range of task chunks that the lease covers.
     pub end: u32,
     /// The ledger time by which the lease must be reported, in ms, or 0 if it has no deadline.
     pub deadline_ms: u64,
@@ -392,7 +397,7 @@ pub struct LoanRow {
     /// The usage in core hours, as counted by [`LoanRow::used`], above which the borrower may not
     /// start new work; 0 means no limit.
     pub hours_max: u32,
-    /// Whether the borrower has accepted the loan.
+    /// Whether the borrower has accepted the loan of machines.
     pub accepted: bool,
     /// The number of cores that the borrower is using now.
     pub cores: u32,
@@ -401,7 +406,8 @@ pub struct LoanRow {
     pub(crate) since_ms: u128,
     /// The recorded usage in core milliseconds as of `used_ms`. It decays over time.
     pub(crate) used: u64,
-    /// The ledger time at which `used` was last updated, in ms.
+    /// The ledger time at which the borrower's decaying usage total (`used`) was last updated, in
+    /// ms.
     pub(crate) used_ms: u64,
 }
 
@@ -419,7 +425,7 @@ impl LoanRow {
         let halves =
             u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
         let used = self.used.checked_shr(halves).unwrap_or(0);
-        // Interpolate linearly between two halvings.
+        // Approximate the exponential decay by interpolating linearly between two whole half-lives.
         let part = u128::from(since_ms.checked_rem(HALF_LIFE_MS).unwrap_or(0));
         let less = u128::from(used)
             .saturating_mul(part)
@@ -474,7 +480,7 @@ pub struct SpareCapacity {
     pub(crate) memory_bytes: u64,
 }
 
-/// A partial report: the finished tasks of an unfinished chunk.
+/// A partial report, which covers the finished tasks in a chunk of tasks that is not complete yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialReportRow {
     /// The machine that made the report.
@@ -503,9 +509,9 @@ pub struct ScheduleRow {
     pub next_ms: u64,
     /// The number of runs that have been submitted.
     pub submitted: u64,
-    /// The most recently submitted run.
+    /// The id of the recurring job's most recently submitted run.
     pub last: Option<JobId>,
-    /// The number of occurrences that were skipped.
+    /// The number of scheduled runs of the recurring job that were skipped.
     pub skipped: u64,
     /// The reason that the last submission was refused. It is empty if the submission succeeded.
     pub refused: String,
@@ -528,7 +534,7 @@ pub enum TrialStatus {
 /// The record of a machine on which tasks of an array job have ended, but none has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialRow {
-    /// The consequence of the failures for the machine.
+    /// The consequence for the machine of the job's program having failed on it.
     pub status: TrialStatus,
     /// The worker's description of the last failed task that it returned.
     pub detail: String,

@@ -1,4 +1,5 @@
-//! Stored rows of blocks, of machines' weights, and of the solo work units that earn weight.
+//! Stored rows of blocks of log entries, of machines' weights in the election of block writers, and
+//! of the benchmark work units that machines compute alone to earn weight.
 
 use crate::{
     ids::{Hash, Key, MachineId, NodeId},
@@ -11,7 +12,7 @@ use matrixai_protocol::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The block policy, set by the genesis or the administrators.
+/// The policy for producing blocks of log entries, set by the genesis or the administrators.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockPolicy {
     /// The blocks' share of the emission, in basis points, taken from the treasury's share. 0
@@ -24,7 +25,7 @@ pub struct BlockPolicy {
 /// A position in the log at which one block may end and the next start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cut {
-    /// The index of the last log entry before the cut.
+    /// The index of the last log entry before the block boundary (cut).
     pub(crate) index: u64,
     /// The number of epochs that had closed by the cut. `receipts` is the number of training jobs
     /// that had closed.
@@ -43,42 +44,46 @@ pub(crate) struct ChainRow {
     pub(crate) cuts: Vec<Cut>,
     /// The voters that have contributed to a beacon round since the last cut.
     pub(crate) contributors: BTreeSet<NodeId>,
-    /// The voters that contributed to the latest beacon round.
+    /// The voting coordinators that contributed to the latest round of the randomness beacon.
     pub(crate) last_contributors: BTreeSet<NodeId>,
     /// The reward that has accumulated for the next block.
     pub(crate) pot: Money,
     /// The part of the treasury's balance that belongs to machines: the next block's reward, the
     /// open block's seats, and unsettled rewards.
     pub(crate) promised: Money,
-    /// The sum of all weights.
+    /// The sum of all machines' weights in the election of block writers.
     pub(crate) weight: u128,
     pub(crate) running: RunningSum,
     /// The number of training jobs that have closed while blocks were enabled.
     pub(crate) receipts: u64,
-    /// The number of handovers that a majority has signed.
+    /// The number of changes of the set of voting coordinators (handovers) that a majority has
+    /// signed.
     pub(crate) handovers: u64,
 }
 
-/// The stage of a block.
+/// The stage that a block of log entries has reached, from the election of its writers to its
+/// attestation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockStage {
     /// The weights are fixed, and the second beacon round after the cut will provide the
     /// randomness.
     Seeding,
-    /// Machines are submitting election tickets.
+    /// Machines are submitting tickets for the election of the block's writers.
     Tickets,
-    /// The present voters are signing the election's result.
+    /// The voting coordinators that are present are signing the result of the election of the
+    /// block's writers.
     Drawing,
-    /// The elected writers are applying the log and signing the block.
+    /// The machines that were elected as writers are replaying the block's log entries and signing
+    /// the block.
     Writing,
-    /// The coordinators are attesting their own findings.
+    /// The coordinators are attesting the hashes that they themselves computed for the block.
     Attesting,
     /// A writer has signed the block that a majority of the coordinators found.
     Written,
     /// The election failed, because a beacon share or a signature was missing or there were no
     /// tickets.
     Undrawn,
-    /// No writer submitted a correct statement in time.
+    /// None of the machines elected to write the block submitted a correct statement in time.
     Unanswered,
     /// No majority of the coordinators attested the same findings in time, for example because they
     /// all restarted after the block began.
@@ -86,7 +91,7 @@ pub enum BlockStage {
 }
 
 impl BlockStage {
-    /// Returns the name used on the wire.
+    /// Returns the name of this block stage as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             BlockStage::Seeding => "seeding",
@@ -116,22 +121,26 @@ impl BlockStage {
 /// The beacon rounds at which a block's stages end at the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timetable {
-    /// The beacon round that provides the election's randomness.
+    /// The round of the randomness beacon whose value seeds the election of the block's writers.
     pub seed: u64,
     /// The beacon round from which coordinators accept no more tickets from machines. They have
     /// until `tickets` to submit those that are not in the log yet.
     pub shown: u64,
-    /// The beacon round that ends the submission of tickets.
+    /// The round of the randomness beacon at which machines can no longer submit tickets for the
+    /// election of block writers.
     pub tickets: u64,
-    /// The beacon round by which the voters must sign the election.
+    /// The round of the randomness beacon by which the voting coordinators must sign the election
+    /// of the block's writers.
     pub drawing: u64,
-    /// The beacon round by which the writers must sign the block.
+    /// The round of the randomness beacon by which the elected machines (writers) must sign the
+    /// block.
     pub writing: u64,
-    /// The beacon round by which the coordinators must attest the block.
+    /// The round of the randomness beacon by which the coordinators must attest the block.
     pub attesting: u64,
 }
 
-/// A block writer's signed statement.
+/// The signed statement about a block of log entries from a machine that was elected to check it (a
+/// block writer).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterStatement {
     /// The block header as the writer computed it.
@@ -163,9 +172,10 @@ pub struct BlockFindings {
 pub struct BlockVote {
     /// The attesting coordinator.
     pub node: NodeId,
-    /// The findings that the coordinator computed.
+    /// The hashes that the coordinator computed by applying the block's log entries.
     pub findings: BlockFindings,
-    /// The coordinator's signature of the block's hash with these findings.
+    /// The coordinator's signature of the block's hash, as calculated from the coordinator's own
+    /// results.
     pub signature: Vec<u8>,
 }
 
@@ -181,19 +191,19 @@ pub struct BlockRow {
     pub times: Timetable,
     /// The ledger time of the block's last entry, in ms.
     pub ended_ms: u64,
-    /// The block's share of the emission since the previous block.
+    /// The block's reward: its share of the new money that was created since the previous block.
     pub reward: Money,
-    /// The sum of the weights at the cut, saturating at `u64::MAX`.
+    /// The sum of all machines' election weights at the block's boundary, saturating at `u64::MAX`.
     pub total_weight: u64,
-    /// The root of the table of weights at the cut.
+    /// The root hash of the table of machines' election weights at the block's boundary.
     pub(crate) weights_root: Hash,
-    /// The sequence number of the block's first receipt.
+    /// The sequence number of the first training job receipt that the block contains.
     pub(crate) first_receipt: u64,
     /// The voters that contributed to at least one of the block's beacon rounds.
     pub(crate) present: BTreeSet<NodeId>,
-    /// The voters that have signed the election.
+    /// The voting coordinators that have signed the election of the block's writers.
     pub signed: BTreeSet<NodeId>,
-    /// The best ticket for each writer's seat.
+    /// The best election ticket so far for each of the block's writer seats.
     pub seats: [Option<Contender>; SEATS],
     /// The writers' statements, one per writer, in log order.
     pub statements: Vec<WriterStatement>,
@@ -205,10 +215,11 @@ pub struct BlockRow {
     pub findings: Option<BlockFindings>,
 }
 
-/// A machine's weight and the block rewards that it has earned.
+/// A machine's weight in the election of block writers, and the block rewards that it has earned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WeightRow {
-    /// The weight, in 2^-20 ut per day.
+    /// The machine's election weight: the rate of benchmark work that it has recently computed
+    /// alone, in 2^-20 credit units (ut) per day.
     pub weight: u64,
     /// The moving average at the start of the current `hour`. `credit` is the amount earned during
     /// that hour. Both are in 2^-20 ut.
@@ -218,9 +229,9 @@ pub struct WeightRow {
     /// The newest block since whose cut the weight has changed, and the weight at that cut.
     pub(crate) fixed: (u64, u64),
     pub(crate) settled: RewardPosition,
-    /// The ledger time of the row's timer, in ms.
+    /// The ledger time at which the timer for this machine's election weight is next due, in ms.
     pub(crate) due_ms: Option<u64>,
-    /// The number of writers' seats for which the machine was paid.
+    /// The number of times that the machine was paid for being an elected writer of a block.
     pub seats: u64,
     /// The total that the machine was paid for seats and by weight.
     pub earned: Money,
@@ -231,21 +242,24 @@ pub struct WeightRow {
 /// A change of the set of coordinators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandoverRow {
-    /// The keys of the new voters, in ascending order.
+    /// The keys of the new set of voting coordinators, in ascending order.
     pub(crate) keys: Vec<Key>,
-    /// The signatures of the previous voters.
+    /// The signatures by which the previous voting coordinators endorse the new set.
     pub(crate) signatures: Vec<(Key, Vec<u8>)>,
 }
 
-/// A machine's progress with its solo work units.
+/// A machine's progress with its solo work units, the benchmarks that it computes alone to earn
+/// weight in block elections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnRow {
-    /// The sequence number of the machine's next solo work unit, whose size is `size`.
+    /// The sequence number of the next benchmark work unit that the machine computes alone, whose
+    /// size is `size`.
     pub(crate) number: u64,
     pub(crate) size: u32,
-    /// The ledger time at which the machine got that work unit, in ms.
+    /// The ledger time at which the machine was given its current solo benchmark work unit, in ms.
     pub(crate) since_ms: u64,
-    /// The number of committed work units that are waiting for their beacon round.
+    /// The number of the machine's finished benchmark work units that are waiting for the
+    /// randomness beacon to decide whether they are checked.
     pub(crate) waiting: u32,
 }
 
@@ -253,11 +267,12 @@ pub(crate) struct OwnRow {
 /// and its sequence number.
 pub(crate) type OwnKey = (u64, MachineId, u64);
 
-/// A solo work unit to whose result a machine has committed.
+/// A benchmark work unit that a machine has computed alone, and to whose result it has committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnUnit {
     pub(crate) size: u32,
     pub(crate) digest: Hash,
-    /// The sampling rate: one in this many work units is checked, and then counts this many times.
+    /// The sampling rate: one in this many of the benchmark work units that a machine computes
+    /// alone is checked, and then counts this many times.
     pub(crate) one_in: u32,
 }

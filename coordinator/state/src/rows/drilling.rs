@@ -8,78 +8,94 @@ use crate::{
 use matrixai_protocol::{drilling::Workload, sha256};
 use serde::{Deserialize, Serialize};
 
-/// The minimum number of machines that compute each work unit.
+/// The minimum number of machines that compute each benchmark work unit, so that their results can
+/// be compared.
 pub const REDUNDANCY_MIN: u32 = 2;
 
-/// The time within which an assigned work unit must be committed, in ms.
+/// The time within which a machine must commit to its result for an assigned benchmark work unit,
+/// in ms.
 pub const DRILL_MS_MAX: u64 = 60_000;
 /// The time within which all machines must reveal once all have committed, in ms.
 pub const REVEAL_MS_MAX: u64 = 20_000;
 /// The time for which a work unit that lacks machines looks for replacements, in ms. It then
 /// continues with those that it has, if there are at least two.
 pub const SHORT_MS_MAX: u64 = 30_000;
-/// The maximum number of replicas of one work unit, including replacements.
+/// The maximum number of machines' attempts (replicas) at one benchmark work unit, including
+/// replacements.
 pub const REPLICAS_MAX: usize = 16;
-/// The number of decided work units that are retained. Older ones remain only in the log.
+/// The number of decided benchmark work units that the state retains. Older ones remain only in the
+/// log.
 pub const UNITS_RETAINED_MAX: u64 = 20_000;
-/// The minimum number of replicas that must agree for a verdict.
+/// The minimum number of machines whose results must agree for a verdict on a benchmark work unit.
 pub const DECIDERS_MIN: usize = 2;
 
-/// A drilling campaign: a published set of work units.
+/// A benchmark (drilling) campaign: a published series of work units that machines compute to have
+/// their speed measured.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignRow {
     /// The campaign's id.
     pub id: CampaignId,
     /// The kernel and its parameters, which determine the difficulty and the credit.
     pub workload: Workload,
-    /// The artifact that contains the program, if the campaign runs one.
+    /// The artifact that contains the program, if the benchmark campaign runs one.
     pub program: Option<Hash>,
-    /// The number of work units in the campaign.
+    /// The number of work units in the benchmark campaign.
     pub units: u32,
-    /// The number of machines that compute each work unit.
+    /// The number of machines that compute each benchmark work unit, so that their results can be
+    /// compared.
     pub redundancy: u32,
-    /// Whether machines with a proven record get work units with less redundancy.
+    /// Whether a benchmark work unit is computed by fewer machines when those machines have a
+    /// record of correct results.
     pub adaptive: bool,
-    /// The minimum ledger time between the assignments of two work units, in ms.
+    /// The minimum ledger time between the assignments of two benchmark work units of the campaign,
+    /// in ms.
     pub interval_ms: u64,
     /// The ledger time of the campaign's publication, in ms.
     pub published_ms: u64,
-    /// The first beacon round that may assign its work units, which is "R after" the publication.
+    /// The first round of the randomness beacon that may assign the campaign's benchmark work
+    /// units. The protocol calls its value "R after" the publication.
     pub first_beat: u64,
     /// The ledger time at which a work unit was last assigned, in ms, or 0 if none has been.
     pub drawn_ms: u64,
-    /// The number of work units assigned so far.
+    /// The number of the campaign's benchmark work units that have been assigned to machines so
+    /// far.
     pub drawn: u32,
-    /// The number of work units that were accepted.
+    /// The number of the campaign's benchmark work units whose results were accepted.
     pub accepted: u32,
-    /// The number of work units that were rejected because their digests differed.
+    /// The number of benchmark work units that were rejected because the machines' result digests
+    /// differed.
     pub rejected: u32,
-    /// The number of work units that were void because too few machines delivered.
+    /// The number of benchmark work units that were void because too few machines delivered a
+    /// result.
     pub void: u32,
-    /// The number of work units that were reissued to other machines because the first quorum's
-    /// results differed.
+    /// The number of benchmark work units that were reissued to other machines because the first
+    /// machines' results differed.
     pub reissued: u32,
 }
 
-/// The state of a drilling work unit.
+/// The state of a benchmark (drilling) work unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnitState {
-    /// The machines are computing the work unit.
+    /// The assigned machines are computing the benchmark work unit.
     Open,
-    /// All machines have committed and are revealing their digests.
+    /// All machines have committed to their benchmark results and are now revealing the results'
+    /// digests.
     Revealing,
-    /// All digests were equal, and every machine was credited.
+    /// All machines reported the same digest of the benchmark result, and every machine was
+    /// credited.
     Accepted,
-    /// The digests differed, so the work unit was rejected.
+    /// The machines' result digests differed, so the benchmark work unit was rejected.
     Rejected,
-    /// Too few machines delivered a result.
+    /// Too few machines delivered a result for the benchmark work unit to be decided.
     Void,
-    /// All machines have revealed, and the coordinators are recomputing the work unit.
+    /// All machines have revealed their results, and the coordinators are recomputing the benchmark
+    /// work unit to check them.
     Checking,
 }
 
 impl UnitState {
-    /// Returns the name used on the wire.
+    /// Returns the name of this state of a machine's benchmark attempt as it appears in API
+    /// messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             UnitState::Open => "open",
@@ -91,29 +107,32 @@ impl UnitState {
         }
     }
 
-    /// Returns whether the work unit has a verdict.
+    /// Returns whether the benchmark work unit has a final verdict.
     pub const fn decided(self) -> bool {
         matches!(self, UnitState::Accepted | UnitState::Rejected | UnitState::Void)
     }
 }
 
-/// The state of one machine's replica of a work unit.
+/// The state of one machine's attempt (replica) at a benchmark work unit that several machines
+/// compute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
-    /// The replica is waiting for its machine's slot.
+    /// The benchmark work unit is queued until this machine has finished its current work.
     Waiting,
-    /// The machine is computing the replica.
+    /// The machine is computing its copy of the benchmark work unit.
     Leased,
-    /// The machine has committed to its digest.
+    /// The machine has committed to the digest of its benchmark result, but has not revealed it
+    /// yet.
     Committed,
-    /// The machine has revealed its digest.
+    /// The machine has revealed the digest of its benchmark result.
     Revealed,
-    /// The machine did not deliver a result.
+    /// The machine did not deliver a result for the benchmark work unit.
     Forfeited,
 }
 
 impl ReplicaState {
-    /// Returns the name used on the wire.
+    /// Returns the name of this state of a machine's benchmark attempt as it appears in API
+    /// messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             ReplicaState::Waiting => "waiting",
@@ -125,18 +144,19 @@ impl ReplicaState {
     }
 }
 
-/// One machine's attempt at a drilling work unit.
+/// One machine's attempt at a benchmark (drilling) work unit, which several machines compute
+/// independently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// The machine that computes the replica.
+    /// The machine that makes this attempt at the benchmark work unit.
     pub machine: MachineId,
-    /// The machine's owner. A work unit has at most one machine per account.
+    /// The machine's owner. A benchmark work unit is assigned to at most one machine per account.
     pub owner: AccountId,
-    /// The fencing token, counted from 1 within each work unit.
+    /// The fencing token of the machine's lease, counted from 1 within each benchmark work unit.
     pub attempt: u32,
-    /// The replica's current state.
+    /// The current state of this machine's attempt at the benchmark work unit.
     pub state: ReplicaState,
-    /// The ledger time at which the machine was sampled, in ms.
+    /// The ledger time at which the machine was randomly chosen for the benchmark work unit, in ms.
     pub drawn_ms: u64,
     /// The ledger time at which the replica got the machine's slot, in ms, or 0 before that.
     pub granted_ms: u64,
@@ -149,53 +169,57 @@ pub struct Replica {
     /// The number of operations that the machine had committed in its current run of this kernel
     /// when it was sampled.
     pub(crate) before_ops: u128,
-    /// The machine's commitment to its digest.
+    /// The salted hash by which the machine has committed to the digest of its benchmark result.
     pub commitment: Option<Hash>,
     /// The revealed digest, which is not shown to anyone before the verdict.
     pub(crate) digest: Option<Hash>,
 }
 
-/// A drilling work unit: one test computation.
+/// A benchmark (drilling) work unit: one test computation that several machines repeat so that
+/// their results can be compared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitRow {
-    /// The work unit's id.
+    /// The id of the benchmark work unit.
     pub id: UnitId,
-    /// The campaign to which the work unit belongs.
+    /// The benchmark campaign to which the work unit belongs.
     pub campaign: CampaignId,
-    /// The work unit's number within its campaign, counted from 0 in order of creation.
+    /// The work unit's number within its benchmark campaign, counted from 0 in order of creation.
     pub number: u32,
-    /// The kernel and its parameters.
+    /// The benchmark kernel that the work unit runs, and its parameters.
     pub workload: Workload,
-    /// The seed from which the inputs are generated.
+    /// The seed from which the benchmark's inputs are generated.
     pub seed: Hash,
-    /// The number of the beacon round that assigned the work unit.
+    /// The number of the round of the randomness beacon that assigned the benchmark work unit to
+    /// machines.
     pub beat: u64,
-    /// The random value of the beacon round that assigned the work unit.
+    /// The randomness beacon's value in the round that assigned the benchmark work unit to
+    /// machines.
     pub beacon: Hash,
-    /// The reason that the work unit was created.
+    /// The reason that the benchmark work unit was created.
     pub source: UnitOrigin,
     /// Whether the network had fewer machines than the campaign requires, so that the coordinators
     /// must confirm the revealed result.
     pub unconfirmed: bool,
-    /// The work unit's current state.
+    /// The current state of the benchmark work unit.
     pub state: UnitState,
     /// The number of replicas wanted: the campaign's redundancy, or fewer if no replacement was
     /// found in time.
     pub quorum: u32,
     /// All replicas, including forfeited ones, in the order in which they were sampled.
     pub replicas: Vec<Replica>,
-    /// The ledger time since which the work unit has been short of replicas, in ms.
+    /// The ledger time since which the benchmark work unit has had fewer machines than it needs, in
+    /// ms.
     pub short_since_ms: Option<u64>,
     /// The ledger time by which all machines must reveal, in ms, or 0 until all have committed.
     pub reveal_by_ms: u64,
     /// The ledger time of the verdict, in ms, or 0 before it.
     pub decided_ms: u64,
-    /// The coordinators' inquiry into the results, if there is one.
+    /// The inquiry in which coordinators check the machines' benchmark results, if there is one.
     pub inquiry: Option<Inquiry>,
 }
 
 impl UnitRow {
-    /// Returns the replicas that have not been forfeited.
+    /// Returns the machines' attempts at this benchmark work unit that have not been forfeited.
     pub fn active(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| replica.state != ReplicaState::Forfeited)
     }
@@ -206,20 +230,20 @@ impl UnitRow {
         replica.digest.filter(|_| self.state.decided()).map(|digest| sha256(&[&digest]))
     }
 
-    /// Returns the credit of each replica in micro-ut, which is zero unless the work unit was
-    /// accepted.
+    /// Returns the credit that each machine gets for this benchmark work unit, in millionths of a
+    /// unit of computing power (micro-ut). It is zero unless the unit was accepted.
     pub fn credit_micro_ut(&self) -> u128 {
         if self.state == UnitState::Accepted { self.workload.credit_micro_ut() } else { 0 }
     }
 
-    /// Returns a machine's newest replica of this work unit.
+    /// Returns a machine's newest attempt at this benchmark work unit, for modification.
     pub(crate) fn replica_mut(&mut self, machine: MachineId) -> Option<&mut Replica> {
         self.replicas.iter_mut().rev().find(|replica| replica.machine == machine)
     }
 }
 
 impl CampaignRow {
-    /// Creates a campaign that has no work units yet.
+    /// Creates a benchmark campaign that has no work units yet.
     pub(crate) const fn new(
         id: CampaignId,
         workload: Workload,
@@ -252,13 +276,13 @@ impl CampaignRow {
     }
 }
 
-/// The reason that a drilling work unit was created.
+/// The reason that a benchmark (drilling) work unit was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnitOrigin {
-    /// The work unit is a regular part of its campaign.
+    /// The work unit is a regular part of its benchmark campaign.
     #[default]
     Campaign,
-    /// The work unit replaces the given one, whose results differed.
+    /// The benchmark work unit replaces the given one, on which the machines' results differed.
     Again(UnitId),
     /// The work unit repeats the inputs of the given one, whose results differed, to decide which
     /// machines were wrong.
@@ -271,7 +295,8 @@ pub enum UnitOrigin {
 }
 
 impl UnitOrigin {
-    /// Returns the reason's name on the wire, which is empty for a regular work unit.
+    /// Returns the API name of the reason that a benchmark work unit was created, which is empty
+    /// for a regular work unit.
     pub const fn as_str(self) -> &'static str {
         match self {
             UnitOrigin::Campaign => "",
@@ -282,7 +307,7 @@ impl UnitOrigin {
         }
     }
 
-    /// Returns the earlier work unit that this one replaces or repeats.
+    /// Returns the earlier benchmark work unit that this one replaces or repeats.
     pub const fn predecessor(self) -> Option<UnitId> {
         match self {
             UnitOrigin::Campaign | UnitOrigin::Own(_) => None,
@@ -293,13 +318,13 @@ impl UnitOrigin {
     }
 }
 
-/// The money that a sponsor has reserved for a drilling campaign.
+/// The money that a sponsor has reserved for a benchmark (drilling) campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignFund {
     /// The account that provided the money, and to which the remainder is refunded.
     pub sponsor: AccountId,
-    /// The amount paid to each machine whose result is verified.
+    /// The amount paid to each machine whose benchmark result is verified.
     pub each: Money,
-    /// The amount that remains.
+    /// The amount of the sponsor's money that has not been paid out to machines yet.
     pub left: Money,
 }

@@ -74,7 +74,7 @@ impl Head {
         self.now_ms = now_ms;
     }
 
-    /// Activates a rules version from the log entry at `index` onwards.
+    /// Activates a version of the state machine's rules from the log entry at `index` onwards.
     pub(crate) const fn switch_rules(&mut self, version: u32, index: u64) {
         (self.rules_version, self.rules_since) = (version, index);
     }
@@ -100,7 +100,7 @@ impl Head {
         &mut self.supply
     }
 
-    /// Allocates the sequence number of a new movement.
+    /// Allocates the sequence number of a new movement of money.
     pub(crate) const fn next_movement(&mut self) -> u64 {
         self.movements = self.movements.saturating_add(1);
         self.movements

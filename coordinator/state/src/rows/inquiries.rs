@@ -1,4 +1,5 @@
-//! Stored rows of inquiries, in which coordinators check the results of a drilling work unit.
+//! Stored rows of inquiries, in which coordinators check the machines' results for a benchmark
+//! (drilling) work unit.
 
 use crate::ids::{Hash, MachineId, NodeId};
 use matrixai_protocol::{
@@ -12,21 +13,23 @@ use std::collections::BTreeSet;
 /// is class S (§1.8), or half a second on the reference core.
 pub const REFEREE_MICRO_UT_MAX: u128 = 5_000;
 
-/// The method by which an inquiry determines the correct result.
+/// The method by which the coordinators determine the correct result of a benchmark work unit that
+/// they are checking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Method {
     /// The machines submit their rows, and the coordinators recompute the first rows that differ.
     Rows,
-    /// The coordinators recompute the whole work unit.
+    /// The coordinators recompute the whole benchmark work unit.
     Whole,
-    /// A new quorum of machines recomputes the work unit.
+    /// A new group of machines recomputes the benchmark work unit.
     Quorum,
     /// The machines submit their rows, and the coordinators recompute this sampled row.
     Sample(u64),
 }
 
 impl Method {
-    /// Returns the method for resolving differing results of this workload.
+    /// Returns the method for finding the correct result when machines disagree on this benchmark
+    /// workload.
     pub(crate) fn of(workload: &Workload) -> Self {
         match workload.kernel() {
             Kernel::Igemm | Kernel::Fgemm | Kernel::Qmlp | Kernel::Program => Method::Rows,
@@ -47,25 +50,26 @@ impl Method {
         }
     }
 
-    /// Returns whether the machines must submit their rows.
+    /// Returns whether this method requires the machines to submit the per-row digests of their
+    /// benchmark results.
     pub const fn by_rows(self) -> bool {
         matches!(self, Method::Rows | Method::Sample(_))
     }
 }
 
-/// An inquiry's judgement of one machine's result.
+/// The coordinators' judgement of one machine's benchmark result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Judgement {
-    /// The result has not been judged yet.
+    /// The machine's benchmark result has not been judged yet.
     Open,
-    /// The inquiry did not prove the result wrong.
+    /// The coordinators' check did not prove the machine's benchmark result wrong.
     Right,
-    /// The result was proven wrong.
+    /// The machine's benchmark result was proven wrong.
     Wrong,
 }
 
 impl Judgement {
-    /// Returns the name used on the wire.
+    /// Returns the name of this judgement of a benchmark result as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Judgement::Open => "open",
@@ -75,38 +79,40 @@ impl Judgement {
     }
 }
 
-/// A machine whose result is under inquiry.
+/// A machine whose benchmark result the coordinators are checking.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
     /// The machine's id.
     pub machine: MachineId,
-    /// The digest that the machine revealed. Only coordinators may see it.
+    /// The digest of its benchmark result that the machine revealed. Only coordinators may see it.
     pub digest: Hash,
     /// The SHA-256 of the machine's row digests (little-endian u64), once it has submitted them.
     pub rows: Option<Hash>,
-    /// The judgement of the machine's result.
+    /// The coordinators' judgement of the machine's benchmark result.
     pub judgement: Judgement,
 }
 
-/// One coordinator's finding in an inquiry.
+/// One coordinator's result from recomputing part of a benchmark work unit to check the machines'
+/// results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) wrong: Vec<u32>,
     pub(crate) row: Option<u64>,
 }
 
-/// An open or finished inquiry into a drilling work unit.
+/// An open or finished inquiry, in which the coordinators check the machines' results for a
+/// benchmark (drilling) work unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inquiry {
-    /// The method by which the correct result is determined.
+    /// The method by which the correct result of the benchmark work unit is determined.
     pub method: Method,
     /// The ledger time by which the rows must be submitted, or the finding must be made, in ms.
     pub due_ms: u64,
-    /// The machines whose results are examined, in order of their attempts.
+    /// The machines whose benchmark results are examined, in order of their attempts.
     pub parties: Vec<Party>,
-    /// The coordinators' findings, by node.
+    /// Each coordinator's result from recomputing the benchmark work unit, by node id.
     pub(crate) findings: Vec<(NodeId, Finding)>,
-    /// The first row that was found to be wrong.
+    /// The first row of the benchmark's output that was found to be wrong.
     pub row: Option<u64>,
     /// Whether machines with equal and correct results were credited although another machine was
     /// wrong.
@@ -121,7 +127,7 @@ impl Inquiry {
             .unwrap_or(u32::MAX)
     }
 
-    /// Returns the judgement of a machine's result.
+    /// Returns the coordinators' judgement of a machine's benchmark result.
     pub fn judgement(&self, machine: MachineId) -> Option<Judgement> {
         self.parties.iter().find(|party| party.machine == machine).map(|party| party.judgement)
     }
@@ -144,7 +150,7 @@ impl Inquiry {
         }
     }
 
-    /// Returns the parties whose results can be examined.
+    /// Returns the machines in the inquiry whose benchmark results can be examined.
     pub(crate) fn examinable(&self) -> impl Iterator<Item = &Party> {
         self.parties.iter().filter(|party| !self.method.by_rows() || party.rows.is_some())
     }

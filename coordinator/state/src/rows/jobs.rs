@@ -16,18 +16,18 @@ pub enum JobState {
     Waiting,
     /// The job is waiting for the beacon value that follows its match.
     Seeding,
-    /// The members are training the model.
+    /// The job's machines are training the model.
     Training,
     /// The job is waiting for the beacon value that follows its commit, which samples the
     /// challenges.
     Challenging,
-    /// Verifiers are replaying the challenged segments.
+    /// Verifier machines are recomputing randomly chosen segments of the training to check them.
     Verifying,
     /// The job has been verified and paid.
     Settled,
     /// The job was cancelled by its owner.
     Cancelled,
-    /// The job was not matched, or not trained, in time.
+    /// The job did not get its machines, or did not finish training, before its deadline.
     Expired,
     /// The job could not be completed.
     Failed,
@@ -36,7 +36,8 @@ pub enum JobState {
 }
 
 impl JobState {
-    /// Returns the name used on the wire.
+    /// Returns the name of this status of a machine in a training job as it appears in API
+    /// messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             JobState::Waiting => "waiting",
@@ -69,16 +70,17 @@ impl JobState {
     }
 }
 
-/// The phase that a training job's members are in.
+/// The phase of a round that a training job's machines are in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The members are reducing the model after `round` rounds.
+    /// The job's machines are combining their weight updates into the model that results from
+    /// `round` training rounds.
     Reducing,
     /// The members are computing the virtual workers of round `round`, counted from 0.
     Computing,
 }
 
-/// A member's status in its training job.
+/// A machine's status in the training job that it takes part in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberStatus {
     /// The member's machine is available and is given work.
@@ -93,7 +95,8 @@ pub enum MemberStatus {
 }
 
 impl MemberStatus {
-    /// Returns the name used on the wire.
+    /// Returns the name of this status of a machine in a training job as it appears in API
+    /// messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             MemberStatus::Active => "active",
@@ -109,7 +112,8 @@ impl MemberStatus {
 pub struct TrainLease {
     /// The fencing token, which is unique within the job.
     pub attempt: u32,
-    /// The virtual workers that are not done yet, in ascending order.
+    /// The lease's virtual workers (fixed shares of the training data) that are not done yet, in
+    /// ascending order.
     pub left: Vec<u32>,
     /// The ledger time at which the lease got the machine's slot, in ms, or 0 while it is queued.
     pub granted_ms: u64,
@@ -119,12 +123,13 @@ pub struct TrainLease {
     pub billed_to_ms: u64,
 }
 
-/// A member's report on a reduction.
+/// A machine's report on a reduction, the step that combines a training round's weight updates into
+/// the next model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Vote {
-    /// The member reduced this model.
+    /// The machine combined the round's weight updates and obtained this model.
     Made(Made),
-    /// The member cannot reduce the model, because the data are invalid.
+    /// The machine cannot compute the next model, because the data are invalid.
     BadData(String),
     /// The member reduced this language model checkpoint, and measured these metrics on it.
     Read(Made, CheckpointReading),
@@ -133,7 +138,8 @@ pub enum Vote {
 }
 
 impl Vote {
-    /// Returns the model that the vote is for, if any.
+    /// Returns the model that the machine reported as the result of a training round, if it
+    /// reported one.
     pub const fn model(&self) -> Option<(&Made, Option<&CheckpointReading>)> {
         match self {
             Vote::Made(made) => Some((made, None)),
@@ -143,16 +149,19 @@ impl Vote {
     }
 }
 
-/// A reduced model, on which the members must agree.
+/// The model that results from combining a training round's weight updates, on which the job's
+/// machines must agree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// SHA-256 of the weights artifact.
     pub weights: Hash,
-    /// SHA-256 of the outer momentum artifact.
+    /// The SHA-256 of the artifact that holds the momentum of the outer optimiser, which combines
+    /// each round's weight updates.
     pub momentum: Hash,
-    /// The number of correct predictions on the rows that monitor progress.
+    /// The number of correct predictions on the data set rows that are used to monitor training
+    /// progress.
     pub watch_correct: u32,
-    /// The number of rows that monitor progress.
+    /// The number of data set rows that are used to monitor training progress.
     pub watch_total: u32,
 }
 
@@ -169,29 +178,32 @@ pub struct Member {
     pub offer: OfferId,
     /// The price, in minor units per hour.
     pub price_per_hour: Money,
-    /// The machine's `fgemm` speed at the match, in operations per second.
+    /// The machine's speed in the `fgemm` matrix multiplication benchmark when it was rented, in
+    /// operations per second.
     pub speed_matched: u64,
     /// The member's status in the job.
     pub status: MemberStatus,
-    /// The number of the member's own failures in this job.
+    /// The number of failures in this training job that were this machine's own fault.
     pub failures: u32,
     /// The number of tasks that the member has finished.
     pub tasks: u32,
     /// The claimed CPU time of the member's tasks and reductions, in microseconds.
     pub cpu_us: u64,
-    /// The lease time of the member's training tasks, in ms.
+    /// The time for which the machine has held leases on this job's training tasks, in ms.
     pub trained_ms: u64,
     /// The part of the training time that is not paid because a sealed trace was not opened, in ms.
     pub unpaid_ms: u64,
-    /// The lease time of the member's replays, in ms.
+    /// The time for which the machine has held leases to verify other machines' training steps by
+    /// replaying them, in ms.
     pub verified_ms: u64,
     /// The amount paid for training, which is zero before the settlement.
     pub paid_training: Money,
     /// The amount paid for verification, which is zero before the settlement.
     pub paid_verification: Money,
-    /// The member's leases in the open round.
+    /// The machine's leases of training work in the current round.
     pub leases: Vec<TrainLease>,
-    /// The member's report on the open reduction.
+    /// The machine's report of the model that it obtained by combining the current round's weight
+    /// updates.
     pub vote: Option<Vote>,
 }
 
@@ -214,16 +226,19 @@ pub struct ExternalVerifier {
     pub machine: MachineId,
     /// The account that is paid for the machine.
     pub owner: AccountId,
-    /// The price of the machine's offer when it was elected, in minor units per hour.
+    /// The price of the machine's offer when the machine was chosen as a verifier, in minor units
+    /// per hour.
     pub price_per_hour: Money,
-    /// The claimed CPU time of the machine's replays, in microseconds.
+    /// The CPU time that the machine claims to have spent replaying training steps to verify them,
+    /// in microseconds.
     pub cpu_us: u64,
-    /// The lease time of the machine's replays, in ms.
+    /// The time for which the machine has held leases to replay training steps for verification, in
+    /// ms.
     pub verified_ms: u64,
     /// Whether the machine was proven to have reported a wrong result, in which case it is paid
     /// nothing.
     pub guilty: bool,
-    /// The amount paid, which is zero before the settlement.
+    /// The amount paid to the verifier machine's owner, which is zero until the job is settled.
     pub paid: Money,
 }
 
@@ -280,13 +295,14 @@ pub struct JobRow {
     pub tasks_done: u32,
     /// The ledger time by which the open stage or the verification must finish, in ms.
     pub due_ms: u64,
-    /// The number of fencing tokens issued so far.
+    /// The number of fencing tokens issued so far for the job's leases.
     pub attempts: u32,
     /// The Merkle root over the checkpoint chain's leaves, or `None` before the last round.
     pub root: Option<Hash>,
-    /// The beacon value that followed the commit, which sampled the challenges.
+    /// The first value of the randomness beacon after the training results were committed, which
+    /// chose the segments to verify.
     pub challenge_beacon: Option<Hash>,
-    /// Whether the proof was accepted, or `None` before the verdict.
+    /// Whether the job's proof of training was accepted, or `None` before the verdict.
     pub accepted: Option<bool>,
     /// The accuracy that the verifiers measured, or `None` before the verdict.
     pub accuracy: Option<Accuracy>,
@@ -315,7 +331,7 @@ impl JobRow {
         self.members.iter().find(|member| member.machine == machine)
     }
 
-    /// Returns the members that are currently given work.
+    /// Returns the training job's machines that are currently given work.
     pub(crate) fn active(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.status == MemberStatus::Active)
     }
@@ -327,7 +343,8 @@ impl JobRow {
     }
 }
 
-/// One member's share of a round's virtual workers.
+/// One machine's portion of a training round's virtual workers, which are fixed shares of the
+/// training data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundShare {
     /// The number of virtual workers that the member was given or, once the round has closed, has
@@ -339,7 +356,8 @@ pub struct RoundShare {
 }
 
 impl Made {
-    /// Returns the SHA-256 of the weights' hash and [`Made::auxiliary_hash`].
+    /// Returns the model's fingerprint: the SHA-256 of the weights' hash and
+    /// [`Made::auxiliary_hash`].
     pub(crate) fn fingerprint(&self, reading: Option<&CheckpointReading>) -> Hash {
         sha256(&[&self.weights, &self.auxiliary_hash(reading)])
     }
@@ -356,11 +374,11 @@ impl Made {
 pub struct RoundRow {
     /// The number of rounds that the model has been trained for; 0 is the initial model.
     pub round: u32,
-    /// The model on which the members agreed.
+    /// The model on which the job's machines agreed as the result of the training round.
     pub model: Made,
-    /// The ledger time at which the members agreed, in ms.
+    /// The ledger time at which the job's machines agreed on the round's model, in ms.
     pub closed_ms: u64,
-    /// The model's leaf in the checkpoint chain.
+    /// The hash that links this round's model into the job's hash chain of model checkpoints.
     pub leaf: Hash,
     /// The only machine that reduced the model, if no other did. Verifiers then recompute it.
     pub sole_reducer: Option<MachineId>,
@@ -369,19 +387,21 @@ pub struct RoundRow {
     pub shares: Vec<RoundShare>,
 }
 
-/// A computed segment: one round of one virtual worker.
+/// A computed training segment: one round's steps for one virtual worker, which is a fixed share of
+/// the training data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRow {
     /// The machine that computed the segment.
     pub machine: MachineId,
     /// The lease's fencing token.
     pub attempt: u32,
-    /// SHA-256 of the delta artifact.
+    /// The SHA-256 of the artifact that holds the segment's weight update (delta).
     pub delta: Hash,
-    /// The sealed commitment to the segment's step trace.
+    /// The salted hash by which the machine commits to the trace of the segment's training steps
+    /// without revealing it.
     pub seal: Hash,
     /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
-    /// The lease time billed for the segment, in ms.
+    /// The machine time that is billed for computing this training segment, in ms.
     pub billed_ms: u64,
 }

@@ -20,13 +20,14 @@ pub struct HoldRow {
     /// The size of the hold: the order's total limit at submission, and the agreed price after the
     /// match.
     pub held: Money,
-    /// The amount paid from the hold so far, excluding fees.
+    /// The amount paid so far from the money reserved for the job, excluding fees.
     pub paid: Money,
     /// The fees charged to the hold so far.
     pub fees: Money,
-    /// The amount refunded when the hold closed.
+    /// The unspent amount that was refunded to the payer when the job's reservation of money
+    /// closed.
     pub refunded: Money,
-    /// Whether the hold has not been closed yet.
+    /// Whether the job's reservation of money has not been closed yet.
     pub open: bool,
 }
 
@@ -49,7 +50,7 @@ pub struct FaucetRow {
 pub struct Supply {
     /// The total that the faucet has paid out.
     pub from_faucet: Money,
-    /// The total that epochs have emitted.
+    /// The total new money that has been created by the emission at the end of each epoch.
     pub emitted: Money,
     /// The total that the administrators have issued.
     pub issued: Money,
@@ -64,12 +65,12 @@ pub enum Budget {
     Treasury,
     /// The budget from which the network subsidises earnings.
     Subsidy,
-    /// The budget from which drilling campaigns are paid.
+    /// The budget from which benchmark (drilling) campaigns are paid.
     Campaigns,
 }
 
 impl Budget {
-    /// All budgets, in the order in which an emission is split.
+    /// All budget accounts, in the order in which each epoch's new money is split between them.
     pub const ALL: [Budget; 3] = [Budget::Treasury, Budget::Subsidy, Budget::Campaigns];
 
     /// Returns the budget's account.
@@ -81,7 +82,7 @@ impl Budget {
         }
     }
 
-    /// Returns the name used on the wire.
+    /// Returns the name of this budget as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             Budget::Treasury => "treasury",
@@ -94,9 +95,9 @@ impl Budget {
 /// A monetary operation of the administrators. Each one has a reference to an external transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MonetaryOperation {
-    /// Money is minted for the issuer.
+    /// Money is minted into the account of the currency's issuer.
     Issue,
-    /// The issuer's money is burned.
+    /// Money is burned from the account of the currency's issuer.
     Redeem,
     /// A budget pays an account.
     Grant {
@@ -123,14 +124,14 @@ pub struct ExternalRow {
     pub at_ms: u64,
 }
 
-/// A two-phase transfer that is waiting for its second phase.
+/// A two-phase transfer whose money is reserved, and which is waiting to be collected or released.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldTransfer {
     /// The hold's id.
     pub id: HoldId,
     /// The account whose money is on hold.
     pub payer: AccountId,
-    /// The payee, who may post or void the hold.
+    /// The payee, who may collect (post) or release (void) the reserved money.
     pub to: AccountId,
     /// The amount on hold.
     pub amount: Money,
@@ -139,7 +140,7 @@ pub struct HeldTransfer {
     /// The optional memo that appears in both accounts' statements.
     #[serde(with = "memo")]
     pub memo: Option<Memo>,
-    /// The permanent positions of the rows of `payer` and `to`.
+    /// The permanent positions of the payer's and the payee's rows in the table of accounts.
     pub(crate) places: (RowPosition, RowPosition),
 }
 

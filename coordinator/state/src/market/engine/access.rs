@@ -64,7 +64,8 @@ impl Access {
     }
 }
 
-/// The index of queries by their keys.
+/// The inverted index that finds the queries that may accept an offer, given the offer's
+/// attributes.
 #[derive(Debug, Default)]
 pub(super) struct AccessIndex {
     always: BTreeSet<Slot>,

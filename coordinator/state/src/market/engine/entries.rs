@@ -78,9 +78,11 @@ pub struct Bid {
 /// inverted so that higher limits sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// An offer's price, or `Money::MAX` minus an order's limit.
+    /// The sort key for price priority, in which lower is better: an offer's price, or `Money::MAX`
+    /// minus an order's price limit.
     pub price: Money,
-    /// The time priority.
+    /// The sequence number that breaks ties between equal prices in favour of the earlier offer or
+    /// order.
     pub sequence: u64,
 }
 

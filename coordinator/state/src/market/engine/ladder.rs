@@ -17,11 +17,12 @@ const BUFFERED_MAX: usize = 1_024;
 /// The minimum size of a ladder at which stale entries are purged.
 const PURGE_SIZE_MIN: usize = 64;
 
-/// A reference from a ladder entry to an offer or order.
+/// A reference to an offer or order from an entry in a price-sorted list (ladder).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SlotHandle {
     pub(super) slot: Slot,
-    /// The slot's stamp when the entry was inserted.
+    /// The version stamp that the offer or order had when this list entry was inserted, by which
+    /// stale entries are recognised.
     pub(super) stamp: u32,
 }
 
@@ -36,7 +37,7 @@ pub(super) struct Ladder {
 }
 
 impl Ladder {
-    /// Builds a ladder from entries that are all current.
+    /// Builds a price ladder (a list in price-time priority) from entries of which none is stale.
     pub(super) fn of(entries: impl Iterator<Item = (Rank, SlotHandle)>) -> Self {
         let sorted: BTreeMap<Rank, SlotHandle> = entries.collect();
         Self {
@@ -139,7 +140,7 @@ impl Ladder {
     }
 }
 
-/// Returns the better of two optional ranks.
+/// Returns whichever of two optional ranks comes first in price-time priority.
 fn better(one: Option<Rank>, other: Option<Rank>) -> Option<Rank> {
     one.into_iter().chain(other).min()
 }

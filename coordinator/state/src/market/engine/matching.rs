@@ -27,7 +27,7 @@ pub enum Step {
     /// The order in this slot can be filled with [`Engine::fills`]. The caller settles or ignores
     /// the fills before the next step.
     Fills(Slot),
-    /// Nothing is left to examine.
+    /// The matching pass has no more orders to examine.
     Done,
     /// The work budget ran out before the order at this rank was decided. The order keeps its
     /// priority.
@@ -69,7 +69,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             (frontier, pass_offers, None);
     }
 
-    /// Advances the pass to the next order that can be filled.
+    /// Advances the matching pass to the next waiting order that can be filled.
     pub fn step(&mut self, now_ms: u64, budget: &mut u32) -> Step {
         if let Some((index, rank)) = self.scratch.last.take() {
             if !self.scratch.offers.iter().any(|offer| self.ask(*offer).is_some_and(Ask::in_book)) {
@@ -90,7 +90,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         Step::Done
     }
 
-    /// Returns the fills proposed by the last [`Step::Fills`], best offer first.
+    /// Returns the matches of offers to an order that the last [`Step::Fills`] proposed, best offer
+    /// first.
     pub fn fills(&self) -> &[Fill<O>] {
         &self.scratch.fills
     }
@@ -137,7 +138,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
 
     /// Searches for an order's fills, best offer first, and leaves them in `scratch.fills`.
     fn search(&mut self, order: Slot, now_ms: u64, budget: &mut u32) -> SearchResult {
-        // One unit is charged up front, so that orders that find nothing also use budget.
+        // One unit of the matching work budget is charged up front, so that orders that find no
+        // offer also consume it.
         let Some(left) = budget.checked_sub(1) else { return SearchResult::Unfinished };
         *budget = left;
         let mut fills = std::mem::take(&mut self.scratch.fills);
@@ -337,7 +339,7 @@ fn best(frontier: &[Frontier]) -> Option<(usize, Rank, Slot)> {
     nexts.min_by_key(|(_, rank, _)| *rank)
 }
 
-/// Returns a query's next order whose limit is at least `price`.
+/// Returns the next waiting order that uses a query and whose price limit is at least `price`.
 fn next_order<B>(
     query: &mut QueryEntry,
     bids: &[Option<BidEntry<B>>],

@@ -169,7 +169,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Drops a query's own ladder because too many offers satisfy it.
+    /// Drops a query's own price-sorted list of matching offers (its ladder), because too many
+    /// offers satisfy the query.
     pub(super) fn broaden(&mut self, slot: Slot) {
         let Some(entry) = self.queries.get_mut(slot as usize) else { return };
         let SearchStrategy::Narrow { members, .. } = &entry.strategy else { return };

@@ -108,7 +108,7 @@ fn context(state: &State, budget: u32) -> Context {
     ctx
 }
 
-/// Runs matching for one log entry with the given work budget.
+/// Runs the matching of offers and orders for one log entry with the given work budget.
 pub(in crate::market) fn run_matching(state: &mut State, fresh: Fresh, budget: u32) {
     let mut ctx = context(state, budget);
     ctx.fresh = fresh;

@@ -29,7 +29,7 @@ macro_rules! attributes {
 }
 
 attributes! {
-    /// The numeric attributes.
+    /// The numeric attributes of a machine or offer that a query can refer to.
     NumberAttribute {
         /// The price, in MAI per hour.
         Price = "price",
@@ -44,7 +44,7 @@ attributes! {
         Reserve = "reserve",
         /// The grace period before preemption, in seconds; undefined for on-demand offers.
         Grace = "grace",
-        /// The memory, in GiB.
+        /// The machine's memory, in GiB.
         Ram = "ram",
         /// The offered disk space, in GiB.
         Disk = "disk",
@@ -54,20 +54,24 @@ attributes! {
         DiskSpeed = "disk.speed",
         /// The network bandwidth, in MB per second; undefined until it is measured or attested.
         Network = "network",
-        /// The `igemm` speed in operations per second. Every speed is undefined until five work
-        /// units have been verified.
+        /// The machine's speed in the `igemm` integer matrix multiplication benchmark, in
+        /// operations per second. Every speed is undefined until five benchmark work units have
+        /// been verified.
         SpeedIgemm = "speed.igemm",
-        /// The `fgemm` speed, in operations per second.
+        /// The machine's speed in the `fgemm` floating-point matrix multiplication benchmark, in
+        /// operations per second.
         SpeedFgemm = "speed.fgemm",
-        /// The `memwalk` speed, in reads per second.
+        /// The machine's speed in the `memwalk` memory benchmark, in reads per second.
         SpeedMemwalk = "speed.memwalk",
-        /// The `qmlp` speed, in operations per second.
+        /// The machine's speed in the `qmlp` neural network benchmark, in operations per second.
         SpeedQmlp = "speed.qmlp",
-        /// The effective computing power: recently earned credit, in ut per day.
+        /// The machine's effective computing power: the credit that it has recently earned for
+        /// verified work, in credit units (ut) per day.
         Power = "power",
         /// The effective computing power, expressed in operations per second of the reference core.
         Cps = "cps",
-        /// The total computing power ever earned, in ut.
+        /// The total credit that the machine has ever earned for verified work, in units of
+        /// computing power (ut).
         TotalPower = "power.total",
         /// The fraction of work completed, out of work completed or failed by its own fault;
         /// undefined without a record.
@@ -80,7 +84,7 @@ attributes! {
 }
 
 attributes! {
-    /// The text attributes.
+    /// The text attributes of a machine or offer that a query can refer to.
     TextAttribute {
         /// The owner's account id, in hexadecimal.
         Owner = "owner",
@@ -118,7 +122,7 @@ attributes! {
     }
 }
 
-/// The number of attributes of each kind.
+/// The numbers of numeric and of text attributes that queries can refer to.
 const NUMBERS: usize = NumberAttribute::ALL.len();
 const TEXTS: usize = TextAttribute::ALL.len();
 
@@ -164,13 +168,13 @@ impl fmt::Display for Attribute {
 /// The source of an attribute's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Provenance {
-    /// Recorded in the ledger, such as prices, ids and terms.
+    /// The attribute's value is recorded in the ledger, as prices, ids and rental terms are.
     Ledger,
-    /// Measured by drilling.
+    /// The attribute's value was measured by verified benchmarks (drilling).
     Measured,
-    /// Attested by an auditor.
+    /// The attribute's value was attested by an independent auditor.
     Attested,
-    /// Claimed by the machine or its owner, without verification.
+    /// The attribute's value was claimed by the machine or its owner, without verification.
     Claimed,
 }
 

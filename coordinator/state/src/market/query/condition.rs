@@ -27,7 +27,8 @@ pub enum Condition {
     Provenance {
         /// The attribute whose source is tested.
         of: Attribute,
-        /// The source to compare with.
+        /// The source, such as measured or claimed, that the attribute's actual source is compared
+        /// with.
         is: Provenance,
         /// Whether the source must equal `is`, rather than differ from it.
         equal: bool,
@@ -63,17 +64,17 @@ pub struct Comparison {
 /// A comparison operator for numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
-    /// `<`.
+    /// The less-than operator, `<`.
     Less,
-    /// `<=`.
+    /// The less-than-or-equal operator, `<=`.
     AtMost,
-    /// `>`.
+    /// The greater-than operator, `>`.
     Greater,
-    /// `>=`.
+    /// The greater-than-or-equal operator, `>=`.
     AtLeast,
-    /// `==`.
+    /// The equality operator, `==`.
     Equal,
-    /// `!=`.
+    /// The inequality operator, `!=`.
     Unequal,
 }
 
@@ -87,13 +88,13 @@ pub enum Numeric {
     Attribute(NumberAttribute),
     /// The negation of an expression.
     Negated(Box<Numeric>),
-    /// `left + right`.
+    /// The sum of two expressions, `left + right`.
     Sum(Box<(Numeric, Numeric)>),
-    /// `left - right`.
+    /// The difference of two expressions, `left - right`.
     Difference(Box<(Numeric, Numeric)>),
-    /// `left * right`.
+    /// The product of two expressions, `left * right`.
     Product(Box<(Numeric, Numeric)>),
-    /// `left / right`.
+    /// The quotient of two expressions, `left / right`.
     Quotient(Box<(Numeric, Numeric)>),
 }
 

@@ -4,7 +4,7 @@
 use crate::money::Money;
 use std::fmt;
 
-/// The raw value that represents 1.
+/// The raw integer that represents 1 in the query language's fixed-point numbers.
 const SCALE: i128 = 1_000_000_000;
 /// The maximum number of decimals in a number.
 const DECIMALS: i32 = 9;
@@ -47,7 +47,7 @@ impl Number {
         Number(i128::try_from(numerator).ok()?).over(Number(i128::try_from(denominator).ok()?))
     }
 
-    /// Converts an amount of money to MAI without rounding.
+    /// Converts an amount of money to a number in units of the currency (MAI), without rounding.
     pub fn money(amount: Money) -> Self {
         Self(amount.gain())
     }

@@ -40,7 +40,7 @@ enum Typed {
     Numeric(Numeric),
     Text(String),
     TextAttribute(TextAttribute),
-    /// The expression `provenance(a)`.
+    /// The query expression `provenance(a)`, which gives the source of the value of attribute `a`.
     Provenance(Attribute),
 }
 

@@ -13,7 +13,7 @@ use crate::money::Money;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{borrow::Cow, fmt, sync::Arc};
 
-/// A parsed preference expression with its canonical text.
+/// A parsed expression by which an order ranks acceptable machines, with its canonical text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preference {
     text: Arc<str>,
@@ -39,7 +39,7 @@ impl Preference {
         Ok(Self { text: text.into(), numeric: Arc::new(numeric) })
     }
 
-    /// Returns the canonical text.
+    /// Returns the preference expression's canonical text.
     pub fn text(&self) -> &Arc<str> {
         &self.text
     }
