@@ -1,4 +1,5 @@
-//! Makes cust linkable without a CUDA toolkit. See `driver/forward.c`.
+//! This build script makes the CUDA bindings (`cust`) linkable without a CUDA toolkit. See
+//! `driver/forward.c`.
 
 fn main() {
     println!("cargo:rerun-if-changed=driver");

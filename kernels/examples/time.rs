@@ -15,7 +15,7 @@ use matrixai_protocol::{
     sha256,
 };
 
-/// A throttle that records the longest time between ticks.
+/// A CPU throttle that records the longest time between two calls (ticks) from the kernel.
 struct Gaps {
     last: Instant,
     ticks: u32,

@@ -11,7 +11,7 @@ use crate::{Compute, Reference, SimdKernels, Stopped, Throttle, selftest_of};
 /// The result of one implementation's known-answer tests for one kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SelfTestResult {
-    /// The name of the implementation.
+    /// The name of the kernel implementation that was tested.
     pub path: &'static str,
     pub kernel: Kernel,
     /// Whether all answers were correct. An implementation that fails is never used for this

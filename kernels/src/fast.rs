@@ -51,7 +51,7 @@ enum Path {
     Neon(isa::neon::Neon),
 }
 
-/// The drilling kernels implemented with one SIMD instruction set.
+/// The benchmark (drilling) kernels implemented with one SIMD instruction set.
 #[derive(Debug, Clone, Copy)]
 pub struct SimdKernels {
     path: Path,
@@ -96,7 +96,7 @@ fn name<I: Isa>(_: I) -> &'static str {
     I::NAME
 }
 
-/// Computes a workload's row digests in order.
+/// Computes the digest of each output row of a benchmark workload, in order.
 fn rows<I: Isa>(
     isa: I,
     workload: &Workload,

@@ -39,7 +39,7 @@ pub use mock::build_mock_driver;
 pub use peak::Peak;
 use unit::UnitShare;
 
-/// The interval at which the throttle is ticked while GPUs compute.
+/// The interval at which the throttle is polled for cancellation while GPUs compute.
 const TICK: Duration = Duration::from_millis(1);
 
 /// The kind of GPU cores that a kernel variant runs on.
@@ -200,7 +200,8 @@ impl Gpu {
 
     fn part(&self, part: &UnitShare<'_>) -> Result<Vec<u64>, GpuError> {
         let result = part.compute(&self.device);
-        // Running out of memory on a large work unit does not mean that the device is broken.
+        // Running out of memory on a large benchmark work unit does not mean that the GPU is
+        // broken.
         if matches!(result, Err(GpuError::Driver(error)) if error != CudaError::OutOfMemory) {
             self.lost.store(true, Ordering::Relaxed);
         }
@@ -212,7 +213,7 @@ impl Gpu {
 #[derive(Debug, Default)]
 pub struct Gpus {
     all: Vec<Gpu>,
-    /// The ratio of idle time to working time.
+    /// The ratio of idle time to working time, which limits the GPUs' duty cycle.
     idle_ratio: f64,
 }
 
@@ -288,7 +289,8 @@ impl Gpus {
         }
         let capable = self.all.iter().filter_map(|gpu| Some((gpu, gpu.path(kernel)?)));
         let mut capable: Vec<_> = capable.collect();
-        // `memwalk` runs on a single GPU, because its lanes read each other's words.
+        // The `memwalk` memory benchmark runs on a single GPU, because its parallel lanes read each
+        // other's words.
         if kernel == Kernel::Memwalk {
             capable.sort_by_key(|(gpu, _)| std::cmp::Reverse(gpu.memory_bytes()));
             capable.truncate(1);

@@ -36,7 +36,8 @@ pub use row::row;
 pub use selftest::{selftest, selftest_of};
 pub use throttle::{Stopped, Throttle, Unthrottled};
 
-/// An implementation of all built-in kernels, or of the work units of a WebAssembly [`Program`].
+/// An implementation of all built-in benchmark kernels, or of the work units of a WebAssembly
+/// [`Program`].
 pub trait Compute: Send + Sync {
     /// Returns the implementation's name for logs and metrics, such as "avx2".
     fn name(&self) -> &'static str;

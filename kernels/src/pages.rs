@@ -5,7 +5,8 @@
 /// Allocates `words` zeros, in transparent huge pages if the system provides them on request.
 pub(crate) fn zeros<T: Copy + Default>(words: usize) -> Vec<T> {
     let table = vec![T::default(); words];
-    // The request must come now, since pages are allocated when they are first written.
+    // Huge pages must be requested now, since memory pages are allocated when they are first
+    // written.
     #[cfg(target_os = "linux")]
     ask_for_huge_pages(&table);
     table

@@ -20,7 +20,8 @@ use crate::Compute;
 use crate::fast::ThreadGroup;
 use crate::throttle::{Stopped, Throttle, ThrottleTicker};
 
-/// The digest of a row that traps or exceeds its limits.
+/// The digest that is recorded for an output row if the WebAssembly program traps or exceeds its
+/// limits.
 const TRAPPED: u64 = u64::MAX;
 
 /// The number of interpreter steps between ticks, which takes about 0.7 ms.
@@ -38,7 +39,7 @@ const STACK_BYTES_MAX: usize = 1_000_000;
 const TABLE_MAX: usize = 10_000;
 const PAGE_BYTES: usize = 64 << 10;
 
-/// The reason why a file is not a valid drilling program.
+/// The reason why a file is not a valid WebAssembly benchmark (drilling) program.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
     #[error("it has {0} bytes, at most {PROGRAM_BYTES_MAX} are allowed")]
@@ -66,7 +67,7 @@ pub enum ProgramError {
 /// The exported `row` function, which takes a key and a row number.
 type Function = TypedFunc<(u64, u64), u64>;
 
-/// A compiled WebAssembly drilling program.
+/// A compiled WebAssembly program that defines benchmark (drilling) work units.
 #[derive(Debug)]
 pub struct Program {
     engine: Engine,
@@ -74,7 +75,7 @@ pub struct Program {
     threads: usize,
 }
 
-/// The digest and resource use of one row.
+/// The digest and resource use of one call of the WebAssembly program's `row` function.
 struct Row {
     digest: u64,
     steps: u64,
@@ -166,7 +167,7 @@ impl Program {
         Ok(self.attempt(inputs, limits, ticker)?.map_or(TRAPPED, |row| row.digest))
     }
 
-    /// Creates a fresh instance and returns its `row` function.
+    /// Creates a fresh WebAssembly instance and returns its `row` function.
     fn function(&self, store: &mut Store<MemoryLimiter>) -> Result<Function, Error> {
         store.limiter(|memory| memory);
         store.set_fuel(u64::MAX)?;
@@ -248,7 +249,7 @@ impl Compute for Program {
     }
 }
 
-/// The memory and step limits of one row.
+/// The memory and step limits for one call of the WebAssembly program's `row` function.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
     pages: u32,
@@ -262,13 +263,14 @@ impl Limits {
     }
 }
 
-/// Returns the key from a work unit's header as one number, from which its rows are computed.
+/// Returns the key from a benchmark work unit's header as one number, from which the unit's rows
+/// are computed.
 fn key(workload: &Workload, seed: &[u8; 32]) -> u64 {
     let [low, high] = Workload::key(&workload.header(seed));
     u64::from(low) | u64::from(high) << 32
 }
 
-/// Tracks an instance's memory limit and peak memory use, in bytes.
+/// Tracks a WebAssembly instance's memory limit and peak memory use, in bytes.
 #[derive(Debug)]
 struct MemoryLimiter {
     limit: usize,
@@ -329,7 +331,7 @@ mod tests {
         wat::parse_str(text).unwrap()
     }
 
-    /// Builds a module whose `row` function has this body.
+    /// Builds a WebAssembly module whose `row` function has this body.
     fn body(body: &str) -> Vec<u8> {
         text(&format!(
             r#"(module (memory 1) (func (export "row") (param i64 i64) (result i64) {body}))"#

@@ -7,14 +7,14 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 
 use crate::{Compute, Reference, Unthrottled};
 
-/// A known answer for the seed 00 01 … 1f.
+/// The expected result of a benchmark kernel for the seed 00 01 … 1f.
 struct KnownAnswer {
     kernel: Kernel,
     params: [u32; 8],
-    /// The digest of the first row.
+    /// The expected digest of the kernel's first output row.
     #[cfg(test)]
     row: u64,
-    /// The workload's digest in hex.
+    /// The expected digest of the workload's whole result, in hex.
     digest: &'static str,
 }
 
@@ -91,7 +91,7 @@ const KNOWN_ANSWERS: [KnownAnswer; 10] = [
     },
 ];
 
-/// The seed of all known answers.
+/// The seed of all known-answer tests of the kernels.
 pub(crate) const SEED: [u8; 32] = {
     let mut seed = [0; 32];
     let mut i = 0;

@@ -1,8 +1,8 @@
 //! Cooperative cancellation and CPU throttling for long computations, which need not know who
 //! controls them or why.
 
-/// The computation was cancelled, because its work unit was withdrawn or the worker is shutting
-/// down.
+/// The computation was cancelled, because its benchmark work unit was withdrawn or the worker is
+/// shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("stopped")]
 pub struct Stopped;
@@ -45,7 +45,8 @@ const SLICE_OPS: u64 = 16_000_000;
 /// 50 Gop/s.
 const FAST_SLICE_OPS: u64 = 100_000_000;
 
-/// The costs of other kinds of work, in dense operations.
+/// The costs of work other than matrix products, such as generating an input byte, in dense matrix
+/// operations.
 pub(crate) const OPS_PER_FILLED_BYTE: u64 = 20;
 pub(crate) const OPS_PER_DIGESTED_VALUE: u64 = 40;
 pub(crate) const OPS_PER_RANDOM_READ: u64 = 640;

@@ -94,7 +94,7 @@ fn integers(e: &mut [f64; 4], times: u32) {
     }
 }
 
-/// Runs section 5 (trigonometric functions), which loops once less than `times`.
+/// Runs section 5 of Whetstone (trigonometric functions), which loops once less than `times`.
 fn trigonometry(t: f64, t2: f64, times: u32) -> f64 {
     use libm::{atan, cos, sin};
     let (mut x, mut y) = (0.5, 0.5);
@@ -105,7 +105,7 @@ fn trigonometry(t: f64, t2: f64, times: u32) -> f64 {
     x
 }
 
-/// Runs section 6 (procedure calls).
+/// Runs section 6 of Whetstone (procedure calls).
 fn calls(t: f64, t1: f64, t2: f64, times: u32) -> f64 {
     #[inline(never)]
     fn call(v: &mut [f64; 3], t: f64, t1: f64, t2: f64) {
@@ -121,7 +121,7 @@ fn calls(t: f64, t1: f64, t2: f64, times: u32) -> f64 {
     v[0]
 }
 
-/// Runs section 7 (array references).
+/// Runs section 7 of Whetstone (array references).
 fn references(times: u32) -> f64 {
     #[inline(never)]
     fn refer(e: &mut [f64; 3]) {
@@ -136,7 +136,7 @@ fn references(times: u32) -> f64 {
     e[0]
 }
 
-/// Runs section 8 (standard functions).
+/// Runs section 8 of Whetstone (standard functions).
 fn standard(t1: f64, times: u32) -> f64 {
     (0..times).fold(0.75, |x, _| libm::sqrt(libm::exp(libm::log(x) / t1)))
 }
@@ -145,7 +145,7 @@ fn standard(t1: f64, times: u32) -> f64 {
 mod tests {
     use super::*;
 
-    /// The bit patterns of the specified answers for `loops` = 10.
+    /// The bit patterns of the specified Whetstone results for `loops` = 10.
     const KNOWN: [u64; 11] = [
         0xbfb1_1c3b_1d9c_3db5,
         0xbfdd_d73a_cd87_386a,

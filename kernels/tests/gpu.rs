@@ -27,7 +27,8 @@ const UNITS: [(Kernel, &[u32]); 14] = [
     (Kernel::Fgemm, &[2, 5, 1000, 3, 1]),
     (Kernel::Memwalk, &[8, 0, 3]),
     (Kernel::Memwalk, &[14, 7, 2]),
-    // These blocks have more steps than fit in one launch.
+    // In this case, each lane of the memory benchmark has more steps than fit in one GPU kernel
+    // launch.
     (Kernel::Memwalk, &[18, 1, 1]),
     (Kernel::Qmlp, &[1, 1, 1, 1]),
     (Kernel::Qmlp, &[130, 33, 3, 6]),

@@ -291,7 +291,8 @@ const SIZES: [(Kernel, &[u32]); 5] = [
     (Kernel::Qmlp, &[128, 512, 2, 9]),
 ];
 
-/// A throttle that counts ticks and cancels at tick `last`.
+/// A test throttle that counts the kernel's calls (ticks) and cancels the computation at call
+/// `last`.
 struct StopAt {
     ticks: u32,
     last: u32,

@@ -65,7 +65,7 @@ pub enum DownloadError {
     TooLarge {
         /// The size that the coordinator announced or has sent so far, in bytes.
         found: u64,
-        /// The caller's limit, in bytes.
+        /// The caller's limit on the artifact's size, in bytes.
         limit: u64,
     },
     /// All bytes arrived, but they are not the requested artifact.
@@ -201,7 +201,7 @@ impl Download {
         &self.audiences
     }
 
-    /// Checks and records the next event of the stream.
+    /// Checks and records the next event of the download's stream.
     fn accept(
         &mut self,
         received: Result<Option<v1::GetReply>, Status>,

@@ -33,13 +33,13 @@ pub trait Described: Message + Default {
 /// A field whose decoding allocates more than its own bytes.
 #[derive(Debug, Clone, Copy)]
 enum Field {
-    /// One message with this schema.
+    /// The field holds one nested message with this schema.
     Message(usize),
-    /// A list of messages with this schema.
+    /// The field holds a list of messages with this schema.
     Messages(usize),
-    /// A list of strings or byte strings.
+    /// The field holds a list of strings or byte strings.
     Strings,
-    /// A list of numbers.
+    /// The field holds a list of numbers.
     Numbers,
 }
 
@@ -64,7 +64,7 @@ pub enum BoundedError {
          for it"
     )]
     TooLarge {
-        /// The limit that applied.
+        /// The memory limit that decoding would have exceeded, in bytes.
         limit: usize,
     },
 }
@@ -124,7 +124,7 @@ fn add_overhead(
             Field::Message(nested) => (SCHEMAS[nested].bytes, Some(nested)),
             Field::Messages(nested) => (SCHEMAS[nested].bytes * slots, Some(nested)),
             Field::Strings => (size_of::<String>() * slots, None),
-            // In a packed list every byte can be a number.
+            // In a packed protobuf list, every byte can encode a separate number.
             Field::Numbers => (value.len().max(1).saturating_mul(size_of::<u64>() * GROWTH), None),
         };
         *total = total.saturating_add(allocated);

@@ -20,11 +20,11 @@ pub enum BadMessage {
     /// An id or hash has the wrong length.
     #[error("{name} has {has} bytes, must have {wanted}")]
     Length {
-        /// The name of the field.
+        /// The name of the field that has the wrong length.
         name: &'static str,
-        /// The actual length, in bytes.
+        /// The field's actual length, in bytes.
         has: usize,
-        /// The required length, in bytes.
+        /// The field's required length, in bytes.
         wanted: usize,
     },
     /// A resource appears twice in one list.
@@ -41,7 +41,7 @@ pub enum BadMessage {
         "the program describes several kinds of work, or one that this version does not support"
     )]
     Work,
-    /// The kernel is unknown, or its parameters are invalid.
+    /// The benchmark kernel is unknown, or its parameters are invalid.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
     /// The array job's specification is inconsistent.

@@ -23,9 +23,9 @@ pub mod records;
 pub mod witness;
 
 impl v1::OutputFile {
-    /// The `kind` of an empty directory.
+    /// The `kind` of a task's output that is an empty directory.
     pub const FOLDER: &str = "folder";
-    /// The `kind` of a symbolic link.
+    /// The `kind` of a task's output that is a symbolic link.
     pub const LINK: &str = "link";
     /// The `kind` of an entry that is listed but not transferred, with the reason in `problem`.
     pub const SKIPPED: &str = "skipped";
@@ -44,7 +44,8 @@ impl v1::Pack {
 }
 
 impl v1::Bundle {
-    /// The newest `TaskRecord::bundle_revision`.
+    /// The newest revision of the job bundle's format, which workers report in
+    /// `TaskRecord::bundle_revision`.
     pub const REVISION: u32 = 1;
 
     /// Returns the hashes of all artifacts that the bundle refers to.

@@ -25,13 +25,13 @@ const TASKS_FIELD: u32 = 1;
 /// The reason why an artifact of task records was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
-    /// One record is malformed or too large.
+    /// One task record is malformed or too large.
     #[error(transparent)]
     Record(#[from] BoundedError),
-    /// The artifact has too many records.
+    /// The artifact has too many task records.
     #[error("the artifact has more than {RECORDS_MAX} task records")]
     TooMany,
-    /// The wanted records are too large together.
+    /// The requested task records would take too much memory together.
     #[error("the task records would take more than {} MiB of memory", OVERHEAD_BYTES_MAX >> 20)]
     TooLarge,
 }

@@ -110,7 +110,8 @@ pub fn check_testimony<'a>(
     Ok(statement)
 }
 
-/// Converts an exported signed entry to a testimony.
+/// Converts an exported signed log entry to a testimony: the signed statement together with the
+/// entry.
 pub fn signed_entry(signed: SignedEntry) -> Testimony {
     let acknowledgement =
         Acknowledgement { statement: signed.statement, ..Acknowledgement::default() };

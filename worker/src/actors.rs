@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// The mailbox capacity in events. Senders wait when it is full (backpressure).
 const MAILBOX_MAX: usize = 1_024;
-/// The interval at which the agent checks deadlines and retries.
+/// The interval at which the worker's agent (its decision logic) checks deadlines and retries.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -21,7 +21,8 @@ struct AgentActor {
     agent: Agent,
     shell: Shell,
     clock: Arc<Clock>,
-    /// The assignment keys to announce in the next session's hello message.
+    /// The keys of the assignments that the worker holds, which it announces in the next session's
+    /// hello message.
     held_keys: watch::Sender<Vec<String>>,
 }
 
@@ -35,7 +36,7 @@ struct Deliver(Event);
 #[rtype(result = "()")]
 struct Stop;
 
-/// A handle to the running actor.
+/// A handle to the running actor that drives the worker's decision logic.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) mailbox: Mailbox,

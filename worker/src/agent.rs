@@ -192,7 +192,7 @@ impl Agent {
         actions
     }
 
-    /// Whether a session is open.
+    /// Whether a session with a coordinator is open.
     pub const fn is_connected(&self) -> bool {
         self.connected
     }
@@ -232,7 +232,8 @@ impl Agent {
         }
         let deadline_ms = assignment.deadline_ms;
         if let Some(held) = self.held(key) {
-            // This is the same assignment again, possibly with a later deadline.
+            // The coordinator has sent an assignment that the worker already holds, possibly with a
+            // later deadline.
             held.deadline_ms = deadline_ms;
             self.track_deadline(deadline_ms);
             return;

@@ -33,7 +33,7 @@ const CHUNK_BYTES: usize = 512 << 10;
 /// A transfer is abandoned after this many passes over all coordinators in which at least one gave
 /// a definite refusal.
 const REFUSED_ROUNDS_MAX: u32 = 6;
-/// The minimum and maximum backoff between passes over the coordinators.
+/// The minimum and maximum backoff between rounds of trying every coordinator.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The slowest upload speed, in bytes per second, that the timeout allows for.
@@ -72,7 +72,7 @@ pub(crate) struct Artifacts {
 /// An array job's ID and the fencing number of one of its leases.
 pub(crate) type Lease = ([u8; 20], u32);
 
-/// The purpose of an upload, which determines its replication.
+/// The purpose of an artifact's upload, which determines how the artifact is replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     /// Store the artifact with a quorum. A checkpoint is stored under the given lease.
@@ -83,13 +83,13 @@ enum Purpose {
     Transient,
 }
 
-/// The failure of one transfer attempt at one coordinator.
+/// The failure of one attempt to transfer an artifact to or from one coordinator.
 enum AttemptError {
     /// The coordinator is unreachable or temporarily unavailable.
     Unreachable(Status),
     /// The coordinator gave a definite refusal.
     Refused(Status),
-    /// No other coordinator will help.
+    /// The transfer failed in a way that trying another coordinator cannot fix.
     Fatal(ArtifactError),
 }
 
@@ -212,7 +212,8 @@ impl Artifacts {
             opened.read_to_end(&mut bytes).await.map_err(IdentityError::io("read", path))?;
         }
         let download = Download::new(hash, limit);
-        // Hashing the bytes of an earlier attempt can take seconds.
+        // Hashing the bytes from an earlier download attempt can take seconds, so it runs on the
+        // blocking thread pool.
         let (mut download, mut bytes) = match bytes.is_empty() {
             true => (download, bytes),
             false => blocking(move || (download.resuming_after(&bytes), bytes)).await,

@@ -42,13 +42,13 @@ const CPU_SENSOR_DRIVERS: [&str; 4] = ["coretemp", "k10temp", "zenpower", "cpu_t
 /// A command that the owner can give to a worker on its machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AvailabilityCommand {
-    /// Go offline after giving running tasks a grace period.
+    /// The worker goes offline after giving running tasks a grace period.
     Pause,
-    /// Kill running tasks immediately and go offline.
+    /// The worker kills running tasks immediately and goes offline.
     PauseNow,
-    /// Finish the current work and accept nothing new.
+    /// The worker finishes its current work and accepts nothing new.
     Drain,
-    /// Resume normal work.
+    /// The worker resumes normal work.
     Resume,
 }
 
@@ -158,7 +158,7 @@ impl StatusMonitor {
             self.hot = hottest(&self.devices).is_some_and(|celsius| celsius > limit);
         }
         if command.is_some() && !drains {
-            // Any other contents mean "pause", including an empty file.
+            // Any other contents of the control file mean "pause", including an empty file.
             WorkerStatus::Paused { reason: "the owner requested it", immediate }
         } else if self.hot {
             WorkerStatus::Paused { reason: "the CPU is too hot", immediate: true }
@@ -189,7 +189,8 @@ pub(crate) async fn wait_for_status(
     status: &mut watch::Receiver<WorkerStatus>,
     wanted: fn(WorkerStatus) -> bool,
 ) {
-    // This cannot fail, because polling continues while this receiver exists.
+    // Waiting cannot fail, because the worker's status is polled for as long as this receiver
+    // exists.
     status.wait_for(|now| wanted(*now)).await.ok();
 }
 

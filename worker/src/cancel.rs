@@ -22,7 +22,7 @@ impl Cancel {
         self.0.woken.notify_waiters();
     }
 
-    /// Whether any other clone of this token still exists.
+    /// Whether any other clone of this cancellation token still exists.
     pub(crate) fn is_held(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -31,7 +31,7 @@ impl Cancel {
         self.0.set.load(Ordering::Acquire)
     }
 
-    /// Waits until the token is set.
+    /// Waits until the cancellation token is set.
     pub(crate) async fn wait(&self) {
         // Register for the notification before reading the flag, so that a `set` in between is not
         // missed.

@@ -9,16 +9,16 @@ pub type NewBlockCheck = fn() -> Box<dyn LoadsBlock>;
 /// The first phase of verifying a block: loading the state at which the block starts. Errors are
 /// messages for the log.
 pub trait LoadsBlock: Send {
-    /// Loads the next chunk of the starting state.
+    /// Loads the next chunk of the ledger state from which the block's verification starts.
     fn push(&mut self, chunk: &[u8]) -> Result<(), String>;
 
     /// Finishes loading after the last chunk, and returns the verifier for the block's entries.
     fn finish(self: Box<Self>, cluster_id: &Hash) -> Result<Box<dyn ChecksBlock>, String>;
 }
 
-/// The second phase of verifying a block: applying its entries.
+/// The second phase of verifying a block: applying its log entries.
 pub trait ChecksBlock: Send {
-    /// Checks and applies the next entry.
+    /// Checks and applies the block's next log entry.
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String>;
 
     /// Finishes after the last entry. Returns the header of the elected block as recomputed here,

@@ -29,7 +29,7 @@ impl Clock {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Updates the estimate with a ledger time reported by a coordinator.
+    /// Updates the worker's estimate of ledger time with a value that a coordinator reported.
     pub(crate) fn observe(&self, ledger_ms: u64) {
         let offset =
             i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now_ms());

@@ -26,7 +26,7 @@ pub(crate) struct Compute {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stopped;
 
-/// A permit to run one piece of work.
+/// A permit to run one CPU-heavy computation under the worker's CPU limit.
 #[derive(Debug)]
 pub(crate) struct ComputePermit {
     budget: Arc<Budget>,

@@ -30,9 +30,11 @@ use std::{
 pub const DEFAULTS: &str = include_str!("default.toml");
 /// The upper bound of `artifacts.uploads_max`. Each concurrent upload holds one delta in memory.
 const UPLOADS_MAX: usize = 64;
-/// The smallest allowed `gpu_limit`.
+/// The smallest allowed value of the setting `gpu_limit`, the share of each GPU's time for
+/// benchmarks.
 const GPU_LIMIT_MIN: f64 = 0.01;
-/// The smallest allowed non-zero `own_share`.
+/// The smallest allowed non-zero value of the setting `own_share`, the share of idle time for solo
+/// benchmark work units.
 const OWN_SHARE_MIN: f64 = 0.01;
 
 /// The complete configuration of a worker.
@@ -64,16 +66,16 @@ pub struct Config {
     /// Whether the machine takes part in drilling (verified benchmarking), which measures its
     /// speed.
     pub drills: bool,
-    /// The share of idle time spent on the machine's own work units, if the cluster produces
-    /// blocks.
+    /// The share of idle time spent on benchmark work units that this machine computes alone, if
+    /// the cluster produces blocks.
     pub own_share: f64,
     /// The block verifier. This is not a setting: the embedding program supplies it. Without it the
     /// machine writes no blocks.
     #[serde(skip)]
     pub block_check: Option<NewBlockCheck>,
-    /// Whether GPUs may be used for drilling.
+    /// Whether GPUs may be used for verified benchmarks (drilling).
     pub gpus: bool,
-    /// The share of each GPU's time used for drilling, above 0 and at most 1.
+    /// The share of each GPU's time used for verified benchmarks (drilling), above 0 and at most 1.
     pub gpu_limit: f64,
     /// The GPUs that array tasks may use.
     #[serde(deserialize_with = "task_gpus")]
@@ -129,7 +131,7 @@ impl Programs {
         self >= if guest { Self::Renters } else { Self::Owner }
     }
 
-    /// Returns the name used in the wire protocol.
+    /// Returns the name of this choice of accounts in the wire protocol.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -142,9 +144,9 @@ impl Programs {
 /// The GPUs that tasks may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskGpus {
-    /// All GPUs of the machine.
+    /// Tasks may use all GPUs of the machine.
     All,
-    /// The GPUs with these indices.
+    /// Tasks may use the GPUs with these indices.
     Listed(Vec<u32>),
 }
 
@@ -162,7 +164,7 @@ impl TaskGpus {
         }
     }
 
-    /// Parses `all`, `none`, or a comma-separated list of indices.
+    /// Parses `all`, `none`, or a comma-separated list of GPU indices.
     fn parse(text: &str) -> Option<Self> {
         match text.trim() {
             "all" => Some(Self::All),
@@ -203,14 +205,14 @@ pub struct PauseConfig {
 /// A daily time range in minutes after local midnight. The range may span midnight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hours {
-    /// The first minute of the range.
+    /// The first minute of the daily time range, counted from midnight.
     pub from: u16,
-    /// The first minute after the range.
+    /// The first minute after the daily time range, counted from midnight.
     pub to: u16,
 }
 
 impl Hours {
-    /// Whether the range contains a minute of the day.
+    /// Whether the daily time range contains a minute of the day.
     #[must_use]
     pub const fn contains(self, minute: u16) -> bool {
         if self.from <= self.to {
@@ -220,7 +222,7 @@ impl Hours {
         }
     }
 
-    /// Parses `HH:MM-HH:MM`.
+    /// Parses a daily time range of the form `HH:MM-HH:MM`.
     fn parse(text: &str) -> Option<Self> {
         let minute = |text: &str| {
             let (hour, minute) = text.trim().split_once(':')?;
@@ -252,9 +254,9 @@ pub struct Log {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Session {
-    /// The initial delay in ms before reconnecting.
+    /// The initial delay in ms before reconnecting to a coordinator.
     pub backoff_ms_min: u64,
-    /// The maximum delay in ms before reconnecting.
+    /// The maximum delay in ms before reconnecting to a coordinator.
     pub backoff_ms_max: u64,
     /// The timeout in ms for connecting, for the reply to a hello message, and for each chunk of a
     /// transfer.

@@ -57,7 +57,8 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Reveal(reveal) => Task::Reveal(Reveal { unit: bytes("unit", &reveal.unit)? }),
         Wire::Rows(rows) => {
             let v1::RowsTask { unit, kernel, params, seed, program } = rows;
-            // A row challenge describes the same work unit as a drill, so parse it as one.
+            // A row challenge (a request for per-row digests) describes a work unit in the same way
+            // as a benchmark assignment, so parse it as one.
             let drill =
                 drill_task(&v1::DrillTask { unit, attempt: 0, kernel, params, seed, program })?;
             let Drill { unit, workload, seed, program, .. } = drill;
@@ -193,7 +194,8 @@ fn replay_task(wire: v1::ReplayTask) -> Result<Replay, BadAssignment> {
 
 fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let mut spec = wire.array_spec()?;
-    // Older coordinators mark a gang only by sending its hosts.
+    // Older coordinators mark a gang (a job whose tasks all run at the same time) only by sending
+    // its hosts.
     spec.gang |= !wire.hosts.is_empty();
     spec.validate()?;
     let wanted = wire.program.ok_or(BadAssignment::Field("program"))?;
@@ -299,7 +301,7 @@ fn optional<const N: usize>(
     if found.is_empty() { Ok(None) } else { bytes(name, found).map(Some) }
 }
 
-/// Creates a report that contains one command.
+/// Creates a report to the ledger that contains one command.
 pub fn report(key: &str, part: u32, command: Kind) -> Report {
     let batch = v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false };
     Report { key: key.to_owned(), part, payload: batch.encode_to_vec() }
@@ -314,7 +316,7 @@ pub(crate) fn completed_chunks(report: &Report) -> Option<Range<u32>> {
     }
 }
 
-/// Converts the outcomes in an acknowledgement to verdicts.
+/// Converts the command outcomes in a coordinator's acknowledgement to the agent's `Verdict` type.
 pub fn verdicts(outcomes: Vec<v1::Outcome>) -> Vec<Verdict> {
     outcomes
         .into_iter()

@@ -26,7 +26,7 @@ struct Counts {
 }
 
 impl Counters {
-    /// Records that a session has started or ended.
+    /// Records that a session with a coordinator has started or ended.
     pub(crate) fn set_connected(&self, connected: bool) {
         let mut counts = self.counts();
         counts.connected = connected;

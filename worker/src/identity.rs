@@ -59,30 +59,30 @@ pub enum IdentityError {
     /// The data directory has a format that this release does not support.
     #[error("the data directory {} has format {found}, but this worker reads format {FORMAT}", path.display())]
     Format {
-        /// The data directory.
+        /// The path of the worker's data directory.
         path: PathBuf,
-        /// The directory's format version.
+        /// The format version that was found in the worker's data directory.
         found: u32,
     },
-    /// The format file is damaged.
+    /// The file that records the data directory's format version is damaged.
     #[error("{} is not a worker's format file: {what}", path.display())]
     InvalidFormatFile {
-        /// The path of the format file.
+        /// The path of the file that records the data directory's format version.
         path: PathBuf,
-        /// A description of the problem.
+        /// A description of the problem with the data directory's format file.
         what: String,
     },
     /// The data directory belongs to another cluster.
     #[error("this worker's data directory {} belongs to cluster {ours}, but {address} is part of \
         cluster {theirs}", path.display())]
     OtherCluster {
-        /// The data directory.
+        /// The path of the worker's data directory.
         path: PathBuf,
         /// The ID of the data directory's cluster.
         ours: String,
         /// The address of the coordinator that responded.
         address: String,
-        /// The ID of that coordinator's cluster.
+        /// The ID of the cluster of the coordinator that responded.
         theirs: String,
     },
     /// The machine key could not be generated or is invalid.
@@ -97,12 +97,12 @@ impl IdentityError {
     }
 }
 
-/// The contents of the format file.
+/// The contents of the file that records the data directory's format version and cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Format {
     format: u32,
-    /// The cluster ID in hex, or empty until the first contact.
+    /// The cluster ID in hex, or empty until the first contact with a coordinator.
     cluster_id: String,
     /// Whether a coordinator has accepted this machine, after which the owner's signature is no
     /// longer needed.
@@ -140,7 +140,7 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
 pub struct StoredIdentity {
     /// The machine's ID, or `None` before the worker has first contacted its cluster.
     pub machine: Option<[u8; 20]>,
-    /// The cluster's ID, or `None` before the first contact.
+    /// The cluster's ID, or `None` before the first contact with a coordinator.
     pub cluster: Option<Hash>,
     /// Whether the machine is enrolled under an account.
     pub enrolled: bool,
@@ -248,7 +248,7 @@ impl DataDir {
         self.format.enrolled
     }
 
-    /// Permanently binds the directory to the cluster that responded at `address`.
+    /// Permanently binds the worker's data directory to the cluster that responded at `address`.
     pub(crate) fn bind_to_cluster(
         &mut self,
         cluster: Hash,

@@ -6,7 +6,8 @@ use crate::identity::{IdentityError, write_atomically};
 use matrixai_proto::envelope::random;
 use std::{fs, path::Path};
 
-/// The name of the file that holds `ACCOUNT INVITATION` in hex.
+/// The name of the file that holds the owner's account ID and the invitation code in hex, as
+/// `ACCOUNT INVITATION`.
 const FILE: &str = "invitation";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

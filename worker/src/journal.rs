@@ -21,12 +21,12 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The size of sled's page cache, which defaults to a gigabyte.
+/// The size of the page cache of the journal's sled database, which defaults to a gigabyte.
 const CACHE_BYTES: u64 = 32 << 20;
-/// The file that sled appends to.
+/// The file that the journal's sled database appends to.
 const LOG_FILE: &str = "db";
-/// The retention time of drilling commitments. A work unit is decided within minutes of its
-/// commitment.
+/// The time for which the journal keeps commitments to benchmark (drilling) results. A work unit is
+/// decided within minutes of its commitment.
 const COMMITMENT_RETENTION_MS: u64 = 24 * 3_600_000;
 /// The retention time of training traces. They are challenged only when their job ends.
 const TRACE_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
@@ -36,7 +36,7 @@ const REPORT_RETENTION_MS: u64 = 24 * 3_600_000;
 /// The maximum length of an assignment key that is read back from the journal.
 const KEY_BYTES_MAX: usize = 512;
 
-/// An error from the journal.
+/// An error from the worker's crash-safe journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// A database operation failed.
@@ -64,12 +64,12 @@ pub(crate) struct Secret {
     pub(crate) salt: [u8; 32],
 }
 
-/// The commitment that a secret belongs to.
+/// The commitment that a secret in the worker's journal belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// The commitment to a unit's digest.
+    /// The commitment to the result digest of a benchmark work unit.
     Unit([u8; 20]),
-    /// The sealed trace of a virtual worker's round.
+    /// The commitment (seal) to the trace of one virtual worker's steps in a training round.
     Segment { job: [u8; 20], round: u32, virtual_worker: u32 },
 }
 
@@ -179,7 +179,7 @@ impl Journal {
             .is_none_or(|before| before.ends_with(hash)))
     }
 
-    /// Returns the stored secret for a subject, if any.
+    /// Returns the secret that the journal stores for a commitment, if any.
     pub(crate) fn secret(&self, subject: &Subject) -> Result<Option<Secret>, JournalError> {
         let found = self.tree(subject).get(subject.key()).map_err(failed("read from"))?;
         Ok(found.as_deref().and_then(read_secret))
@@ -219,7 +219,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes entries that are past their retention time.
+    /// Removes the journal entries that are past their retention time.
     pub(crate) fn prune(&self) -> Result<(), JournalError> {
         let now = now_ms();
         for (tree, retention_ms) in [

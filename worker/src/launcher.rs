@@ -48,7 +48,7 @@ pub(crate) use task::{
     TIMED_OUT, UNABLE, WANTS_INPUT, initial_record, not_started, substitute,
 };
 
-/// The hidden subcommand that makes a process a launcher.
+/// The hidden subcommand that makes a process a launcher, which starts array tasks for the worker.
 pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";
 
 /// The second argument of a launcher that runs programs of an account other than the machine's
@@ -64,7 +64,7 @@ pub(crate) const IN_ENGINE: &str = "in-engine";
 pub(crate) const NOBODY: u32 = 65_534;
 /// The maximum time for which a finished task's record is buffered while further tasks run.
 const SEND_INTERVAL: Duration = Duration::from_millis(5);
-/// Buffered records are sent immediately once they reach this many bytes.
+/// Buffered task records are sent to the worker immediately once they reach this many bytes.
 const SEND_BYTES: usize = 64 << 10;
 
 /// Runs the requested tasks until the channel to the worker closes.
@@ -97,7 +97,7 @@ pub(crate) fn run() -> io::Result<()> {
     records.send_ready(outputs.as_ref().err())?;
     let mut executor = TaskExecutor::new(outputs?, container);
     loop {
-        // Flush buffered records early if no further request is waiting.
+        // Flush the buffered task records early if no further request from the worker is waiting.
         let flush = || if is_readable(&channel) { Ok(()) } else { records.send() };
         let Some(mut request) = requests.next(flush)? else { return Ok(()) };
         if let Some(setup) = request.setup.take() {
@@ -170,7 +170,7 @@ fn is_readable(channel: &UnixStream) -> bool {
 struct RecordWriter<'a> {
     channel: &'a UnixStream,
     bytes: Vec<u8>,
-    /// The time at which the oldest buffered record was added.
+    /// The time at which the oldest buffered task record was added.
     since: Option<Instant>,
 }
 

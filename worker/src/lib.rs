@@ -107,7 +107,7 @@ pub enum Error {
     /// The CPU limit is invalid or could not be stored.
     #[error(transparent)]
     Limit(#[from] LimitError),
-    /// An address in `join` is invalid.
+    /// A coordinator address in the setting `join` is invalid.
     #[error(transparent)]
     Address(#[from] matrixai_transport::AddressError),
     /// The CA certificate could not be loaded.
@@ -127,7 +127,7 @@ pub enum Error {
         wanted: String,
         /// The source of the conflicting ID: the data directory or a coordinator's address.
         who: String,
-        /// The conflicting cluster ID.
+        /// The cluster ID that conflicts with the configured one.
         found: String,
     },
     /// A system operation failed, such as starting a thread, installing a signal handler or writing
@@ -139,7 +139,7 @@ pub enum Error {
 /// The line of JSON that a worker prints on standard output once it has started.
 #[derive(Debug, Clone, Serialize)]
 pub struct Ready {
-    /// Always "ready".
+    /// The name of the event that announces the worker's start, which is always "ready".
     pub event: &'static str,
     /// The machine's id in this cluster, in hex.
     pub machine: String,
@@ -149,7 +149,7 @@ pub struct Ready {
     /// enrolment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invitation: Option<String>,
-    /// The URL of the page on which the owner can enrol the machine.
+    /// The URL of the web page on which the owner can enrol the machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
     /// The accounts whose containers passed the worker's probe: "none", "owner" or "renters".

@@ -80,10 +80,11 @@ impl Runners {
         }
     }
 
-    /// Starts a runner, which sends a `Finished` event when it ends.
+    /// Starts a runner, the async task that carries out an assignment and sends a `Finished` event
+    /// when it ends.
     pub(crate) fn start(&mut self, assignment: Assignment) {
         let cancel = Cancel::default();
-        // Forget the tokens of runners that have already ended.
+        // Forget the cancellation tokens of the assignments that have already ended.
         self.running.retain(|_, cancel| cancel.is_held());
         self.running.insert(assignment.key.clone(), cancel.clone());
         let (ms, after_crash) = (self.clock.ledger_at(self.since_ms), self.after_crash);
@@ -127,14 +128,14 @@ impl Runners {
         self.env.workspace.spare_capacity()
     }
 
-    /// Cancels the runner of this assignment.
+    /// Cancels the async task (runner) that carries out this assignment.
     pub(crate) fn cancel(&mut self, key: &str) {
         if let Some(cancel) = self.running.remove(key) {
             cancel.set();
         }
     }
 
-    /// Cancels all runners.
+    /// Cancels the async tasks (runners) of all running assignments.
     pub(crate) fn stop(&mut self) {
         std::mem::take(&mut self.running).into_values().for_each(|cancel| cancel.set());
     }
@@ -217,7 +218,8 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         Task::Train(train) => (train.context.job, train.attempt, false),
         Task::Replay(replay) => (replay.context.job, replay.attempt, false),
         Task::Array(array) => (array.job, array.attempt, false),
-        // A reduction has no lease, and therefore no attempt number.
+        // A reduction, which combines a training round's deltas, has no lease and therefore no
+        // attempt number.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
         Task::RowChallenge(_) => return TaskEnd::Failed { report: None, retry: true },
         // Do not retry a block whose log entries are invalid.

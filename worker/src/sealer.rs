@@ -49,7 +49,7 @@ impl Sealer {
         self.signer.seal(self.cluster_id, COMMANDS, id, self.expires_ms(), payload)
     }
 
-    /// Signs the claim that opens a session.
+    /// Signs the claim with which the worker opens a session with a coordinator.
     pub(crate) fn session(&self, claim: &SessionClaim) -> Result<Envelope, SignatureError> {
         Ok(self.signer.seal(
             self.cluster_id,
@@ -103,7 +103,7 @@ impl Sealer {
         vrf::prove(self.signer.seed(), alpha)
     }
 
-    /// Signs a block as its writer.
+    /// Signs a block of log entries, for which this machine was elected as a writer.
     pub(crate) fn statement(
         &self,
         header: &BlockHeader,

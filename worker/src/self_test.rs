@@ -1,4 +1,5 @@
-//! Selects the drilling kernels at startup by running their known-answer tests.
+//! Selects the implementations of the benchmark (drilling) kernels at startup by running their
+//! known-answer tests.
 
 use crate::hardware;
 use matrixai_kernels::{KernelDispatcher, gpu::Gpus};

@@ -72,7 +72,7 @@ pub(crate) enum SessionError {
     Enrolment(#[from] IdentityError),
 }
 
-/// The state needed to open and maintain sessions.
+/// The state that the worker needs to open and maintain sessions with coordinators.
 #[derive(Debug)]
 pub(crate) struct Session<'a> {
     pub(crate) coordinators: Arc<Coordinators>,
@@ -85,7 +85,8 @@ pub(crate) struct Session<'a> {
     pub(crate) enrolment: &'a mut Enrolment,
     /// The live output of running tasks.
     pub(crate) live_output: LiveOutput,
-    /// The container host, which blocks the public address that coordinators report.
+    /// The machine's container support, which keeps containers from reaching the worker's public
+    /// address as coordinators report it.
     pub(crate) containers: Arc<ContainerHost>,
     pub(crate) settings: crate::config::Session,
     /// Notified of each welcome message, with whether the coordinator accepts this machine's
@@ -268,7 +269,8 @@ impl Session<'_> {
                             Ok(job) => live_output.read(job, task, part).await,
                             Err(_) => None,
                         };
-                        // Losing a live output response is harmless.
+                        // Ignore a failed send, because losing a response with a running task's
+                        // output is harmless.
                         outgoing
                             .try_send(WorkerMessage {
                                 kind: Some(Outgoing::Seen(Seen { number, task })),

@@ -33,7 +33,7 @@ impl Outlet {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = session;
     }
 
-    /// Whether there is a session.
+    /// Whether a session with a coordinator is open.
     pub(crate) fn is_open(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
@@ -62,14 +62,15 @@ pub(crate) struct Shell {
     pub(crate) mailbox: Mailbox,
     /// The last declared spare capacity, with the time since which all tasks had started.
     pub(crate) declared_capacity: Option<(u64, DeclareRoom)>,
-    /// Set once the machine can shut down without losing work.
+    /// A token that is set once the machine can shut down without losing work.
     pub(crate) drained: Cancel,
     /// Set once the coordinators have acknowledged that this machine is going offline.
     pub(crate) offline_acked: Cancel,
 }
 
 impl Shell {
-    /// Performs one action. Must be called inside the Tokio runtime.
+    /// Performs one action that the agent requested. This method must be called inside the Tokio
+    /// runtime.
     pub(crate) fn perform(&mut self, action: Action) {
         match action {
             Action::Run(assignment) => {
@@ -138,7 +139,8 @@ impl Shell {
 
 fn log(event: LogEvent) {
     match event {
-        // Other work delayed the unit, so the ledger replaced it with a smaller one.
+        // Other work delayed the machine's solo benchmark work unit, so the ledger replaced it with
+        // a smaller one.
         LogEvent::Refused { key, verdict }
             if key.starts_with("own/") && verdict.name == "stale_attempt" =>
         {

@@ -18,7 +18,7 @@ use tonic::Status;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of passes over all coordinators, which is long enough for a leader election.
 const ROUNDS_MAX: u32 = 30;
-/// The minimum and maximum backoff between passes.
+/// The minimum and maximum backoff between rounds of trying every coordinator.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 

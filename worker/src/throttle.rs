@@ -36,14 +36,14 @@ const SLEEP_MIN: Duration = Duration::from_millis(190);
 /// The debt that is forgiven when a piece of work ends, since sleeps overshoot by tens of
 /// microseconds anyway.
 const FORGIVEN_DEBT: Duration = Duration::from_micros(50);
-/// The interval at which the limit file is reread.
+/// The interval at which the file with the owner's CPU limit is reread.
 const LIMIT_CHECK: Duration = Duration::from_millis(200);
 /// The smallest CPU limit. Below it, a period allows less computation than happens between two
 /// check-ins.
 const LIMIT_MIN: f64 = 0.01;
 /// The largest CPU limit. A machine with fewer cores uses all of them.
 const LIMIT_MAX: f64 = 1024.0;
-/// The name of the limit file in the data directory.
+/// The name of the file in the data directory that holds the owner's CPU limit.
 const LIMIT_FILE: &str = "limit";
 /// The maximum number of characters of an invalid limit that an error message quotes.
 const LIMIT_TEXT_MAX: usize = 32;
@@ -51,15 +51,15 @@ const LIMIT_TEXT_MAX: usize = 32;
 /// An error in setting or reading the CPU limit.
 #[derive(Debug, thiserror::Error)]
 pub enum LimitError {
-    /// The limit is outside the allowed range of cores.
+    /// The CPU limit is outside the allowed range of cores.
     #[error(
         "a CPU limit of {0} is out of range: use a number of cores, {LIMIT_MIN} to {LIMIT_MAX}"
     )]
     Range(f64),
-    /// The limit file does not contain a number.
+    /// The file with the CPU limit does not contain a number.
     #[error("{0:?} is not a number: write a number of cores, e.g. 0.5 or 4")]
     NotANumber(String),
-    /// The limit file cannot be read or written.
+    /// The file with the CPU limit cannot be read or written.
     #[error(transparent)]
     File(#[from] IdentityError),
 }
@@ -140,7 +140,7 @@ pub(crate) struct Budget {
     busy: AtomicU32,
 }
 
-/// The last valid value of the limit file.
+/// The last valid value that was read from the file with the CPU limit.
 #[derive(Debug)]
 struct CachedLimit {
     cores: f64,
@@ -224,7 +224,8 @@ impl<T: Timing> Throttle<T> {
         (self.limit / f64::from(self.budget.busy.load(Ordering::Relaxed).max(1))).min(1.0)
     }
 
-    /// Ends the work, sleeping off all remaining debt.
+    /// Ends a throttled computation, sleeping long enough to compensate for the CPU time that it
+    /// used beyond the limit.
     pub(crate) fn end(mut self, cancel: &Cancel) {
         self.pay_down(cancel, FORGIVEN_DEBT);
     }
@@ -377,7 +378,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let fake = Fake::default();
         for limit in [1.0, 0.5, 0.25, 0.05] {
-            // The new limit applies from the next unit on.
+            // The new CPU limit applies from the next work unit on.
             set_limit(data.path(), limit).unwrap();
             for (cpu_us, step_us, idle) in [
                 (1_000, 700, true),
@@ -401,7 +402,8 @@ mod tests {
                     let step = step_us.min(left);
                     fake.compute(Duration::from_micros(step));
                     left -= step;
-                    // Check in between slices only; `end` accounts for the last one.
+                    // Call the throttle only between slices of computation, because `end` accounts
+                    // for the last slice.
                     if left > 0 {
                         throttle.pay(&Cancel::default());
                     }

@@ -23,7 +23,8 @@ use crate::{
 /// and its dependents.
 const STEPS_PER_COMMAND_MIN: u32 = 4;
 
-/// Handles the pending scheduling requests, including any that they cause.
+/// Handles the pending scheduling requests, including any further requests that handling them
+/// creates.
 pub(crate) fn run(state: &mut State, ctx: &mut Context) {
     let mut guaranteed = STEPS_PER_COMMAND_MIN;
     while let Some(request) = ctx.to_schedule.pop_front() {

@@ -18,33 +18,33 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The number of slots per page.
+/// The number of row slots in each copy-on-write page of the slab.
 const PAGE: usize = 16;
-/// The number of pages per group.
+/// The number of pages of rows in each copy-on-write group of the slab.
 const GROUP: usize = 64;
 const GROUP_SLOTS: usize = GROUP * PAGE;
 
 /// A copy-on-write slab of rows.
 pub(crate) struct Slots<R> {
-    /// The groups of pages. All groups and pages except the last are full.
+    /// The slab's groups of pages of rows. All groups and pages except the last are full.
     groups: Vec<Group<R>>,
-    /// The number of positions that have ever been used.
+    /// The number of row positions in the slab that have ever been used.
     len: usize,
     rows: u64,
     /// The head of the free list: the most recently freed position.
     free: FreeLink,
 }
 
-/// A group of pages that is shared as a unit.
+/// A group of pages of rows, which copies of the state share until one of them writes to it.
 type Group<R> = Arc<Vec<Arc<Page<R>>>>;
 
 struct Page<R> {
-    /// The page's cached hash, which is cleared whenever a row may have changed.
+    /// The cached hash of this page of rows, which is cleared whenever a row may have changed.
     hash: OnceLock<Hash>,
-    /// The number of the page's slots that have ever been used. Only the last page has unused
-    /// slots.
+    /// The number of this page's row slots that have ever been used. Only the slab's last page has
+    /// unused slots.
     taken: usize,
-    /// The slots, stored inline to avoid another indirection.
+    /// The page's row slots, stored inline to avoid another indirection.
     slots: [Slot<R>; PAGE],
 }
 
@@ -80,7 +80,8 @@ impl<R: Clone> Slots<R> {
         }
     }
 
-    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    /// Returns the row at a position for modification. The page that holds the row is copied first
+    /// if another copy of the state shares it.
     pub(crate) fn get_mut(&mut self, position: RowPosition) -> Option<&mut R> {
         match self.slot_mut(position)? {
             Slot::Row(row) => Some(row),
@@ -214,14 +215,14 @@ impl<R: Serialize> Page<R> {
     }
 }
 
-/// A page is cloned only in order to be written, so the clone has no cached hash.
+/// A page of rows is cloned only in order to be written, so the clone has no cached hash.
 impl<R: Clone> Clone for Page<R> {
     fn clone(&self) -> Self {
         Self { hash: OnceLock::new(), taken: self.taken, slots: self.slots.clone() }
     }
 }
 
-/// Cloning copies only pointers to shared pages.
+/// Cloning the slab copies only pointers to its shared pages of rows.
 impl<R> Clone for Slots<R> {
     fn clone(&self) -> Self {
         Self { groups: self.groups.clone(), len: self.len, rows: self.rows, free: self.free }

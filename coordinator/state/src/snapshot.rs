@@ -20,7 +20,7 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of a chunk, in bytes.
+/// The maximum size of a chunk of a snapshot, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of bytes that a caller may attach to a snapshot.
 pub const ATTACHED_BYTES_MAX: usize = 64 << 10;
@@ -32,19 +32,19 @@ const PAGE_BYTES_MAX: usize = 16 << 20;
 const MAGIC: &[u8] = b"MatrixAI/snapshot/v5\0";
 const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v4\0";
 
-/// The reason that chunks are not a valid snapshot.
+/// The reason that a sequence of chunks is not a valid snapshot of the state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// The data is not a snapshot that this version wrote.
     #[error("not a snapshot of this version")]
     Magic,
-    /// The encoding is corrupt or truncated.
+    /// The snapshot's encoding is corrupt or truncated.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
-    /// The embedded genesis is invalid.
+    /// The genesis (the cluster's initial parameters) in the snapshot is invalid.
     #[error(transparent)]
     Genesis(#[from] GenesisError),
-    /// The contents do not match the state root in the header.
+    /// The snapshot's contents do not match the state root in its header.
     #[error("the snapshot's contents do not match the state root in its header")]
     Root,
 }
@@ -55,7 +55,7 @@ impl From<BadPage> for SnapshotError {
     }
 }
 
-/// The metadata that precedes a snapshot's pages.
+/// The metadata that precedes the pages of table rows in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The cluster's genesis, in its original encoding.
@@ -75,11 +75,12 @@ pub struct Header {
 #[derive(Debug)]
 pub struct Chunks {
     view: State,
-    /// The data to attach, until the header has been produced.
+    /// The caller's opaque data for the snapshot's header, kept until the header has been produced.
     attached: Option<Vec<u8>>,
     part: usize,
     cursor: Cursor,
-    /// Encoded bytes that have not been returned yet: less than one chunk plus one page.
+    /// Encoded snapshot bytes that have not been returned yet: less than one chunk plus one table
+    /// page.
     ready: Vec<u8>,
 }
 
@@ -115,7 +116,7 @@ impl Chunks {
         chunk
     }
 
-    /// Encodes the next page. Returns `false` if there are no more.
+    /// Encodes the next table page of the snapshot. Returns `false` if there are no more.
     fn page(&mut self) -> bool {
         let Some(part) = State::PARTS.get(self.part) else { return false };
         let start = self.ready.len();
@@ -138,7 +139,7 @@ impl Chunks {
 impl Iterator for Chunks {
     type Item = Vec<u8>;
 
-    /// Returns the next chunk, of at most [`CHUNK_BYTES_MAX`] bytes.
+    /// Returns the snapshot's next chunk, of at most [`CHUNK_BYTES_MAX`] bytes.
     fn next(&mut self) -> Option<Vec<u8>> {
         if let Some(attached) = self.attached.take() {
             return Some(self.header(attached));
@@ -153,9 +154,9 @@ impl Iterator for Chunks {
 /// Rebuilds a state from the chunks of a snapshot.
 #[derive(Debug, Default)]
 pub struct Loader {
-    /// Whether pages are converted from the previous version's format.
+    /// Whether the snapshot's table pages are converted from the previous version's format.
     former: bool,
-    /// The bytes of an incomplete header or page.
+    /// The bytes of a snapshot header or table page that has arrived only in part.
     pending: Vec<u8>,
     started: Option<(Header, State)>,
     part: usize,
@@ -232,7 +233,8 @@ impl Loader {
         if !self.pending.is_empty() {
             return Err(SnapshotError::Damaged("the end is missing".to_owned()));
         }
-        // Converted rows have a different root, so it cannot be checked.
+        // Rows that were converted from the previous format have a different state root, so the
+        // root in the header cannot be checked.
         let root = if self.former { header.root } else { state.root() };
         let same =
             (header.index, header.now_ms, header.root) == (state.index(), state.now_ms(), root);
@@ -244,7 +246,7 @@ impl Loader {
     }
 }
 
-/// Encodes a body's length prefix.
+/// Encodes the length prefix of a snapshot's header or table page.
 fn length(body: &[u8]) -> [u8; 4] {
     u32::try_from(body.len()).expect("no header and no page is over 4 GiB").to_le_bytes()
 }
@@ -262,7 +264,7 @@ fn header<'a>(bytes: &'a [u8], magic: &[u8]) -> Result<Option<(Header, &'a [u8])
     Ok(Some((part::decode(header)?, rest)))
 }
 
-/// A body's bytes and the bytes after it.
+/// The bytes of a length-prefixed item of a snapshot, and the bytes that follow it.
 type Body<'a> = (&'a [u8], &'a [u8]);
 
 /// Returns a length-prefixed body and the bytes after it, or `None` while the body is incomplete.

@@ -83,7 +83,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
 /// Returns the part of a payment for a machine that is withheld for its deposit, regardless of who
 /// receives the rest.
 pub(crate) fn withheld_share(state: &State, machine: MachineId, payment: Money) -> Money {
-    // Most networks require no deposit, so that case skips the lookups.
+    // Most clusters require no security deposit, so that case skips the lookups.
     if state.administration.policy().stake.is_zero() || !in_market(state, machine) {
         return Money::ZERO;
     }

@@ -42,11 +42,11 @@ use std::sync::Arc;
 /// The identity that signs with a key. A revoked machine cannot sign and is not a signer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signer {
-    /// An account.
+    /// The signing key belongs to an account.
     Account(AccountId),
-    /// A machine, and the account that owns it.
+    /// The signing key belongs to a machine, which this account owns.
     Machine(MachineId, AccountId),
-    /// A coordinator.
+    /// The signing key belongs to a coordinator.
     Node(NodeId),
 }
 
@@ -78,7 +78,7 @@ const ALWAYS_COUNTED: usize = 82;
 pub(crate) struct PartRef {
     pub(crate) name: &'static str,
     subsystem: Subsystem,
-    /// The part's position within its subsystem.
+    /// The position of this part of the state within its subsystem.
     number: usize,
 }
 
@@ -136,7 +136,7 @@ macro_rules! state {
         ];
 
         impl State {
-            /// Creates a state with every part empty.
+            /// Creates a state in which every table and other part is empty.
             pub(crate) fn empty(genesis: Genesis) -> Self {
                 let cluster_id = cluster_id(&genesis.bytes);
                 let hash_key = HashKey::of(&cluster_id);
@@ -183,13 +183,13 @@ state! {
     parts {
         /// The log index, the ledger time and the global counters.
         head: Singleton<Head>,
-        /// The deduplication windows of envelopes that may be resent.
+        /// The deduplication records of signed envelopes that clients may resend.
         windows: Windows,
     }
 }
 
 impl State {
-    /// All parts, in their stored order.
+    /// All parts of the state, in their stored order.
     pub(crate) const PARTS: &'static [PartRef] = &in_order();
 
     /// Returns the state root: the hash over all parts. Pages cache their hashes, so the cost is

@@ -33,47 +33,47 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The default number of rows per page, which is small enough to copy on a write.
+/// The default number of rows per table page, which is small enough to copy on a write.
 pub const PAGE_ROWS: usize = 256;
 
 /// The maximum number of pages per group; a larger group is split in half. A view of 100,000 pages
 /// then copies about 1,000 pointers.
 #[cfg(not(test))]
 const GROUP_PAGES_MAX: usize = 128;
-/// A small group size, so that tests exercise many groups.
+/// A small number of table pages per group, so that tests exercise many groups.
 #[cfg(test)]
 const GROUP_PAGES_MAX: usize = 3;
 
 /// A copy-on-write map from ordered keys to rows.
 pub struct Table<K, V, const ROWS: usize = PAGE_ROWS> {
-    /// The non-empty groups, in ascending order of key.
+    /// The table's non-empty groups of pages, in ascending order of key.
     groups: Vec<Group<K, V>>,
     len: u64,
     fingers: Fingers,
 }
 
-/// A group of pages that is shared as a unit.
+/// A group of pages of table rows, which copies of the state share until one of them writes to it.
 struct Group<K, V> {
-    /// The first key of the group's first page.
+    /// The smallest key in this group of table pages.
     first: K,
     pages: Arc<Vec<Entry<K, V>>>,
 }
 
-/// A group's entry for one page.
+/// The entry for one page of table rows in a group of pages.
 struct Entry<K, V> {
-    /// The page's first key, duplicated here so that a search need not load the page.
+    /// The table page's first key, duplicated here so that a search need not load the page.
     first: K,
     page: Arc<Page<K, V>>,
 }
 
 struct Page<K, V> {
-    /// The page's 1 to `ROWS` rows, in ascending order of key.
+    /// The table page's 1 to `ROWS` rows, in ascending order of key.
     rows: Vec<(K, V)>,
-    /// The page's cached hash, which is cleared whenever a row may have changed.
+    /// The table page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<ids::Hash>,
 }
 
-/// The position of a page: the index of its group and its index within that group.
+/// The position of a table page: the index of its group and its index within that group.
 type PagePosition = (usize, usize);
 
 impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
@@ -118,7 +118,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.get(key).is_some()
     }
 
-    /// Returns a key's row for modification. This copies its page if a view shares it.
+    /// Returns a key's row for modification. The page that holds the row is copied first if another
+    /// copy of the table shares it.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (page, position) = self.find(key)?;
         self.write(page).rows.get_mut(position).map(|(_, row)| row)
@@ -133,7 +134,7 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
                 .get_mut(position)
                 .map(|(_, old)| std::mem::replace(old, row));
         }
-        // A key before the first row goes into the first page.
+        // A key that sorts before the table's first row goes into the first page of rows.
         let at = self.page_of(&key).unwrap_or((0, 0));
         let last = self.next(at).is_none();
         let Some(found) = self.page(at).map(|page| page.find(&key)) else {
@@ -149,8 +150,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
                 self.len = self.len.saturating_add(1);
                 self.fingers.fit(self.len);
                 let (group, page) = at;
-                // Rows that are appended in order fill their pages completely, and the next one
-                // starts a new page.
+                // Rows that are appended in key order fill their table pages completely, and the
+                // next row starts a new page.
                 if last && position >= ROWS {
                     self.insert_page((group, page.saturating_add(1)), vec![(key, row)]);
                     return None;
@@ -289,7 +290,7 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.groups.get(group)?.pages.get(page).map(|entry| &*entry.page)
     }
 
-    /// Returns the next page, in the same group or the next one.
+    /// Returns the position of the next table page, in the same group of pages or the next one.
     fn next(&self, (group, page): PagePosition) -> Option<PagePosition> {
         let next = (group, page.saturating_add(1));
         let of_next_group = (group.saturating_add(1), 0);
@@ -301,7 +302,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.groups.iter().flat_map(|group| group.pages.iter().map(|entry| &*entry.page))
     }
 
-    /// Returns a page for modification, copying it if it is shared and clearing its cached hash.
+    /// Returns a table page for modification, copying it if it is shared and clearing its cached
+    /// hash.
     fn write(&mut self, (group, page): PagePosition) -> &mut Page<K, V> {
         let group =
             self.groups.get_mut(group).expect("the position comes from a search of these groups");
@@ -313,7 +315,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         page
     }
 
-    /// Updates the recorded first keys after a page's first row has changed.
+    /// Updates the first keys that are recorded for a table page and its group after the page's
+    /// first row has changed.
     fn update_first_key(&mut self, (group, page): PagePosition) {
         let Some(group) = self.groups.get_mut(group) else { return };
         let pages = Arc::make_mut(&mut group.pages);
@@ -423,7 +426,7 @@ where
         self.len = self.len.saturating_add(rows.len() as u64);
         let group = self.groups.len().saturating_sub(1);
         let page = self.groups.last().map_or(0, |group| group.pages.len());
-        // Groups start half full, so that they can grow.
+        // Groups of table pages start half full, so that they can grow.
         let at = if page.saturating_mul(2) < GROUP_PAGES_MAX {
             (group, page)
         } else {
@@ -454,14 +457,14 @@ impl<K: Serialize, V: Serialize> Page<K, V> {
     }
 }
 
-/// A page is cloned only in order to be written, so the clone has no cached hash.
+/// A table page is cloned only in order to be written, so the clone has no cached hash.
 impl<K: Clone, V: Clone> Clone for Page<K, V> {
     fn clone(&self) -> Self {
         Self { rows: self.rows.clone(), hash: OnceLock::new() }
     }
 }
 
-/// Cloning copies only pointers to shared pages.
+/// Cloning the table copies only pointers to its shared pages of rows.
 impl<K: Clone, V, const ROWS: usize> Clone for Table<K, V, ROWS> {
     fn clone(&self) -> Self {
         Self { groups: self.groups.clone(), len: self.len, fingers: Fingers::new() }

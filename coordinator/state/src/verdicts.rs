@@ -114,7 +114,7 @@ fn replay_all(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]
     assign(state, ctx, job);
 }
 
-/// Handles a verifier's report of a replay, which ends its lease.
+/// Handles a verifier's report that it has replayed a training segment, which ends its lease.
 pub(crate) fn segment_replayed(
     state: &mut State,
     ctx: &mut Context,
@@ -186,7 +186,8 @@ pub(crate) fn segment_replayed(
     Outcome::DONE
 }
 
-/// Handles a prover's opening of a segment's sealed trace.
+/// Handles the command in which the machine that computed a training segment opens its commitment
+/// to the step trace.
 pub(crate) fn trace_opened(
     state: &mut State,
     ctx: &mut Context,
@@ -249,7 +250,7 @@ pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segm
     settle::conclude(state, ctx, job);
 }
 
-/// Handles the timeout of a replay lease.
+/// Handles the timeout of a verifier's lease to replay a training segment.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     let late =
         state.replays_of(job).find(|replay| replay.attempt == attempt).map(|replay| replay.segment);

@@ -112,8 +112,8 @@ impl State {
         self.machines.rows().iter().map(|(_, row)| row)
     }
 
-    /// Returns a machine's measured speeds and the power that it has earned by drilling and
-    /// training.
+    /// Returns a machine's measured speeds and the computing power that it has earned by benchmarks
+    /// (drilling) and training.
     pub fn power(&self, id: MachineId) -> Option<&PowerRow> {
         self.power.get(&id)
     }
@@ -153,22 +153,22 @@ impl State {
         self.ledger.job_holds().get(&job)
     }
 
-    /// Returns the drilling campaign with this id.
+    /// Returns the benchmark (drilling) campaign with this id.
     pub fn campaign(&self, id: CampaignId) -> Option<&CampaignRow> {
         self.drilling.campaigns().get(&id)
     }
 
-    /// Returns all drilling campaigns in order of id.
+    /// Returns all benchmark (drilling) campaigns in order of id.
     pub fn campaigns(&self) -> impl DoubleEndedIterator<Item = &CampaignRow> {
         self.drilling.campaigns().iter().map(|(_, row)| row)
     }
 
-    /// Returns the drilling work unit with this id.
+    /// Returns the benchmark (drilling) work unit with this id.
     pub fn unit(&self, id: UnitId) -> Option<&UnitRow> {
         self.drilling.units().get(&id)
     }
 
-    /// Returns all retained drilling work units in order of id.
+    /// Returns all retained benchmark (drilling) work units in order of id.
     pub fn units(&self) -> impl DoubleEndedIterator<Item = &UnitRow> {
         self.drilling.units().iter().map(|(_, row)| row)
     }

@@ -23,16 +23,19 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-/// The maximum number of unexpired envelopes per key.
+/// The maximum number of unexpired envelopes (signed messages) that are recorded for one signing
+/// key.
 pub const WINDOW_ENVELOPES_MAX: u32 = 65_536;
 /// The number of records that one log entry may remove, or twice its number of envelopes if that is
 /// more. Removal thus keeps up with insertion without a burst at the end of each second.
 const EXPIRED_PER_ENTRY: usize = 2_048;
-/// The number of expiring records whose index slots are prefetched together.
+/// The number of expiring deduplication records whose slots in the hash index are prefetched
+/// together.
 const EXPIRY_BATCH: usize = 32;
-/// The number of records per page.
+/// The number of deduplication records in each copy-on-write page.
 const PAGE: usize = 64;
-/// The number of pages per group. A view copies one pointer per group.
+/// The number of pages of deduplication records per group. A read-only copy of the state copies one
+/// pointer per group.
 const GROUP: usize = 64;
 const GROUP_ROWS: u64 = (GROUP * PAGE) as u64;
 /// The number of records up to which the invariants are checked after every log entry.
@@ -44,7 +47,7 @@ const BUCKET_MS: u64 = 1_000;
 /// The deduplication record of an applied envelope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EnvelopeRecord {
-    /// The position of the signer's key.
+    /// The row position of the key that signed the envelope.
     pub(crate) signer: RowPosition,
     pub(crate) id: CommandId,
     pub(crate) expires_ms: u64,
@@ -60,7 +63,7 @@ pub(crate) struct EnvelopeRecord {
 /// nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StoredOutcomes {
-    /// This many outcomes, all [`Outcome::DONE`].
+    /// The envelope had this many commands, and the outcome of each was [`Outcome::DONE`].
     AllDone(u32),
     /// Run-length encoded outcomes in postcard, which are never much longer than the commands were.
     Runs(Box<[u8]>),
@@ -78,7 +81,7 @@ pub(crate) fn shared(outcomes: &mut Vec<Outcome>) -> Arc<[Outcome]> {
     }
 }
 
-/// Returns the truncated hash that identifies a payload.
+/// Returns the truncated hash that identifies an envelope's payload.
 pub(crate) fn digest(payload: &[u8]) -> [u8; 16] {
     let hash = sha256(&[payload]);
     hash.first_chunk().copied().unwrap_or_default()
@@ -102,7 +105,8 @@ impl StoredOutcomes {
         StoredOutcomes::Runs(bytes.into())
     }
 
-    /// Decodes the outcomes. Refusals have lost their details.
+    /// Decodes the stored outcomes of an envelope's commands. The details of refusals are not
+    /// stored.
     pub(crate) fn outcomes(&self) -> Arc<[Outcome]> {
         match self {
             StoredOutcomes::AllDone(1) => Arc::clone(&ONE_DONE),
@@ -135,7 +139,7 @@ pub(crate) struct Windows {
     groups: VecDeque<Arc<Vec<Arc<Page>>>>,
     /// The sequence number of the first group's first record, a multiple of [`GROUP_ROWS`].
     base: u64,
-    /// The sequence number of the next record.
+    /// The sequence number of the next deduplication record.
     next: u64,
     hash_key: HashKey,
     derived: OnceLock<Derived>,
@@ -145,15 +149,16 @@ pub(crate) struct Windows {
 
 #[derive(Debug, Clone, Default)]
 struct Page {
-    /// The page's cached hash, which is cleared whenever a row may have changed.
+    /// The cached hash of this page of deduplication records, which is cleared whenever a record
+    /// may have changed.
     hash: OnceLock<Hash>,
-    /// The records in sequence, with `None` where one has expired.
+    /// The page's deduplication records in sequence, with `None` where one has expired.
     rows: Vec<Option<EnvelopeRecord>>,
-    /// The number of records that have not expired.
+    /// The number of the page's deduplication records that have not expired.
     live: usize,
 }
 
-/// The indexes that are derived from the records.
+/// The indexes that are derived from the deduplication records.
 #[derive(Debug, Default)]
 struct Derived {
     /// A map from the hash of signer and id to the low 32 bits of the sequence number. There are
@@ -167,7 +172,7 @@ struct Derived {
 }
 
 impl Windows {
-    /// Returns the record of a signer's envelope with this id.
+    /// Returns the deduplication record of a signer's envelope with this id.
     pub(crate) fn get(&self, signer: RowPosition, id: &CommandId) -> Option<&EnvelopeRecord> {
         let is_match = |low: u32| {
             self.by_low_bits(low).is_some_and(|row| row.signer == signer && row.id == *id)
@@ -191,7 +196,7 @@ impl Windows {
         self.derived().counts.get(signer as usize).copied().unwrap_or(0)
     }
 
-    /// Records an applied envelope.
+    /// Adds the deduplication record of an envelope that has been applied.
     pub(crate) fn record(&mut self, row: EnvelopeRecord) {
         let (hash_key, number) = (self.hash_key, self.next);
         self.derived_mut().add(hash_key, number, &row);
@@ -265,14 +270,15 @@ impl Windows {
         }
     }
 
-    /// Returns all records with their sequence numbers, in ascending order.
+    /// Returns all deduplication records with their sequence numbers, in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &EnvelopeRecord)> {
         self.pages().flat_map(|(first, page)| {
             (first..).zip(&page.rows).filter_map(|(number, row)| Some((number, row.as_ref()?)))
         })
     }
 
-    /// Returns all pages, each with the sequence number of its first record.
+    /// Returns all pages of deduplication records, each with the sequence number of its first
+    /// record.
     fn pages(&self) -> impl Iterator<Item = (u64, &Arc<Page>)> {
         (self.base..).step_by(PAGE).zip(self.groups.iter().flat_map(|group| group.iter()))
     }
@@ -284,7 +290,7 @@ impl Windows {
         (at / (GROUP * PAGE), at / PAGE % GROUP, at % PAGE)
     }
 
-    /// Returns the record whose sequence number has these low 32 bits.
+    /// Returns the deduplication record whose sequence number has these low 32 bits.
     fn by_low_bits(&self, low: u32) -> Option<&EnvelopeRecord> {
         let number = self.base.wrapping_add(low.wrapping_sub(self.base as u32).into());
         let (in_groups, in_group, in_page) = self.position(number);

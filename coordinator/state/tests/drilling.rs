@@ -29,7 +29,7 @@ fn unit(sim: &Sim, id: UnitId) -> &UnitRow {
     sim.world.state.unit(id).unwrap()
 }
 
-/// Returns a campaign of one unit for three machines.
+/// Returns a benchmark campaign of one work unit for three machines.
 fn one_unit(kernel: &str, params: Vec<u32>) -> v1::PublishCampaign {
     v1::PublishCampaign {
         kernel: kernel.into(),
@@ -40,7 +40,8 @@ fn one_unit(kernel: &str, params: Vec<u32>) -> v1::PublishCampaign {
     }
 }
 
-/// Runs the simulation until a campaign's first unit is assigned, and returns that unit.
+/// Runs the simulation until a benchmark campaign's first work unit is assigned, and returns that
+/// unit.
 fn drawn(sim: &mut Sim, campaign: CampaignId) -> UnitId {
     sim.until("a unit is drawn", |sim| !units(sim, campaign).is_empty());
     units(sim, campaign)[0].id
@@ -86,7 +87,8 @@ fn a_quorum_has_distinct_owners_and_is_drawn_by_the_second_beat_after() {
         let owners: BTreeSet<_> = unit.replicas.iter().map(|replica| replica.owner).collect();
         assert_eq!((unit.replicas.len(), owners.len()), (2, 2));
     }
-    // The campaign needs three owners and only two exist, so the coordinators recompute the unit.
+    // The benchmark campaign needs three machine owners and only two exist, so the coordinators
+    // recompute the work unit.
     let few = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, few);
     assert!(unit(&sim, id).unconfirmed && unit(&sim, id).replicas.len() == 2);
@@ -268,7 +270,8 @@ fn a_program_of_a_project_is_drilled_like_any_kernel() {
 #[test]
 fn large_memwalk_is_decided_by_a_fresh_quorum() {
     let mut sim = Sim::new(&[600_000_000; 6]);
-    // The unit has 2^28 reads, which is more than the coordinators recompute.
+    // The memory benchmark's work unit has 2^28 reads, which is more than the coordinators
+    // recompute.
     let walk = one_unit("memwalk", vec![25, 10, 8, 0, 0, 0, 0, 0]);
     let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk))
     else {
@@ -296,8 +299,8 @@ fn a_machine_alone_has_its_first_speed_within_two_minutes() {
     };
     sim.until("it has a speed", speed);
     assert!(sim.world.now_ms - begun_ms < 120_000);
-    // Unconfirmed units stop once the speed is reliable, because they are expensive for the
-    // coordinators.
+    // Benchmark work units that no other machine confirms stop once the machine's speed is
+    // reliable, because they are expensive for the coordinators.
     sim.until("the speed is measured", |sim| sim.fgemm("m1").is_some());
     sim.run_for(20_000);
     let row = sim.world.state.campaign(campaign).unwrap();
@@ -352,7 +355,7 @@ fn one_slot_one_lease() {
     assert_eq!(sim.world.state.campaign(campaign).unwrap().accepted, 5);
 }
 
-/// Returns the work units that a machine is computing now.
+/// Returns the benchmark work units that a machine is computing now.
 fn leased(sim: &Sim, machine: &str) -> Vec<(UnitId, u32)> {
     let owed = sim.world.state.assignments(sim.world.machine(machine));
     let drill = |assignment: &matrixai_state::Assignment| match assignment.task {
@@ -398,7 +401,8 @@ fn measured_machine_gets_batches_with_evenly_split_time() {
             .find(|replica| replica.machine == machine)
             .unwrap()
             .clone();
-        // The batch's duration excludes a round trip of 2 ms.
+        // The measured duration of the batch of benchmark work units excludes a network round trip
+        // of 2 ms.
         assert_eq!(replica.elapsed_us, (400_000 - 2_000) / 8);
     }
     assert_eq!(leased(&sim, "m1").len(), 4, "then the slot is free for the others");
@@ -446,7 +450,8 @@ fn slowdown_is_sampled_from_every_unit_of_a_batch() {
         }
         let known = if half[0] == set[0] { 0 } else { 4 };
         assert_eq!(verified(&sim) - before, known, "it is known with the last");
-        // The order matches before any further unit of the machine is decided.
+        // The waiting order is matched before any further benchmark work unit of the machine is
+        // decided.
         assert_eq!(
             sim.world.state.orders().count(),
             usize::from(known == 0),

@@ -200,7 +200,7 @@ fn unknown_fields_are_malformed() {
     // Append field 99 with varint value 1 to the envelope itself.
     let mut outside = envelope.clone();
     outside.extend([0x98, 0x06, 0x01]);
-    // Append the same field to the batch inside the envelope.
+    // Append the same unknown protobuf field to the batch of commands inside the envelope.
     let mut inside = v1::Envelope::decode(envelope.as_slice()).unwrap();
     inside.payload.extend([0x98, 0x06, 0x01]);
     for bytes in [outside, inside.encode_to_vec()] {

@@ -21,7 +21,7 @@ fn borrowers_get_machine_time_in_proportion_to_weight() {
         add_line(&format!("n1: online machine=l{machine} => done"));
         add_line(&format!("l{machine}: capacity cores=2 => done"));
     }
-    // Ann submits a while before Ben, and initially takes all machines.
+    // Ann submits her work a while before Ben, and initially takes all of the lent machines.
     add_line("lab: lend to=ann weight=1 ; lend to=ben weight=3 => done ; done");
     add_line("ann: borrow of=lab => done");
     add_line("ben: borrow of=lab => done");

@@ -9,7 +9,8 @@ use matrixai_state::{drilling::ReplicaState, ids::CampaignId, outcome::Outcome};
 
 const SPEED: u64 = 64_000_000;
 
-/// Returns the number of a campaign's units to which a machine has committed.
+/// Returns the number of a benchmark campaign's work units for which a machine has committed to a
+/// result.
 fn committed(sim: &Sim, campaign: CampaignId, machine: &str) -> usize {
     let machine = sim.world.machine(machine);
     let units = sim.world.state.units().filter(|unit| unit.campaign == campaign);
@@ -39,10 +40,10 @@ fn precomputing_units_does_not_inflate_speed() {
 
 #[test]
 fn new_machines_are_measured_without_a_campaign() {
-    // The built-in campaign's units are sized for real machines.
+    // The work units of the built-in benchmark campaign are sized for real machines.
     let speed = 1_000 * SPEED;
-    // The last case includes a hundred-core machine, which finishes such a unit too quickly to be
-    // timed.
+    // The last case includes a hundred-core machine, which finishes a built-in benchmark work unit
+    // too quickly to be timed.
     for speeds in
         [&[speed][..], &[speed, speed / 4, speed / 2, speed], &[100 * speed, speed, speed]]
     {
@@ -58,7 +59,7 @@ fn new_machines_are_measured_without_a_campaign() {
             "{:?}",
             sim.fgemm("m1")
         );
-        // Once every machine is measured, no more units are issued.
+        // Once every machine's speed is measured, no more benchmark work units are issued.
         let drawn = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).unwrap().units;
         let before = drawn(&sim);
         let later_ms = sim.world.now_ms + 60_000;

@@ -153,7 +153,7 @@ enum TestEvent {
     Submit(Step),
     /// A machine completes its assignments.
     Answer(&'static str),
-    /// Several beacon rounds pass.
+    /// Several rounds of the randomness beacon pass.
     Beats(u8),
     /// All participants take their steps for the open block, for the duration of a whole block.
     AdvanceBlock,
@@ -177,7 +177,7 @@ struct Step {
     wait_ms: u64,
     /// Whether the same envelope is sent twice in one entry.
     twice: bool,
-    /// Whether the envelope is atomic.
+    /// Whether the envelope's commands are applied atomically, either all or none.
     linked: bool,
 }
 
@@ -196,7 +196,7 @@ fn step() -> impl Strategy<Value = Step> {
     )
 }
 
-/// Fills a template's placeholders from a seed.
+/// Fills the placeholders of a command template with values derived from a seed.
 fn fill(world: &World, template: &str, mut seed: u64) -> String {
     let mut pick = |choices: u64| {
         let chosen = seed % choices;
@@ -253,7 +253,7 @@ fn durable_hashes(world: &World) -> Vec<(&'static str, Hash)> {
     world.state.part_hashes().into_iter().filter(|(name, _)| !transient.contains(name)).collect()
 }
 
-/// Applies a step and checks its properties.
+/// Applies one random test step to the state machine and checks the properties under test.
 fn apply_step(world: &mut World, step: &Step) {
     world.now_ms += step.wait_ms;
     world.tick();

@@ -95,14 +95,15 @@ scenarios![
 
 /// Refusals that a short scenario cannot trigger, each with the test that covers it.
 const SHOWN_ELSEWHERE: &[&str] = &[
-    // properties.rs: a_full_window_refuses, machines_per_account_are_limited
+    // In `properties.rs`, `a_full_window_refuses` covers this refusal, and
+    // `machines_per_account_are_limited` covers "too_many_machines".
     "window_full",
-    // properties.rs: key_rotations_are_limited
+    // The test `key_rotations_are_limited` in `properties.rs` covers this refusal.
     "too_many_keys",
-    // properties.rs: linked_envelopes_per_entry_are_limited
+    // The test `linked_envelopes_per_entry_are_limited` in `properties.rs` covers the next refusal.
     "too_many_linked",
     "too_many_machines",
-    // administration.rs: node_count_is_limited
+    // The test `node_count_is_limited` in `administration.rs` covers this refusal.
     "too_many_nodes",
     // Only rules version 2 produced this refusal.
     "not_ready",

@@ -80,7 +80,8 @@ fn a_prover_that_never_opens_is_not_paid_for_that_lease() {
     assert_eq!(sim.until_closed(job), JobState::Settled);
     check_unopened(&sim, job, "m2");
 
-    // Reporting the failure immediately has the same result, without the timeout.
+    // A machine that immediately reports that it cannot open its commitment gets the same result,
+    // without the timeout.
     let mut sim = market(&MIXED_SPEEDS, 3);
     sim.behaviour("m2").cannot_open = true;
     let job = start(&mut sim, 3, spec(12, 1, REPLAY_ALL), JobState::Verifying);

@@ -46,7 +46,7 @@ fn claim_of(
     signer.seal(cluster_id, method, envelope::random().unwrap(), expires_ms, payload)
 }
 
-/// Uploads `sent` from `offset`, under the hash of `whole`.
+/// Uploads the bytes `sent` at `offset` of the artifact that is identified by the hash of `whole`.
 async fn put_at(
     cluster: &Cluster,
     at: usize,

@@ -13,7 +13,7 @@ use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_coordinator_cannot_be_bootstrapped() {
-    // Nothing listens at that address, so the coordinator waits indefinitely.
+    // Nothing listens at the join address, so the coordinator waits indefinitely.
     let cluster = Cluster::start(1, |config| config.join = vec!["127.0.0.1:1".to_owned()]).await;
     let refused =
         init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap_err();
@@ -78,6 +78,6 @@ async fn a_foreign_node_at_a_join_or_introduce_address_is_harmless() {
     })
     .await;
     assert!(notice.contains(&other[0]) && notice.contains("listed in `join`"), "{notice}");
-    // It would have ended by itself otherwise, and says why here.
+    // If the coordinator had already failed by itself, stopping it would report the reason here.
     ours.stop(0).await;
 }

@@ -203,7 +203,7 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
         payload.clone(),
     );
     assert_eq!(cluster.refused(&eternal), "expires_too_far");
-    // Send field 99 of a batch, which no version defines.
+    // Send a batch of commands with protobuf field 99, which no version defines.
     let unknown = [payload.as_slice(), &[0x98, 0x06, 0x01]].concat();
     assert_eq!(cluster.refused(&cluster.seal_payload(&alice, unknown)), "malformed");
     assert_eq!(cluster.refused(&cluster.seal_payload(&alice, vec![0xff; 40])), "malformed");

@@ -61,7 +61,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
 pub(crate) struct Member {
     pub(crate) folder: TempDir,
     pub(crate) handle: Option<Handle>,
-    /// Address of its gRPC server, the same after every restart.
+    /// The address of the coordinator's gRPC server, which is the same after every restart.
     pub(crate) grpc: String,
 }
 
@@ -97,7 +97,7 @@ impl Member {
     }
 }
 
-/// Three coordinators and their genesis.
+/// A test cluster of three coordinators, with its genesis.
 pub(crate) struct Cluster {
     pub(crate) runtime: Runtime,
     pub(crate) members: Vec<Member>,
@@ -147,7 +147,7 @@ impl Cluster {
         Self::bootstrapped_with(EPOCH_BEATS)
     }
 
-    /// Bootstraps a cluster whose epochs last this many beacon rounds.
+    /// Bootstraps a cluster whose epochs last this many rounds of the randomness beacon.
     pub(crate) fn bootstrapped_with(epoch_beats: u32) -> Self {
         let cluster = Self::uninitialised_with(epoch_beats);
         for member in &cluster.members {
@@ -157,7 +157,7 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the addresses of the running members.
+    /// Returns the addresses of the running coordinators.
     pub(crate) fn running(&self) -> Vec<String> {
         self.members
             .iter()
@@ -223,7 +223,7 @@ impl Cluster {
         (signer, reply.outcomes[0].id.clone())
     }
 
-    /// Reads an account's balance from one member, linearizably.
+    /// Reads an account's balance from one coordinator, linearizably.
     pub(crate) fn balance(&self, member: usize, account: &[u8]) -> String {
         let address = &self.members[member].grpc;
         self.runtime.block_on(eventually("a linearizable read", || async {
@@ -321,7 +321,7 @@ pub(crate) fn restore_all(cluster: &mut Cluster, file: &Path) {
     }
 }
 
-/// Submits to exactly this coordinator.
+/// Submits an envelope to the coordinator at this address and to no other.
 pub(crate) async fn submit_to(address: &str, envelope: &Envelope) -> Result<SubmitReply, Status> {
     let client = LedgerClient::connect(format!("http://{address}")).await;
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 /// The time limit for any expected event in a test.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One MAI in minor units.
+/// The number of minor units in one MAI, the unit of money.
 pub(crate) const MAI: u64 = 1_000_000_000;
 
-/// Coordinators in this process.
+/// A test cluster of coordinators that run in this process.
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) id: [u8; 32],
@@ -133,7 +133,7 @@ impl Cluster {
         change(&mut self.nodes[at].config);
     }
 
-    /// Starts a stopped coordinator on its folder and port.
+    /// Restarts a stopped coordinator with its previous directory and port.
     pub(crate) async fn restart(&mut self, at: usize) {
         let handle = started(self.nodes[at].config.clone()).await;
         assert_eq!(handle.ready().grpc, self.nodes[at].grpc, "a restart keeps the port");
@@ -152,7 +152,7 @@ impl Cluster {
         submit_somewhere(&self.addresses(), &self.commands(signer, kinds)).await.outcomes
     }
 
-    /// host:port of every gRPC server.
+    /// Returns the `host:port` of every coordinator's gRPC server.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.grpc.clone()).collect()
     }

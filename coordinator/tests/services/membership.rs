@@ -24,7 +24,7 @@ use std::{
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-/// The number of clients that are active during the changes.
+/// The number of clients that are active while the cluster's membership changes.
 const CLIENTS: usize = 3;
 /// The starting balance of each client.
 const MONEY: u128 = 100_000;
@@ -162,7 +162,8 @@ fn members_change_under_load_and_nothing_is_lost() {
     });
     assert_eq!(refused.code(), Code::PermissionDenied);
 
-    // It joins as a learner, catches up, votes, and leads.
+    // The fourth coordinator joins as a learner, catches up, becomes a voter, and takes over as
+    // leader.
     add(&cluster, 3);
     lead(&cluster, &addresses, 4);
 
@@ -314,7 +315,7 @@ fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
     cluster.members[1].start();
     let old = cluster.members[2].folder.path().to_owned();
     again(&mut cluster, &old);
-    // The others lead.
+    // The coordinator that lost its disk is also refused when the other two have elected a leader.
     cluster.members[0].start();
     assert_eq!(cluster.balance(1, &bob_id), "10");
     again(&mut cluster, &old);

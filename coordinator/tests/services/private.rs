@@ -116,12 +116,12 @@ async fn done(cluster: &Cluster, signer: &Signer, kind: Kind) -> Vec<u8> {
     outcome.id
 }
 
-/// Submits one task with this bundle.
+/// Submits an array job of one task with this bundle (its command, environment and files).
 async fn submit(cluster: &Cluster, owner: &Signer, bundle: &[u8], public: bool) -> Vec<u8> {
     let array = v1::SubmitArray {
         name: "job".to_owned(),
         tasks: 1,
-        // A lease outlives its job by the grace period.
+        // Disable the grace period, because a lease would otherwise outlive its job by that period.
         no_notice: true,
         program: Some(v1::Program { kind: "bundle".to_owned(), ..v1::Program::default() }),
         custody: Some(v1::Custody {
@@ -278,7 +278,7 @@ async fn a_named_reader_reads_and_looks_at_tasks_but_no_account_gets_secrets() {
     send(&cluster, 0, header(&cluster, &owner, b"token", &VAULT, true), b"token").await.unwrap();
     let (job, public) =
         (submit(&cluster, &owner, DATA, false).await, submit(&cluster, &owner, DATA, true).await);
-    // No task is running, which only authorised readers are told.
+    // No task is running, and only the job's authorised readers are told so.
     let look = async |job: &[u8], claim: Option<Envelope>| {
         let request =
             v1::LookAtTaskRequest { job: job.to_vec(), claim, ..v1::LookAtTaskRequest::default() };
@@ -411,7 +411,7 @@ async fn only_the_owner_writes_standard_input_and_no_account_reads_it() {
     put(&cluster, 0, &owner, DATA, &VAULT).await;
     let job = submit(&cluster, &owner, DATA, true).await;
     let subject = v1::ReadClaim { subject: job.clone(), job: Vec::new() };
-    // At the leader and through both followers.
+    // Send the requests to the leader and through both followers.
     for at in 0..3 {
         let client = || v1::stdin_client::StdinClient::new(cluster.channel(at));
         let write = async |claim: Option<Envelope>| {

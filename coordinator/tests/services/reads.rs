@@ -332,7 +332,8 @@ async fn a_job_is_watched_until_it_is_closed() {
         (Vec::new(), false)
     );
 
-    // The job's name is escaped wherever it is shown, all the way from the command to the page.
+    // The job's name is escaped wherever it is shown, all the way from the submitted command to the
+    // web page.
     let path = format!("/jobs/{}", hex::encode(&job));
     until("the job's page", async || crate::site::get(cluster.web(1), &path).await.status == 200)
         .await;

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// A worker's end of a session.
+/// The worker's end of a gRPC session with a coordinator.
 pub(crate) struct Session {
     up: mpsc::Sender<WorkerMessage>,
     down: Streaming<CoordinatorMessage>,

@@ -135,7 +135,7 @@ async fn unknown_signers_add_little_to_the_log() {
         }
     }
     assert!((BURST..OPENINGS).contains(&opened), "{opened} accounts were opened");
-    // Known accounts are not delayed.
+    // Envelopes from existing accounts are not delayed by the rate limit on unknown signers.
     for _ in 0..OPENINGS {
         assert_eq!(
             answer(cluster.commands(&payer, vec![transfer(&payee, 1)])).await.1,

@@ -39,7 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between attempts to find the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Three coordinators of one cluster, with certificates of one authority.
+/// A test cluster of three coordinators, whose TLS certificates come from one certificate
+/// authority.
 struct Cluster {
     // This field is dropped first, so that the coordinators stop before their directories are
     // removed.
@@ -160,7 +161,7 @@ impl Cluster {
         signer.seal(self.id, PEER, random().unwrap(), now_ms() + 60_000, payload)
     }
 
-    /// Submits to the leader, starting anywhere.
+    /// Submits commands to the leader, starting the search for it at any coordinator.
     async fn submit(&self, signer: &Signer, kinds: Vec<Kind>) -> Vec<u8> {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
@@ -270,7 +271,8 @@ fn a_call_between_coordinators_comes_from_the_node_that_signed_it() {
         assert!(status.message().contains(reason), "{status:?}");
     };
     cluster.runtime.block_on(async {
-        // The claim is valid, as an intercepted one would be.
+        // The coordinator's signed claim is valid, as an intercepted one would be, but the caller
+        // has no client certificate.
         let nobody = cluster.channel(0, &cluster.anonymous_client());
         refused(
             exchange(nobody.clone(), cluster.claim(1, 0)).await.unwrap_err(),
@@ -299,7 +301,7 @@ fn a_call_between_coordinators_comes_from_the_node_that_signed_it() {
         refused(answer.unwrap_err(), "does not name this node key");
 
         let second = cluster.channel(0, &cluster.with_certificate_of(1));
-        // The certificate alone is not enough either.
+        // A coordinator's client certificate alone is not enough to authenticate the call either.
         refused(
             exchange(second.clone(), cluster.claim(2, 0)).await.unwrap_err(),
             "does not name this node key",
@@ -380,7 +382,8 @@ fn the_web_pages_are_behind_tls_too() {
             .await
             .unwrap();
         let mut answer = Vec::new();
-        // Closed without a TLS goodbye, as web servers do.
+        // The server may close the connection without a TLS `close_notify`, as web servers do, so
+        // the read error is ignored.
         let _ = stream.read_to_end(&mut answer).await;
         let answer = String::from_utf8(answer).unwrap();
         assert!(

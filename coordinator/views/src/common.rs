@@ -14,7 +14,7 @@ pub(super) fn known_mai(minor: &str) -> Option<String> {
     (!minor.is_empty()).then(|| mai(minor))
 }
 
-/// Converts a protobuf amount in micro-ut to ut.
+/// Converts a protobuf amount of computing power from micro-ut to ut.
 pub fn ut(micro: &str) -> f64 {
     micro.parse::<u64>().map_or(0.0, |micro| micro as f64 / 1e6)
 }

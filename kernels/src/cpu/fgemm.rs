@@ -19,7 +19,7 @@ use crate::throttle::{
     OPS_PER_DIGESTED_VALUE, OPS_PER_FILLED_BYTE, OPS_PER_MUL_ADD, Stopped, ThrottleTicker,
 };
 
-/// The dimensions of a micro-tile.
+/// The dimensions of a micro-tile of the matrix product's output.
 const TILE_M: usize = 4;
 const TILE_N: usize = 8;
 /// The block size along q. 8 columns of B take 16 KiB and stay in L1.

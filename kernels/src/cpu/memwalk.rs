@@ -16,13 +16,13 @@ use matrixai_protocol::philox::{GOLDEN, mix64};
 
 use crate::throttle::{OPS_PER_MIX, OPS_PER_RANDOM_READ, Stopped, ThrottleTicker};
 
-/// The number of lanes that are interleaved.
+/// The number of lanes (independent chains of random reads) that the memory benchmark interleaves.
 pub(crate) const GROUP: usize = 32;
 /// The number of steps between writes. It divides every block size, which is a power of two of at
 /// least 128 words or a multiple of 32.
 const STEPS: usize = 16;
 
-/// The next `STEPS` words of each lane of a group.
+/// A buffer for the next `STEPS` words that each lane of an interleaved group writes to the table.
 type Buffer = [[u64; STEPS]; GROUP];
 
 /// Maps `w` to the index that a lane reads next in a table of `words` words. For a power of two,
@@ -54,7 +54,7 @@ pub(super) fn rows(
     Ok(table.chunks_exact(block).map(|lane| lane[block - 1]).collect())
 }
 
-/// Generates one group's part of the initial table.
+/// Generates the part of the memory benchmark's initial table that belongs to one group of lanes.
 pub(crate) fn first_table(
     key: [u32; 2],
     out: &mut [u64],

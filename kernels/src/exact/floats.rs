@@ -24,7 +24,7 @@ impl Floats {
         Self { memory, start, length }
     }
 
-    /// Sets the length. The contents are then arbitrary.
+    /// Sets the buffer's length. The contents are then arbitrary.
     pub fn fit(&mut self, length: usize) -> &mut [f32] {
         if self.start + length > self.memory.len() {
             // Allocate some spare capacity, since batches differ a little in length.

@@ -192,7 +192,7 @@ macro_rules! vectorised {
 }
 pub(super) use vectorised;
 
-/// A range of at most 16 consecutive elements of a row.
+/// A range of at most 16 consecutive elements of a row, which fits in one SIMD vector.
 #[derive(Clone, Copy)]
 pub(super) struct Window {
     pub(super) start: usize,
@@ -219,7 +219,7 @@ impl Window {
         }
     }
 
-    /// Sets the lanes beyond the window to `padding`.
+    /// Sets the SIMD lanes beyond this range of elements to `padding`.
     #[inline(always)]
     pub(super) fn padded<V: Lanes>(self, vector: V, padding: f32) -> V {
         const LANE_INDICES: [f32; LANES] =

@@ -20,7 +20,8 @@ pub struct Packed {
     pub(super) columns: usize,
 }
 
-/// Adjacent panels of one block that have not been written yet.
+/// A region of a packed matrix that has not been written yet: adjacent 16-column panels of one
+/// block.
 pub(super) struct PackRegion<'a> {
     rows: Range<usize>,
     columns: Range<usize>,
@@ -32,7 +33,7 @@ impl Packed {
         Self { numbers: Floats::zeros(rows * columns.next_multiple_of(LANES)), rows, columns }
     }
 
-    /// Returns an element of the original matrix.
+    /// Returns the element at a row and column of the matrix as it was before packing.
     #[inline]
     #[must_use]
     pub fn at(&self, row: usize, column: usize) -> f32 {
@@ -106,7 +107,8 @@ vectorised! {
         let lines = to.as_chunks_mut().0;
         for k in 0..from.rows() {
             let row = from.row(k);
-            // Rows are pages apart, which defeats the hardware prefetcher.
+            // The matrix's rows are several memory pages apart, which defeats the hardware
+            // prefetcher.
             let later = row.as_ptr().wrapping_add(4 * from.stride);
             sweep!(row.len(), at => {
                 V::prefetch(later.wrapping_add(at.start));
@@ -126,7 +128,7 @@ fn pack_columns<V: Lanes>(from: Matrix<'_>, to: &mut [f32], step: usize) {
     }
 }
 
-/// Packs eight lanes of a panel, starting at `LANE`.
+/// Packs eight of the 16 columns of a matrix panel, starting at column `LANE`.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
 fn pack_eight<V: Lanes, const LANE: usize>(

@@ -33,7 +33,8 @@ pub enum Factor<'a> {
 /// query.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum CausalMask {
-    /// The results for keys after the query's position are never read.
+    /// Under causal attention, the product's results for keys after the query's position are never
+    /// read.
     Result(usize),
     /// The left operand is queries × keys, and is zero for keys after the query's position.
     Left(usize),

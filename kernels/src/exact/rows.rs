@@ -15,9 +15,9 @@ pub const PIECE: usize = 4096;
 pub struct AdamStep {
     pub rate: f32,
     pub betas: [f32; 2],
-    /// The values 1 − β.
+    /// The values 1 − β₁ and 1 − β₂ for AdamW's two moving averages.
     pub rests: [f32; 2],
-    /// The bias corrections 1 − βᵗ.
+    /// AdamW's bias corrections 1 − β₁ᵗ and 1 − β₂ᵗ at step t.
     pub corrections: [f32; 2],
     pub epsilon: f32,
     pub decay: f32,
@@ -167,7 +167,8 @@ vectorised! {
     pub fn adamw<V>(step: &AdamStep, weights: &mut [f32], gradients: &mut [f32], first: &mut [f32], second: &mut [f32]) -> bool {
         let AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor } = *step;
         let zero = V::splat(0.0);
-        // Zero times a number is NaN unless the number is finite.
+        // The probe detects values that are not finite, because zero times a number is NaN unless
+        // the number is finite.
         let mut probe = zero;
         sweep!(weights.len(), at => {
             let (w, g) = (at.load(weights), at.load::<V>(gradients) * V::splat(clip_factor));

@@ -25,8 +25,8 @@ const TASK_OPS_MIN: usize = 800_000;
 /// The maximum number of result rows in one task. Each task repacks its columns of the right
 /// operand.
 const ROWS_MAX: usize = 1026;
-/// The cost of packing one element. It is high because packing into fresh memory causes page
-/// faults.
+/// The cost of packing one matrix element, in operations. It is high because packing into fresh
+/// memory causes page faults.
 const OPS_PER_PACKED: usize = 100;
 
 /// A function applied to one row of each of N matrices.
@@ -102,7 +102,7 @@ impl PoolScope<'_> {
     ) -> Result<(), Stopped> {
         let (count, items) = (items.len(), Mutex::new(items));
         self.run_parallel(count, &|context| loop {
-            // The lock is held for this line only.
+            // The lock on the queue of work items is held only while the next item is taken.
             let item = locked(&items).next();
             let Some(item) = item else { return Ok(()) };
             work(context, item)?;

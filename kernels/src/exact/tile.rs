@@ -17,7 +17,7 @@ pub(super) struct Strip<'a> {
     pub(super) left: Matrix<'a>,
     /// The packed panels, each with 16 elements for every column of `left`.
     pub(super) panels: &'a [f32],
-    /// The number of elements between consecutive panels.
+    /// The number of elements between consecutive 16-column panels of the packed matrix.
     pub(super) panel_step: usize,
     /// Whether the sums are added to the existing output rather than to +0.
     pub(super) adds: bool,
@@ -33,7 +33,8 @@ vectorised! {
     }
 }
 
-/// Raw pointers into a bounds-checked strip, positioned at the next panel.
+/// Raw pointers into a bounds-checked strip of a matrix product, positioned at the next panel of
+/// columns.
 struct Cursor {
     left: [*const f32; TILE_ROWS],
     depth_step: usize,

@@ -37,7 +37,7 @@ pub(super) const LINE: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Arithmetic {
-    /// The exact sum of the products of the words' bytes.
+    /// Each word holds int8 values, whose products are summed exactly.
     Bytes,
     /// A separately rounded multiply and add: acc = RN(acc + RN(a * b)).
     Rounded,
@@ -61,9 +61,9 @@ pub(super) struct Strip<'a> {
     /// The next value of `b`, which is prefetched from the outer caches in the meantime.
     #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
     pub(super) next: &'a [u32],
-    /// The row length of C.
+    /// The row length of the output matrix C.
     pub(super) stride: usize,
-    /// The column of C at which the panel of B starts.
+    /// The column of the output matrix C at which the panel of the right operand B starts.
     pub(super) column: usize,
 }
 
@@ -72,12 +72,12 @@ pub(super) struct Strip<'a> {
 pub(super) trait Isa: Copy + Send + Sync + 'static {
     /// The instruction set's name for logs and metrics.
     const NAME: &'static str;
-    /// The number of columns in a panel of B.
+    /// The number of columns in a packed panel of the right operand B.
     const COLUMNS: usize;
     /// The number of int8 values per word: 2 if they are widened to i16, and 4 otherwise.
     const WORD_BYTES: usize;
 
-    /// Generates a tensor's blocks as bytes, starting at block `number`.
+    /// Generates a pseudo-random input tensor as 16-byte Philox blocks, starting at block `number`.
     fn fill_bytes(self, tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
         for (out, number) in out.iter_mut().zip(number..) {
             *out = to_bytes(tensor.block(number));
@@ -92,12 +92,13 @@ pub(super) trait Isa: Copy + Send + Sync + 'static {
         }
     }
 
-    /// Returns the partial row digest of values that start at `column`.
+    /// Returns the contribution to a matrix row's digest of the values that start at `column`.
     fn row_digest(self, row: u64, column: u64, values: &[u32]) -> u64 {
         digest::of_words(row, column, values)
     }
 
-    /// Applies the activation function of a `qmlp` layer to its sums.
+    /// Applies the activation function to the sums of a layer of the quantised MLP benchmark
+    /// (`qmlp`).
     fn activate(self, sums: &[u32], shift: u32, out: &mut [i8]) {
         for (out, &sum) in out.iter_mut().zip(sums) {
             *out = activate(sum as i32, shift);
@@ -113,7 +114,8 @@ pub(super) trait Isa: Copy + Send + Sync + 'static {
     /// results of unused columns are ignored, and unused bytes of the last word meet zeros in A.
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]);
 
-    /// Adds a strip's products to the corresponding rows of C.
+    /// Multiplies a strip of the operands and adds the products to the corresponding rows of the
+    /// output matrix C.
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]);
 
     /// Runs portable code compiled with this instruction set enabled.

@@ -76,7 +76,8 @@ impl SimdKernels {
         reads
     }
 
-    /// Returns the parameters of a `memwalk` of `rounds` rounds that is comparable to `plain_walk`.
+    /// Returns parameters that make the `memwalk` memory benchmark run `rounds` rounds and be
+    /// comparable to `plain_walk`.
     #[must_use]
     pub fn walk_params(rounds: u32) -> [u32; 8] {
         [WALK_P, WALK_Q, rounds, 0, 0, 0, 0, 0]

@@ -13,24 +13,25 @@ use super::thread_group::ThreadGroup;
 use crate::fill::{Tensor, to_float};
 use crate::throttle::{Stopped, ThrottleTicker};
 
-/// The maximum number of rows in a block of A.
+/// The maximum number of rows in a cache block of the left operand A.
 const BLOCK_ROWS: usize = 128;
 /// The number of output columns computed at a time. It is a multiple of every panel width.
 const GROUP_COLUMNS: usize = 256;
 /// The budget per thread for the packed B of a batch of small products, in words (2 MiB).
 const BATCH_WORDS_PER_THREAD: usize = 1 << 19;
 
-/// The costs of other kinds of work, in matrix product operations.
+/// The costs of generating an input byte and of digesting an output value, in matrix product
+/// operations.
 pub(super) const OPS_PER_FILLED_BYTE: u64 = 40;
 pub(super) const OPS_PER_DIGESTED_VALUE: u64 = 120;
 
-/// A packed block of rows of A.
+/// A packed block of rows of the matrix product's left operand A.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     rows: usize,
     /// The first `DEPTH` slice of every row, then the second slice of every row, and so on.
     words: Vec<[u32; PITCH]>,
-    /// The initial value of each row's sums.
+    /// The initial value of the accumulators for each row of the block.
     starts: Vec<u32>,
 }
 
@@ -38,9 +39,9 @@ pub(super) struct Block {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout<I> {
     arithmetic: Arithmetic,
-    /// The inner dimension, in bytes or floats.
+    /// The inner dimension of the matrix product, in bytes or floats.
     k: usize,
-    /// The inner dimension, in packed words.
+    /// The inner dimension of the matrix product, in packed words.
     words: usize,
     isa: PhantomData<I>,
 }
@@ -54,12 +55,12 @@ impl<I: Isa> Layout<I> {
         Self { arithmetic, k, words, isa: PhantomData }
     }
 
-    /// Returns the size of a panel of B in words.
+    /// Returns the size in words of a packed panel of the right operand B.
     pub(super) fn b_panel(&self) -> usize {
         self.words * I::COLUMNS
     }
 
-    /// Returns the size in words of packed B with `columns` columns.
+    /// Returns the size in words of the packed right operand B if it has `columns` columns.
     pub(super) fn b_words(&self, columns: usize) -> usize {
         columns.div_ceil(I::COLUMNS) * self.b_panel()
     }
@@ -74,7 +75,7 @@ impl<I: Isa> Layout<I> {
         count
     }
 
-    /// Packs rows of bytes, each `k` long, as rows of A.
+    /// Packs rows of bytes, each `k` long, as rows of the left operand A.
     pub(super) fn pack_a_bytes(&self, isa: I, rows: &[i8], out: &mut Block) {
         let count = self.resize(rows.len(), out);
         for (at, row) in rows.chunks_exact(self.k).enumerate() {
@@ -213,7 +214,7 @@ pub(super) fn products_at_once(b_words: usize, threads: usize) -> usize {
     if threads == 1 { 1 } else { (threads * BATCH_WORDS_PER_THREAD / b_words).max(1) }
 }
 
-/// A group of columns of a product.
+/// A group of columns of a matrix product.
 pub(super) struct ColumnGroup<'a> {
     /// The index of the group's first column.
     pub(super) column: usize,
@@ -223,7 +224,7 @@ pub(super) struct ColumnGroup<'a> {
 }
 
 impl ColumnGroup<'_> {
-    /// Iterates over the group's values, row by row.
+    /// Iterates over the values in this group of matrix columns, row by row.
     pub(super) fn rows(&self) -> impl Iterator<Item = &[u32]> {
         self.values.chunks_exact(self.stride).map(|row| &row[..self.columns])
     }

@@ -36,7 +36,7 @@ impl<'p> ThreadGroup<'p> {
         let run_items = |throttle: &mut dyn Throttle| {
             let (mut scratch, mut ticker) = (scratch(), ThrottleTicker::fast(throttle));
             loop {
-                // The lock is held for this line only.
+                // The lock on the queue of work items is held only while the next item is taken.
                 let item = items.lock().unwrap_or_else(PoisonError::into_inner).next();
                 let Some(item) = item else { return Ok(()) };
                 work(&mut scratch, item, &mut ticker)?;
@@ -61,7 +61,8 @@ impl<'p> ThreadGroup<'p> {
 /// The state through which the calling thread pauses and cancels the other threads.
 #[derive(Default)]
 struct Gate {
-    /// The calling thread holds this lock while it ticks.
+    /// The calling thread holds this lock while it consults the CPU throttle, which pauses the
+    /// other threads.
     ticking: RwLock<()>,
     stopped: AtomicBool,
 }
@@ -117,7 +118,7 @@ mod tests {
                 Err(Stopped)
             }
         }
-        // The items never end, so only a cancellation returns.
+        // The sequence of work items is infinite, so the call returns only if it is cancelled.
         let work = |_: &mut (), _: u64, ticker: &mut ThrottleTicker<'_>| {
             ticker.record_ops(u64::from(u32::MAX))
         };

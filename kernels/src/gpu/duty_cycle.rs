@@ -11,7 +11,7 @@ use crate::throttle::Stopped;
 /// The longest sleep between two checks of the stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The duty cycle limiter for one work unit on one GPU.
+/// The duty cycle limiter for one benchmark work unit on one GPU.
 #[derive(Debug)]
 pub(super) struct DutyCycle<'a> {
     stop: &'a AtomicBool,

@@ -45,9 +45,9 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// Returns the shape of products whose inner dimension is `depth_bytes` bytes.
+    /// Returns the shape of matrix products whose inner dimension is `depth_bytes` bytes.
     pub(super) fn new(rows: u32, columns: u32, depth_bytes: u32) -> Self {
-        // Pad to whole tiles, for both tensor cores and ordinary cores.
+        // Pad the matrices to whole tiles, for both tensor cores and ordinary cores.
         let (padded_rows, padded_columns) =
             (rows.next_multiple_of(MMA.rows), columns.next_multiple_of(MMA.columns));
         Self {
@@ -70,7 +70,7 @@ impl Shape {
     }
 }
 
-/// The destination of a kernel's row digests.
+/// The place in GPU memory to which a kernel writes the digests of its output rows.
 #[derive(Debug, Clone, Copy, DeviceCopy)]
 #[repr(C)]
 pub(super) struct Digests {
@@ -84,10 +84,10 @@ pub(super) struct Digests {
 pub(super) struct Tensors {
     pub(super) key: Key,
     pub(super) stream: u32,
-    /// The number of the first tensor.
+    /// The number of the first pseudo-random tensor that fills the operand.
     pub(super) tensor: u32,
     pub(super) count: u32,
-    /// The inner dimension in elements.
+    /// The inner dimension of the matrix product, in elements.
     pub(super) k: u32,
 }
 
@@ -105,7 +105,8 @@ impl<'a> Queue<'a> {
         Ok(Self { stream: Stream::new(StreamFlags::DEFAULT, None)?, duty_cycle, queued: 0 })
     }
 
-    /// Records queued work, and synchronises once there is enough.
+    /// Records operations that were queued on the GPU, and synchronises once enough have
+    /// accumulated.
     pub(super) fn add(&mut self, ops: u64) -> Result<(), GpuError> {
         self.queued = self.queued.saturating_add(ops);
         if self.queued < OPS_AT_ONCE { Ok(()) } else { self.wait() }
@@ -168,7 +169,8 @@ impl<'a> Queue<'a> {
             (&self.stream, out.as_device_ptr(), *shape);
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let grid = fill_grid(padded * 2, panels, of.count);
-        // SAFETY: as above.
+        // SAFETY: see the top of this file. The kernel writes `padded` columns of `panels` panels
+        // for each of `count` tensors.
         unsafe {
             launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels))
         }
@@ -186,7 +188,8 @@ impl<'a> Queue<'a> {
             (&self.stream, out.as_device_ptr(), *shape);
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let grid = fill_grid(padded, panels, of.count);
-        // SAFETY: as above.
+        // SAFETY: see the top of this file. The kernel writes `padded` columns of `panels` panels
+        // for each of `count` tensors.
         unsafe {
             launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, columns, padded, k, panels))
         }
@@ -241,7 +244,8 @@ impl<'a> Queue<'a> {
         unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(layer, shape, digests)) }
     }
 
-    /// Generates words `from..to` of every lane's block of the initial `memwalk` table.
+    /// Generates words `from..to` of every lane's block of the initial table of the `memwalk`
+    /// memory benchmark.
     pub(super) fn walk_table(
         &self,
         function: &Function<'_>,
@@ -257,7 +261,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Runs steps `from..to` of every lane in one `memwalk` round.
+    /// Runs steps `from..to` of every lane in one round of the `memwalk` memory benchmark.
     pub(super) fn walk(
         &self,
         function: &Function<'_>,
@@ -309,10 +313,10 @@ impl Drop for Queue<'_> {
     }
 }
 
-/// The epilogue that a kernel applies to its product.
+/// The final step (epilogue) that a GPU kernel applies to its matrix product.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Epilogue {
-    /// The product is reduced to row digests.
+    /// The matrix product is reduced to one digest per row.
     Digests(Digests),
     /// The product is requantised with this shift and stored as the next layer's input.
     Layer(DevicePointer<u32>, u32),

@@ -30,7 +30,7 @@ const MEMWALK: Source = source!("memwalk");
 const EXACT: Source = source!("exact");
 const PEAK: Source = source!("peak");
 
-/// The depth of a panel, in bytes per row.
+/// The depth of a packed matrix panel along the inner dimension, in bytes per row.
 pub(super) const PANEL_BYTES: u32 = 64;
 /// The lowest compute capability that runs the Ampere code. `TURING` is the lowest that is
 /// supported at all.
@@ -54,7 +54,7 @@ pub(super) struct Modules {
 }
 
 impl Modules {
-    /// Loads all drilling kernels into the current context.
+    /// Loads all benchmark (drilling) kernels into the current CUDA context.
     pub(super) fn load(capability: (i32, i32)) -> CudaResult<Self> {
         if capability < TURING {
             return Err(CudaError::NoBinaryForGpu);
@@ -71,12 +71,14 @@ impl Modules {
         })
     }
 
-    /// Loads the peak benchmark loops, which drilling does not need.
+    /// Loads the CUDA loops that measure peak throughput, which the verified benchmarks (drilling)
+    /// do not need.
     pub(super) fn load_peaks(&self) -> CudaResult<Module> {
         load(&PEAK, self.ampere)
     }
 
-    /// Loads the language model operators, which drilling does not need.
+    /// Loads the CUDA operators for language models, which the verified benchmarks (drilling) do
+    /// not need.
     pub(super) fn load_exact(&self) -> CudaResult<Module> {
         load(&EXACT, self.ampere)
     }
@@ -106,7 +108,7 @@ fn load(source: &Source, ampere: bool) -> CudaResult<Module> {
     Module::from_ptx(if ampere { source.ampere } else { source.turing }, &[])
 }
 
-/// The part of a product that one thread block computes.
+/// The part of a matrix product that one CUDA thread block computes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tile {
     pub(super) rows: u32,

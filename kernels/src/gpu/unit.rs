@@ -1,4 +1,5 @@
-//! Computes a work unit, or one GPU's share of its rows, as a sequence of kernel launches.
+//! Computes a benchmark work unit, or one GPU's share of its rows, as a sequence of kernel
+//! launches.
 
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -18,19 +19,20 @@ const BATCH_WORDS: usize = 16 << 20;
 const DOUBLE_BUFFER_WORDS_MAX: usize = 256 << 20;
 /// The number of steps per lane in one launch. That takes 50 ms if every step waits for memory.
 const STEPS_AT_ONCE: u32 = 1 << 16;
-/// The cost of one `memwalk` step, in matrix product operations.
+/// The cost of one step of the `memwalk` memory benchmark, in matrix product operations.
 const OPS_PER_STEP: u64 = super::launch::OPS_AT_ONCE / STEPS_AT_ONCE as u64;
 
-/// The share of a work unit that one GPU computes.
+/// The share of a benchmark work unit that one GPU computes.
 #[derive(Debug, Clone)]
 pub(super) struct UnitShare<'a> {
     pub(super) workload: &'a Workload,
     pub(super) seed: &'a [u8; 32],
     pub(super) path: GpuVariant,
-    /// The rows to compute of every product, or of the batch. `memwalk` always computes all lanes.
+    /// The rows that this GPU computes of every matrix product, or of the MLP's batch. The
+    /// `memwalk` memory benchmark always computes all lanes.
     pub(super) rows: Range<u32>,
     pub(super) stop: &'a AtomicBool,
-    /// The ratio of idle time to working time.
+    /// The ratio of idle time to working time, which limits the GPU's duty cycle.
     pub(super) idle_ratio: f64,
 }
 
@@ -146,7 +148,8 @@ impl UnitShare<'_> {
             lane.queue.fetch(&lane.digests, &mut lane.host_buffer)?;
             lane.pending = (rows * count) as usize;
         }
-        // The stream that is next in turn holds the oldest batch.
+        // The CUDA stream that is next in turn holds the oldest batch of matrix products, so its
+        // digests are collected first.
         let batches = times.div_ceil(together) as usize;
         for turn in batches..batches + lanes.len() {
             let turn = turn % lanes.len();
@@ -228,7 +231,7 @@ impl UnitShare<'_> {
         Ok(host_buffer.to_vec())
     }
 
-    /// Runs all lanes of `memwalk`.
+    /// Runs all lanes (chains of random reads) of the `memwalk` memory benchmark on the GPU.
     fn walk(&self, device: &Device, duty_cycle: &DutyCycle<'_>) -> Result<Vec<u64>, GpuError> {
         let [p, q, rounds, ..] = *self.workload.params();
         let (lanes, block) = (1u32 << q, 1u32 << (p - q));

@@ -25,14 +25,15 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of tasks in an array job.
 pub const TASKS_MAX: u64 = 100_000_000;
-/// The maximum number of chunks in an array job.
+/// The maximum number of chunks (ranges of tasks) in an array job.
 pub const CHUNKS_MAX: u64 = 65_536;
 /// The maximum number of arguments, environment variables, input files or output files of a
 /// program.
 pub const PARTS_MAX: usize = 1_024;
 /// The maximum number of files that a task may receive from other jobs.
 pub const FILES_MAX: u64 = 65_536;
-/// The maximum number of tasks in a gang.
+/// The maximum number of tasks in a gang, which is an array job whose tasks all run at the same
+/// time.
 pub const GANG_TASKS_MAX: u64 = 1_024;
 /// The longest deadline that an array job may set, in seconds after its submission (one year).
 pub const WITHIN_S_MAX: u32 = 365 * 86_400;
@@ -126,7 +127,7 @@ pub struct ArraySpec {
 /// The reason why an array job's specification is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArrayError {
-    /// A parameter is out of range.
+    /// A parameter of the array job is out of range.
     #[error("{name} is {value}, must be {min} to {max}")]
     Range { name: &'static str, value: u64, min: u64, max: u64 },
     /// A string cannot be passed to a program.
@@ -150,7 +151,7 @@ pub enum ArrayError {
     /// The cron schedule is invalid.
     #[error(transparent)]
     Every(#[from] CronError),
-    /// The job asks to drill the `program` kernel, which array tasks cannot do.
+    /// The job asks its tasks to run the `program` benchmark kernel, which array tasks cannot do.
     #[error(
         "tasks can only drill a built-in kernel; to run a program, give it as the job's command"
     )]
@@ -297,7 +298,7 @@ impl TaskChunks {
         Self { tasks, block_tasks: if block_tasks == 0 { 1 } else { block_tasks as u32 } }
     }
 
-    /// Returns the number of chunks.
+    /// Returns the number of chunks into which the job's tasks are divided.
     #[must_use]
     pub const fn count(self) -> u32 {
         self.tasks.div_ceil(self.block_tasks as u64) as u32
@@ -318,7 +319,8 @@ impl TaskChunks {
     }
 }
 
-/// Returns the seed of a drilling task: H("MatrixAI/range/v1" || job || index LE64).
+/// Returns the seed of an array task that runs a benchmark (drilling) kernel:
+/// H("MatrixAI/range/v1" || job || index LE64).
 #[must_use]
 pub fn range_seed(job: &[u8; 20], index: u64) -> Hash {
     sha256(&[b"MatrixAI/range/v1", job, &index.to_le_bytes()])
@@ -330,7 +332,7 @@ pub struct TaskResult {
     /// How the task ended: 0 if it exited, 1 if a signal killed it, 2 if it timed out, 3 if it
     /// could not be started, and 4 if a file is missing.
     pub end: u8,
-    /// The exit code or the signal number.
+    /// The task's exit code, or the number of the signal that killed it.
     pub code: i32,
     /// The SHA-256 hash of the task's standard output and of the hashes of its output files.
     pub stdout: Hash,

@@ -56,7 +56,7 @@ pub struct BlockHeader {
     pub log: Hash,
     /// The state root after the block's last entry was applied.
     pub root: Hash,
-    /// The VRF input of the lottery tickets for this block.
+    /// The VRF input for the lottery tickets that elect this block's writers.
     pub alpha: Hash,
     /// The number of training jobs that closed in this block. `receipts_root` is the Merkle root
     /// (RFC 6962) over their [`TrainingReceipt::leaf`] values.
@@ -122,7 +122,7 @@ pub struct TrainingReceipt {
     pub dataset: Vec<u8>,
     pub model: Vec<u8>,
     pub proof_root: Vec<u8>,
-    /// The amounts held, paid, charged as fees and refunded.
+    /// The amounts of the training job's escrow that were held, paid, charged as fees and refunded.
     pub escrow: [u128; 4],
     /// The numbers of correct predictions by the initial and the final model, and the number of
     /// rows evaluated.

@@ -7,12 +7,12 @@
 //! therefore never has the same hash as a part, and a coordinator can delete a task's earlier
 //! checkpoints without counting references.
 
-/// The maximum number of files in a checkpoint.
+/// The maximum number of files in a task's checkpoint.
 pub const FILES_MAX: usize = 65_536;
 /// The maximum size of a checkpoint in bytes, which is enough for 8 billion parameters with their
 /// optimiser state.
 pub const SET_BYTES_MAX: u64 = 128 << 30;
-/// The maximum number of parts in a checkpoint.
+/// The maximum number of parts into which a task's checkpoint is split for storage.
 pub const PARTS_MAX: usize = 65_536;
 /// The maximum size of one checkpoint part, in bytes.
 pub const PART_BYTES_MAX: u32 = 16 << 20;

@@ -20,9 +20,10 @@ pub const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// The maximum memory of a memwalk workload in bytes. The limit is higher because memwalk is used
 /// to measure memory.
 pub const TABLES_BYTES_MAX: u64 = 128 << 30;
-/// The base-2 logarithm of the number of lanes in a memwalk that is sized to fill memory.
+/// The base-2 logarithm of the number of parallel lanes in a `memwalk` memory benchmark that is
+/// sized to fill memory.
 const FILLING_Q: u32 = 10;
-/// The maximum number of operations in a workload.
+/// The maximum number of operations in a benchmark workload.
 pub const OPS_MAX: u64 = 1 << 50;
 /// The maximum length of an int8 dot product whose sum fits in an `i32`: 128 * 128 * 131071 < 2^31.
 pub const IGEMM_K_MAX: u32 = 131_071;
@@ -36,16 +37,17 @@ pub const MEMWALK_BLOCK_MIN: u64 = 1024;
 const MEMWALK_TEST_P: u32 = 20;
 const MEMWALK_TEST_BLOCK_MIN: u64 = 128;
 
-/// The unit in which a drilling program's steps per row are counted.
+/// The step limit per row of a custom benchmark (drilling) program is counted in multiples of this
+/// many steps.
 pub const STEPS: u64 = 1_000;
-/// The maximum memory of a drilling program, in pages of 64 KiB.
+/// The maximum memory of a custom benchmark (drilling) program, in WebAssembly pages of 64 KiB.
 pub const PAGES_MAX: u32 = 256;
-/// The maximum size of a drilling program, in bytes.
+/// The maximum size of a custom benchmark (drilling) program, in bytes.
 pub const PROGRAM_BYTES_MAX: u64 = 64 << 10;
 /// The number of workload parameters that hold a prefix of the program's hash.
 const HASH_PREFIX_WORDS: usize = 5;
 
-/// The drilling kernels (§1.5).
+/// The kernels that the verified benchmarks (drilling) run (§1.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kernel {
@@ -100,7 +102,7 @@ impl fmt::Display for Kernel {
     }
 }
 
-/// The number of parameters of a kernel.
+/// The number of parameters of a benchmark kernel.
 pub const PARAMS: usize = 8;
 
 /// The reason why a kernel name and its parameters do not form a valid workload.
@@ -282,7 +284,8 @@ impl Workload {
         self.memory_bytes() > MEMORY_BYTES_MAX
     }
 
-    /// Returns the number of words in each memwalk table, which is 2^p * (1 + e/32).
+    /// Returns the number of words in each table of the `memwalk` memory benchmark, which is 2^p *
+    /// (1 + e/32).
     #[must_use]
     pub const fn table_words(&self) -> u64 {
         table_words(&self.params)
@@ -359,7 +362,7 @@ fn name(program: &Hash) -> [u32; HASH_PREFIX_WORDS] {
 }
 
 const fn table_words(params: &[u32; PARAMS]) -> u64 {
-    // p is at least 8 and at most 32.
+    // The table's size exponent p is at least 8 and at most 32, so the shift is in range.
     (32 + params[3] as u64) << (params[0] - 5)
 }
 
@@ -424,7 +427,7 @@ pub fn row_digest(row: u64, values: impl IntoIterator<Item = u32>) -> u64 {
     })
 }
 
-/// Returns the digest of a result: H(header || row digests, little-endian).
+/// Returns the digest of a benchmark result: H(header || row digests, little-endian).
 #[must_use]
 pub fn digest(header: &[u8], rows: &[u64]) -> Hash {
     let mut hasher = Sha256::with_prefix(header);
@@ -455,7 +458,8 @@ pub fn canary_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoD/canary/v1", r, unit]), 0)
 }
 
-/// Returns the random stream that selects a work unit's quorum (§1.1 step 1).
+/// Returns the random stream that selects the machines (the quorum) that compute a benchmark work
+/// unit (§1.1 step 1).
 #[must_use]
 pub fn assignment_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoD/assign/v1", r, unit]), 0)

@@ -101,7 +101,7 @@ pub struct LanguageSpec {
 }
 
 impl Default for AdamW {
-    /// Returns PyTorch's default hyperparameters.
+    /// Returns PyTorch's default hyperparameters for AdamW.
     fn default() -> Self {
         Self {
             beta1_e12: E12 / 10 * 9,

@@ -20,7 +20,7 @@ pub const SEATS: usize = 4;
 pub const SEAT_PARTS: u64 = 10;
 /// The maximum weight of one machine, chosen so that its product with a logarithm fits in 128 bits.
 pub const WEIGHT_MAX: u64 = 1 << 62;
-/// The number of fractional bits in the running sum's fixed-point amounts.
+/// The number of fractional bits in the fixed-point amounts of the running sum of block rewards.
 pub const FRACTION_BITS: u32 = 32;
 /// The number of fractional bits in a fixed-point logarithm.
 const LOG_BITS: u32 = 56;
@@ -35,7 +35,7 @@ pub fn randomness(before: &Hash, outputs: &[[u8; OUTPUT_BYTES]]) -> Hash {
     sha256(&[b"MatrixAI/PoH/draw/v1", before, outputs.as_flattened()])
 }
 
-/// Returns the VRF input of the lottery tickets for a block.
+/// Returns the VRF input for the lottery tickets that elect a block's writers.
 #[must_use]
 pub fn alpha(cluster_id: &Hash, number: u64, randomness: &Hash, weights_root: &Hash) -> Hash {
     sha256(&[b"MatrixAI/PoH/alpha/v1", cluster_id, &number.to_le_bytes(), randomness, weights_root])
@@ -109,7 +109,7 @@ pub fn contenders(
 /// units, so no value here reaches 2^122.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningSum {
-    /// The cumulative reward per unit of weight, in 2^-32 units of money.
+    /// The cumulative block reward per unit of election weight, in 2^-32 units of money.
     pub sum: u128,
     /// The remainder of the last division, which is carried into the next.
     pub carried: u128,
@@ -130,7 +130,8 @@ impl RunningSum {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewardPosition {
     since: u128,
-    /// The unpaid fraction of a unit of money, in units of 2^-32.
+    /// The part of the machine's block rewards that is less than one unit of money and still
+    /// unpaid, in units of 2^-32.
     fraction: u32,
 }
 

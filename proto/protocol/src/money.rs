@@ -6,9 +6,9 @@
 
 use std::fmt;
 
-/// The maximum number of decimals in an amount.
+/// The maximum number of decimal places in an amount of money.
 pub const DECIMALS: usize = 9;
-/// Minor units of one MAI.
+/// The number of minor units in one MAI, the unit of money.
 pub const UNIT: u128 = 1_000_000_000;
 /// The default hourly price of one core in minor units, used when the market has no prices yet.
 /// `matrixai up` asks the same.

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn philox_known_answers() {
-        // Random123, tests/kat_vectors: philox4x32, 10 rounds.
+        // The expected values are those for philox4x32 with 10 rounds in Random123's
+        // `tests/kat_vectors`.
         let check = |key, ctr, expect| assert_eq!(Philox::new(key).block(ctr), expect);
         check([0; 2], [0; 4], [0x6627e8d5, 0xe169c58d, 0xbc57ac4c, 0x9b00dbd8]);
         check([u32::MAX; 2], [u32::MAX; 4], [0x408f276d, 0x41c83b0e, 0xa20bc7c6, 0x6d5451fd]);

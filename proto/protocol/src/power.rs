@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// The length of an accounting hour in milliseconds. Hours are counted from the Unix epoch.
 pub const HOUR_MS: u64 = 3_600_000;
-/// One ut per day, in the fixed-point unit of the averages.
+/// One ut (the unit of computing power) per day, in the fixed-point unit of the moving averages.
 pub const UT: u64 = 1 << 20;
 /// The value at which an average stops decaying, because the hourly decay rounds to zero. The value
 /// equals 0.00012 ut per day.
@@ -41,13 +41,13 @@ pub const fn after_hour(average: u64, earned: u64) -> u64 {
     saturate(kept + gained)
 }
 
-/// Converts micro-ut to units of 2^-20 ut, rounding to the nearest.
+/// Converts computing power from micro-ut to units of 2^-20 ut, rounding to the nearest.
 #[must_use]
 pub const fn from_micro(micro_ut: u64) -> u64 {
     saturate(((micro_ut as u128 * UT as u128) + MICRO / 2) / MICRO)
 }
 
-/// Converts units of 2^-20 ut to micro-ut, rounding down.
+/// Converts computing power from units of 2^-20 ut to micro-ut, rounding down.
 #[must_use]
 pub const fn to_micro(units: u64) -> u64 {
     saturate(units as u128 * MICRO / UT as u128)
@@ -71,7 +71,7 @@ const fn saturate(wide: u128) -> u64 {
 /// background, and the suspended value rises only when the ordinary one exceeds it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Average {
-    /// The effective value of the average.
+    /// The value of the moving average of computing power that is in effect.
     pub value: u64,
     /// The value that the average would have if its decay had never been suspended. It never
     /// exceeds `value`.
@@ -102,10 +102,12 @@ impl Average {
     }
 }
 
-/// The formula that combines drilling power D and training power T into effective power.
+/// The formula that combines the computing power from benchmarks (drilling), D, and from training,
+/// T, into effective power.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Combination {
-    /// The formula 0.4 D + 0.6 T.
+    /// Effective computing power is 0.4 D + 0.6 T, where D is earned by benchmarks and T by
+    /// training.
     #[default]
     Additive,
     /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the original paper. Under this
@@ -115,7 +117,7 @@ pub enum Combination {
 }
 
 impl Combination {
-    /// All combination formulas.
+    /// All formulas for combining the computing power from benchmarks and from training.
     pub const ALL: [Combination; 2] = [Combination::Additive, Combination::LiteralProduct];
 
     /// Returns the formula's name as used in the genesis and in proposals.
@@ -131,9 +133,10 @@ impl Combination {
 /// The policy that determines how much of a machine's credit counts towards its effective power.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerPolicy {
-    /// The formula that combines drilling power and training power.
+    /// The formula that combines the computing power from benchmarks (drilling) and from training.
     pub combination: Combination,
-    /// Training power is capped at this multiple of the drilling power, plus `training_free_ut`.
+    /// The computing power from training is capped at this multiple of the power from benchmarks
+    /// (drilling), plus `training_free_ut`.
     pub training_times: u32,
     /// The training power that counts without any drilling, in ut per day. The cap exists because
     /// an owner can order training jobs from their own machines, whereas nobody can order drilling.
@@ -168,7 +171,7 @@ impl PowerPolicy {
             Combination::Additive => trained,
             Combination::LiteralProduct => (trained * drilled) / one,
         };
-        // The weights are 2/5 = 0.4 and 3/5 = 0.6.
+        // Benchmark power has the weight 2/5 = 0.4, and training power has the weight 3/5 = 0.6.
         saturate((2 * drilled).saturating_add(trained.saturating_mul(3)) / 5)
     }
 }
@@ -267,7 +270,8 @@ mod tests {
         let additive = PowerPolicy::default();
         assert_eq!(additive.effective(10 * UT, 20 * UT), 16 * UT);
         assert_eq!(additive.effective(0, 20 * UT), 12 * UT);
-        // Training power is capped at 10 D + 2,000.
+        // The computing power from training is capped at 10 D + 2,000 ut, where D is the power from
+        // benchmarks.
         assert_eq!(additive.effective(0, 1_000_000 * UT), 1_200 * UT);
         assert_eq!(additive.effective(100 * UT, 1_000_000 * UT), 1_840 * UT);
         let product = PowerPolicy { combination: Combination::LiteralProduct, ..additive };

@@ -37,7 +37,7 @@ pub const CLIP_NORM_E6_MAX: u32 = 1000 * E6;
 /// of the table that it is trained on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PerceptronSpec {
-    /// The number of features per row.
+    /// The number of features per row of the data set.
     pub features: u32,
     /// The number of distinct labels.
     pub classes: u32,
@@ -136,9 +136,9 @@ pub struct TrainingSpec {
     pub model: Model,
     /// The number of examples per optimiser step.
     pub batch: u32,
-    /// The number of virtual workers, V.
+    /// The number of virtual workers, V, each of which trains on a fixed share of the data.
     pub virtual_workers: u32,
-    /// The number of rounds, R.
+    /// The number of training rounds, R.
     pub rounds: u32,
     /// The number of optimiser steps that each virtual worker takes in a round.
     pub steps_per_round: u32,

@@ -36,9 +36,11 @@ mod tests {
             assert_eq!(largest_remainder(total, weights), expect, "{total} by {weights:?}");
         };
         check(28, &[1, 1, 2], &[7, 7, 14]);
-        // The quotas are 12.6, 8.4 and 7, so the leftover unit goes to the first.
+        // The exact shares are 12.6, 8.4 and 7, so the unit that is left after rounding down goes
+        // to the first share.
         check(28, &[45, 30, 25], &[13, 8, 7]);
-        // With equal remainders, the lower indices receive the leftover units.
+        // If the shares have equal remainders, those with lower indices receive the units that are
+        // left after rounding down.
         check(5, &[1, 1, 1], &[2, 2, 1]);
         check(1, &[1, 1], &[1, 0]);
         check(3, &[0, 7, 0], &[0, 3, 0]);

@@ -135,7 +135,8 @@ fn output(gamma: &EdwardsPoint) -> [u8; OUTPUT_BYTES] {
     sha512(&[&[SUITE, 0x03], gamma.mul_by_cofactor().compress().as_bytes(), &[0x00]])
 }
 
-/// Try-and-increment (RFC 9381 §5.4.1.1), salted with the public key.
+/// Hashes the input to a curve point by try-and-increment (RFC 9381 §5.4.1.1), salted with the
+/// public key.
 fn encode_to_curve(public: &[u8; 32], alpha: &[u8]) -> Option<EdwardsPoint> {
     (0..=u8::MAX).find_map(|counter| {
         let (candidate, _) = halves(&sha512(&[&[SUITE, 0x01], public, alpha, &[counter, 0x00]]));
@@ -241,7 +242,7 @@ mod tests {
         ),
     ];
 
-    /// The group order q, little-endian.
+    /// The order q of the Ed25519 group, in little-endian hex.
     const ORDER: &str = "edd3f55c1a631258d69cf7a2def9de1400000000000000000000000000000010";
 
     fn example(index: usize) -> ([u8; 32], Vec<u8>, [u8; PROOF_BYTES], Vec<u8>) {

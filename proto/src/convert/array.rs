@@ -195,7 +195,8 @@ impl v1::Program {
     }
 }
 
-/// Derives the kind of work from a program's fields.
+/// Derives the kind of work that an array job's tasks perform from the fields of its program
+/// message.
 fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<Work, BadMessage> {
     match drill {
         None if argv.is_empty() && kind == Work::Bundle.kind() => Ok(Work::Bundle),

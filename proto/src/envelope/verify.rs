@@ -67,7 +67,7 @@ pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), 
     results
 }
 
-/// The verification equation of a well-formed signature.
+/// The verification equation of a well-formed Ed25519 signature.
 struct Equation {
     key: [u8; 32],
     /// The negated public key.

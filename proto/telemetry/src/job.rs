@@ -50,12 +50,12 @@ pub(crate) fn install_tracer(tracer: SdkTracer) {
 pub struct JobSpan(Span);
 
 impl JobSpan {
-    /// Starts a span for a step that begins now.
+    /// Starts a tracing span for a step of a job that begins now.
     pub fn begin(job: [u8; 20], name: &'static str) -> Option<Self> {
         Self::begin_backdated(job, name, Duration::ZERO)
     }
 
-    /// Starts a span for a step that began `ago` before now.
+    /// Starts a tracing span for a step of a job that began `ago` before now.
     pub fn begin_backdated(job: [u8; 20], name: &'static str, ago: Duration) -> Option<Self> {
         let tracer = TRACER.get()?;
         let (trace, root) = ids(job);
@@ -76,19 +76,19 @@ impl JobSpan {
         Some(Self(span).id("job", &job))
     }
 
-    /// Adds a numeric attribute.
+    /// Adds a numeric attribute to the tracing span.
     #[must_use]
     pub fn number(self, key: &'static str, value: impl Into<u64>) -> Self {
         self.with(key, i64::try_from(value.into()).unwrap_or(i64::MAX))
     }
 
-    /// Adds an attribute whose value is a static string.
+    /// Adds an attribute whose value is a static string to the tracing span.
     #[must_use]
     pub fn label(self, key: &'static str, value: &'static str) -> Self {
         self.with(key, value)
     }
 
-    /// Adds an attribute whose value is an ID in hexadecimal.
+    /// Adds an attribute whose value is an ID in hexadecimal to the tracing span.
     #[must_use]
     pub fn id(self, key: &'static str, id: &[u8; 20]) -> Self {
         self.with(key, id.iter().map(|byte| format!("{byte:02x}")).collect::<String>())

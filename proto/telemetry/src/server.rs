@@ -27,7 +27,7 @@ const REQUEST_BYTES_MAX: u64 = 8 << 10;
 /// The pause after `accept` fails, for example because the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Why metrics cannot be served.
+/// The reason why the metrics server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The listen address is invalid or already in use.

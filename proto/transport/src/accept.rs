@@ -45,7 +45,7 @@ pub struct Incoming {
     listener: TcpListener,
     certificates: Option<Arc<Certificates>>,
     handshakes: JoinSet<Option<Accepted>>,
-    /// The handshakes in progress, oldest first.
+    /// The TLS handshakes in progress, oldest first.
     oldest: VecDeque<(Network, AbortHandle)>,
     slots: Arc<ConnectionSlots>,
     /// The timer that delays the next `accept` after a failure.
@@ -88,7 +88,7 @@ impl Incoming {
         None
     }
 
-    /// Aborts one handshake if the limit has been reached.
+    /// Aborts one TLS handshake if the limit on concurrent handshakes has been reached.
     fn evict_handshake(&mut self) {
         self.oldest.retain(|(_, handshake)| !handshake.is_finished());
         if self.oldest.len() < HANDSHAKES_MAX {

@@ -24,7 +24,7 @@ pub enum IssueError {
     /// No host name or address was given.
     #[error("a certificate needs at least one host (--host NAME_OR_ADDRESS)")]
     NoHost,
-    /// The requested lifetime is zero or too long.
+    /// The certificate's requested lifetime is zero or too long.
     #[error("a certificate's lifetime must be 1 to {DAYS_MAX} days, not {0}")]
     Days(u32),
 }

@@ -47,10 +47,10 @@ pub struct NodeTlsFiles {
 /// The reason that the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
+    /// A TLS certificate or key file cannot be read.
     #[error("cannot read {path}: {error}")]
     Read {
-        /// The path of the file.
+        /// The path of the TLS file that caused the error.
         path: PathBuf,
         /// The operating system's error.
         error: io::Error,
@@ -58,12 +58,12 @@ pub enum TlsError {
     /// A private key file is readable by other users.
     #[error("the private key {0} can be read by others: run chmod 600 on it")]
     Exposed(PathBuf),
-    /// A file's contents are invalid.
+    /// The contents of a TLS certificate or key file are invalid.
     #[error("{path}: {what}")]
     Content {
-        /// The path of the file.
+        /// The path of the TLS file that caused the error.
         path: PathBuf,
-        /// A description of the problem.
+        /// A description of the problem with the file's contents.
         what: String,
     },
 }
@@ -71,7 +71,7 @@ pub enum TlsError {
 /// The TLS configurations built from the current files.
 #[derive(Clone)]
 struct Loaded {
-    /// The files' contents, kept to detect changes.
+    /// The contents of the TLS files, kept to detect changes.
     bytes: Vec<Vec<u8>>,
     client: Arc<ClientConfig>,
     own: Option<OwnIdentity>,
@@ -120,7 +120,7 @@ impl Certificates {
         Ok(true)
     }
 
-    /// Reloads the files periodically, for as long as the runtime runs.
+    /// Reloads the TLS files periodically, for as long as the async runtime runs.
     pub async fn watch(self: Arc<Self>) {
         // A renewal replaces three files one after another, so a single failed reload is expected
         // and is not logged.
@@ -138,7 +138,7 @@ impl Certificates {
                 }
                 Ok(Err(_)) => failed_before = true,
                 Ok(Ok(false)) => failed_before = false,
-                // The runtime is shutting down.
+                // The async runtime is shutting down, so stop watching the TLS files.
                 Err(_) => return,
             }
         }
@@ -258,7 +258,7 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
     })?;
     let key =
         PrivateKeyDer::from_pem_slice(next()).map_err(|error| content_error(key_path, error))?;
-    // This also rejects a key that does not match the certificate.
+    // This call also rejects a private key that does not match the certificate.
     let key = CertifiedKey::from_der(chain, key, &provider())
         .map_err(|error| content_error(key_path, error))?;
     let key = Arc::new(key);

@@ -39,7 +39,7 @@ where
     T: Send + 'static,
     Attempt: Future<Output = io::Result<T>> + Send + 'static,
 {
-    // Dropping the set cancels the attempts that lost.
+    // Dropping the task set cancels the connection attempts that lost the race.
     let mut running = JoinSet::new();
     let mut waiting = addresses.into_iter();
     let mut failure =

@@ -20,9 +20,9 @@ pub enum ConfigError {
     /// A setting has an invalid value.
     #[error("configuration key {key}: {what}")]
     Value {
-        /// The dotted name of the key.
+        /// The dotted name of the setting that has the invalid value.
         key: &'static str,
-        /// The problem and its remedy.
+        /// A description of the problem with the setting, and its remedy.
         what: String,
     },
 }

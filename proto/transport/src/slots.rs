@@ -73,7 +73,8 @@ impl ConnectionSlots {
         Some(ConnectionSlot { slots: Arc::clone(self), network })
     }
 
-    /// Locks the counts, ignoring poisoning, because they are always consistent.
+    /// Locks the counts of used connection slots, ignoring poisoning, because they are always
+    /// consistent.
     fn usage(&self) -> MutexGuard<'_, Usage> {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,7 +117,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Acquires slots for an address until it is refused.
+    /// Acquires connection slots for a client address until it is refused.
     fn greedy(slots: &Arc<ConnectionSlots>, from: &str) -> Vec<ConnectionSlot> {
         std::iter::from_fn(|| slots.try_acquire(address(from))).collect()
     }

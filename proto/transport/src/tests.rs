@@ -42,7 +42,7 @@ impl TestCa {
         let dir = tempfile::tempdir().unwrap();
         let (authority, ca) = Authority::create(10).unwrap();
         fs::write(dir.path().join("ca.pem"), ca.certificate).unwrap();
-        // The authority is reloaded from its key alone, as in production.
+        // The certificate authority is reloaded from its private key alone, as in production.
         drop(authority);
         Self { dir, authority: Authority::from_key(&ca.key).unwrap() }
     }
@@ -147,7 +147,7 @@ async fn another_ca_is_refused_by_both_sides() {
     let target = Dialer::new(Some(read(files))).target(&server.0, ServerIdentity::Host).unwrap();
     let dial = async {
         let mut stream = target.connector.connect().await?;
-        // The refusal arrives with the first read.
+        // The server's rejection of the client certificate arrives with the first read.
         tokio::io::AsyncReadExt::read_u8(&mut stream).await
     };
     let error = tokio::select! {

@@ -131,7 +131,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_millis(320);
     /// The time that a slow peer takes to transfer one byte.
     const BYTE_INTERVAL: Duration = Duration::from_millis(10);
-    /// A slow transfer lasts twice as long as the limit.
+    /// The number of bytes in a slow transfer, which lasts twice as long as the idle timeout.
     const BYTES: usize = 64;
 
     fn pair(buffer_bytes: usize) -> (IdleTimeoutStream<DuplexStream>, DuplexStream) {

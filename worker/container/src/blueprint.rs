@@ -73,7 +73,7 @@ pub struct ContainerUser {
 /// A bind mount of a host file or directory into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
-    /// The path on the host.
+    /// The source path of the bind mount on the host.
     pub source: PathBuf,
     /// The path in the container. It is under [`RESERVED_DIR`] unless the container has no image
     /// layers.
@@ -95,9 +95,9 @@ impl Bind {
 /// The network access of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Networking {
-    /// Loopback only.
+    /// The container has only a loopback interface.
     None,
-    /// Internet access, plus the listed host networks in CIDR notation.
+    /// The container can reach the internet, plus the listed host networks in CIDR notation.
     Internet(Vec<String>),
     /// The container shares the host's network namespace for incoming and outgoing connections.
     Host,

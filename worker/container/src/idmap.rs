@@ -30,7 +30,7 @@ pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
         reason = "a namespace needs a process, and this is the only way to act between its fork \
                   and its exec"
     )]
-    // SAFETY: a single system call, which neither allocates nor locks.
+    // SAFETY: the closure makes a single system call, which neither allocates nor locks.
     unsafe {
         command.pre_exec(|| unshare(UnshareFlags::NEWUSER))
     };

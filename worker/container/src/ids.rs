@@ -28,7 +28,7 @@ const CONTAINER_HOST_IDS: Range<u32> = 0x6000_0000..0x6fff_0000;
 /// The host IDs that this process can map into containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostIds {
-    /// Any ID, because the process is the host's root.
+    /// The process can map any host ID, because it is the host's root.
     All,
     /// Any ID, but the kernel's overlayfs does not support idmapped layers (before Linux 5.19), so
     /// all containers share one range.
@@ -36,11 +36,11 @@ pub enum HostIds {
     /// The process's own ID, plus the ranges from `/etc/subuid` and `/etc/subgid` that start at
     /// this UID and GID.
     Subordinate(u32, u32),
-    /// Only the process's own ID.
+    /// The process can map only its own host ID into containers.
     Own,
 }
 
-/// How one container's ids are mapped.
+/// The mapping of one container's user and group IDs to those of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdMap {
     /// Container IDs map to a contiguous range of host IDs that starts at this ID.
@@ -56,7 +56,7 @@ pub enum IdMap {
 }
 
 impl HostIds {
-    /// Detects which host IDs this process may use.
+    /// Detects which user and group IDs of the host this process may map into containers.
     pub fn detect() -> Self {
         let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
         let uid = geteuid().as_raw();

@@ -54,7 +54,8 @@ pub(crate) struct Firewall {
     nft: PathBuf,
     allowed: Vec<Network>,
     blocked: Vec<Network>,
-    /// See `Blueprint::closed_networks_file`.
+    /// The file that lists networks which the container must not reach. See
+    /// `Blueprint::closed_networks_file`.
     blocked_networks_file: PathBuf,
 }
 

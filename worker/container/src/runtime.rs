@@ -43,7 +43,7 @@ pub struct Runtime {
     /// The reason, if any, why this runtime is unsafe for images of accounts other than the
     /// machine's owner.
     pub isolation_flaw: Option<&'static str>,
-    /// The host IDs available to containers.
+    /// The user and group IDs of the host that are available to containers.
     pub ids: HostIds,
     /// This program's dynamic loader, if it has one, and its shared libraries by soname.
     loader: Option<PathBuf>,

@@ -132,7 +132,7 @@ fn with_safe_destinations(
     for mount in &mut mounts {
         let [destination, source] =
             ["destination", "source"].map(|key| Path::new(mount[key].as_str().unwrap_or_default()));
-        // These destinations are inside file systems that crun has just created.
+        // These mount destinations are inside file systems that crun has just created.
         if RUNTIME_DIRS.iter().any(|dir| destination.starts_with(dir)) {
             continue;
         }

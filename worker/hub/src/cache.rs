@@ -45,7 +45,7 @@ impl ModelCache {
         hex::decode(target.file_name()?.as_encoded_bytes()).ok()?.try_into().ok()
     }
 
-    /// Whether a snapshot has a safetensors file.
+    /// Whether a cached snapshot of the model has a safetensors file.
     pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
         let files = entries(&self.file(snapshot, "")).unwrap_or_default();
         files
@@ -53,7 +53,7 @@ impl ModelCache {
             .any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
     }
 
-    /// Returns the snapshot that a revision last resolved to.
+    /// Returns the cached snapshot that a revision of the model last resolved to.
     pub(crate) fn snapshot(&self, revision: &str) -> String {
         let recorded = fs::read_to_string(self.0.join("refs").join(revision)).unwrap_or_default();
         if is_commit(recorded.trim()) { recorded.trim() } else { revision }.to_owned()

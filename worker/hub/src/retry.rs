@@ -46,7 +46,7 @@ fn until_reset(header: &str) -> Option<Duration> {
         };
         number("t=").filter(|_| number("r=").unwrap_or(0) == 0)
     };
-    // The seconds are rounded down, so one more is needed.
+    // The header's seconds until the rate limit resets are rounded down, so wait one second longer.
     header
         .split(',')
         .filter_map(exhausted)

@@ -13,7 +13,7 @@ use matrixai_protocol::{
 };
 use std::path::PathBuf;
 
-/// The file that every model has.
+/// The name of the configuration file that every Hugging Face model has.
 const CONFIG: &str = "config.json";
 
 #[derive(Debug, Clone)]
@@ -79,7 +79,7 @@ impl HubRevision {
         &self.model
     }
 
-    /// Whether files come only from the cache.
+    /// Whether the model's files come only from the local cache.
     #[must_use]
     pub const fn is_offline(&self) -> bool {
         self.remote.offline

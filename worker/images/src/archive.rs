@@ -35,7 +35,7 @@ struct Archive<'a> {
     architecture: &'a str,
 }
 
-/// An image's configuration, and the blob of each layer.
+/// A container image's configuration, and the blob of each layer.
 type Contents = (Configuration, Vec<Section>);
 
 pub(crate) fn read(

@@ -139,7 +139,7 @@ impl FoundImage {
 }
 
 impl fmt::Debug for Source {
-    /// Prints only the variant, so that credentials are not shown.
+    /// Prints only the enum variant, so that registry credentials are not shown.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Files(_) => "Files",
@@ -158,7 +158,7 @@ fn locate<'a>(
     }
     let prefixed = FILE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
     let name = prefixed.unwrap_or(name);
-    // Both a path and a tag may hold colons.
+    // Both a file path and an image tag may contain colons.
     let tagged =
         name.match_indices(':').map(|(colon, _)| (&name[..colon], Some(&name[colon + 1..])));
     let candidates: Vec<_> =

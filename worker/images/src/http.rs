@@ -44,7 +44,7 @@ static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
 /// An HTTP client. It lacks `Debug`, because a proxy URL may contain a password.
 pub(crate) struct Http {
     direct: Agent,
-    /// The agent for all hosts except loopback.
+    /// The HTTP agent for all hosts except loopback.
     external: Agent,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Http {
 #[derive(Debug, Clone)]
 pub(crate) struct AddressGuard {
     pub(crate) open: Vec<Network>,
-    /// The host and port pairs that are exempt from the check.
+    /// The host and port pairs that are exempt from the check for blocked networks.
     pub(crate) exempt: Vec<(String, u16)>,
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
             from.path().rsplit_once('/').map_or("", |(dir, _)| dir)
         )
     };
-    // The error omits the location, which is often a signed URL.
+    // The error omits the redirect's location, which is often a signed URL.
     match whole.parse::<Uri>() {
         Ok(url) if url.scheme_str() == Some("https") => Ok(url),
         Ok(url)

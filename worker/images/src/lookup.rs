@@ -34,14 +34,15 @@ impl Default for Lookup {
 pub(crate) enum Visibility {
     Public,
     Private,
-    /// The registry's rate limit has refused every anonymous request.
+    /// The image's visibility is unknown, because the registry's rate limit has refused every
+    /// anonymous request.
     Unknown,
 }
 
 pub(crate) struct RemoteImage {
     /// The registry client that read the image.
     pub(crate) registry: Arc<Registry>,
-    /// The digest of the platform's manifest.
+    /// The digest of the image manifest for the selected platform.
     pub(crate) digest: Digest,
     pub(crate) image: ResolvedImage,
     pub(crate) visibility: Visibility,
@@ -80,7 +81,8 @@ impl Lookup {
             }
             (Ok(Some(stored)), _) => {
                 read(connect(Some(stored), RetryPolicy::Full)?, Visibility::Unknown).map(|found| {
-                    // Workers need only blobs, and rate limits usually count only manifests.
+                    // Test anonymous access on a blob, because workers need only blobs and a
+                    // registry's rate limit usually counts only manifests.
                     let visibility = match anonymous.has_blob(&found.image.configuration.digest) {
                         Ok(()) => Visibility::Public,
                         Err(failure) if failure.cause == Cause::Denied => Visibility::Private,

@@ -35,7 +35,7 @@ pub struct LayerDescriptor {
     pub diff_id: Digest,
     /// The digest of the blob in the registry, or `None` for an image in an archive.
     pub digest: Option<Digest>,
-    /// The size of the stored, possibly compressed, blob.
+    /// The size in bytes of the layer's stored, possibly compressed, blob.
     pub bytes: u64,
 }
 

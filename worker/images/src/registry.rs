@@ -57,7 +57,7 @@ pub(crate) enum RetryPolicy {
 struct Download {
     registry: Arc<Registry>,
     digest: Digest,
-    /// The open response body, or the failure that prevented opening it.
+    /// The open response body of the blob download, or the failure that prevented opening it.
     body: Result<Box<dyn Read + Send>, Failure>,
     read_bytes: u64,
     bytes: u64,
@@ -308,7 +308,7 @@ impl Registry {
                 Cause::RateLimit,
                 format!("the pull rate limit of {registry} is reached: try later"),
             ),
-            // 501 and 505 say that the server lacks a feature.
+            // HTTP 501 and 505 are not retried, because they mean that the server lacks a feature.
             408 | 500 | 502..=504 | 506..=599 => {
                 (Cause::Server, format!("{}: try later", answers()))
             }

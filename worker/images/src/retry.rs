@@ -11,7 +11,8 @@ use std::{
 /// The delay before the first retry. It doubles each time, so six retries wait 31.5 s in total.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 pub(crate) const RETRIES_MAX: u32 = 6;
-/// The maximum total backoff without progress, regardless of `Retry-After`.
+/// The maximum total backoff of a registry request that makes no progress, regardless of
+/// `Retry-After`.
 const WAITING_MAX: Duration = Duration::from_secs(120);
 
 /// The function with which a client waits before a retry. The default sleeps.
@@ -43,7 +44,7 @@ impl fmt::Debug for RetrySleep {
     }
 }
 
-/// A request that failed.
+/// A request to an image registry that failed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{error}")]
 pub(crate) struct Failure {
@@ -59,11 +60,11 @@ pub(crate) enum Cause {
     /// HTTP 401, 403 or 404. Credentials might help, since some registries hide private images
     /// behind a 404.
     Denied,
-    /// HTTP 429, which reveals nothing about the image.
+    /// The registry answered HTTP 429 (rate limit), which reveals nothing about the image.
     RateLimit,
-    /// HTTP 408 or 5xx.
+    /// The registry answered HTTP 408 or a 5xx server error.
     Server,
-    /// The connection could not be made, or broke.
+    /// The connection to the registry could not be made, or broke.
     Connection,
 }
 

@@ -13,7 +13,7 @@ use rustix::{
 };
 use std::{collections::HashMap, fs::File, io, os::fd::OwnedFd, path::Path, rc::Rc};
 
-/// The minimum size charged for an entry.
+/// The minimum number of bytes that each unpacked entry counts against the layer's size limit.
 const BLOCK_BYTES: u64 = 4096;
 /// The maximum directory depth, including directories reached through symlinks. Walking the tree
 /// holds one file descriptor per level.
@@ -280,7 +280,7 @@ impl Attributes {
         Ok(fs::futimens(file, &self.times())?)
     }
 
-    /// Applies the attributes to a symlink, which has no mode.
+    /// Applies a tar entry's file attributes to a symlink, which has no mode.
     fn apply_at(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if let Some((user, group)) = self.owner {
             fs::chownat(parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;

@@ -196,7 +196,7 @@ fn add(
     buffer: &mut [u8],
 ) -> io::Result<()> {
     use EntryType::{Continuous, Directory, Fifo, GNUSparse, Link, Regular, Symlink};
-    // For a sparse file, this size includes the holes.
+    // For a sparse file, the size that counts against the layer's size limit includes the holes.
     tree.charge(entry.size())?;
     let (kind, names) = (entry.header().entry_type(), components(path));
     let Some((&name, above)) = names.split_last() else { return Ok(()) };
@@ -245,7 +245,8 @@ fn add(
     }
 }
 
-/// Returns an entry's attributes and the value of its `security.capability`.
+/// Returns a tar entry's file attributes and the value of its extended attribute
+/// `security.capability`.
 fn attributes(
     entry: &mut Entry<'_, impl Read>,
     options: UnpackOptions,

@@ -39,7 +39,7 @@ use store::{ParameterStore, UNTHROTTLED};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct StepOutcome {
-    /// The mean loss per token before the update, in nats.
+    /// The mean loss per token before the training step updated the weights, in nats.
     pub loss: f64,
     /// Whether all weights are finite after the update. If not, training has diverged and the
     /// weights' bits are unspecified.

@@ -48,7 +48,7 @@ pub struct Condition {
 }
 
 impl ConditionKind {
-    /// Returns the condition's short name and its description.
+    /// Returns the short name and the description of this condition of the proof of training.
     #[must_use]
     pub const fn names(self) -> (&'static str, &'static str) {
         match self {
@@ -76,7 +76,7 @@ impl ConditionVerdict {
 }
 
 impl Threshold {
-    /// Returns the comparison operator and the limit.
+    /// Returns the threshold's comparison operator and limit.
     #[must_use]
     pub const fn parts(self) -> (&'static str, f64) {
         match self {
@@ -110,7 +110,7 @@ impl Threshold {
 }
 
 impl Statistic {
-    /// Whether the value meets the threshold. NaN never does.
+    /// Whether the statistic's value meets its threshold. NaN never does.
     #[must_use]
     pub fn holds(&self) -> bool {
         match self.threshold {

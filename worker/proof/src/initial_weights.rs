@@ -14,13 +14,15 @@ const SIDE_MAX: usize = 128;
 /// The minimum number of rows and columns for V4. Below it, the tails of the normal approximations
 /// are too thin.
 const SIDE_MIN: usize = 8;
-/// The minimum number of elements that V3 needs in a matrix.
+/// The minimum number of elements that a matrix needs for condition V3, which tests the
+/// distribution of the initial weights.
 const NUMBERS_MIN: usize = 64;
 /// The smallest √rows + √columns at which a singular value 8% above the Marchenko–Pastur edge is
 /// rare, namely about four units of the Tracy–Widom distribution.
 const EDGE_MIN: f64 = 15.0;
 const POWER_ITERATIONS: usize = 24;
-/// The moments E w² and E w⁴ of the mixture, in units of s² and s⁴.
+/// The moments E w² and E w⁴ of the Gaussian mixture of the initial weights, in units of s² and s⁴
+/// for its scale s.
 pub(crate) const SECOND_MOMENT: f64 = 5.0;
 pub(crate) const FOURTH_MOMENT: f64 = 43.0;
 

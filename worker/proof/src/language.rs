@@ -17,7 +17,8 @@ use matrixai_language::{
 };
 use matrixai_protocol::{Hash, reading::CheckpointReading};
 
-/// The minimum number of checkpoints for V5.
+/// The minimum number of checkpoints for condition V5, which tests that the distance to the final
+/// weights falls.
 const CHECKPOINTS_MIN: usize = 16;
 /// The maximum number of matrices that V3 and V4 read, spread evenly over the model.
 const MATRICES_MAX: usize = 16;

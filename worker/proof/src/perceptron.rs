@@ -31,7 +31,7 @@ const READ_PRODUCTS_MAX: u64 = 1 << 33;
 /// The minimum number of checkpoints for V5. From this number on, one swapped pair of neighbours
 /// still leaves Spearman's correlation above 0.95.
 const CHECKPOINTS_MIN: usize = 8;
-/// The minimum number of validation rows for V1.
+/// The minimum number of validation rows for condition V1, which tests that training made progress.
 const ROWS_MIN: usize = 30;
 /// If guessing is more accurate than this, an untrained model's accuracy depends too much on luck
 /// to be tested.
@@ -155,7 +155,8 @@ fn continuity(
         })
     });
     let statistics = [
-        // Without gradient clipping, a step has no upper bound.
+        // Without gradient clipping, the size of a training step has no upper bound to test
+        // against.
         AtMost(0.7).on_worst("step / bound", ratios).filter(|_| clip_norm_e6 > 0),
         trajectory::jump(&relative_steps, 6.0),
         AtMost(2.0).on_worst("layer's step / its size", of_layers),

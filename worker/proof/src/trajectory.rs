@@ -28,9 +28,9 @@ pub struct Curves {
     /// rows.
     pub loss: Vec<f64>,
     pub validation_loss: Vec<f64>,
-    /// The Euclidean distance between consecutive checkpoints.
+    /// The Euclidean distance between the weights of consecutive checkpoints.
     pub steps: Vec<f64>,
-    /// The Euclidean distance from each checkpoint to the last.
+    /// The Euclidean distance from each checkpoint's weights to those of the last checkpoint.
     pub distances: Vec<f64>,
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn jump(relative_steps: &[f64], limit: f64) -> Option<Statistic> {
     AtMost(limit).on_worst("jump", relative_steps.windows(2).map(|pair| pair[1] / pair[0]))
 }
 
-/// Counts the checkpoints that equal an earlier one.
+/// Counts the model checkpoints that equal an earlier one.
 pub(crate) fn repeats(hashes: &[Hash]) -> Option<Statistic> {
     let repeats = hashes.len() - hashes.iter().collect::<BTreeSet<_>>().len();
     (hashes.len() > 1).then(|| AtMost(0.0).on("repeated checkpoints", repeats as f64))

@@ -5,13 +5,13 @@ use super::{
     task::Assignment,
 };
 
-/// An input to the agent.
+/// An input to the worker's decision logic (the agent).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // Only one event exists at a time, on the stack.
 pub enum Event {
     /// A coordinator accepted the session and reported the current ledger time.
     Connected { ledger_ms: u64 },
-    /// The session ended.
+    /// The worker's session with a coordinator ended.
     Disconnected,
     /// The ledger assigned work to this machine.
     Assigned { assignment: Assignment, ledger_ms: u64 },
@@ -37,7 +37,7 @@ pub enum Event {
     Tick,
 }
 
-/// How a task ended.
+/// The way in which the worker's computation of an assignment ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskEnd {
     /// The task completed, and has already produced all of its reports.
@@ -49,7 +49,8 @@ pub enum TaskEnd {
     Failed { report: Option<Report>, retry: bool },
 }
 
-/// An action that the agent asks the shell to perform.
+/// An action that the worker's decision logic (the agent) asks its I/O layer (the shell) to
+/// perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Start computing an assignment. A `Finished` event must follow.
@@ -61,9 +62,9 @@ pub enum Action {
     Recall(Assignment),
     /// Sign a report and send it under this ID. Delivery is not guaranteed.
     Send { id: CommandId, report: Report },
-    /// Remove a report from the journal.
+    /// Remove a report to the ledger from the worker's crash-safe journal.
     Forget { key: String, part: u32 },
-    /// Send a progress update for live views.
+    /// Send an assignment's progress to the coordinator, for live displays.
     Progress { key: String, done_e6: u32 },
     /// All array tasks on this machine have been started since ledger time `since_ms`; `now_ms` is
     /// the current ledger time. The shell notifies the coordinators if there is spare capacity for
@@ -72,7 +73,7 @@ pub enum Action {
     /// No array task is running, and all results are acknowledged or there is no session, so the
     /// graceful shutdown can complete.
     Drained,
-    /// Write an entry to the log.
+    /// Write an entry to the worker's diagnostic log.
     Log(LogEvent),
 }
 
@@ -81,9 +82,10 @@ pub enum Action {
 pub enum LogEvent {
     /// The ledger refused a report.
     Refused { key: String, verdict: Verdict },
-    /// The deadline passed before the work was done.
+    /// The assignment's deadline passed before the work was done.
     DeadlinePassed { key: String },
-    /// The journal has no secret for a reveal or an opening.
+    /// The worker's journal lacks the secret that is needed to open a commitment to a benchmark
+    /// result or a training segment.
     NotInJournal { key: String },
     /// An assignment was ignored because the queue is full.
     QueueFull { key: String },

@@ -26,7 +26,8 @@ pub(super) const RELAY_RETRY_MS: u64 = 250;
 const WAITING_MAX: usize = 4_096;
 /// The maximum number of acknowledged reports that are remembered.
 const SETTLED_MAX: usize = 2_048;
-/// The maximum numbers of drilling reports and of array reports in one envelope.
+/// The maximum numbers of benchmark (drilling) reports and of array job reports in one signed
+/// envelope.
 const BATCH_REPORTS_MAX: usize = 32;
 const ARRAY_BATCH_REPORTS_MAX: usize = 256;
 /// The time in ms for which the first array report waits to be batched with reports of near-instant
@@ -47,7 +48,7 @@ pub struct Report {
     /// The index among the assignment's reports: the virtual worker for a training job,
     /// otherwise 0.
     pub part: u32,
-    /// The canonical encoding of a `Batch`.
+    /// The canonical encoding of the report's commands as a protobuf `Batch`.
     pub payload: Vec<u8>,
 }
 
@@ -63,7 +64,7 @@ pub struct Verdict {
 /// Reports that are sent in one envelope under one command ID until the envelope is acknowledged.
 #[derive(Debug)]
 struct ReportBatch {
-    /// The reports. If there are several, each contains exactly one command.
+    /// The reports that are sent together. If there are several, each contains exactly one command.
     reports: Vec<Report>,
     generation: u32,
     tries: u32,
@@ -387,7 +388,7 @@ mod tests {
         assert_eq!((outbox.parts("a")[0], outbox.order.len()), (1, 0));
         outbox.forget("a");
         assert_eq!(outbox.parts("a"), Vec::<u32>::new());
-        // The order list is compacted once it grows large.
+        // The list that records the order of acknowledged reports is compacted once it grows large.
         for part in 0..=SETTLED_MAX as u32 {
             outbox.settle(report("b", part));
         }

@@ -27,7 +27,8 @@ pub enum Task {
     Reduce(Reduce),
     Replay(Replay),
     PublishArtifacts(PublishArtifacts),
-    /// Open the commitment to a drilling work unit.
+    /// Reveal the result of a benchmark (drilling) work unit, which opens the machine's commitment
+    /// to it.
     Reveal(Reveal),
     /// Answer a row challenge by publishing the rows behind a disputed digest.
     RowChallenge(RowChallenge),
@@ -35,7 +36,7 @@ pub enum Task {
     Open(Open),
     /// Run the tasks of some chunks of an array job.
     Array(Array),
-    /// Return an array lease's unstarted chunks to the scheduler.
+    /// Return the unstarted chunks of an array job's lease to the scheduler.
     ReturnChunks(ReturnChunks),
     /// Confirm that a rental agreement has started and that the machine's worker is online.
     BeginRental(BeginRental),
@@ -45,16 +46,17 @@ pub enum Task {
 /// The work that a machine does for block production.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockWork {
-    /// Compute a work unit that no other machine receives, and commit to its digest.
+    /// Compute a benchmark work unit that no other machine receives, and commit to its result
+    /// digest.
     OwnUnit { number: u64, size: u32, workload: Workload },
     /// Compute a lottery ticket for the block writer election, and submit it if it is likely to
     /// win.
     Ticket { block: u64, alpha: Hash, weight: u64, total_weight: u64 },
-    /// Apply the entries of this block, and sign the result.
+    /// Apply the log entries of this block, and sign the result.
     Write(Box<BlockHeader>),
 }
 
-/// An assignment to compute a drilling work unit and commit to its digest.
+/// An assignment to compute a benchmark (drilling) work unit and commit to its result digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drill {
     pub unit: [u8; 20],
@@ -73,7 +75,7 @@ pub struct Train {
     pub round: u32,
     pub attempt: u32,
     pub virtual_workers: Vec<u32>,
-    /// The hash of the weights artifact from which the round starts.
+    /// The hash of the weights artifact from which the training round starts.
     pub weights: Hash,
 }
 
@@ -85,7 +87,7 @@ pub struct Reduce {
     pub round: u32,
     /// The previous training state, or `None` for round 0.
     pub before: Option<TrainingState>,
-    /// The hashes of the deltas, ordered by virtual worker.
+    /// The hashes of the training round's weight deltas, ordered by virtual worker.
     pub deltas: Vec<Hash>,
 }
 
@@ -108,7 +110,8 @@ pub struct Replay {
     pub weights: Hash,
     pub first: Hash,
     pub last: Hash,
-    /// The reductions that only one machine computed, which must be recomputed.
+    /// The reductions (the steps that combine a round's deltas into a checkpoint) that only one
+    /// machine computed, which the verifier must recompute.
     pub remake: Vec<Reduce>,
 }
 
@@ -160,12 +163,13 @@ pub struct Array {
     /// The account that owns the job.
     pub owner: [u8; 20],
     pub attempt: u32,
-    /// The first unreported chunk. `end` is one past the last chunk.
+    /// The lease's first chunk of tasks that has not been reported. `end` is one past its last
+    /// chunk.
     pub first: u32,
     pub end: u32,
     /// The ranges of chunks between `first` and `end` that are already reported.
     pub reported: Vec<Range<u32>>,
-    /// The progress of partially completed chunks.
+    /// The progress of the lease's partially completed chunks of tasks.
     pub parts: Vec<PartialChunk>,
     /// Whether failed tasks are returned to the scheduler, because no task of the job has succeeded
     /// on this machine and other machines can run it.
@@ -180,7 +184,7 @@ pub struct Array {
     /// Whether the machine with the original lease is unreachable, so that this speculative copy
     /// stores checkpoints in its place.
     pub replaces: bool,
-    /// Whether the cluster knows the failure reason "cannot_start".
+    /// Whether the cluster's version accepts "cannot_start" as the reason for a failed lease.
     pub accepts_cannot_start: bool,
     /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
@@ -207,13 +211,13 @@ pub struct Checkpoint {
     pub sets: Vec<(u64, Hash)>,
 }
 
-/// The progress of a partially completed chunk.
+/// The progress of a partially completed chunk of an array job's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartialChunk {
     pub chunk: u32,
-    /// The number of completed tasks.
+    /// The number of the chunk's tasks that are completed.
     pub tasks: u32,
-    /// The hash of the artifact with those tasks' records.
+    /// The hash of the artifact with the records of the chunk's completed tasks.
     pub records: Hash,
 }
 
@@ -234,12 +238,13 @@ pub struct ReturnChunks {
 }
 
 impl Array {
-    /// Returns the job's vault if the job is private.
+    /// Returns the job's vault (the id that groups its artifacts for access control) if the job is
+    /// private.
     pub(crate) fn private_vault(&self) -> Option<Vault> {
         self.custody.as_ref().filter(|custody| !custody.public).map(|custody| custody.vault)
     }
 
-    /// Returns the ranges of chunks that have not been reported yet.
+    /// Returns the ranges of the lease's task chunks that have not been reported to the ledger yet.
     pub fn unreported(&self) -> Vec<Range<u32>> {
         let mut reported = self.reported.clone();
         reported.sort_unstable_by_key(|run| run.start);
@@ -262,9 +267,10 @@ pub enum TaskPriority {
     /// The task runs concurrently with the holder of the compute slot, because its deadline cannot
     /// wait for a program to finish.
     Concurrent,
-    /// A reduction, for which other machines are waiting.
+    /// The task combines a training round's deltas into the next checkpoint, for which other
+    /// machines are waiting.
     Reduce,
-    /// A drill, whose duration is measured.
+    /// The task is a benchmark (drilling) work unit, whose duration is measured.
     Drill,
     /// Long-running work: training, replay or array tasks.
     Segment,

@@ -208,7 +208,7 @@ fn one_task_runs_at_a_time_in_priority_order() {
     for waiting in [train("t2", &[1]), drill("d1"), drill("d2"), reduce("r"), train("t1", &[0])] {
         assert_eq!(harness.assign(waiting), []);
     }
-    // A reveal needs no slot.
+    // Revealing a benchmark result does not need the machine's compute slot.
     assert_eq!(harness.assign(reveal("v")), [Action::Recall(reveal("v"))]);
     let mut order = Vec::new();
     let mut running = "t1".to_owned();
@@ -262,7 +262,7 @@ fn the_same_assignment_twice_is_the_same_work() {
     assert_eq!(harness.assign(drill("d")), []);
     let (id, _) = sent(&harness.on(produced("d", 0)));
     harness.on(finished("d"));
-    // The drill is finished and its report is in flight, so it is not run again.
+    // The benchmark work unit is finished and its report is in flight, so it is not run again.
     assert_eq!(harness.assign(drill("d")), []);
     harness.ack(id, done());
     // Acknowledged, but a coordinator that lags sends it again: the report goes out once more,
@@ -324,7 +324,7 @@ fn withdrawn_work_stops() {
     assert_eq!(harness.withdraw("t"), [Action::Cancel { key: "t".to_owned() }]);
     assert_eq!(harness.withdraw("t"), [], "once is enough");
     assert_eq!(harness.agent.held_keys(), ["e"]);
-    // The slot is free only once the runner has stopped.
+    // The compute slot is free only once the withdrawn task has stopped.
     let stopped = Event::Finished { key: "t".to_owned(), end: TaskEnd::Stopped };
     assert_eq!(started(&harness.on(stopped)), ["e"]);
 }
@@ -337,7 +337,7 @@ fn a_withdrawn_assignment_runs_again_when_reassigned() {
     harness.withdraw("t");
     assert_eq!(harness.assign(train("t", &[0, 1, 2])), [], "the slot is still taken");
     let stopped = Event::Finished { key: "t".to_owned(), end: TaskEnd::Done };
-    // The part that was already reported is skipped.
+    // The part of the training lease that was already reported is skipped.
     assert_eq!(harness.on(stopped), [Action::Run(train("t", &[0, 2]))]);
     // The unacknowledged report is still resent.
     assert_eq!(sent(&harness.after(RETRY_MS_MIN)).0, id);
@@ -413,7 +413,7 @@ fn unacknowledged_reports_are_resent_after_a_restart() {
         again.contains(&&Action::Send { id, report: report("t", 0) }),
         "the command ID is the same as before the restart"
     );
-    // Only the missing part is computed.
+    // Only the part of the training lease that has no report yet is computed.
     assert_eq!(harness.assign(train("t", &[0, 1])), [Action::Run(train("t", &[1]))]);
     assert_eq!(harness.assign(drill("d")), [], "and what was reported is not run again");
 }
@@ -551,18 +551,18 @@ fn all_started_is_reported_on_every_tick() {
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
     assert_eq!(started(&harness.assign(rows("r"))), ["r"]);
-    // An assignment resynchronises the ledger clock.
+    // Each assignment resynchronises the agent's estimate of ledger time.
     assert_eq!(
         harness.after(100),
         begun(LEDGER_MS - 200, LEDGER_MS + 100),
         "a concurrent row challenge uses no capacity"
     );
     harness.on(finished("r"));
-    // A second lease starts while the first one drains.
+    // A second array lease starts while the first one's last tasks are still running.
     assert!(matches!(harness.assign(array("b"))[..], [Action::Run(_)]));
     assert_eq!(harness.after(100), []);
     assert_eq!(harness.on(Event::Draining { key: "b".to_owned() }), []);
-    // The second assignment has resynchronised the ledger clock.
+    // The second assignment has resynchronised the agent's estimate of ledger time.
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
     assert_eq!(harness.on(finished("a")), []);
     assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));

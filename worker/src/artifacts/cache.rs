@@ -57,7 +57,8 @@ pub(crate) struct Cache {
 struct Index {
     files: BTreeMap<Hash, Entry>,
     bytes: u64,
-    /// A logical clock that increases with every access.
+    /// A logical clock that increases with every access to the cache, for least-recently-used
+    /// eviction.
     uses: u64,
 }
 

@@ -19,7 +19,7 @@ const TOOL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The values of NetworkManager's `Metered` property that mean metered: "yes" and "guessed yes".
 const METERED: [&str; 2] = ["u 1", "u 3"];
 
-/// The activity detector, with the cached result of its last query.
+/// The detector of other activity on the machine, with the cached result of its last query.
 #[derive(Debug)]
 pub(super) struct HostActivity {
     /// The directory that contains the terminal devices.

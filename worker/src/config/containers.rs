@@ -6,7 +6,8 @@ use matrixai_images::Network;
 use serde::{Deserialize, Deserializer, de::IntoDeserializer as _};
 use std::path::PathBuf;
 
-/// See `[containers]` in [`super::DEFAULTS`].
+/// The worker's container settings, which the section `[containers]` of [`super::DEFAULTS`]
+/// documents.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Containers {
@@ -16,10 +17,11 @@ pub struct Containers {
     pub whose: Option<Programs>,
     /// The accounts whose containers may reach the internet.
     pub internet: Programs,
-    /// The registries from which layers may be pulled.
+    /// The registries from which the layers of container images may be pulled.
     #[serde(deserialize_with = "list_or_csv")]
     pub registries: Vec<String>,
-    /// Otherwise blocked networks that containers and image pulls may reach.
+    /// The networks that containers and image pulls may reach although they would otherwise be
+    /// blocked.
     #[serde(deserialize_with = "networks")]
     pub open_networks: Vec<Network>,
     /// Additional networks that containers and image pulls must not reach.
@@ -34,7 +36,7 @@ pub struct Containers {
     pub engine: PathBuf,
     /// This setting has no effect. It is accepted because released settings files contain it.
     pub old_crun: bool,
-    /// The directories that contain CDI files.
+    /// The directories that contain Container Device Interface (CDI) files, which describe GPUs.
     #[serde(deserialize_with = "list_or_csv")]
     pub cdi: Vec<String>,
     /// The maximum size in bytes of the public layer cache, and of each account's private layer

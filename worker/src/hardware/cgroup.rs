@@ -54,7 +54,7 @@ impl Memory {
         {
             let read_file = |file: &str| fs::read_to_string(dir.join(file)).unwrap_or_default();
             let number = |text: &str| text.trim().parse::<u64>().ok();
-            // The file contains "max" if there is no limit.
+            // The cgroup's memory limit file contains "max" if there is no limit.
             let Some(limit) = number(&read_file(files.limit)) else { continue };
             let reclaimable = read_file("memory.stat")
                 .lines()

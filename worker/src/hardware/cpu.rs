@@ -12,7 +12,8 @@ pub(super) fn model(cpuinfo: &str) -> Option<String> {
     })
 }
 
-/// Returns the supported x86-64 extensions among those that affect speed.
+/// Returns the x86-64 instruction set extensions that this CPU supports, among those that affect
+/// speed.
 #[cfg(target_arch = "x86_64")]
 pub(super) fn isa() -> Vec<String> {
     macro_rules! detected {
@@ -38,7 +39,8 @@ pub(super) fn isa() -> Vec<String> {
     all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Returns the supported AArch64 extensions among those that affect speed.
+/// Returns the AArch64 instruction set extensions that this CPU supports, among those that affect
+/// speed.
 #[cfg(target_arch = "aarch64")]
 pub(super) fn isa() -> Vec<String> {
     macro_rules! detected {

@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn an_nvidia_device_is_named_by_its_driver() {
-        // As an H100's driver writes it.
+        // The test's files have the format that the NVIDIA driver writes for an H100.
         let root = machine(&[
             ("sys/bus/pci/devices/0000:00:06.0/class", "0x030200\n"),
             ("sys/bus/pci/devices/0000:00:06.0/vendor", "0x10de\n"),

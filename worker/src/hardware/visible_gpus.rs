@@ -118,7 +118,7 @@ fn visible(all: &[GpuInfo], mask: &str, by_bus: bool) -> Option<BTreeSet<u32>> {
         let position = match name.parse::<usize>() {
             Ok(_) if !by_bus && !same_model => return None,
             Ok(number) => Some(number).filter(|number| *number < all.len()),
-            // A prefix of the UUID is sufficient.
+            // A prefix of a GPU's UUID is sufficient to identify the GPU.
             Err(_) if name.starts_with("GPU-") => {
                 all.iter().position(|gpu| gpu.uuid.starts_with(name))
             }

@@ -21,7 +21,7 @@ use std::{
 /// The size limits in bytes for files inlined in a record: per file, and in total.
 const INLINE_BYTES_MAX: u64 = 64 << 10;
 const INLINE_TOTAL_BYTES_MAX: u64 = 256 << 10;
-/// The pattern that stands for everything that a task created.
+/// The output pattern that stands for all files that a task created.
 pub(crate) const ALL_CREATED: &str = "*";
 const EXECUTE_BITS: u32 = 0o111;
 
@@ -96,7 +96,8 @@ struct OutputCollector<'a> {
     dir: TaskDir<'a>,
     files: Vec<OutputFile>,
     paths: BTreeSet<String>,
-    /// The remaining byte budgets for inlined files and for all files.
+    /// The remaining byte budgets for output files that are inlined in the task's record, and for
+    /// all output files.
     inline_budget: u64,
     total_budget: u64,
 }

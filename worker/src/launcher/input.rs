@@ -6,7 +6,7 @@ use super::wire::InputChunk;
 use rustix::fs::{Mode, OFlags, fchmod, fcntl_setfl};
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 
-/// The launcher's end of the pipe.
+/// The launcher's end of the pipe that feeds a task's standard input.
 #[derive(Debug, Default)]
 pub(super) struct Input {
     /// The write end, or `None` if the input has ended, the program closed its end, or the task has
@@ -19,7 +19,7 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Creates the pipe, and returns the task's end too.
+    /// Creates the pipe for a task's standard input, and returns the task's end too.
     pub(super) fn open() -> io::Result<(Self, PipeReader)> {
         let (reader, writer) = io::pipe()?;
         // A program in a container may become another user before it opens `/dev/stdin`.
@@ -28,7 +28,7 @@ impl Input {
         Ok((Self { pipe: Some(writer), ..Self::default() }, reader))
     }
 
-    /// Accepts the requested chunk of input.
+    /// Accepts the chunk of the task's standard input that was requested from the worker.
     pub(super) fn receive(&mut self, chunk: InputChunk) {
         (self.chunk, self.written, self.requested) = (chunk, 0, false);
     }

@@ -6,7 +6,7 @@ use super::NOBODY;
 use rustix::process::geteuid;
 use std::fs;
 
-/// Whether this process can become `nobody`.
+/// Whether this process can switch to the unprivileged user `nobody`.
 pub(crate) fn is_available() -> bool {
     let read_proc =
         |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();

@@ -56,7 +56,7 @@ fn reap(child: Pid, status: &mut Option<ExitStatus>) -> bool {
             }
             Ok(Some(_)) => {}
             Ok(None) => return false,
-            // No children remain.
+            // The wait fails when no child processes remain.
             Err(_) => return true,
         }
     }
@@ -113,7 +113,7 @@ pub(super) fn memory_kib(process: Pid) -> u64 {
         };
         total_rss += field("VmRSS:");
         highest_peak = field("VmHWM:").max(highest_peak);
-        // The kernel lists children per thread.
+        // The Linux kernel lists a process's children separately for each of its threads.
         let threads = fs::read_dir(format!("/proc/{id}/task")).into_iter().flatten().flatten();
         for thread in threads.take(PROCESSES_MAX) {
             let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
@@ -123,7 +123,7 @@ pub(super) fn memory_kib(process: Pid) -> u64 {
     total_rss.max(highest_peak)
 }
 
-/// Kills all processes of a session except its leader.
+/// Kills all processes of a Unix session except the session leader.
 pub(crate) fn kill_session(leader: Pid) {
     kill(|info| info.session == leader.as_raw_pid() && info.id != leader);
 }

@@ -77,7 +77,7 @@ impl<'a> RequestQueue<'a> {
         Ok(count > 0)
     }
 
-    /// Returns the latest stop request, if any.
+    /// Returns the worker's latest request to stop the running task, if any.
     pub(super) const fn stop(&self) -> Option<StopRequest> {
         self.stop
     }

@@ -12,7 +12,7 @@ use std::{
 
 /// The maximum number of output files per task.
 pub(crate) const OUTPUT_FILES_MAX: usize = 4_096;
-/// The maximum number of directory entries scanned for one pattern.
+/// The maximum number of directory entries that are scanned for one glob pattern of output files.
 const SCANNED_MAX: usize = 262_144;
 const WRITE_BITS: u32 = 0o222;
 
@@ -49,7 +49,7 @@ impl<'a> TaskDir<'a> {
                 && (found.is_symlink() || found.permissions().mode() & WRITE_BITS == 0)
     }
 
-    /// Returns the directory as the task sees it.
+    /// Returns the working directory as the task sees it.
     pub(super) fn root(&self) -> &'a Path {
         self.merged.unwrap_or(self.upper)
     }
@@ -111,9 +111,9 @@ pub(super) fn files(name: &str, dir: TaskDir<'_>) -> io::Result<Vec<String>> {
 pub(super) struct CreatedFiles {
     /// The paths, as in [`files`]. If there are too many, the shallowest are listed.
     pub(super) paths: Vec<String>,
-    /// The skipped paths, each with the reason.
+    /// The paths that the task created but that are not collected, each with the reason.
     pub(super) skipped: Vec<(String, &'static str)>,
-    /// Whether the list was truncated.
+    /// Whether the list of the files that the task created was truncated.
     pub(super) truncated: bool,
 }
 

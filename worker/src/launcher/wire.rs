@@ -67,7 +67,7 @@ pub(crate) struct JobSetup {
 pub(crate) struct InputChunk {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) data: Vec<u8>,
-    /// Whether this is the last chunk of input.
+    /// Whether this is the last chunk of the task's standard input.
     #[prost(bool, tag = "2")]
     pub(crate) last: bool,
 }
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Secrets {
 /// A request to stop the running task and to start no further tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct StopRequest {
-    /// The grace period in ms.
+    /// The task's grace period between SIGTERM and SIGKILL, in ms.
     #[prost(uint64, tag = "1")]
     pub(crate) grace_ms: u64,
     /// Whether the stopped task's result counts. Otherwise the task runs again.
@@ -122,7 +122,7 @@ pub(crate) struct LaunchRequest {
     /// a directory that the launcher creates.
     #[prost(string, optional, tag = "4")]
     pub(crate) input_dir: Option<String>,
-    /// The index that the program sees, if it differs from `index`.
+    /// The task index that the program sees, if it differs from `index`.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) stands_for: Option<u64>,
     /// The task's GPUs as a value for `CUDA_VISIBLE_DEVICES`, if the machine has any.
@@ -137,7 +137,7 @@ pub(crate) struct LaunchRequest {
     /// The number of the lease under which the task runs.
     #[prost(uint32, tag = "9")]
     pub(crate) lease: u32,
-    /// A stop request. No other field is set with it.
+    /// A request to stop the running task. No other field is set with it.
     #[prost(message, optional, tag = "10")]
     pub(crate) stop: Option<StopRequest>,
     /// Input for the running task. No other field is set with it.
@@ -172,7 +172,8 @@ pub(crate) fn take<M: Message + Default>(received: &mut Vec<u8>) -> io::Result<O
     Ok(Some(message))
 }
 
-/// Decodes and validates a four-byte length prefix.
+/// Decodes and validates the four-byte length prefix of a message between the worker and a
+/// launcher.
 fn length(bytes: [u8; 4]) -> io::Result<usize> {
     let length = usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX);
     if length <= BYTES_MAX {

@@ -8,13 +8,14 @@ use tonic::{Status, transport::Channel};
 
 /// The minimum time between two queries, however often the endpoint is scraped.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
-/// The query timeout, after which a scrape returns the previous values.
+/// The timeout for fetching earnings from a coordinator, after which a metrics scrape returns the
+/// previous values.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of statement entries per page, and the maximum number of pages per query. Older
 /// entries are not counted.
 const PAGE_LINES: u32 = 200;
 const PAGES_MAX: usize = 25;
-/// The causes of the statement entries that count as machine earnings.
+/// The causes of the entries in an account statement that count as the machine's earnings.
 const EARNED: [&str; 5] = ["pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
 
 /// The most recently fetched earnings data.

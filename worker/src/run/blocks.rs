@@ -95,7 +95,8 @@ async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)
     report(job, Kind::EnterTicket(ticket.clone())).await;
     let show = |coordinator: Arc<Coordinator>| {
         let (mut client, ticket) = (BlocksClient::new(coordinator.channel.clone()), ticket.clone());
-        // Ignore an unreachable coordinator, which does not sign the election either.
+        // Ignore an unreachable coordinator, which does not sign the election of the block's
+        // writers either.
         async move { drop(timeout(TICKET_TIMEOUT, client.show_ticket(ticket)).await) }
     };
     join_all(job.env.coordinators.preferred_first().into_iter().map(show)).await;

@@ -70,7 +70,8 @@ async fn compute_rows(
     rows::compute(job, job.env.compute.acquire_exclusive(), workload, seed, program).await
 }
 
-/// Returns the command that opens a drilling commitment.
+/// Returns the command that reveals a benchmark (drilling) result, which opens the machine's
+/// commitment to it.
 pub(super) fn reveal(task: &Task, secret: Secret) -> Option<Kind> {
     let Task::Reveal(reveal) = task else { return None };
     Some(Kind::RevealUnit(v1::RevealUnit {

@@ -1,4 +1,4 @@
-//! The reasons why a runner cannot complete its assignment.
+//! The reasons why the worker cannot complete an assignment.
 
 use crate::{artifacts::ArtifactError, compute::Stopped};
 use matrixai_protocol::Hash;
@@ -8,7 +8,7 @@ use std::fmt;
 #[derive(Debug)]
 pub(super) enum Failure {
     Stopped,
-    /// The input is invalid, which is the job's fault.
+    /// The assignment's input is invalid, which is the job's fault.
     BadData(String),
     /// Another member of a language model training job reported a false delta, given by its virtual
     /// worker and hash.

@@ -34,14 +34,14 @@ use std::{
 /// The failure reason for array tasks that are returned because the program failed on a machine
 /// where no task of the job has succeeded.
 pub(super) const PROGRAM: &str = "program";
-/// The progress of a completed assignment, in millionths.
+/// The progress value that means that an assignment is complete, in millionths.
 pub(super) const ALL_E6: u32 = 1_000_000;
 
-/// The state that all runners share.
+/// The state that is shared by all runners, the async tasks that carry out assignments.
 pub(crate) struct RunnerEnv {
     pub(crate) compute: Compute,
     pub(crate) kernels: Arc<dyn Kernels>,
-    /// The kernels that failed their known-answer test at startup.
+    /// The benchmark kernels that failed their known-answer test at startup.
     pub(crate) disabled: Vec<Kernel>,
     /// The machine's memory in bytes.
     pub(crate) ram_bytes: u64,
@@ -66,7 +66,7 @@ pub(crate) struct RunnerEnv {
     pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
     /// The models, checkpoints and deltas of language model training jobs.
     pub(crate) trainings: Arc<TrainingStore>,
-    /// The stored rows behind the digests of recent drilling work units.
+    /// The stored row digests behind the results of recent benchmark (drilling) work units.
     pub(crate) rows: Arc<RowCache>,
     /// The share of idle time spent on the machine's own work units, and the earliest time at which
     /// the next one may start.
@@ -87,7 +87,7 @@ impl fmt::Debug for RunnerEnv {
 pub(super) struct WorkerStart {
     /// The ledger time in ms from which this worker has been running assignments.
     pub(super) ms: u64,
-    /// Whether the previous worker was killed.
+    /// Whether the previous worker process on this machine was killed.
     pub(super) after_crash: bool,
 }
 
@@ -97,7 +97,7 @@ pub(super) struct Job {
     pub(super) env: Arc<RunnerEnv>,
     /// The artifact client that reads and stores on behalf of the assignment's job.
     pub(super) artifacts: Artifacts,
-    /// The tenant that the work belongs to, or `None` for drilling.
+    /// The tenant that the work belongs to, or `None` for benchmarks (drilling).
     pub(super) tenant: Option<Arc<Tenant>>,
     pub(super) mailbox: Mailbox,
     pub(super) key: Arc<str>,

@@ -36,7 +36,7 @@ const STANDBY: Duration = Duration::from_secs(10);
 /// The timeout for publishing artifacts, after which no machine is waiting for them.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// A checkpoint in the form in which it is reported.
+/// A language model's checkpoint in the form in which it is reported to the ledger.
 struct Reduced {
     weights: Hash,
     momentum: Hash,

@@ -21,10 +21,11 @@ use matrixai_training::{
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::mpsc;
 
-/// The number of deltas downloaded concurrently, and queued for adding.
+/// The number of weight deltas that are downloaded concurrently, and queued to be summed.
 const FETCHES_MAX: usize = 4;
 
-/// The result of a reduction.
+/// The result of a reduction, which combines a training round's weight deltas into the next
+/// checkpoint.
 struct Reduction {
     weights: Vec<u8>,
     momentum: Vec<u8>,
@@ -151,7 +152,7 @@ async fn feed(job: &Job, reduce: &Reduce, sender: mpsc::Sender<Arc<[u8]>>) -> Re
             job.fetch(delta, limit).await?
         };
         if sender.send(bytes).await.is_err() {
-            // The adding thread has stopped, and reports its own error.
+            // The thread that sums the weight deltas has stopped, and reports its own error.
             return Ok(());
         }
     }

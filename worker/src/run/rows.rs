@@ -50,13 +50,13 @@ pub(super) async fn run(job: &Job, task: &RowChallenge) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stores the rows of a work unit for as long as space allows.
+/// Stores the row digests of a benchmark work unit for as long as space allows.
 pub(super) async fn store(job: &Job, workload: Workload, seed: [u8; 32], rows: Arc<[u64]>) {
     let all = Arc::clone(&job.env.rows);
     blocking(move || all.insert(&workload, &seed, rows)).await;
 }
 
-/// Computes the rows of a work unit once `permit` is granted.
+/// Computes the row digests of a benchmark work unit once `permit` is granted.
 pub(super) async fn compute(
     job: &Job,
     permit: impl Future<Output = ComputePermit>,
@@ -82,7 +82,7 @@ pub(super) async fn compute(
     Ok(rows.into())
 }
 
-/// Downloads and prepares the custom program of a work unit.
+/// Downloads and prepares the custom WebAssembly program of a benchmark work unit.
 async fn fetch(job: &Job, program: &Hash, workload: &Workload) -> Result<Program, Failure> {
     if !workload.is_of(program) {
         return Err(Failure::BadData("the work unit belongs to a different program".to_owned()));

@@ -35,14 +35,14 @@ const RENEW_AFTER: Duration = Duration::from_secs(3_600);
 
 type Id = [u8; 20];
 
-/// How long a tenant's data is kept.
+/// The period for which this machine keeps a tenant's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Retention {
-    /// Until this rental agreement ends.
+    /// The tenant's data is kept until this rental agreement ends.
     Rent(Id),
-    /// Until the training job closes.
+    /// The tenant's data is kept until the training job closes.
     Training,
-    /// Until the tenant has been idle for [`IDLE_MAX`].
+    /// The tenant's data is kept until the tenant has been idle for [`IDLE_MAX`].
     Open,
 }
 
@@ -75,7 +75,7 @@ impl Tenants {
                 .to_str()
                 .and_then(|name| Id::try_from(hex::decode(name).ok()?).ok());
             let Some(id) = id else {
-                // The entry is left over from an interrupted removal.
+                // This directory entry is left over from an interrupted removal of a tenant's data.
                 remove(&entry.path()).ok();
                 continue;
             };

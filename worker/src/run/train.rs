@@ -54,7 +54,7 @@ pub(super) async fn run(job: &Job, train: &Train) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reports a segment whose delta is stored.
+/// Reports a training segment to the ledger once its weight delta is stored.
 pub(super) async fn report(
     job: &Job,
     train: &Train,
@@ -101,7 +101,7 @@ fn joined(ended: Option<Result<Result<(), Failure>, JoinError>>) -> Result<(), F
     }
 }
 
-/// Returns the command that opens a sealed trace.
+/// Returns the command that opens the commitment (seal) to a training segment's step trace.
 pub(super) fn open(task: &Task, secret: Secret) -> Option<Kind> {
     let Task::Open(open) = task else { return None };
     Some(Kind::TraceOpened(v1::TraceOpened {

@@ -37,7 +37,7 @@ const CHUNK_BYTES: usize = 1000;
 /// A fault injected into a download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The stream breaks after one chunk.
+    /// The download's stream breaks after one chunk.
     BreakAfterChunk,
     /// The response has the wrong bytes.
     WrongBytes,
@@ -117,14 +117,15 @@ impl FakeCoordinator {
         Self { address, store: Arc::clone(store), links }
     }
 
-    /// Waits for the next session and welcomes it.
+    /// Waits for the worker's next session and sends it the welcome message.
     pub(crate) async fn session(&mut self) -> FakeSession {
         let link = self.hello().await;
         link.welcome(SILENCE_MS).await;
         link
     }
 
-    /// Waits for the next session's hello message, without welcoming it.
+    /// Waits for the hello message of the worker's next session, without sending the welcome
+    /// message.
     pub(crate) async fn hello(&mut self) -> FakeSession {
         self.links.recv().await.unwrap()
     }
@@ -177,7 +178,8 @@ impl FakeSession {
         self.send(ToWorker::Ping(Ping { nonce, ..Ping::default() })).await;
     }
 
-    /// Acknowledges with one outcome, or as a failed relay without any.
+    /// Acknowledges an envelope with these outcomes. An empty list signals that relaying it to the
+    /// leader failed.
     pub(crate) async fn ack(&self, envelope: &Envelope, outcomes: &[&str]) {
         let outcome = |name: &&str| Outcome {
             code: u32::from(*name != "done"),

@@ -54,7 +54,7 @@ pub(super) fn array(tasks: u64, script: &str, outputs: &[&str]) -> ArrayTask {
     }
 }
 
-/// Returns the task records of a report.
+/// Returns the task records that a report of finished chunks refers to.
 pub(super) fn records(store: &Store, done: &BlocksDone) -> Vec<TaskRecord> {
     let artifacts = store.artifacts.lock().unwrap();
     let records = TaskRecords::decode(artifacts[done.records.as_slice()].as_slice()).unwrap();
@@ -72,7 +72,7 @@ async fn done(link: &mut FakeSession, store: &Store) -> Vec<TaskRecord> {
     }
 }
 
-/// Waits until a task has written something.
+/// Waits until a running task has written some output.
 async fn until_it_writes(link: &mut FakeSession, task: u64) {
     while link.read_output(JOB, task, OutputPart::default()).await.is_none() {}
 }
@@ -112,7 +112,7 @@ fn a_stopped_task_can_save_its_state() {
         );
         assert_eq!(task.outputs[0].data, b"saved\n", "{task:?}");
 
-        // The task is preempted, so it is returned to run elsewhere.
+        // The task is preempted, so it is returned to the scheduler to run elsewhere.
         link.assign("array/a/2", Task::Array(ArrayTask { attempt: 2, ..array(1, SAVES, &[]) }))
             .await;
         until_it_writes(&mut link, 0).await;

@@ -12,7 +12,7 @@ use prost::Message as _;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, path::Path};
 use tempfile::TempDir;
 
-/// Returns the next report of complete chunks.
+/// Returns the worker's next report of chunks whose tasks have all finished.
 async fn next_chunks(link: &mut FakeSession) -> BlocksDone {
     loop {
         match link.accepted().await {
@@ -23,7 +23,7 @@ async fn next_chunks(link: &mut FakeSession) -> BlocksDone {
     }
 }
 
-/// Collects reported chunks until there are `count` of them.
+/// Collects the task chunks that the worker reports until there are `count` of them.
 async fn chunks(link: &mut FakeSession, count: usize) -> BTreeSet<u32> {
     let mut all = BTreeSet::new();
     while all.len() < count {
@@ -113,7 +113,7 @@ fn tasks_handed_back_after_a_return_request_are_returned_too() {
             Task::Array(ArrayTask { any_order: true, ..array(60, &script, &[]) }),
         )
         .await;
-        // The round trips pace this loop without sleeping.
+        // The round trips to the worker pace this loop without sleeping.
         while !started.exists() {
             link.read_output(JOB, 30, OutputPart::default()).await;
         }

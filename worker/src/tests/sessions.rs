@@ -52,13 +52,13 @@ fn a_machine_enrols_once_with_its_owners_signature() {
         assert_eq!(worker.ready.machine_key, hex::encode(link.machine_key));
         assert_eq!(worker.ready.machine, hex::encode(machine_id(&CLUSTER, &link.machine_key)));
         check_enrolment(link.enrolment.as_ref().unwrap(), &owner, &link.machine_key);
-        // An answer to a ping shows that the welcome has arrived.
+        // An answer to a ping shows that the worker has received the coordinator's welcome message.
         link.ping(1).await;
         link.message().await.unwrap();
         worker.stop().await;
         drop(link);
 
-        // After the first welcome, the owner's key is no longer needed.
+        // After a coordinator has welcomed the machine once, the owner's key is no longer needed.
         fs::remove_file(&config.owner_key).unwrap();
         let worker = Worker::start(config).await;
         let link = fake.session().await;
@@ -92,7 +92,8 @@ fn a_drill_is_committed_acknowledged_and_revealed() {
         let (first, kind) = link.report().await;
         let (unit, attempt, committed) = commitment_in(kind);
         assert_eq!((unit, attempt), (vec![1; 20], 1));
-        // The relay fails twice: the same command comes again each time.
+        // Relaying the report to the leader fails twice, and the worker resends the same command
+        // each time.
         link.ack(&first, &[]).await;
         let (second, _) = link.report().await;
         link.ack(&second, &[]).await;
@@ -135,7 +136,7 @@ fn held_assignments_are_announced_to_the_next_coordinator() {
         assert_eq!(link.claim.holding, Vec::<String>::new());
         link.assign("drill/1/1", drill(1, 32)).await;
         let (first, _) = link.report().await;
-        // The coordinator dies before it acknowledges.
+        // The coordinator dies before it acknowledges the worker's report.
         drop(link);
         let mut link = two.session().await;
         assert_eq!(link.claim.holding, ["drill/1/1"]);
@@ -212,7 +213,8 @@ fn a_restarted_worker_stands_by_its_commitment() {
             (again.command_id.clone(), again.payload.clone())
         );
         link.ack(&again, &["done"]).await;
-        // Another attempt at the same unit gives the same commitment, because the salt is reused.
+        // Another attempt at the same benchmark work unit gives the same commitment, because the
+        // salt is reused.
         let (_, _, committed) = commitment_in(kind);
         let Task::Drill(unit) = drill(1, 32) else { panic!("a drill") };
         link.assign("drill/1/2", Task::Drill(DrillTask { attempt: 2, ..unit.clone() })).await;
@@ -234,7 +236,7 @@ fn withdrawn_work_frees_the_compute_slot() {
         let (mut fake, config) = cluster(data.path()).await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
-        // This drill would take hours.
+        // This benchmark work unit would take hours to compute.
         link.assign("drill/1/1", drill(1, 20_000)).await;
         link.assign("drill/2/1", drill(2, 32)).await;
         link.withdraw("drill/1/1").await;
@@ -281,7 +283,7 @@ fn another_cluster_is_refused() {
 fn a_worker_that_never_finds_its_cluster_can_still_be_stopped() {
     run_test(async {
         let data = tempfile::tempdir().unwrap();
-        // A port that is bound but never answers.
+        // The worker is given a port that is bound but never answers.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let config =
             Config::local(data.path(), &[silent.local_addr().unwrap().to_string()]).unwrap();

@@ -230,7 +230,7 @@ fn a_restart_in_mid_lease_computes_only_what_is_missing_and_keeps_its_seals() {
             let Kind::TaskDone(done) = kind else { panic!("a virtual worker: {kind:?}") };
             before.insert(done.virtual_worker, (envelope.command_id, done));
         }
-        // Nothing was acknowledged.
+        // The worker stops before any of its reports has been acknowledged.
         worker.stop().await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
@@ -330,7 +330,8 @@ fn a_cpu_limit_slows_the_work_without_inflating_its_cpu_time() {
         let start = std::time::Instant::now();
         let done = trained(&mut link, &fake.store, "train/j/0/1", train).await;
         let cpu_us: u64 = done.iter().map(|task| task.cpu_us).sum();
-        // Half a core, allowing for one period of throttle credit.
+        // The CPU time must match the limit of half a core, allowing for one period of throttle
+        // credit.
         let wall_us = start.elapsed().as_micros() as u64 + 50_000;
         assert!(cpu_us <= wall_us * 6 / 10, "{cpu_us} us of {wall_us} us");
         worker.stop().await;

@@ -74,7 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns the spec of the main job of `matrixai up`.
+/// Returns the specification of the main training job of `matrixai up`.
 fn defaults(data: &[u8]) -> TrainingSpec {
     TrainingSpec {
         dataset: sha256(&[data]),
@@ -128,7 +128,7 @@ fn set(spec: &mut TrainingSpec, key: &str, value: &str) -> Result<(), Box<dyn Er
 }
 
 struct Run {
-    /// The validation accuracy of checkpoints 0 to R.
+    /// The validation accuracy of every checkpoint, from the initial weights to the last round.
     accuracy: Vec<f64>,
     weights: Weights,
     cost: Cost,

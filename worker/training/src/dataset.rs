@@ -150,7 +150,7 @@ fn plain_text(bytes: &[u8]) -> Result<Vec<u8>, DataError> {
     Ok(text)
 }
 
-/// Fills `features` with the line's scaled features and returns its label.
+/// Fills `features` with a CSV line's scaled features and returns its label.
 fn parse_line(
     line: &[u8],
     spec: &TrainingSpec,

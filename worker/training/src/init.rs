@@ -174,7 +174,8 @@ mod tests {
                 assert!(numbers[biases].iter().all(|b| b.to_bits() == 0));
             }
         }
-        // A million samples would expose a distribution that is merely similar.
+        // A million sampled weights would expose a distribution that is merely similar to the
+        // specified one.
         let big = weights(&context(1000, vec![1000], 9));
         check_layer(&big.as_slice()[..1_000_000], 1000.0);
     }

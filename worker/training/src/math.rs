@@ -55,7 +55,7 @@ fn power_of_two(k: f32) -> f32 {
 #[allow(clippy::excessive_precision)] // the constants as published
 pub fn detlog(x: f32) -> f32 {
     let bits = x.to_bits();
-    // x = m * 2^e with m in [0.5, 1).
+    // Decompose x as m * 2^e, with the mantissa m in [0.5, 1).
     let mut e = ((bits >> 23) & 0xff) as i32 - 126;
     let mut m = f32::from_bits((bits & 0x007f_ffff) | 0x3f00_0000);
     if m < FRAC_1_SQRT_2 {

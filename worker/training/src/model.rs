@@ -51,7 +51,7 @@ pub(crate) struct Workspace {
 }
 
 impl Net {
-    /// Returns a network whose values are all +0.
+    /// Returns an MLP whose parameters are all +0.
     pub(crate) fn zeros(spec: &TrainingSpec) -> Self {
         let layer = |(inputs, outputs)| {
             let (inputs, outputs) = (inputs as usize, outputs as usize);
@@ -80,7 +80,7 @@ impl Net {
         net
     }
 
-    /// Converts the values back into canonical order.
+    /// Converts the MLP's parameters from the internal layout back into canonical order.
     pub(crate) fn to_weights(&self) -> Weights {
         let count = self.layers.iter().map(|layer| layer.weights.len() + layer.outputs).sum();
         let mut numbers = vec![0.0; count];
@@ -364,7 +364,7 @@ fn explained(errors: f32, values: &[f32]) -> u32 {
     let average = sum.total() / values.len() as f32;
     values.iter().for_each(|&value| spread.add((value - average) * (value - average)));
     let share = 1.0 - errors / spread.total();
-    // NaN, from a diverged network or constant labels, counts as zero.
+    // An explained variance of NaN, from a diverged network or constant labels, counts as zero.
     if share > 0.0 { (share * values.len() as f32) as u32 } else { 0 }
 }
 

@@ -12,7 +12,7 @@ use crate::math::millionths;
 use crate::weights::Weights;
 use crate::{Context, init};
 
-/// The reason why a round's deltas do not yield a checkpoint.
+/// The reason why a training round's weight deltas do not yield a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReduceError {
     #[error(

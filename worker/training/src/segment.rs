@@ -26,7 +26,7 @@ pub const TRACE_STRIDE: u32 = 16;
 const OPS_OF_UPDATE: u64 = 20;
 const OPS_OF_HASHES: u64 = 200;
 
-/// The result of a segment.
+/// The result of a training segment, which is one virtual worker's steps in one round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// The delta theta - theta_v, encoded as [`Weights`]. This is the artifact to upload.

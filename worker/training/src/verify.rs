@@ -25,14 +25,14 @@ pub struct Checkpoint {
     pub machine_keys: Vec<[u8; 32]>,
 }
 
-/// The leaves of a proof and their committed Merkle root.
+/// The leaves of a proof of training's checkpoint chain, and their committed Merkle root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chain {
     pub leaves: Vec<Hash>,
     pub root: Hash,
 }
 
-/// Computes the chain over checkpoints 0 to R.
+/// Computes the proof's hash chain over all model checkpoints, from round 0 to the last round.
 #[must_use]
 pub fn chain(spec: &TrainingSpec, checkpoints: &[Checkpoint]) -> Chain {
     let mut leaves: Vec<Hash> = Vec::with_capacity(checkpoints.len());

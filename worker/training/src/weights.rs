@@ -20,7 +20,7 @@ use thiserror::Error;
 /// job would otherwise hash differently on honest machines.
 const CANONICAL_NAN: u32 = 0x7fc0_0000;
 
-/// The size of one value in bytes.
+/// The size of one encoded model parameter in bytes.
 const WIDTH: usize = 4;
 
 /// The weights of a model, or a momentum or delta of the same shape.
@@ -54,13 +54,13 @@ pub enum ImportError {
 }
 
 impl Weights {
-    /// Wraps values that are in canonical order.
+    /// Wraps model parameters that are in canonical order.
     #[must_use]
     pub fn new(numbers: Vec<f32>) -> Self {
         Self(numbers)
     }
 
-    /// Returns all +0, like the outer momentum before the first round.
+    /// Returns a parameter vector that is all +0, like the outer momentum before the first round.
     #[must_use]
     pub fn zeros(spec: &TrainingSpec) -> Self {
         Self(vec![0.0; spec.parameters() as usize])
@@ -106,7 +106,7 @@ impl Weights {
         Ok(Self(words.iter().map(|word| f32::from_le_bytes(*word)).collect()))
     }
 
-    /// Returns the SHA-256 of the encoding.
+    /// Returns the SHA-256 of the encoded parameters.
     #[must_use]
     pub fn hash(&self) -> Hash {
         sha256(&[&self.to_bytes()])
@@ -152,7 +152,7 @@ impl View for Tensor<'_> {
 struct About {
     #[serde(flatten)]
     spec: TrainingSpec,
-    /// The recipe that turns table rows into inputs.
+    /// The preprocessing recipe that turns the rows of a data table into the model's inputs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     table: Option<Value>,
 }

@@ -71,7 +71,7 @@ fn the_model_file_holds_every_tensor_and_the_spec() {
     }
     assert!(from_safetensors(&file[..file.len() - 1]).is_err() && from_safetensors(b"").is_err());
 
-    // This file is valid apart from the length of its header.
+    // This model file is valid apart from the length of its header.
     let oversized = to_safetensors(&spec, &weights, Some("x".repeat(8 << 20).into())).unwrap();
     assert!(from_safetensors(&oversized).is_err());
 }

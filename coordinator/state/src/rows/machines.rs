@@ -9,45 +9,51 @@ use crate::{
 use matrixai_protocol::drilling::Kernel;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of drilling leases that may run consecutively while a job's lease is waiting.
+/// The maximum number of benchmark (drilling) leases that a machine may run consecutively while a
+/// job's lease is waiting.
 pub(crate) const DRILLS_IN_A_ROW_MAX: u32 = 2;
 
 /// The work that is queued for a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueRow {
-    /// The drilling work units that are waiting for the slot, oldest first, with their fencing
-    /// tokens.
+    /// The benchmark (drilling) work units that are waiting for the machine's compute slot, oldest
+    /// first, with their fencing tokens.
     pub(crate) drills: Vec<(UnitId, u32)>,
     /// The set of work units that were assigned together with the one in the slot, which is listed
     /// first. The machine computes them as one batch (`drilling/batches.rs`).
     pub(crate) set: Vec<UnitId>,
-    /// The other work units of `set` that are not committed yet, with their fencing tokens.
+    /// The other benchmark work units of the batch `set` whose results are not committed yet, with
+    /// their fencing tokens.
     pub(crate) along: Vec<(UnitId, u32)>,
-    /// The job leases that are waiting for the slot, oldest first.
+    /// The job leases that are waiting for the machine's compute slot, oldest first.
     pub(crate) leases: Vec<Lease>,
-    /// The work units that the machine must reveal, because all commitments are in.
+    /// The benchmark work units whose results the machine must reveal, because all machines have
+    /// sent their commitments.
     pub(crate) reveals: Vec<UnitId>,
-    /// The work units for which the machine must answer a row challenge.
+    /// The benchmark work units for which the machine must answer a row challenge, which requests
+    /// the per-row digests behind its result.
     pub(crate) rows: Vec<UnitId>,
-    /// The number of drilling leases that the slot has run since its last job lease.
+    /// The number of benchmark (drilling) leases that the machine has run since its last job lease.
     pub(crate) drills_in_a_row: u32,
-    /// The machine's current uninterrupted run of drilling with one kernel (`drilling/batches.rs`).
+    /// The machine's current uninterrupted run of benchmark work units with one kernel
+    /// (`drilling/batches.rs`).
     pub(crate) run: Option<DrillRun>,
 }
 
-/// An uninterrupted run of drilling work units of one kernel.
+/// A machine's uninterrupted run of benchmark (drilling) work units of one kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DrillRun {
-    /// The kernel that the work units run.
+    /// The benchmark kernel that the work units run.
     pub(crate) kernel: Kernel,
-    /// The ledger time at which the run started, in ms.
+    /// The ledger time at which this run of benchmark work units started, in ms.
     pub(crate) since_ms: u64,
-    /// The number of operations in the run's committed work units.
+    /// The number of operations in those benchmark work units of the run whose results are
+    /// committed.
     pub(crate) ops: u128,
 }
 
 impl QueueRow {
-    /// Removes and returns the next lease to run.
+    /// Removes and returns the next lease that the machine should run.
     pub(crate) fn next(&mut self) -> Option<Lease> {
         let drill = match self.drills_in_a_row < DRILLS_IN_A_ROW_MAX || self.leases.is_empty() {
             true if !self.drills.is_empty() => Some(self.drills.remove(0)),
@@ -100,32 +106,32 @@ pub struct Gpu {
 /// A lease that can occupy a machine's compute slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Lease {
-    /// A lease of one replica of a drilling work unit.
+    /// A lease to compute one replica of a benchmark (drilling) work unit.
     Drill {
-        /// The work unit.
+        /// The benchmark work unit that is leased.
         unit: UnitId,
         /// The lease's fencing token.
         attempt: u32,
     },
-    /// A lease of some virtual workers of a training round.
+    /// A lease to compute some virtual workers (fixed shares of the data) of a training round.
     Train {
-        /// The training job.
+        /// The training job whose segment is replayed.
         job: JobId,
         /// The lease's fencing token.
         attempt: u32,
     },
-    /// A lease to replay a training segment.
+    /// A lease to recompute a segment of a training job in order to verify it.
     Replay {
-        /// The training job.
+        /// The training job whose segment is replayed.
         job: JobId,
-        /// The index of the segment.
+        /// The index of the training segment to replay.
         segment: u64,
         /// The lease's fencing token.
         attempt: u32,
     },
-    /// A lease of chunks of an array job.
+    /// A lease to run some chunks (ranges of tasks) of an array job.
     Array {
-        /// The array job.
+        /// The array job that the lease belongs to.
         job: JobId,
         /// The lease's fencing token.
         attempt: u32,
@@ -135,7 +141,7 @@ pub enum Lease {
 /// The lease in a machine's compute slot, with its times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
-    /// The lease that occupies the slot.
+    /// The lease that occupies the machine's compute slot.
     pub lease: Lease,
     /// The ledger time at which the lease got the slot, in ms.
     pub granted_ms: u64,
@@ -176,7 +182,8 @@ pub struct MachineRow {
     pub pause: PauseState,
     /// The accounts whose programs the machine runs, as its worker declares.
     pub programs: Programs,
-    /// Whether the worker has opted out of drilling, so that the machine's speed is never measured.
+    /// Whether the worker has opted out of benchmarking (drilling), so that the machine's speed is
+    /// never measured.
     pub undrilled: bool,
     /// The training job to which the machine is rented, if any.
     pub job: Option<JobId>,
@@ -185,7 +192,8 @@ pub struct MachineRow {
     /// The numbers of jobs and agreements that the machine completed and that failed through its
     /// fault.
     pub reliability: Reliability,
-    /// The auditors' attestations of the machine, at most one per quality.
+    /// The auditors' attestations of the machine's hardware, at most one for each quality, such as
+    /// the memory size.
     pub attested: Vec<QualityAttestation>,
     /// The lease in the machine's compute slot. Only the scheduler and `leases.rs` assign and free
     /// it.
@@ -222,7 +230,7 @@ impl MachineRow {
         self.job.is_none() && self.agreement.is_none()
     }
 
-    /// Returns the machine's status as shown on the wire.
+    /// Returns the name of the machine's status in API messages.
     pub fn status(&self) -> &'static str {
         if self.revoked {
             "revoked"
@@ -265,7 +273,7 @@ pub enum Quality {
 }
 
 impl Quality {
-    /// All variants.
+    /// All hardware qualities of a machine.
     pub const ALL: [Quality; 6] = [
         Quality::Cores,
         Quality::Ram,
@@ -275,7 +283,7 @@ impl Quality {
         Quality::GpuRam,
     ];
 
-    /// Returns the quality's name in queries and commands.
+    /// Returns the hardware quality's name in queries and commands.
     pub const fn name(self) -> &'static str {
         match self {
             Quality::Cores => "cores",
@@ -287,29 +295,29 @@ impl Quality {
         }
     }
 
-    /// Returns the quality with this name.
+    /// Returns the hardware quality with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|quality| quality.name() == name)
     }
 }
 
-/// The source of the value of a machine's quality.
+/// The source of the value of a machine's hardware quality, such as its memory size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QualitySource {
-    /// The network has measured the value.
+    /// The cluster has measured the value of the hardware quality.
     Measured,
-    /// This auditor has attested the value.
+    /// This auditor has attested the value of the hardware quality.
     Attested(AccountId),
-    /// The machine or its owner claims the value.
+    /// The machine or its owner claims the value of the hardware quality.
     Claimed,
 }
 
-/// An auditor's attestation of one quality of a machine.
+/// An auditor's attestation of one hardware quality of a machine, such as its memory size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QualityAttestation {
-    /// The quality that is attested.
+    /// The hardware quality that the auditor attests.
     pub quality: Quality,
-    /// The attested value.
+    /// The value that the auditor attests for the hardware quality.
     pub value: u64,
     /// The auditor who made the attestation.
     pub by: AccountId,
@@ -326,12 +334,12 @@ pub struct PauseState {
     pub by_worker: bool,
 }
 
-/// A machine's deposit, which is never zero.
+/// A machine's security deposit, which is never zero.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StakeRow {
-    /// The account that made the deposit.
+    /// The account that made the security deposit.
     pub owner: AccountId,
-    /// The amount that is locked on that account.
+    /// The amount that is locked on the owner's account as the security deposit.
     pub locked: Money,
     /// The ledger time at which the deposit is refunded, in ms, or `None` while the machine is
     /// offered or rented.

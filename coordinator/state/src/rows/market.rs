@@ -32,13 +32,13 @@ pub struct OrderTerms {
     pub machines: u32,
     /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// The maximum hold for the whole job, including fees.
+    /// The maximum amount of money that is reserved for the whole job, including fees.
     pub total_limit: Money,
-    /// The maximum rental duration, in seconds, which the hold must cover.
+    /// The maximum rental duration, in seconds, which the reserved money must cover.
     pub duration_s: u64,
     /// The job is closed if it has not matched this many seconds after submission; 0 means 120.
     pub start_deadline_s: u64,
-    /// The query that each machine must satisfy.
+    /// The query that each machine must satisfy to match the order.
     pub query: Query,
 }
 
@@ -55,7 +55,7 @@ impl OrderTerms {
     }
 }
 
-/// The status of an offer.
+/// The status of an offer of a machine for rent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferStatus {
     /// The offer is in the order book.
@@ -69,7 +69,7 @@ pub enum OfferStatus {
 }
 
 impl OfferStatus {
-    /// Returns the name used on the wire.
+    /// Returns the name of the offer status in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             OfferStatus::Open => "open",
@@ -97,7 +97,7 @@ pub struct OfferRow {
     pub machine: MachineId,
     /// The account that is paid for a rental.
     pub owner: AccountId,
-    /// The price, in minor units per hour.
+    /// The machine's rental price, in minor units of money per hour.
     pub price_per_hour: Money,
     /// The minimum rental duration, in seconds.
     pub duration_min_s: u64,
@@ -115,7 +115,7 @@ pub struct OfferRow {
     pub disk_gib: Option<u32>,
     /// The terms on which a rental may be preempted, or `None` for an on-demand offer.
     pub interruption: Option<Interruption>,
-    /// The query that a buyer must satisfy.
+    /// The query that a buyer must satisfy to rent under this offer.
     pub buyers: Query,
 }
 
@@ -155,7 +155,7 @@ pub struct OrderRow {
     /// The time that a rented machine may stay offline, in seconds. It is 0 for a training job's
     /// order.
     pub away_s: u64,
-    /// The query that each machine must satisfy.
+    /// The query that each machine must satisfy to match the order.
     pub query: Query,
     /// The only offer that the order may take, if it names one.
     pub select: Option<OfferId>,
@@ -189,11 +189,11 @@ impl Identified for OrderRow {
 /// A trade: the match of one machine to an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TradeRow {
-    /// The order that was matched.
+    /// The rental order that was matched in this trade.
     pub order: OrderId,
     /// The training job for which the machine works, or `None` for a standalone order.
     pub job: Option<JobId>,
-    /// The offer that was accepted.
+    /// The machine's offer that was accepted in this trade.
     pub offer: OfferId,
     /// The rented machine.
     pub machine: MachineId,
@@ -203,7 +203,7 @@ pub struct TradeRow {
     pub seller: AccountId,
     /// The agreed price, in minor units per hour.
     pub price_per_hour: Money,
-    /// The ledger time of the match, in ms.
+    /// The ledger time at which the machine was matched to the order, in ms.
     pub matched_ms: u64,
 }
 
@@ -213,7 +213,7 @@ pub(crate) struct MatchedMachine {
     pub(crate) machine: MachineId,
     pub(crate) owner: AccountId,
     pub(crate) offer: OfferId,
-    /// The position of the offer's row.
+    /// The position in the table of offers of the row for the machine's offer.
     pub(crate) place: RowPosition,
     pub(crate) price_per_hour: Money,
 }
@@ -221,15 +221,15 @@ pub(crate) struct MatchedMachine {
 /// The new or changed offers and orders that matching has not examined yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fresh {
-    /// The offers that may satisfy a waiting order.
+    /// The new or changed offers that may satisfy a waiting order.
     pub(crate) offers: Vec<FreshOffer>,
-    /// The orders to examine, in order of arrival.
+    /// The orders that market matching still has to examine, in order of arrival.
     pub(crate) orders: Vec<FreshOrder>,
     /// The order at which the scan for the new offers resumes, once it has started.
     pub(crate) from: Option<OrderKey>,
 }
 
-/// An offer that matching has not examined yet.
+/// An offer that has not been matched against the waiting orders yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreshOffer {
     pub(crate) id: OfferId,
@@ -238,7 +238,7 @@ pub(crate) struct FreshOffer {
     pub(crate) place: RowPosition,
 }
 
-/// An order that matching has not examined yet.
+/// An order that has not been matched against the open offers yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreshOrder {
     pub(crate) id: OrderId,
@@ -252,7 +252,7 @@ pub(crate) struct FreshOrder {
 /// An order's priority key: the highest price limit first, and then the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OrderKey {
-    /// [`Money::MAX`] minus the price limit.
+    /// [`Money::MAX`] minus the order's price limit, so that the highest limit sorts first.
     pub(crate) below_max: Money,
     pub(crate) sequence: u64,
 }

@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 /// The membership status that the administrators have set for a coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeMembership {
-    /// The node follows the log but has no vote.
+    /// The coordinator follows the Raft log but has no vote.
     Learner,
-    /// The node counts towards every majority.
+    /// The coordinator counts towards every Raft majority.
     Voter,
-    /// The node has been removed permanently.
+    /// The coordinator has been removed from the cluster permanently.
     Removed,
 }
 
 impl NodeMembership {
-    /// Returns the name used on the wire.
+    /// Returns the name of the membership status in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             NodeMembership::Learner => "learner",
@@ -29,7 +29,7 @@ impl NodeMembership {
     }
 }
 
-/// A coordinator.
+/// The stored record of a coordinator of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRow {
     /// The coordinator's Raft id.

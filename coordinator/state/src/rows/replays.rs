@@ -7,23 +7,23 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The state of a segment's replay.
+/// The state of a verifier's replay of a training segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplayState {
     /// The replay is waiting for a verifier or for the verifier's report.
     Waiting,
     /// The verifier's delta matches, and the prover must now open its sealed trace.
     Replayed,
-    /// Both the delta and the trace match.
+    /// The replay reproduced both the weight delta and the step trace that the prover claimed.
     Equal,
-    /// The delta or the trace differs.
+    /// The replay's weight delta or step trace differs from the one that the prover claimed.
     Unequal,
     /// The delta matches, but the prover did not open its trace in time, so its lease is not paid.
     Unopened,
 }
 
 impl ReplayState {
-    /// Returns the name used on the wire.
+    /// Returns the name of the replay state in API messages.
     pub const fn as_str(self) -> &'static str {
         match self {
             ReplayState::Waiting => "waiting",
@@ -35,12 +35,12 @@ impl ReplayState {
     }
 }
 
-/// The result that a verifier reported for a replay.
+/// The result that a verifier reported after replaying a training segment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayReport {
-    /// The Merkle root of the verifier's own step trace.
+    /// The Merkle root of the trace of training steps that the verifier computed.
     pub trace_root: Hash,
-    /// The SHA-256 of the verifier's own delta.
+    /// The SHA-256 of the weight delta that the verifier computed.
     pub delta: Hash,
     /// The accuracy that the verifier measured on the validation set.
     pub accuracy: Accuracy,
@@ -48,14 +48,14 @@ pub struct ReplayReport {
     pub remade: Vec<Hash>,
 }
 
-/// A challenged segment of a training job.
+/// A segment of a training job that was selected for verification by replay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayRow {
     /// The segment's index: round * virtual workers + virtual worker.
     pub segment: u64,
-    /// The segment's round, counted from 0.
+    /// The training round that the segment belongs to, counted from 0.
     pub round: u32,
-    /// The segment's virtual worker.
+    /// The virtual worker (a fixed share of the training data) whose steps form the segment.
     pub virtual_worker: u32,
     /// The machine that originally computed the segment.
     pub prover: MachineId,
@@ -72,10 +72,11 @@ pub struct ReplayRow {
     /// The ledger time of the lease's deadline, and later of the deadline for opening the trace, in
     /// ms.
     pub due_ms: u64,
-    /// The verifier's report.
+    /// The result that the verifier reported for the replay.
     pub report: Option<ReplayReport>,
-    /// The claimed trace root, once its seal has been opened.
+    /// The Merkle root of the step trace that the prover claims, once the prover has opened its
+    /// commitment (seal).
     pub opened: Option<Hash>,
-    /// An earlier verifier whose result differed from the claim.
+    /// An earlier verifier whose replay differed from the result that the prover claimed.
     pub dissenter: Option<MachineId>,
 }

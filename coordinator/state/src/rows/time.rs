@@ -17,14 +17,14 @@ pub(crate) const BEATS_AFTER: u64 = 2;
 /// The latest round of the random beacon.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
-    /// The round's number, or 0 before the first round.
+    /// The number of the randomness beacon's round, or 0 before the first round.
     pub number: u64,
     /// The round's random value R, or the genesis value R_0 before the first round.
     pub r: Hash,
 }
 
 impl Beacon {
-    /// Returns the beacon as it is before the first round.
+    /// Returns the state of the randomness beacon before its first round.
     pub(crate) const fn genesis(r0: Hash) -> Self {
         Self { number: 0, r: r0 }
     }
@@ -38,13 +38,14 @@ impl Beacon {
 /// A timer of the state machine. Variants are stored by position, so add new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Timer {
-    /// An offer expires.
+    /// This timer fires when a machine's rental offer expires.
     Offer(OfferId),
-    /// An order expires.
+    /// This timer fires when an order for machines expires.
     Order(OrderId),
-    /// A drilling replica's lease has timed out, or the replica was not revealed.
+    /// A machine's lease of a benchmark (drilling) work unit has timed out, or the machine has not
+    /// revealed its result.
     Drill { unit: UnitId, machine: MachineId, attempt: u32 },
-    /// The deadline for revealing a work unit has passed.
+    /// The deadline for revealing the results of a benchmark work unit has passed.
     Reveal(UnitId),
     /// A job's lease has timed out.
     Lease { job: JobId, attempt: u32 },
@@ -52,21 +53,22 @@ pub(crate) enum Timer {
     Open { job: JobId, segment: u64 },
     /// A job needs attention: its rental has ended, or it requested a recheck.
     Job(JobId),
-    /// A proposal expires.
+    /// This timer fires when an administrator's proposal expires.
     Proposal(ProposalId),
     /// A rental has ended, or its machine has not started or has been offline for too long.
     Agreement(AgreementId),
     /// An hour in which a machine may have earned power has ended.
     Power(MachineId),
-    /// The deadline for submitting rows, or for confirming an unconfirmed work unit, has passed.
+    /// The deadline for submitting a benchmark work unit's row digests, or for confirming an
+    /// unconfirmed work unit, has passed.
     Inquiry(UnitId),
-    /// A machine's deposit is refunded.
+    /// This timer fires when a machine's security deposit is due to be refunded.
     Stake(MachineId),
-    /// An account may use its borrowed machines again.
+    /// This timer fires when an account may use its borrowed machines again.
     Loan(AccountId),
     /// A machine's scheduling was deferred from the previous log entry, or its rental ends soon.
     Machine(MachineId),
-    /// A machine's weight is due for its hourly update.
+    /// A machine's weight in the election of block writers is due for its hourly update.
     Weight(MachineId),
 }
 
@@ -93,11 +95,12 @@ impl Timer {
 pub struct Rewards {
     /// The subsidies that remain for the epoch.
     pub subsidy_left: Money,
-    /// The credit of the work units that were verified in the epoch, in micro-ut.
+    /// The credit for the benchmark (drilling) work units that were verified in the epoch, in
+    /// micro-ut.
     pub drilled_micro_ut: u64,
 }
 
-/// The drilling rewards that a closed epoch still has to pay.
+/// The rewards for benchmark work (drilling) in a closed epoch that have not been paid yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnpaidRewards {
     pub(crate) left: Money,
@@ -105,10 +108,10 @@ pub(crate) struct UnpaidRewards {
     pub(crate) micro_ut: u64,
 }
 
-/// One node's attestation of a closed epoch.
+/// One coordinator's attestation of the state root of a closed epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochAttestation {
-    /// The attesting node.
+    /// The coordinator that attests the epoch's state root.
     pub node: NodeId,
     /// The node's state root after the log entry that closed the epoch.
     pub root: Hash,
@@ -116,7 +119,7 @@ pub struct EpochAttestation {
     pub segment: Option<Hash>,
 }
 
-/// A closed epoch.
+/// The record of a closed epoch, which is a fixed number of rounds of the randomness beacon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochRow {
     /// The epoch's number, counted from 1.
@@ -127,7 +130,7 @@ pub struct EpochRow {
     /// The voters at the epoch's close, in order of id. Only their attestations are awaited and
     /// counted.
     pub voters: Vec<NodeId>,
-    /// The attestations, in order of node id.
+    /// The coordinators' attestations of the epoch's state root, in order of node id.
     pub attested: Vec<EpochAttestation>,
 }
 

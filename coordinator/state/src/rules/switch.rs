@@ -4,7 +4,7 @@ use super::{FIRST, NEWEST};
 use crate::{decode, ids::Hash, money::Money, rows::time::Beacon, state::State};
 
 impl State {
-    /// Returns the rules version in effect.
+    /// Returns the version of the state machine's rules that is in effect.
     pub fn rules_version(&self) -> u32 {
         self.head.rules_version()
     }

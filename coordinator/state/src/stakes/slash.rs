@@ -16,7 +16,7 @@ pub(crate) enum Fraud {
     /// The machine's part of a training job differs from the replays or from the other members'
     /// results.
     Training(JobId),
-    /// The machine's result for a work unit differs from the kernel's correct output.
+    /// The machine's result for a benchmark work unit differs from the kernel's correct output.
     Drilling(UnitId),
 }
 

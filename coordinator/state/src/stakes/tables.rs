@@ -1,4 +1,4 @@
-//! The table of deposits.
+//! The table of machines' security deposits.
 
 use crate::{ids::MachineId, part::subsystem, rows::machines::StakeRow, table::Table};
 

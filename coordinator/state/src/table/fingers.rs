@@ -26,7 +26,8 @@ impl Fingers {
         Self { one: AtomicU64::new(0), many: Vec::new() }
     }
 
-    /// Returns the cached position for a key's bucket: a page and an index within it.
+    /// Returns the row position that is cached in a key's hash bucket: a table page and an index
+    /// within it.
     pub(super) fn get<K: Hash>(&self, key: &K) -> (PagePosition, usize) {
         let packed = self.of(key).load(Relaxed);
         let part =

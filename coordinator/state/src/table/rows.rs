@@ -7,7 +7,8 @@ use std::fmt;
 /// A double-ended iterator over a table's rows, in ascending order of key.
 pub struct Rows<'a, K, V> {
     pub(super) groups: &'a [Group<K, V>],
-    /// The first page that has not been visited. `end` is the position after the last such page.
+    /// The first table page that the iterator has not visited. `end` is the position after the last
+    /// such page.
     pub(super) next: PagePosition,
     pub(super) end: PagePosition,
     /// The remaining rows of the partly visited page at the front. `back` has those of the page at

@@ -34,7 +34,7 @@ fn round_trip(table: &Small) -> Small {
 }
 
 proptest! {
-    /// The oracle is a `BTreeMap`, and earlier views must not change.
+    /// The table is compared with a `BTreeMap`, and earlier clones of the table must not change.
     #[test]
     fn behaves_as_an_ordered_map(steps in prop::collection::vec((0u8..4, 0u16..64, any::<u32>()), 0..200)) {
         let mut table = Small::new();

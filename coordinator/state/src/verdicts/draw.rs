@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// The maximum number of verifiers elected at once. The rest are elected in the next beacon round.
 const VERIFIERS_PER_BEAT_MAX: usize = 64;
-/// The maximum number of offers that are scanned for verifiers.
+/// The maximum number of market offers that are scanned to find verifiers for a training job.
 const OFFERS_SCANNED_MAX: usize = 4_096;
 /// The number of random samples before the first eligible candidate is taken instead. This is
 /// enough for any pool in which a tenth is eligible.
@@ -106,7 +106,7 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
     found.into_values().collect()
 }
 
-/// Returns the job's available members as candidates, at their agreed prices.
+/// Returns the training job's available machines as candidate verifiers, at their agreed prices.
 fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
     job.members
         .iter()

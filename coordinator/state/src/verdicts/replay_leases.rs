@@ -1,4 +1,4 @@
-//! The leases under which verifiers replay segments.
+//! The leases under which verifiers replay segments of training jobs.
 
 use crate::{
     beacon,
@@ -12,7 +12,7 @@ use crate::{
     state::State,
 };
 
-/// A machine that is eligible to verify a segment.
+/// A machine that is eligible to verify a training segment by replaying it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) machine: MachineId,

@@ -116,7 +116,8 @@ fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<Machine
         by.len().saturating_mul(2) > owners.len()
     };
     counts.retain(agree);
-    // Owners whose machines report different counts could produce two majorities.
+    // An owner whose machines report different accuracies counts towards each of them, which could
+    // produce two majorities.
     let [accuracy] = *counts.as_slice() else { return None };
     let others = reports
         .iter()
@@ -187,7 +188,7 @@ fn replayers(state: &State, job: JobId) -> Vec<MachineId> {
     equal.filter_map(|replay| replay.verifier).filter(|machine| !guilty(machine)).collect()
 }
 
-/// One payment of a settlement, with its cause and its recipient.
+/// One payment in the settlement of a training job, with its cause and its recipient.
 struct Payment {
     cause: Cause,
     machine: MachineId,

@@ -1,9 +1,9 @@
-//! The table of replays.
+//! The table of the replays that verify segments of training jobs.
 
 use crate::{ids::JobId, part::subsystem, rows::replays::ReplayRow, table::Table};
 
 subsystem! {
-    /// The replays of training jobs' challenged segments.
+    /// The replays of the training segments that were selected for verification.
     Verdicts {
         pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays",
     }

@@ -45,12 +45,12 @@ pub fn run(name: &str, text: &str) {
     play(name, text).finish();
 }
 
-/// Runs a scenario and returns the resulting world.
+/// Runs a test scenario and returns the resulting test harness, which holds the state.
 pub fn world_of(text: &str) -> World {
     play("", text)
 }
 
-/// Runs further scenario lines in an existing world.
+/// Runs further scenario lines in an existing test harness.
 pub fn run_lines(world: &mut World, text: &str) {
     text.lines().for_each(|line| step(world, line.trim(), line));
 }
@@ -178,8 +178,8 @@ fn step(world: &mut World, line: &str, place: &str) {
     }
 }
 
-/// Publishes work units as the administrator and has the machines compute them until each has a
-/// reliable speed.
+/// Publishes benchmark work units as the administrator and has the machines compute them until each
+/// has a reliable speed.
 pub fn measure(world: &mut World, machines: &[&str], place: &str) {
     drill(world, Kernel::Fgemm, "64,64,64,64,0,0,0,0", machines, place);
 }
@@ -198,7 +198,8 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
             return;
         }
         world.beat();
-        // The first pass commits. The second reveals and commits to the next unit.
+        // In the first pass, the machines commit to their benchmark results. In the second, they
+        // reveal them and commit to the next work unit.
         for _ in 0..2 {
             world.now_ms += 100;
             machines.iter().for_each(|name| drop(answer(world, name)));
@@ -212,7 +213,8 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
 pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
     let mut submitted = Vec::new();
     for assignment in world.state.assignments(world.machine(name)) {
-        // A lease that was just completed has nothing left to return.
+        // A lease that an earlier report has just completed has no chunks left to return to the
+        // scheduler.
         let still_owed = || {
             world
                 .state

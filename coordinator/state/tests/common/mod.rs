@@ -108,7 +108,7 @@ impl TestGenesis {
     }
 }
 
-/// Returns a node's private seed.
+/// Returns the seed of a test coordinator's private key.
 pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
 }
@@ -123,7 +123,7 @@ pub fn key(name: &str) -> [u8; 32] {
     }
 }
 
-/// Returns the private seed for a name.
+/// Returns the seed of the private key that a name stands for in tests.
 pub fn seed(name: &str) -> [u8; 32] {
     node_number(name).map_or_else(|| sha256(&[b"key", name.as_bytes()]), node_seed)
 }
@@ -141,7 +141,7 @@ pub struct EnvelopeOptions {
     pub method: Option<String>,
     pub no_commands: bool,
     pub linked: bool,
-    /// Whether the envelope follows a beacon round in the same entry.
+    /// Whether the envelope follows a round of the randomness beacon in the same log entry.
     pub behind_beat: bool,
 }
 
@@ -149,7 +149,7 @@ pub struct EnvelopeOptions {
 pub struct World {
     pub state: State,
     twin: State,
-    /// A replica that uses the naive reference matcher.
+    /// A replica of the state that matches orders with the naive reference implementation.
     #[cfg(feature = "measure")]
     naive: State,
     /// Every applied entry with its log index.
@@ -315,7 +315,7 @@ impl World {
         self.apply(Vec::new());
     }
 
-    /// Builds the next beacon round from the shares of these nodes.
+    /// Builds the next round of the randomness beacon from the shares of these coordinators.
     pub fn beat_of(&self, nodes: &[u64]) -> Kind {
         let (number, r) = self.state.beacon();
         let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
@@ -329,7 +329,7 @@ impl World {
         Kind::Beat(v1::Beat { number: number + 1, shares })
     }
 
-    /// Advances the clock by a second and applies a beacon round.
+    /// Advances the clock by a second and applies a round of the randomness beacon.
     pub fn beat(&mut self) {
         let (leader, beat) = self.next_beat();
         assert_eq!(self.submit_one(&leader, beat), Outcome::DONE);

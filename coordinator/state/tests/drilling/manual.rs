@@ -14,7 +14,8 @@ use matrixai_state::{
     ids::UnitId,
 };
 
-/// Returns a simulation with two machines for manual control, and one unit that both have leased.
+/// Returns a simulation with two machines for manual control, and one benchmark work unit that both
+/// have leased.
 fn manual_setup() -> (Sim, UnitId) {
     let mut sim = Sim::new(&[1, 1]);
     let campaign = sim.campaign(1, 2, 0);

@@ -17,7 +17,7 @@ fn a_damaged_snapshot_is_refused() {
     for at in (0..bytes.len()).step_by(97) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x10;
-        // A flipped bit is either detected or redundant in the encoding.
+        // A flipped bit in the snapshot is either detected or has no effect on the restored state.
         let same = restored(&damaged).map_or(true, |state| state.root() == world.state.root());
         assert!(same, "byte {at}");
     }
@@ -70,7 +70,8 @@ fn cloned_state_is_independent_and_can_apply_entries() {
     assert_eq!(view.apply(index, &entry), world.last);
     assert_eq!(view.part_hashes(), world.state.part_hashes());
     view.check_invariants().unwrap();
-    // The clone also keeps the deduplication window.
+    // The cloned state also keeps the deduplication records, so a repeated envelope gets its
+    // original outcomes.
     let again = view.apply(index + 1, &entry);
     assert_eq!((again.results[0].index, &again.results[0].outcomes), (index, &first.outcomes));
 }

@@ -132,7 +132,7 @@ pub fn check_replays(sim: &Sim, job: JobId) {
     }
 }
 
-/// Returns the provers of segments whose commitments were never opened.
+/// Returns the machines that computed training segments but never opened their commitments to them.
 pub fn unopened_provers(sim: &Sim, job: JobId) -> Vec<MachineId> {
     let replays = sim.world.state.replays_of(job);
     replays

@@ -45,7 +45,7 @@ pub struct Behaviour {
     pub mute_reveal: bool,
     pub mute_rows: bool,
     pub lie_delta: bool,
-    /// Whether the machine seals a trace that no honest replay produces.
+    /// Whether the machine commits to a training trace that no honest replay produces.
     pub lie_trace: bool,
     /// Whether the machine opens with the correct root although it sealed a different one.
     pub forge_opening: bool,
@@ -102,7 +102,7 @@ impl Sim {
         Self::with_genesis(&TestGenesis::default(), speeds)
     }
 
-    /// Creates a network as `new` does, with custom genesis parameters.
+    /// Creates a simulated cluster as `new` does, with custom genesis parameters.
     pub fn with_genesis(genesis: &TestGenesis, speeds: &[u64]) -> Self {
         let mut world = World::new(genesis);
         let next_beat_ms = world.now_ms + BEAT_MS;
@@ -218,7 +218,7 @@ impl Sim {
         self.events.iter().filter(|(other, _, _)| *other == kind).count()
     }
 
-    /// Publishes a campaign of small `fgemm` units.
+    /// Publishes a benchmark campaign of small `fgemm` (matrix product) work units.
     pub fn campaign(&mut self, units: u32, redundancy: u32, interval_ms: u64) -> CampaignId {
         let campaign = Kind::PublishCampaign(v1::PublishCampaign {
             kernel: "fgemm".into(),
@@ -236,7 +236,7 @@ impl Sim {
         }
     }
 
-    /// Runs drilling campaigns until every machine has a reliable speed.
+    /// Runs benchmark (drilling) campaigns until every machine has a reliable speed.
     pub fn measure(&mut self) {
         let redundancy = self.workers.len().min(3) as u32;
         let campaign = self.campaign(8, redundancy.max(2), 0);
@@ -348,7 +348,7 @@ impl Sim {
         }
     }
 
-    /// Advances the clock without any activity, not even beacon rounds.
+    /// Advances the clock without any activity, not even rounds of the randomness beacon.
     pub fn skip(&mut self, ms: u64) {
         self.world.now_ms += ms;
         self.world.tick();

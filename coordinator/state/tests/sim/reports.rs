@@ -165,7 +165,7 @@ pub fn finding(case: &InquiryCase) -> Kind {
     })
 }
 
-/// Returns the correct digest of a work unit.
+/// Returns the correct result digest of a benchmark work unit.
 pub fn digest(state: &State, unit: UnitId) -> Hash {
     sha256(&[b"digest", &state.unit(unit).unwrap().seed])
 }

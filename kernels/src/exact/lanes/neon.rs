@@ -13,13 +13,13 @@ operators!(Neon: Add add vaddq_f32, Sub sub vsubq_f32, Mul mul vmulq_f32, Div di
 impl Lanes for Neon {
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the array and the four NEON registers both consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [float32x4_t; 4]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the four NEON registers and the array both consist of 16 floats.
         unsafe { transmute::<[float32x4_t; 4], [f32; LANES]>(self.0) }
     }
 

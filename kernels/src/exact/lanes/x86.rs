@@ -13,13 +13,13 @@ operators!(Avx2: Add add _mm256_add_ps, Sub sub _mm256_sub_ps, Mul mul _mm256_mu
 impl Lanes for Avx2 {
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the array and the two AVX2 registers both consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [__m256; 2]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the two AVX2 registers and the array both consist of 16 floats.
         unsafe { transmute::<[__m256; 2], [f32; LANES]>(self.0) }
     }
 
@@ -147,13 +147,13 @@ impl Lanes for Avx512 {
 
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the array and the AVX-512 register both consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [__m512; 1]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both types consist of 16 floats.
+        // SAFETY: the AVX-512 register and the array both consist of 16 floats.
         unsafe { transmute::<[__m512; 1], [f32; LANES]>(self.0) }
     }
 

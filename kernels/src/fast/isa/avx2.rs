@@ -48,38 +48,38 @@ impl Isa for Avx2 {
     const WORD_BYTES: usize = 2;
 
     fn fill_bytes(self, tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { fill_bytes(tensor, number, out) }
     }
 
     fn fill_floats(self, tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { fill_floats(tensor, number, out) }
     }
 
     fn row_digest(self, row: u64, column: u64, values: &[u32]) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { row_digest(row, column, values) }
     }
 
     fn activate(self, sums: &[u32], shift: u32, out: &mut [i8]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { activate_all(sums, shift, out) }
     }
 
     fn pack_a(self, bytes: &[i8], words: &mut [u32; PITCH]) -> u32 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { pack_a(bytes, words) }
         0
     }
 
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { pack_b::<COLUMNS>(rows, k, panel) }
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes => multiply::<BYTES>(strip, c),
@@ -90,7 +90,7 @@ impl Isa for Avx2 {
     }
 
     fn run<R>(self, work: impl FnOnce() -> R) -> R {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe { run(work) }
     }
 
@@ -101,7 +101,7 @@ impl Isa for Avx2 {
     }
 
     fn peak(self, arithmetic: Arithmetic, steps: u64) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx2` exists only if the CPU features that this call needs were detected.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes => peak::<BYTES>(steps) * 2,
@@ -150,7 +150,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     let (mut a, mut c) = (strip.a, c);
     let b = strip.b.as_chunks::<COLUMNS>().0;
     let mut ahead = strip.next.chunks(b.len() * LINE);
-    // The last rows use smaller tiles.
+    // The last rows of the matrix product, which do not fill a whole tile, use smaller tiles.
     loop {
         let next = ahead.next().unwrap_or_default();
         let rows = if let Some(a) = a.first_chunk() {
@@ -169,7 +169,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     }
 }
 
-/// Computes one tile and returns its number of rows.
+/// Computes one tile of the matrix product and returns its number of rows.
 #[inline]
 #[target_feature(enable = "avx2,fma")]
 #[allow(unsafe_code)]
@@ -400,7 +400,7 @@ fn mul_constant(z: __m256i, constant: u64) -> __m256i {
     _mm256_add_epi64(_mm256_mul_epu32(z, low), _mm256_slli_epi64::<32>(cross))
 }
 
-/// Applies `mix64` to four lanes.
+/// Applies the `mix64` bit mixer to four 64-bit SIMD lanes.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn mix64(z: __m256i) -> __m256i {

@@ -58,27 +58,28 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
     const WORD_BYTES: usize = if VNNI { 4 } else { 2 };
 
     fn fill_bytes(self, tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if the CPU features that this call needs were detected.
         unsafe { fill_bytes(tensor, number, out) }
     }
 
     fn fill_floats(self, tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if the CPU features that this call needs were detected.
         unsafe { fill_floats(tensor, number, out) }
     }
 
     fn row_digest(self, row: u64, column: u64, values: &[u32]) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if the CPU features that this call needs were detected.
         unsafe { row_digest(row, column, values) }
     }
 
     fn activate(self, sums: &[u32], shift: u32, out: &mut [i8]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if the CPU features that this call needs were detected.
         unsafe { activate_all(sums, shift, out) }
     }
 
     fn pack_a(self, bytes: &[i8], words: &mut [u32; PITCH]) -> u32 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if its CPU features were detected, and code that needs
+        // VNNI runs only if `VNNI` is true.
         unsafe {
             if VNNI {
                 return pack_a(bytes, words);
@@ -89,14 +90,16 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
     }
 
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if its CPU features were detected, and code that needs
+        // VNNI runs only if `VNNI` is true.
         unsafe {
             if VNNI { pack_b(rows, k, panel) } else { avx2::pack_b::<COLUMNS>(rows, k, panel) }
         }
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if its CPU features were detected, and code that needs
+        // VNNI runs only if `VNNI` is true.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes if VNNI => vnni::multiply::<BYTES>(strip, c),
@@ -108,7 +111,7 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
     }
 
     fn run<R>(self, work: impl FnOnce() -> R) -> R {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if the CPU features that this call needs were detected.
         unsafe { run(work) }
     }
 
@@ -119,7 +122,8 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
     }
 
     fn peak(self, arithmetic: Arithmetic, steps: u64) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: an `Avx512` exists only if its CPU features were detected, and code that needs
+        // VNNI runs only if `VNNI` is true.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes if VNNI => vnni::peak::<BYTES>(steps) * 4,
@@ -307,7 +311,7 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
     }
 }
 
-/// Applies `mix64` to eight lanes.
+/// Applies the `mix64` bit mixer to eight 64-bit SIMD lanes.
 #[inline]
 #[target_feature(enable = "avx512f,avx512dq")]
 fn mix64(z: __m512i) -> __m512i {

@@ -59,7 +59,7 @@ impl Isa for Neon {
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
-        // SAFETY: see above.
+        // SAFETY: a `Neon` exists only if the CPU features that this call needs were detected.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes => multiply::<BYTES>(strip, c),
@@ -79,7 +79,7 @@ impl Isa for Neon {
     }
 
     fn peak(self, arithmetic: Arithmetic, steps: u64) -> u64 {
-        // SAFETY: see above.
+        // SAFETY: a `Neon` exists only if the CPU features that this call needs were detected.
         unsafe {
             match arithmetic {
                 Arithmetic::Bytes => peak::<BYTES>(steps) * 4,
@@ -138,7 +138,7 @@ fn step<const ARITHMETIC: u8>(sum: uint32x4_t, a: uint32x4_t, b: uint32x4_t) -> 
 fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     let (mut a, mut c) = (strip.a, c);
     let b = strip.b.as_chunks::<COLUMNS>().0;
-    // The last rows use smaller tiles.
+    // The last rows of the matrix product, which do not fill a whole tile, use smaller tiles.
     loop {
         let rows = if let Some(a) = a.first_chunk() {
             tile::<6, ARITHMETIC>(a, b, c, strip)
@@ -154,7 +154,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     }
 }
 
-/// Computes one tile and returns its number of rows.
+/// Computes one tile of the matrix product and returns its number of rows.
 #[inline]
 #[target_feature(enable = "neon,dotprod")]
 fn tile<const ROWS: usize, const ARITHMETIC: u8>(

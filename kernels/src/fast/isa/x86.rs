@@ -21,7 +21,7 @@ pub(super) enum Level {
     Avx512Vnni,
 }
 
-/// Each feature, with the lowest level that requires it.
+/// Each CPU feature, with the lowest SIMD level that requires it.
 const REQUIRED: [(Feature, Level); 8] = [
     (Feature::Avx2, Level::Avx2),
     (Feature::Fma, Level::Avx2),
@@ -34,7 +34,7 @@ const REQUIRED: [(Feature, Level); 8] = [
 ];
 
 impl Level {
-    /// Whether this CPU supports the level.
+    /// Whether this CPU supports the SIMD level.
     pub(super) fn is_detected(self) -> bool {
         self.is_supported_by(|feature| match feature {
             Feature::Avx2 => is_x86_feature_detected!("avx2"),
@@ -74,7 +74,7 @@ mod tests {
         check(&[Avx2, Fma, Bmi2, Avx512F], &[Level::Avx2]);
         check(&[Avx2, Fma, Bmi2], &[Level::Avx2]);
         check(&[], &[]);
-        // A hypervisor can hide any single feature.
+        // A hypervisor can hide any single CPU feature.
         for hidden in skylake {
             let left: Vec<_> =
                 cascade_lake.iter().copied().filter(|feature| *feature != hidden).collect();

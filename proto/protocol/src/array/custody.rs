@@ -4,12 +4,13 @@
 use crate::Hash;
 use serde::{Deserialize, Serialize};
 
-/// The maximum size of a bundle artifact, in bytes.
+/// The maximum size in bytes of a bundle, the artifact that holds a job's command, environment and
+/// list of files.
 pub const BUNDLE_BYTES_MAX: u64 = 64 << 20;
 /// The maximum size in bytes of one part of a bundle's files and image layers, or of an output file
 /// that is too large for a single artifact.
 pub const PACK_PART_BYTES_MAX: u32 = 16 << 20;
-/// The maximum number of files in a bundle.
+/// The maximum number of files in a job's bundle.
 pub const PACK_FILES_MAX: usize = 500_000;
 /// The maximum total size of a job's secrets, in bytes.
 pub const SECRETS_BYTES_MAX: u64 = 1 << 20;

@@ -17,7 +17,7 @@ pub enum Work {
     Nothing,
     /// The task runs this command line, whose first element is the program.
     Command(Vec<String>),
-    /// The task computes a drilling kernel with its own seed ([`super::range_seed`]).
+    /// The task computes a benchmark (drilling) kernel with its own seed ([`super::range_seed`]).
     Drill(Workload),
     /// The task runs the command in a bundle. The ledger stores only the bundle's hash
     /// ([`super::Custody::bundle`]).

@@ -6,9 +6,10 @@ use super::{ArrayError, check};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The maximum number of resource variants of a task.
+/// The maximum number of resource variants (alternative resource requests) of a task.
 pub const VARIANTS_MAX: usize = 4;
-/// The maximum weight of a resource variant.
+/// The maximum weight of a resource variant, which is one of a task's alternative resource
+/// requests.
 pub const WEIGHT_MAX: u32 = 1_000;
 /// The maximum number of CPU cores that a task may request.
 pub const CORES_MAX: u32 = 4_096;
@@ -64,7 +65,7 @@ pub fn check_resources(resources: &Resources) -> Result<(), ArrayError> {
 /// A set of resources with which a task can run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceVariant {
-    /// The number of CPU cores.
+    /// The number of CPU cores that the machine provides for tasks.
     pub cores: u32,
     /// The GPU request in hundredths, which is either a fraction of one GPU or a whole number of
     /// GPUs.
@@ -140,9 +141,9 @@ impl ResourceVariant {
 /// The resources that a machine provides for tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
-    /// The number of CPU cores.
+    /// The number of CPU cores that the machine provides for tasks.
     pub cores: u32,
-    /// The number of GPUs.
+    /// The number of GPUs that the machine provides for tasks.
     pub gpus: u32,
     /// The machine's custom resources.
     pub resources: Resources,

@@ -1,4 +1,4 @@
-//! Tests of workloads, their credit, seeds and commitments.
+//! Tests of benchmark workloads, their credit, seeds and commitments.
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::test_support::hex;
@@ -63,7 +63,7 @@ fn memwalk_can_be_sized_to_fill_any_memory() {
 #[test]
 fn credits() {
     assert_eq!(workload(Kernel::Igemm, &[4096, 4096, 4096, 1]).unwrap().credit_micro_ut(), 19_884);
-    // 2^25 reads at kappa 64.
+    // The memory benchmark makes 2^25 reads, each with a credit factor (kappa) of 64.
     assert_eq!(
         workload(Kernel::Memwalk, &[23, 10, 4]).unwrap().credit_micro_ut(),
         (1 << 31) / 432_000

@@ -14,7 +14,7 @@ fn ticket(number: u8, alpha: &Hash) -> ([u8; 32], [u8; OUTPUT_BYTES]) {
     )
 }
 
-/// Returns the indices of the machines that win the seats.
+/// Returns the indices of the machines that are elected to write a block.
 fn winners(
     weights: &[u64],
     ticket: impl Fn(usize) -> ([u8; 32], [u8; OUTPUT_BYTES]),

@@ -117,7 +117,8 @@ fn copy_files_in(
     sent.map(drop)
 }
 
-/// Starts the container and waits until either side closes the channel.
+/// Starts the container and waits until its init process or the worker closes the channel between
+/// them.
 fn run(
     socket: &Socket,
     container: &str,

@@ -129,7 +129,7 @@ impl Connector for Dialer {
     }
 }
 
-/// A connection for one request.
+/// A connection to the container engine for one HTTP request.
 #[derive(Debug)]
 struct Connection {
     stream: UnixStream,

@@ -1,4 +1,4 @@
-//! Tests of images in files, in each format that tools write.
+//! Tests of container images that are saved in files, in each format that tools write.
 
 use crate::fixtures::*;
 use matrixai_images::{FoundImage, ImageDefaults};

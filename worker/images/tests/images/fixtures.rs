@@ -14,7 +14,7 @@ pub(crate) const MODIFIED: u64 = 1_000_000;
 /// A tar entry: its type, its path, and its contents or link target.
 pub(crate) type Item<'a> = (EntryType, &'a str, &'a [u8]);
 
-/// Blobs keyed by their digests in hex.
+/// The blobs of test images, keyed by their digests in hex.
 #[derive(Default, Clone)]
 pub(crate) struct Blobs(pub(crate) BTreeMap<String, Vec<u8>>);
 

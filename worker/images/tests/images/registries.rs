@@ -211,7 +211,7 @@ fn a_known_image_costs_one_head_request() {
             },
         );
     assert_eq!(methods(&without_head, "").1, "HEAD GET");
-    // The cache must not hide that an image was deleted.
+    // The manifest cache must not hide that an image was deleted from the registry.
     assert_error_contains(
         find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup),
         "does not have",

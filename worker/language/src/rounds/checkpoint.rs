@@ -11,7 +11,8 @@ use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{reduce::outer_step, weights::Weights};
 
-/// The trainable parameters between two rounds, and the outer optimiser's momentum.
+/// A language model's trainable parameters between two training rounds, and the outer optimiser's
+/// momentum.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LanguageCheckpoint {
     pub weights: Weights,

@@ -15,7 +15,7 @@ use matrixai_protocol::language::LanguageSpec;
 const DIVERGED: u8 = 0;
 const FULL_PRECISION: u8 = 1;
 const QUANTISED: u8 = 2;
-/// The number of values that share a quantisation scale.
+/// The number of values of a weight delta that share a quantisation scale.
 const GROUP: usize = 256;
 /// Adding 1.5 · 2²³ to a small number leaves that number, rounded to nearest even, in the lowest
 /// bits, without a library call.

@@ -14,7 +14,7 @@ pub const EXCERPT_BYTES_MAX: u64 = (256 + 64) << 10;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Excerpt {
-    /// The concatenated parameters of [`TrainingRun::excerpt_ranges`].
+    /// The model parameters in [`TrainingRun::excerpt_ranges`], concatenated.
     pub numbers: Vec<f32>,
     /// The [`merkle::root`] of the weights that the excerpt was taken from.
     pub root: Hash,

@@ -41,7 +41,7 @@ impl<'a> TrainingRun<'a> {
         Self { spec, language: spec.language().expect("a language model's context"), tokens, seed }
     }
 
-    /// Returns the seed for the initial weights.
+    /// Returns the random seed for the model's initial weights.
     #[must_use]
     pub fn weights_seed(&self) -> Hash {
         self.seed_of(b"weights", 0)

@@ -140,7 +140,8 @@ impl Attention {
         })
     }
 
-    /// Splits these rows into their queries, and their keys and values.
+    /// Splits these rows of the attention input into a matrix of queries and a matrix of keys and
+    /// values.
     fn split<'a>(&self, qkv: &'a [f32], rows: Range<usize>) -> (Matrix<'a>, Matrix<'a>) {
         let (all, queries) = (Matrix::new(qkv, self.row_width()), self.heads * self.head_dim);
         (all.part(rows.clone(), 0..queries), all.part(rows, queries..all.columns()))

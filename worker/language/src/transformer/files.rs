@@ -63,7 +63,8 @@ pub(super) fn find<'a>(
         wanted.clone().map(|id| (stem(&plan.tensors[id].name), id)).collect();
     let position_of = |name: &str| all.iter().position(|tensor| stem(&tensor.name) == stem(name));
     if plan.decoder.tied && wanted.contains(&plan.embedding) {
-        // Files may store a tied matrix under either name, or both.
+        // A weight file may store a tied matrix under the name of the embedding, of the output
+        // head, or of both.
         match (position_of(HEAD_NAME), position_of(&plan.tensors[plan.embedding].name)) {
             (Some(head), Some(embedding)) if all[head].bytes != all[embedding].bytes => {
                 return Err(ModelLoadError::Untied);
@@ -142,7 +143,7 @@ impl StoredTensor<'_> {
                 });
             }
         }
-        // The loop has no early exit, so that it is vectorised.
+        // The check for finite values has no early exit, so that the compiler vectorises it.
         let finite = to.iter().fold(true, |finite, number| finite & number.is_finite());
         if finite { Ok(()) } else { Err(ModelLoadError::NotFinite(self.name.clone())) }
     }

@@ -14,7 +14,7 @@ use matrixai_kernels::{
 /// applies to copies and additions, and `HEAVY` to non-linear functions.
 pub(super) const LIGHT: usize = 24;
 pub(super) const HEAVY: usize = 80;
-/// The number of columns that one thread sums over all rows.
+/// The number of matrix columns that one thread sums over all rows.
 const STRIP_COLUMNS: usize = 384;
 
 /// The resources that every layer uses: threads, parameters, gradients and scratch buffers.

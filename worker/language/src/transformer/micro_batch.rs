@@ -14,9 +14,10 @@ pub(super) const ROWS_MAX: usize = 512;
 pub(super) struct MicroBatch {
     pub(super) ids: Vec<u32>,
     pub(super) positions: Vec<usize>,
-    /// The row range of each sequence.
+    /// The range of rows (one per token) that each sequence of the micro-batch occupies.
     pub(super) sequences: Vec<Range<usize>>,
-    /// The rows at which the blocks of sums over rows end.
+    /// The end row of each block, for sums over the micro-batch's rows that are accumulated block
+    /// by block.
     pub(super) ends: Vec<usize>,
     /// The rows that contribute to the loss, each with its target token id.
     pub(super) targets: Vec<(usize, u32)>,
@@ -43,7 +44,7 @@ impl MicroBatch {
         })
     }
 
-    /// Adds a sequence whose first token is at `position`.
+    /// Adds a sequence to the micro-batch. Its first token is at `position` in the context.
     pub(super) fn push(&mut self, ids: &[u32], position: usize) {
         let rows = self.rows()..self.rows() + ids.len();
         self.ids.extend(ids);
@@ -56,7 +57,7 @@ impl MicroBatch {
         self.ids.len()
     }
 
-    /// Returns the number of targets before `row`.
+    /// Returns the number of the micro-batch's rows before `row` that contribute to the loss.
     pub(super) fn targets_before(&self, row: usize) -> usize {
         self.targets.partition_point(|target| target.0 < row)
     }

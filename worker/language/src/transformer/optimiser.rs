@@ -19,7 +19,7 @@ const CHUNK: usize = 1 << 16;
 #[derive(Debug)]
 pub(super) struct Optimiser {
     settings: AdamW,
-    /// β₁ and β₂ raised to the number of steps taken.
+    /// AdamW's decay rates β₁ and β₂, raised to the number of steps taken.
     powers: [f64; 2],
     pub(super) moments: [Floats; 2],
     /// The accumulated gradients, which are all +0 between steps.
@@ -40,7 +40,7 @@ impl Optimiser {
         }
     }
 
-    /// Starts a step, clearing any gradients left by an unfinished one.
+    /// Starts an optimiser step, clearing any gradients left by an unfinished one.
     pub(super) fn begin(&mut self) {
         if std::mem::replace(&mut self.begun, true) {
             self.gradients.fill(0.0);

@@ -48,9 +48,9 @@ pub(super) struct Activations {
 #[derive(Debug, Default)]
 struct SavedActivations {
     normed: NormActivations,
-    /// The concatenated outputs of the input projections.
+    /// The concatenated outputs of the sublayer's input projections.
     projected: Floats,
-    /// The input of the output projection.
+    /// The input of the sublayer's output projection.
     mixed: Floats,
     /// The low-rank activations of the LoRA adapters.
     low_rank_inputs: [Floats; 3],
@@ -65,7 +65,7 @@ pub(super) struct Pass<'a> {
 }
 
 impl KvCache {
-    /// Returns the number of tokens in the cache.
+    /// Returns the number of tokens in the KV cache.
     #[must_use]
     pub const fn tokens(&self) -> usize {
         self.tokens

@@ -13,16 +13,16 @@ use std::ops::Range;
 const MEAN_SQUARE: f32 = 0.0004;
 pub(super) const HEAD_NAME: &str = "lm_head.weight";
 
-/// How a tensor is initialised before the first step.
+/// The way in which a tensor is initialised before the first training step.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Initialiser {
-    /// The values are loaded from a file.
+    /// The tensor's initial values are loaded from a weight file.
     Loaded,
     /// The values are sampled from ½N(+2s, s²) + ½N(−2s, s²), where s is `deviation`.
     Mixture {
         deviation: f32,
     },
-    /// The values are sampled uniformly within ± `bound`.
+    /// The tensor's initial values are sampled uniformly within ± `bound`.
     Uniform {
         bound: f32,
     },
@@ -59,11 +59,11 @@ pub(super) struct Adapter {
     pub(super) a: TensorId,
     pub(super) b: TensorId,
     pub(super) rank: usize,
-    /// The scale α / rank.
+    /// The LoRA adapter's scale, α / rank.
     pub(super) scale: f32,
 }
 
-/// LayerNorm if it has a bias, and RMSNorm otherwise.
+/// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Norm {
     pub(super) weight: TensorId,
@@ -102,7 +102,7 @@ struct PlanBuilder<'a> {
     tensors: Vec<TensorInfo>,
 }
 
-/// Converts a setting from units of 10⁻¹².
+/// Converts a hyperparameter from units of 10⁻¹² to a floating-point number.
 pub(super) fn fraction(e12: u64) -> f64 {
     e12 as f64 / E12 as f64
 }
@@ -130,7 +130,7 @@ impl Initialiser {
 }
 
 impl Sublayer {
-    /// Returns the total output width of the input projections.
+    /// Returns the total output width of the sublayer's input projections.
     pub(super) fn projected_width(&self) -> usize {
         self.input_projections.iter().map(|entry| entry.outputs).sum()
     }

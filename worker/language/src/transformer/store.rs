@@ -18,9 +18,9 @@ pub(super) const UNTHROTTLED: &str = "an unthrottled computation cannot be cance
 pub(super) struct ParameterStore {
     pub(super) layout: Vec<TensorInfo>,
     trained: Floats,
-    /// The storage of each tensor of the plan.
+    /// The storage of each of the model's tensors, indexed as in the plan that lists them.
     slots: Vec<Slot>,
-    /// The frozen tensors, named and ordered as in their files.
+    /// The frozen (untrained) tensors, named and ordered as in their weight files.
     frozen: Vec<(TensorId, TensorInfo)>,
 }
 
@@ -143,7 +143,7 @@ impl ParameterStore {
         self.slots[id].trained.clone().map(|range| &mut gradients[range])
     }
 
-    /// Returns W as inputs × outputs, for the forward pass.
+    /// Returns a linear layer's weight matrix W as inputs × outputs, for the forward pass.
     pub(super) fn forward(&self, linear: &Linear) -> Factor<'_> {
         let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)));
         self.slots[linear.weight].forward.as_ref().map_or_else(plain, Factor::Packed)

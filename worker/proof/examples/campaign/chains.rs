@@ -15,14 +15,14 @@ use matrixai_protocol::{Hash, sha256};
 use matrixai_training::verify::{Chain, Checkpoint};
 use std::collections::BTreeMap;
 
-/// The results that provers submit.
+/// The results that the machines of a training job submit: checkpoints and hashes of segments.
 pub(crate) struct Work {
     pub(crate) checkpoints: Vec<LanguageCheckpoint>,
     /// The hash of each segment's delta, and the root of its trace.
     segments: Vec<(Hash, Hash)>,
 }
 
-/// Committed work: the ledger's transcript, and the evidence files by hash.
+/// A committed training job to audit: the ledger's transcript, and the evidence files by hash.
 pub(crate) struct Case {
     pub(crate) transcript: Transcript,
     pub(crate) files: BTreeMap<Hash, Vec<u8>>,
@@ -30,7 +30,8 @@ pub(crate) struct Case {
 }
 
 pub(crate) struct Findings {
-    /// The evaluated conditions, starting with S0.
+    /// The evaluated conditions of the proof of training, starting with S0, the check of the
+    /// initial weights.
     pub(crate) conditions: Vec<Condition>,
     pub(crate) replay: Result<(), ProofError>,
 }

@@ -14,7 +14,7 @@ use matrixai_language::{
 use matrixai_proof::alignment::align;
 use matrixai_protocol::{philox::Draw, sha256};
 
-/// The weights of every checkpoint.
+/// The model's weights at every checkpoint of a training job.
 type Path = Vec<Vec<f32>>;
 
 #[derive(Clone, Copy)]

@@ -57,7 +57,7 @@ fn honest(trainings: u64) -> usize {
     failed
 }
 
-/// Runs forged jobs and returns how many were accepted.
+/// Runs forged training jobs and returns how many of them the proof's checks accepted.
 fn forged(attempts: u64) -> usize {
     println!(
         "| forgery | S0 | V1 | V2 | V3 | V4 | V5 | V6 | replay | replay alone | accepted |\n{}|",

@@ -1,4 +1,4 @@
-//! The audit checks that need to run the model.
+//! The checks in an audit of a training job that need to run the model.
 
 use super::{error::ProofError, transcript::Transcript};
 use crate::{condition::Condition, trajectory::Curves};

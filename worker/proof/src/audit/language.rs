@@ -71,7 +71,7 @@ impl<'a> LanguageAuditor<'a> {
         })
     }
 
-    /// Returns the model with the chain's final weights.
+    /// Returns the model with the weights of the training job's last checkpoint.
     pub fn trained_model(&mut self) -> &Transformer {
         self.model.restart(self.last.as_slice());
         &self.model

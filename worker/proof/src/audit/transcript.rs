@@ -39,7 +39,8 @@ pub struct Transcript {
     /// of validation rows.
     pub accuracy: [u32; 3],
     pub committed: Chain,
-    /// The beacon value R that followed the commitment of the root.
+    /// The value R of the randomness beacon that followed the commitment to the checkpoint chain's
+    /// Merkle root.
     pub challenge_beacon: Hash,
     /// The replayed segments in ascending order, each with the Merkle root of its trace.
     pub replays: Vec<(u64, Hash)>,
@@ -203,7 +204,8 @@ impl Transcript {
         })
     }
 
-    /// Compares the hash of a locally computed delta with the chain.
+    /// Compares the hash of a locally computed weight delta with the one in the committed
+    /// checkpoint chain.
     pub(super) fn check_delta(
         &self,
         (round, worker): (u32, u32),
@@ -217,7 +219,7 @@ impl Transcript {
         ))
     }
 
-    /// Compares a locally computed checkpoint with the chain.
+    /// Compares a locally computed model checkpoint with the one in the committed checkpoint chain.
     pub(super) fn check_checkpoint(
         &self,
         round: u32,

@@ -11,7 +11,8 @@ use crate::{
 };
 use matrixai_protocol::language::{E12, RateDecay};
 
-/// Runs every computational check on the transcript of a from-scratch job.
+/// Runs every audit check that needs computation on the transcript of a job that trains a model
+/// from scratch.
 fn audited(case: &Case, transcript: &Transcript) -> Result<(), ProofError> {
     let evidence = |evidence_file: &EvidenceFile| case.file(evidence_file);
     transcript.validate()?;

@@ -20,7 +20,7 @@ use matrixai_training::{
 };
 
 const DIGITS: &[u8] = include_bytes!("../../../../deploy/examples/digits.csv.gz");
-/// The mixture's s in a layer of 64 inputs.
+/// The scale s of the Gaussian mixture of the initial weights, in a layer of 64 inputs.
 const DEVIATION: f32 = 0.079_056_94;
 
 fn order(hidden: &[u32], rounds: u32, seed: u64) -> Context {

@@ -28,7 +28,7 @@ use std::{
 
 /// How long the prepared resources are retained for the job's next lease.
 const RETENTION: Duration = Duration::from_secs(15);
-/// Downloads shorter than this are not reported to the ledger.
+/// Downloads of a job's files that take less time than this are not reported to the ledger.
 const REPORT_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A lease's reference to a prepared job, which stays cached for a while after this is dropped.

@@ -43,7 +43,8 @@ pub(crate) struct ContainerHost {
     working: watch::Sender<Capabilities>,
     /// The time at which the last probe started. The lock is held while a probe runs.
     probed: tokio::sync::Mutex<Instant>,
-    /// The declared features that do not depend on probes.
+    /// The features declared to the ledger that do not depend on starting a test container (a
+    /// probe).
     features: v1::Features,
     resources: Option<Arc<ContainerResources>>,
     workspace: Workspace,
@@ -121,7 +122,7 @@ impl ContainerHost {
         self.working.subscribe()
     }
 
-    /// Returns the features to declare to the ledger.
+    /// Returns the features of this machine to declare to the ledger.
     pub(crate) fn features(&self) -> v1::Features {
         advertised(self.features.clone(), &self.working.borrow(), self.programs)
     }
@@ -131,7 +132,8 @@ impl ContainerHost {
     pub(crate) async fn probe_again(&self) {
         let (requested_at, Some(resources)) = (Instant::now(), &self.resources) else { return };
         let mut probed = self.probed.lock().await;
-        // Leases that fail together share one probe.
+        // Leases whose containers fail at the same time share one new probe of the machine's
+        // container support.
         if *probed > requested_at {
             return;
         }
@@ -177,7 +179,7 @@ impl ContainerHost {
         }
     }
 
-    /// Checks that the machine's owner allows everything that a bundle requires.
+    /// Checks that the machine's owner allows everything that a job's bundle requires.
     pub(super) fn admit(
         &self,
         array: &Array,

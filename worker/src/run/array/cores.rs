@@ -61,7 +61,7 @@ impl CorePool {
         self.all
     }
 
-    /// Returns the number of cores that are neither allocated nor awaited.
+    /// Returns the number of CPU cores that are not allocated and that no task is waiting for.
     pub(super) fn free_count(&self) -> u32 {
         u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
     }

@@ -34,7 +34,8 @@ pub(super) struct OwnedDir(pub(super) PathBuf);
 
 impl Drop for OwnedDir {
     fn drop(&mut self) {
-        // Most directories are empty, and some have been renamed.
+        // Try the cheap non-recursive removal first, because most task directories are empty and
+        // some have been renamed.
         if fs::remove_dir(&self.0).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
         {
             return;

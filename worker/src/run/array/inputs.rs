@@ -35,7 +35,7 @@ type Files = BTreeMap<PathBuf, Option<PathBuf>>;
 /// The ID and the shared inputs of the most recently started array job, while a lease holds them.
 pub(super) type LatestInputs = Mutex<Option<([u8; 20], Weak<SharedInputs>)>>;
 
-/// The input files of a lease's tasks.
+/// The input files of the tasks in a lease of an array job.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inputs {
     packed: Option<Arc<Unpacked>>,
@@ -50,7 +50,7 @@ pub(super) struct SharedInputs {
     _store: Store,
 }
 
-/// The per-task inputs of one lease.
+/// The input files that each task of a lease receives from its upstream task in another job.
 #[derive(Debug)]
 struct PerTaskInputs {
     /// The upstream job whose outputs the tasks receive.
@@ -142,7 +142,7 @@ async fn shared(
     Ok(Some(shared))
 }
 
-/// Downloads the outputs of the upstream tasks of a lease's tasks.
+/// Downloads the input files that a lease's tasks receive from their upstream tasks in another job.
 async fn each(
     job: &Job,
     array: &Array,

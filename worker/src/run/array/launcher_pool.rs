@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long an idle launcher is kept for the next lease.
+/// The time for which an idle launcher process is kept for the next lease.
 const IDLE_LAUNCHER_TTL: Duration = Duration::from_secs(10);
 
 /// An idle launcher. It is reused only for the same account, since programs could have changed its
@@ -21,7 +21,7 @@ struct IdleLauncher {
     launcher: Launcher,
 }
 
-/// The idle launchers of this machine.
+/// The idle launcher processes of this machine, which can start the tasks of a later lease.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LauncherPool {
     idle: Arc<Mutex<Vec<IdleLauncher>>>,

@@ -98,7 +98,7 @@ impl Leases {
                 };
                 (end, before.into_iter().filter_map(|task| u32::try_from(task).ok()).collect())
             }
-            // The lease has finished, so nothing is returned.
+            // The lease has finished, so no chunks of tasks are returned to the scheduler.
             Some((_, None)) => (u32::MAX, Vec::new()),
             None => {
                 self.replace(request.job, request.attempt, LeaseProgress::Truncated(request.from));
@@ -228,13 +228,13 @@ mod tests {
         running.lock().unwrap().next = 25;
         assert_eq!(request(1, 15), 15);
         assert_eq!(running.lock().unwrap().end, 30);
-        // The 13th chunk has started.
+        // The lease's 13th chunk of tasks has started, so it cannot be returned.
         assert_eq!(request(1, 11), 13);
         assert_eq!(running.lock().unwrap().end, 26);
         drop(running);
         assert_eq!(request(1, 11), u32::MAX, "the lease has finished");
 
-        // A lease that is still queued is truncated when it starts.
+        // A lease that is still queued when its chunks are returned is truncated when it starts.
         assert_eq!(request(2, 12), 12);
         let running = pending(20);
         leases.begin(&lease(2), &running);

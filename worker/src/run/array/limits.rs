@@ -23,7 +23,7 @@ const NAME_PREFIX: &str = "programs-";
 const PERIOD_US: u64 = 100_000;
 /// One part in this many of the machine's memory is withheld from programs.
 const RESERVE_DIVISOR: u64 = 16;
-/// The number of SIGKILL, which the OOM killer sends.
+/// The signal number of SIGKILL, which the OOM killer sends.
 const KILL: i32 = 9;
 /// The memory in bytes allowed for a launcher in addition to its program.
 pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
@@ -32,7 +32,7 @@ pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
 const CONTAINER_BYTES: u64 = 64 << 20;
 const PROCESSES: &str = "pids.max";
 
-/// The cgroup of all programs, if one could be created.
+/// The cgroup that contains all tasks' programs, if one could be created.
 #[derive(Debug, Clone)]
 pub(super) struct Limits(Option<Arc<ProgramsCgroup>>);
 
@@ -51,7 +51,7 @@ struct ProgramsCgroup {
 struct Files {
     memory: &'static str,
     unlimited: &'static str,
-    /// The file that has an `oom_kill N` line.
+    /// The cgroup file that counts OOM kills in an `oom_kill N` line.
     events: &'static str,
 }
 
@@ -161,11 +161,12 @@ impl ProgramsCgroup {
         let memory = create_cgroup("memory")?;
         let all = if is_v2 {
             fs::write(memory.join("cgroup.subtree_control"), "+memory")?;
-            // The `pids` controller may be unavailable.
+            // The `pids` cgroup controller may be unavailable.
             fs::write(memory.join("cgroup.subtree_control"), "+memory +pids").ok();
             Self { memory, others: Vec::new(), files: &V2, next_number: AtomicU64::new(0) }
         } else {
-            // The memory limit applies even if these controllers are unavailable.
+            // The memory limit applies even if the `cpu` and `pids` cgroup controllers are
+            // unavailable.
             let others = ["cpu", "pids"]
                 .into_iter()
                 .filter_map(|limits| create_cgroup(limits).ok())
@@ -189,7 +190,8 @@ impl ProgramsCgroup {
                 ("cpu.cfs_quota_us", quota_us.to_string()),
                 (PROCESSES, processes.to_string()),
             ];
-            // Each control file exists in only one of the cgroups.
+            // Each control file exists in only one of the cgroups, so write only the files that
+            // exist in this one.
             for (file, value) in limits.iter().filter(|(file, _)| dir.join(file).exists()) {
                 fs::write(dir.join(file), value)?;
             }
@@ -328,7 +330,7 @@ fn enable_controllers(group: &Path) -> io::Result<()> {
             group.display()
         )));
     }
-    // The write enables either all of the controllers or none.
+    // A write to `cgroup.subtree_control` enables either all of the listed controllers or none.
     let wanted: Vec<String> = ["cpu", "memory", "pids"]
         .iter()
         .filter(|limits| has(limits))

@@ -38,7 +38,7 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
         records.into_iter().for_each(|record| reporter.add(record));
         reporter.report_if_due().await?;
     }
-    // Only storing and reporting remain, so the next lease may start.
+    // Only storing and reporting the results remain, so the machine's next lease may start.
     job.mailbox.send(Event::Draining { key: job.key.to_string() }).await;
     reporter.report().await
 }

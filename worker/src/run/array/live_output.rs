@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 /// The maximum number of output bytes in one response. Coordinators close a session that sends a
 /// message of more than 256 KiB.
 const PART_BYTES: u64 = 128 << 10;
-/// The maximum number of files read concurrently. Further requests wait.
+/// The maximum number of running tasks' output files that are read concurrently. Further requests
+/// wait.
 const READERS_MAX: usize = 8;
 
 /// The running tasks, keyed by job ID and task index.
@@ -97,12 +98,12 @@ impl RunningTask {
     }
 }
 
-/// A range of an output stream.
+/// A range of bytes of a task's standard output or standard error.
 #[derive(Debug)]
 struct OutputRange {
     bytes: Vec<u8>,
     from: u64,
-    /// The total size of the stream in bytes.
+    /// The total size of the task's output stream in bytes.
     total: u64,
 }
 
@@ -185,7 +186,7 @@ mod tests {
         assert_eq!(read(10, 12, false).await, (b"99998\n99999\n".to_vec(), total - 12, total));
         assert_eq!(read(total - 6, 12, false).await, (b"99999\n".to_vec(), total - 6, total));
         assert_eq!(read(u64::MAX, 0, false).await, (Vec::new(), total, total));
-        // Without a file, the inlined beginning is used.
+        // If the output has no file, the beginning that is inlined in the task's record is used.
         assert_eq!(read(1, 0, true).await, (b"ew".to_vec(), 1, 3));
         live_output.remove([1; 20], 7);
         assert_eq!(live_output.read([1; 20], 7, None).await, None);

@@ -23,7 +23,7 @@ const CHUNKS_PER_CHECK: u32 = 1_024;
 /// The maximum number of no-op tasks that are hashed inline instead of on a compute thread.
 const INLINE_TASKS_MAX: u64 = 256;
 
-/// Hashes and reports the unreported chunks of a lease.
+/// Hashes the results of a lease's unreported chunks of no-op tasks, and reports them.
 pub(super) async fn run(job: &Job, array: &Array, chunks: TaskChunks) -> Result<(), Failure> {
     let unreported = array.unreported();
     let tasks: u64 =
@@ -35,11 +35,11 @@ pub(super) async fn run(job: &Job, array: &Array, chunks: TaskChunks) -> Result<
         roots.collect::<Option<Vec<(Range<u32>, Hash)>>>()
     };
     let roots = if tasks <= INLINE_TASKS_MAX {
-        // Hashing inline is faster than waking a compute thread.
+        // Hashing the results on this thread is faster than waking a compute thread.
         hash(&mut || true)
     } else {
         let (roots, _) = job.compute(move |pacer| hash(&mut || pacer.proceed())).await?;
-        // Only journalling and reporting remain, so the next lease may start.
+        // Only journalling and reporting the results remain, so the machine's next lease may start.
         job.mailbox.send(Event::Draining { key: job.key.to_string() }).await;
         Some(roots)
     };

@@ -58,7 +58,8 @@ pub(super) async fn store_all(
                 }
             },
         };
-        // The receiver is gone if the lease has ended.
+        // Ignore a failed send, because the receiver of task records is gone if the lease has
+        // ended.
         records.send(record).await.ok();
     }
     Ok(())
@@ -75,11 +76,11 @@ pub(super) struct FinishedTask {
     files: Vec<PendingFile>,
     /// Whether the task succeeds even if an output cannot be saved.
     optional: bool,
-    /// The files' share of the upload budget.
+    /// The share of the worker's budget for pending uploads that this task's output files hold.
     _budget: Option<OwnedSemaphorePermit>,
 }
 
-/// Identifies one of a record's files.
+/// Identifies one of the files of a task record.
 #[derive(Debug, Clone, Copy)]
 enum FileRef {
     /// An output file, by its index in the record.
@@ -108,7 +109,7 @@ impl FileRef {
     }
 }
 
-/// A file awaiting upload, which is removed when this is dropped.
+/// A task's output file that awaits upload, and is removed when this value is dropped.
 #[derive(Debug)]
 struct PendingFile {
     which: FileRef,
@@ -141,7 +142,8 @@ impl FinishedTask {
                 .iter()
                 .any(|name| name == path || is_contained_path(path) && matches_pattern(name, path))
         };
-        // Entries that only report an omitted path need no storage.
+        // Keep the requested outputs, and the entries that only report an omitted path, which need
+        // no storage.
         record.outputs.retain(|file| {
             is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty()
         });
@@ -253,9 +255,9 @@ impl FinishedTask {
     }
 }
 
-/// The reason why a file was not uploaded.
+/// The reason why a task's output file was not uploaded.
 enum StoreError {
-    /// A problem with the file, which would occur on any machine.
+    /// The upload failed because of a problem with the file, which would occur on any machine.
     File(String),
     Machine(ArtifactError),
 }
@@ -269,7 +271,8 @@ impl From<io::Error> for StoreError {
 impl From<ArtifactError> for StoreError {
     fn from(error: ArtifactError) -> Self {
         match error {
-            // A refusal means that the job owner's storage quota is exhausted.
+            // A coordinator's refusal of the upload means that the job owner's storage quota is
+            // exhausted.
             ArtifactError::Refused { last, .. } => Self::File(last.message().to_owned()),
             error => Self::Machine(error),
         }

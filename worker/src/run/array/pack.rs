@@ -26,21 +26,21 @@ use std::{
     sync::Arc,
 };
 
-/// The number of parts downloaded concurrently.
+/// The number of parts of a job's packed input files that are downloaded concurrently.
 pub(super) const CONCURRENT_DOWNLOADS: usize = 3;
 /// The disk space in bytes that unpacking leaves free, capped at half of the currently free space.
 const RESERVE_BYTES: u64 = 1 << 30;
 
-/// How tasks access the unpacked files.
+/// The way in which tasks access a job's unpacked input files.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum FileAccess {
-    /// Through hard links, so the files must be read-only.
+    /// Tasks access the unpacked files through hard links, so the files must be read-only.
     Linked,
     /// As the lower layer of an overlay, owned by the container's user.
     Overlaid(Owner),
 }
 
-/// A pack's unpacked files, which are removed when this is dropped.
+/// A job's unpacked input files, which are removed when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Unpacked {
     /// The private directory that contains `root`.
@@ -49,7 +49,7 @@ pub(super) struct Unpacked {
     /// The paths, relative to `root`, of the files and symlinks, and of the empty directories.
     pub(super) paths: Vec<PathBuf>,
     pub(super) dirs: Vec<PathBuf>,
-    /// A hash of the files' paths and contents.
+    /// A hash of the unpacked files' paths and contents.
     pub(super) digest: Hash,
 }
 
@@ -114,7 +114,7 @@ pub(super) async fn unpack(
     Ok(Some(Arc::new(blocking(move || writer.write(&[])?.finish(&links)).await?)))
 }
 
-/// Returns the artifact hash of a part, after validating it.
+/// Returns the artifact hash of one part of a job's packed files, after validating the part.
 pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
     let hash =
         Hash::try_from(part.sha256.as_slice()).ok().filter(|_| part.bytes <= PACK_PART_BYTES_MAX);
@@ -124,7 +124,7 @@ pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
 struct Writer {
     unpacked: Unpacked,
     access: FileAccess,
-    /// The files that have not been created yet.
+    /// The packed files that have not been created on disk yet.
     files: std::vec::IntoIter<PackedFile>,
     /// The file being written and its remaining bytes.
     open: Option<(File, u64)>,

@@ -17,7 +17,7 @@ pub(super) struct PendingTasks {
     skipped: VecDeque<Range<u64>>,
     /// Previously dispatched tasks that must run again, each with its next attempt number.
     pub(super) retries: Vec<(u64, u32)>,
-    /// The number of tasks queued in launchers that have not started.
+    /// The number of tasks that are queued in launcher processes and have not started.
     pub(super) queued: usize,
     /// The record of the last attempt of each failed task.
     pub(super) failed: BTreeMap<u64, TaskRecord>,
@@ -25,7 +25,7 @@ pub(super) struct PendingTasks {
     pub(super) alone: bool,
     /// The state of the trial that determines whether the program works on this machine.
     pub(super) trial: Trial,
-    /// Whether the agent has been notified that all tasks have started.
+    /// Whether the worker's agent has been notified that all of the lease's tasks have started.
     pub(super) draining_sent: bool,
     /// The lease's stop signal. Once it is set, nothing more starts and running tasks are asked to
     /// exit.
@@ -34,14 +34,15 @@ pub(super) struct PendingTasks {
     pub(super) must_return: bool,
     /// Whether the ledger has asked for unstarted tasks on behalf of another machine.
     pub(super) steal_requested: bool,
-    /// Whether a launcher has handed back unstarted tasks since that request.
+    /// Whether a launcher process has handed back unstarted tasks since the ledger asked for them
+    /// on behalf of another machine.
     pub(super) handed_back: bool,
     /// The number of times that each task killed the launcher in which it ran alone.
     launcher_crashes: BTreeMap<u64, u32>,
 }
 
 impl PendingTasks {
-    /// Creates the set of tasks from index `next` up to `end`.
+    /// Creates the set of pending tasks from index `next` up to `end`.
     pub(super) fn new(next: u64, end: u64) -> Self {
         Self {
             next,
@@ -80,7 +81,7 @@ impl PendingTasks {
         pending
     }
 
-    /// Advances `next` past skipped tasks.
+    /// Advances `next`, the index of the next task to dispatch, past the tasks that are skipped.
     fn skip(&mut self) {
         while let Some(run) = self.skipped.front().filter(|run| run.start <= self.next).cloned() {
             self.skipped.pop_front();

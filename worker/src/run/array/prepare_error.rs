@@ -4,10 +4,10 @@
 use crate::run::failure::Failure;
 use std::io;
 
-/// An error in preparing a job.
+/// An error in preparing a job's files, secrets or container on this machine.
 #[derive(Debug)]
 pub(super) enum PrepareError {
-    /// The lease fails, and another lease may try again.
+    /// The error fails only this lease, and another lease may try to prepare the job again.
     Lease(Failure),
     /// The job itself is at fault, so its tasks fail. The reason becomes `PreparedJob::obstacle`.
     Tasks(String),

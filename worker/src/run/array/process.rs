@@ -16,7 +16,7 @@ use std::{
 
 /// The time in seconds that a launcher gets to kill its programs and exit.
 const EXIT_TIMEOUT_S: i64 = 2;
-/// The timeout for a probed launcher to report readiness.
+/// The time that a launcher process, started as a test, has to report that it is ready.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Spawns a launcher process in a directory, in its own PID namespace if `pid_namespace` is set.

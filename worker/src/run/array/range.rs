@@ -28,7 +28,8 @@ pub(super) async fn run(job: &Job, array: &Array, workload: Workload) -> Result<
             let seed = range_seed(&array.job, request.visible_index());
             let digest = drill::compute(job, workload, seed, None).await?;
             let stdout = format!("{} {}\n", hex::encode(seed), hex::encode(digest)).into_bytes();
-            // The receiver is gone if the lease has ended.
+            // Ignore a failed send, because the receiver of task records is gone if the lease has
+            // ended.
             done.send(started.into_record(&request, stdout).into()).await.ok();
         }
         Ok(())

@@ -20,7 +20,7 @@ const UNBATCHED_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     open_batch: Mutex<Option<Arc<Batch>>>,
-    /// The lock that is held while a batch is being stored.
+    /// The lock that is held while a batch of task records is being uploaded.
     upload_lock: tokio::sync::Mutex<()>,
 }
 
@@ -70,7 +70,7 @@ impl Recorder {
         batch
     }
 
-    /// Closes a batch to further records.
+    /// Closes a batch of task records, so that no further records are added to it.
     fn close(&self, batch: &Arc<Batch>) {
         let mut open_batch = self.open_batch.lock().unwrap_or_else(PoisonError::into_inner);
         if open_batch.as_ref().is_some_and(|open| Arc::ptr_eq(open, batch)) {

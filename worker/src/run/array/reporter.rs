@@ -48,23 +48,23 @@ const PART_BITS: u32 = 12;
 /// while it is stored.
 const RECORDS_BYTES_MAX: usize = 16 << 20;
 
-/// Collects task records and reports complete chunks.
+/// Collects the records of a lease's tasks and reports each complete chunk of tasks to the ledger.
 pub(super) struct Reporter<'a> {
     job: &'a Job,
     array: &'a Array,
     chunks: TaskChunks,
-    /// The salt that is hashed with each result.
+    /// The salt that is hashed with each task's result.
     salt: &'a [u8],
-    /// The ranges of chunks that have not been reported.
+    /// The ranges of the lease's task chunks that have not been reported to the ledger.
     unreported: Vec<Range<u32>>,
-    /// The unreported chunks that have finished tasks.
+    /// The chunks that have not been reported to the ledger and in which some tasks have finished.
     open: BTreeMap<u32, OpenChunk>,
     bytes: usize,
     /// The time of the next report, or `None` if nothing is waiting.
     due: Option<Instant>,
 }
 
-/// The finished tasks of an unreported chunk.
+/// The finished tasks of a chunk that has not been reported to the ledger.
 #[derive(Debug, Default)]
 struct OpenChunk {
     tasks: Vec<v1::TaskRecord>,
@@ -172,7 +172,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Reports all complete chunks.
+    /// Reports to the ledger all chunks whose tasks have all finished.
     pub(super) async fn report(&mut self) -> Result<(), Failure> {
         self.report_runs(self.complete_ranges(Instant::now()), Vec::new()).await
     }
@@ -189,7 +189,8 @@ impl<'a> Reporter<'a> {
             .filter(|chunk| !self.open.contains_key(chunk))
             .collect::<Vec<_>>()
         {
-            // A gang's chunks have one task each.
+            // In a gang (an array job whose tasks all run at the same time), each chunk has one
+            // task.
             let (index, end, code) =
                 (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
             self.add(v1::TaskRecord { index, attempt: 1, end, code, ..v1::TaskRecord::default() });
@@ -197,7 +198,7 @@ impl<'a> Reporter<'a> {
         self.report().await
     }
 
-    /// Returns the first unreported chunk.
+    /// Returns the lease's first chunk of tasks that has not been reported to the ledger.
     fn first_unreported(&self) -> u32 {
         self.unreported.first().map_or(self.array.end, |run| run.start)
     }
@@ -215,7 +216,7 @@ impl<'a> Reporter<'a> {
         for (chunk, since) in
             self.open.iter().filter_map(|(chunk, open)| Some((*chunk, open.completed_at?)))
         {
-            // A speculative copy reports each chunk separately.
+            // A lease that runs speculative copies of tasks reports each chunk separately.
             match runs.last_mut().filter(|(run, _)| run.end == chunk && !self.array.speculative) {
                 Some((run, first)) => (run.end, *first) = (chunk + 1, since.min(*first)),
                 None => runs.push((chunk..chunk + 1, since)),
@@ -229,7 +230,7 @@ impl<'a> Reporter<'a> {
         runs.into_iter().filter_map(reportable).collect()
     }
 
-    /// Returns the chunks whose partial report is due at time `by`.
+    /// Returns the partly finished chunks of tasks whose progress report is due at time `by`.
     fn due_partials(&self, by: Instant) -> Vec<u32> {
         let due =
             self.open.iter().filter(|(_, open)| open.partial_due.is_some_and(|due| due <= by));

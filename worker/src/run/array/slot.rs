@@ -48,9 +48,9 @@ use tokio::{
 /// run. Queued tasks are handed back if the running one takes long.
 const AHEAD_US: u64 = 20_000;
 const AHEAD_MAX: u64 = 64;
-/// The size of one read in bytes.
+/// The size in bytes of one read from a launcher process.
 const READ_BYTES: usize = 64 << 10;
-/// The timeout for a probed container to report readiness.
+/// The time that a container, started as a test, has to report that it is ready.
 const CONTAINER_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A process that runs tasks one after another. Dropping it kills the process and everything that
@@ -69,9 +69,9 @@ pub(super) struct Launcher {
     /// directory once it has a task.
     container: Option<ContainerInstance>,
     working_dir: Option<Arc<OwnedDir>>,
-    /// Whether the container was set up for a single task.
+    /// Whether the launcher's container was set up for a single task.
     single_use: bool,
-    /// Whether the container can run no more tasks.
+    /// Whether the launcher's container can run no more tasks.
     spent: bool,
     /// Whether programs run as `nobody`, in which case they could link to files that they do not
     /// own.
@@ -119,7 +119,7 @@ pub(super) enum LauncherResponse {
     Done(LaunchRequest, Box<TaskRecord>),
     /// A task was handed back unstarted, because the running one is slow.
     HandedBack(LaunchRequest),
-    /// The container is spent and did not start these tasks.
+    /// The launcher's container can run no more tasks and did not start these.
     Spent(Vec<LaunchRequest>),
     /// The launcher exited before finishing these tasks, of which the first may have started.
     Exited(Vec<LaunchRequest>, io::Error),
@@ -233,13 +233,13 @@ impl Launcher {
         ready
     }
 
-    /// Signals the shim to create the container with this working directory.
+    /// Signals the container's shim process to create the container with this working directory.
     fn create_container(&mut self, dir: Arc<OwnedDir>) {
         self.working_dir = Some(dir);
         self.unsent.insert(0, 0);
     }
 
-    /// Sets the job setup that is sent with the next task.
+    /// Sets the job's settings that are sent to the launcher process with the next task.
     pub(super) fn set_up(&mut self, setup: JobSetup) {
         self.pending_setup = Some(Box::new(match &self.container {
             Some(container) => container.extend_setup(setup),

@@ -16,7 +16,7 @@ use matrixai_protocol::{
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The number of reports requested per call.
+/// The number of the upstream job's chunk reports that are requested per call to a coordinator.
 const REPORTS_PER_CALL: u32 = 100;
 /// The search is abandoned after this many passes in which a coordinator responds without the
 /// reports. Passes during an outage do not count.
@@ -31,7 +31,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 pub(super) struct UpstreamReader<'a> {
     job: &'a Job,
     upstream: FilesOf,
-    /// The first task that has not been read yet.
+    /// The first task of the upstream job whose record has not been read yet.
     next: u64,
     reports: std::vec::IntoIter<ArrayReport>,
 }
@@ -41,12 +41,12 @@ impl<'a> UpstreamReader<'a> {
         Self { job, upstream, next: 0, reports: Vec::new().into_iter() }
     }
 
-    /// Skips ahead to the report that contains this task.
+    /// Skips ahead to the upstream job's report that contains this task.
     pub(super) fn skip_to(&mut self, task: u64) {
         self.next = self.next.max(task);
     }
 
-    /// Returns the index after the last task that has been read.
+    /// Returns the index after the last upstream task whose record has been read.
     pub(super) const fn position(&self) -> u64 {
         self.next
     }
@@ -68,7 +68,7 @@ impl<'a> UpstreamReader<'a> {
         self.next = end(&report);
         let records = match <[u8; 32]>::try_from(report.records.as_slice()) {
             Ok(hash) => self.job.fetch(&hash, ARTIFACT_BYTES_MAX).await?,
-            // The report has no stored records.
+            // The upstream job's report has no stored task records.
             Err(_) => return Ok(Some(Vec::new())),
         };
         of_report(&records, &self.upstream.job, &report)
@@ -126,7 +126,7 @@ impl<'a> UpstreamReader<'a> {
     }
 }
 
-/// Returns the index after a report's last task.
+/// Returns the index after the last task in a report of an array job's results.
 const fn end(report: &ArrayReport) -> u64 {
     report.first.saturating_add(report.tasks)
 }

@@ -43,23 +43,24 @@ pub(super) struct Stream {
 }
 
 impl std::fmt::Debug for StdinSource {
-    /// Omits the input, which is private.
+    /// Formats the source without the standard input's contents, which are private.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StdinSource").finish_non_exhaustive()
     }
 }
 
-/// A message from the task that fetches the input.
+/// A message from the async task that fetches a program's standard input.
 #[derive(Debug)]
 enum Fetched {
     Chunk(InputChunk),
     CutOff(CutOff),
 }
 
-/// The reason why the rest of the input will never arrive.
+/// The reason why the rest of a task's standard input will never arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CutOff {
-    /// The client exited with input that this run has not received.
+    /// The submitting client exited, and this run of the task has not received all of its standard
+    /// input.
     Abandoned,
     /// The client cannot be reached. It may never have had any input, as with a silent pipe that it
     /// inherited.
@@ -92,7 +93,7 @@ impl StdinSource {
         })
     }
 
-    /// Starts fetching the input for a run of the task.
+    /// Starts fetching the standard input for a run of the task.
     pub(super) fn feed(&self) -> StdinFeed {
         let (source, (sender, fetched)) = (self.clone(), mpsc::channel(1));
         tokio::spawn(async move {
@@ -179,7 +180,7 @@ impl Stream {
 }
 
 impl StdinFeed {
-    /// Returns the next chunk. This method is cancellation-safe.
+    /// Returns the next chunk of the task's standard input. This method is cancellation-safe.
     pub(super) async fn next(&mut self) -> InputChunk {
         match self.fetched.recv().await {
             Some(Fetched::Chunk(chunk)) => {

@@ -12,7 +12,7 @@ pub(super) const GRACE_S_MAX: u32 = 300;
 /// time.
 const UNTIL_REVOKED: Duration = Duration::from_secs(matrixai_protocol::array::GRACE_S_MAX as u64);
 
-/// A pending stop of a lease's tasks.
+/// A pending request to stop a lease's running tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PendingStop {
     /// The time at which tasks that are still running are killed.
@@ -24,7 +24,7 @@ pub(super) struct PendingStop {
 }
 
 impl PendingStop {
-    /// Returns the stop that the ledger requested.
+    /// Returns the request to stop a lease's tasks that corresponds to the ledger's request.
     pub(super) fn from_ledger(request: &ReturnChunks) -> Self {
         let grace = Duration::from_secs(request.grace_s.into());
         let grace = if request.keep || !grace.is_zero() { grace } else { UNTIL_REVOKED };
@@ -45,7 +45,7 @@ impl PendingStop {
         Self { deadline: self.deadline.min(other.deadline), keep, lowest_priority }
     }
 
-    /// Converts the stop to a request for a launcher.
+    /// Converts the pending stop of a lease's tasks to a request for a launcher process.
     pub(super) fn to_request(self) -> StopRequest {
         let remaining = self.deadline.saturating_duration_since(Instant::now()).as_millis();
         StopRequest {
@@ -56,7 +56,7 @@ impl PendingStop {
     }
 }
 
-/// Broadcasts a stop to all slots that run a lease's tasks.
+/// Broadcasts a stop request to all slots (one per concurrent task) that run a lease's tasks.
 #[derive(Debug)]
 pub(super) struct StopSignal(watch::Sender<Option<PendingStop>>);
 
@@ -75,18 +75,18 @@ impl StopSignal {
 
     pub(super) fn listen(&self) -> StopListener {
         let mut listener = self.0.subscribe();
-        // Also deliver a stop that was signalled before subscribing.
+        // Also deliver a stop request that was signalled before this listener subscribed.
         listener.mark_changed();
         StopListener(listener)
     }
 }
 
-/// Receives the stops of a lease.
+/// Receives the requests to stop a lease's tasks.
 #[derive(Debug)]
 pub(super) struct StopListener(watch::Receiver<Option<PendingStop>>);
 
 impl StopListener {
-    /// Waits for a stop that this listener has not seen yet.
+    /// Waits for a stop request that this listener has not seen yet.
     pub(super) async fn next(&mut self) -> PendingStop {
         loop {
             let Ok(()) = self.0.changed().await else { return std::future::pending().await };

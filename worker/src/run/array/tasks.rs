@@ -146,7 +146,7 @@ impl<'a> TaskDispatcher<'a> {
         })
     }
 
-    /// Runs tasks on one launcher until none is left.
+    /// Runs the lease's tasks on one launcher process until none is left.
     async fn run_slot(&self, variant: &ResourceVariant) -> Result<(), Failure> {
         let workspace = &self.job.env.workspace;
         let mut stop = self.pending().stop.listen();
@@ -446,7 +446,8 @@ impl<'a> TaskDispatcher<'a> {
     async fn forward(&self, request: &LaunchRequest, mut finished: FinishedTask) {
         finished.record.stands_for = request.stands_for;
         finished.record.last_failed = self.pending().failed.remove(&request.index).map(Box::new);
-        // The receiver is gone if the lease has ended.
+        // Ignore a failed send, because the receiver of finished tasks is gone if the lease has
+        // ended.
         self.done.send(finished).await.ok();
     }
 

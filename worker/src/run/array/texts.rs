@@ -28,7 +28,7 @@ impl TaskParameters {
         let (mut lines, mut indices) = (Vec::new(), None);
         let chunks = array.spec.chunks();
         let mut leased = chunks.start(array.first)..chunks.start(array.end);
-        // The number of lines needed to cover the highest index.
+        // The number of input lines needed to cover the highest task index.
         let mut needed = tasks;
         if let Some(hash) = &array.program.indices {
             let text = Lines::new(job.fetch(hash, BYTES_MAX).await?, tasks)?;
@@ -45,7 +45,7 @@ impl TaskParameters {
             .chain(more.iter().map(|(first, hash)| (*first, hash)));
         for ((first, hash), end) in parts.zip(more.iter().map(|(first, _)| *first).chain([needed]))
         {
-            // Download only the appended blocks of lines that this lease needs.
+            // Download only the appended blocks of input lines that this lease's tasks need.
             if first < leased.end && leased.start < end {
                 lines.push((
                     first,
@@ -82,7 +82,7 @@ impl TaskParameters {
 /// in memory.
 const MARKED_EVERY: u64 = 64;
 
-/// A text with a line for each task.
+/// A text with one input line for each task of an array job.
 #[derive(Debug)]
 struct Lines {
     text: Arc<[u8]>,
@@ -129,7 +129,7 @@ impl Lines {
         String::from_utf8_lossy(line).trim_end_matches(['\n', '\r']).to_owned()
     }
 
-    /// Parses the first `tasks` lines as indices and returns the highest.
+    /// Parses the first `tasks` lines as task indices and returns the highest.
     fn highest(&self, tasks: u64) -> Result<u64, Failure> {
         let number = |at| {
             let line = self.line(at);

@@ -16,15 +16,15 @@ const WORKS_AFTER_US: u64 = 600_000_000;
 /// The maximum number of bytes of a task's last error line that are reported.
 const LINE_BYTES_MAX: usize = 160;
 
-/// The state of a program's trial on this machine.
+/// The evidence so far on whether an array job's program works on this machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Trial {
     /// A task has succeeded here, or no other machine could run the job.
     #[default]
     Over,
-    /// No task has finished yet.
+    /// No task of the job has finished on this machine yet.
     Open,
-    /// No task has succeeded. The value describes the last failure.
+    /// No task of the job has succeeded on this machine. The value describes the last failure.
     Failed(String),
 }
 

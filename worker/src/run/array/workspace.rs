@@ -174,7 +174,7 @@ impl Workspace {
         Some(permit.expect("the semaphore is never closed"))
     }
 
-    /// Returns the capacity that is neither allocated nor awaited.
+    /// Returns the machine's capacity that is not allocated and that no task is waiting for.
     pub(crate) fn spare_capacity(&self) -> v1::DeclareRoom {
         let available = |of: &Semaphore| u32::try_from(of.available_permits()).unwrap_or(u32::MAX);
         let resources = self.free.iter().map(|(name, free)| (name.clone(), available(free)));
@@ -199,7 +199,8 @@ impl Workspace {
         spec.concurrency(&self.capacity(CORES_MAX), u64::MAX) > 0
     }
 
-    /// Returns the resource variant of each task that can run concurrently.
+    /// Returns the resource variant (one of the job's alternative resource requests) of each task
+    /// that can run concurrently.
     pub(super) fn variants<'a>(&self, spec: &'a ArraySpec) -> Vec<&'a ResourceVariant> {
         // Ignore memory for a gang, whose tasks must all start or they would wait for each other
         // forever.

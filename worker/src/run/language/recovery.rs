@@ -122,7 +122,7 @@ async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckp
     })?;
     let (mut created, mut from) = (trainer.initial_checkpoint(), 0);
     for earlier in (1..round).rev() {
-        // Coordinators hold only the newest checkpoint.
+        // Coordinators store only a training job's newest checkpoint.
         if let Some(available) =
             try_load_checkpoint(trainer, &chain[earlier as usize], earlier + 1 == round).await?
         {
@@ -140,7 +140,8 @@ async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckp
             ))
         };
         created = match next(trainer, created, before, &deltas).await {
-            // The ledger accepts an accusation only for the current round.
+            // The ledger accepts the accusation that a weight delta is false only for the current
+            // training round.
             Err(Failure::FalseDelta(..)) => return Err(mismatch()),
             created => created?,
         };
@@ -174,7 +175,7 @@ async fn await_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<
         Duration::from_secs(4 * trainer.context.spec.parameters() / LINK_BYTES_PER_S);
     let until = Instant::now() + UPLOAD_WAIT + transfer_time;
     loop {
-        // Each attempt asks all coordinators several times, with backoff.
+        // Each attempt to load the weights asks all coordinators several times, with backoff.
         let loaded = try_load_weights(trainer, hash).await?;
         if loaded.is_some() || Instant::now() >= until {
             return Ok(loaded);

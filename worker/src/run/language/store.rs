@@ -37,7 +37,7 @@ const JOB_BYTES_MAX: usize = 32 << 20;
 pub(super) struct LoadedModel {
     pub(super) context: Arc<Context>,
     pub(super) tokens: TokenDataset,
-    /// The weights of checkpoint 0.
+    /// The model's initial weights, which form checkpoint 0.
     pub(super) initial_weights: Vec<f32>,
     pub(super) model: Mutex<Transformer>,
 }

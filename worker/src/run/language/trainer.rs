@@ -94,7 +94,8 @@ impl<'a> ModelHandle<'a> {
         .await
     }
 
-    /// Stores an artifact locally until the verdict, and returns its hash.
+    /// Stores an artifact locally until the ledger's verdict on the training job, and returns its
+    /// hash.
     pub(super) async fn store(&self, bytes: Arc<[u8]>) -> Result<Hash, Failure> {
         let stored = self.job.env.trainings.write(self.context.job, bytes).await;
         stored.map_err(|error| {
@@ -117,7 +118,7 @@ impl<'a> ModelHandle<'a> {
         self.job.env.trainings.read(self.context.job, *hash).await
     }
 
-    /// Returns the ledger's chain of checkpoints, starting at round 0.
+    /// Returns the training job's chain of model checkpoints from the ledger, starting at round 0.
     pub(super) async fn chain(&self) -> Result<Vec<v1::RoundFigure>, Failure> {
         let job = ledger_job(&self.job.env.coordinators, self.context.job).await;
         Ok(job

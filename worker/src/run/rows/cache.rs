@@ -17,14 +17,14 @@ use std::{
 /// The maximum size in bytes of all rows on disk, which holds about 2,000 work units of class S.
 /// Coordinators challenge only the last 512 units of the whole network.
 const DISK_BYTES_MAX: u64 = 256 << 20;
-/// The maximum number of rows in memory, which is 32 MiB.
+/// The maximum number of benchmark row digests that are cached in memory, which take 32 MiB.
 const MEMORY_ROWS_MAX: usize = 4 << 20;
-/// The name of a file that is still being written.
+/// The name of a cache file that is still being written.
 const PARTIAL: &str = "partial";
 /// The length of the checksum at the start of each file, which is the hash of the rest.
 const HASH_BYTES: usize = size_of::<Hash>();
 
-/// The rows of recent work units.
+/// A cache of the row digests of recent benchmark work units.
 #[derive(Debug)]
 pub(crate) struct RowCache {
     dir: PathBuf,
@@ -65,7 +65,8 @@ impl RowCache {
         cache
     }
 
-    /// Stores the rows of a work unit, evicting the oldest if necessary.
+    /// Stores the row digests of a benchmark work unit, evicting those of the oldest units if
+    /// necessary.
     pub(super) fn insert(&self, workload: &Workload, seed: &[u8; 32], rows: Arc<[u64]>) {
         let name = sha256(&[&workload.header(seed)]);
         let index = &mut *self.index.lock().unwrap_or_else(PoisonError::into_inner);
@@ -87,7 +88,7 @@ impl RowCache {
         }
     }
 
-    /// Returns the rows of a work unit if they are still cached.
+    /// Returns the row digests of a benchmark work unit if they are still cached.
     pub(super) fn get(&self, workload: &Workload, seed: &[u8; 32]) -> Option<Arc<[u64]>> {
         let name = sha256(&[&workload.header(seed)]);
         let index = &mut *self.index.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,7 +119,7 @@ impl RowCache {
         written
     }
 
-    /// Evicts the oldest files until `bytes` more bytes fit.
+    /// Evicts the oldest cache files until `bytes` more bytes fit.
     fn evict(&self, index: &mut RowIndex, bytes: u64) {
         while index.bytes + bytes > self.bytes_max && !index.files.is_empty() {
             self.remove(index, 0);
@@ -139,7 +140,8 @@ impl RowCache {
 }
 
 impl RowIndex {
-    /// Adds rows to the in-memory cache, evicting the oldest if necessary.
+    /// Adds a benchmark work unit's row digests to the in-memory cache, evicting the oldest if
+    /// necessary.
     fn remember(&mut self, name: Hash, rows: Arc<[u64]>) {
         self.rows += rows.len();
         self.newest.push_back((name, rows));
@@ -168,7 +170,7 @@ fn files(dir: &Path) -> Result<VecDeque<(Hash, u64)>, IdentityError> {
     Ok(found.into_iter().map(|(_, name, bytes)| (name, bytes)).collect())
 }
 
-/// Decodes a row file if its checksum matches.
+/// Decodes a cache file of row digests if its checksum matches.
 fn decode_verified(bytes: &[u8]) -> Option<Arc<[u64]>> {
     let (hash, rows) = bytes.split_first_chunk::<HASH_BYTES>()?;
     let (words, _) = rows.as_chunks::<{ size_of::<u64>() }>();
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
     use matrixai_protocol::drilling::Kernel;
 
-    /// The size in bytes of a file with one row.
+    /// The size in bytes of a cache file with one row digest.
     const ONE: u64 = (HASH_BYTES + size_of::<u64>()) as u64;
 
     fn workload() -> Workload {
@@ -192,7 +194,8 @@ mod tests {
         cache.insert(&workload(), &[seed; 32], vec![u64::from(seed)].into());
     }
 
-    /// Returns which of these units are cached, and checks their contents.
+    /// Returns which of these benchmark work units have cached row digests, and checks their
+    /// contents.
     fn cached<const N: usize>(cache: &RowCache, seeds: [u8; N]) -> [bool; N] {
         seeds.map(|seed| {
             let rows = cache.get(&workload(), &[seed; 32]);

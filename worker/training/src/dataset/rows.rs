@@ -1,4 +1,4 @@
-//! Rows of features with their labels.
+//! The rows of a dataset, each with its features and its label.
 
 /// The labels of a set of rows.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,7 +29,7 @@ impl Labels {
         self.len() == 0
     }
 
-    /// Returns an empty list of the same kind.
+    /// Returns an empty list of the same kind of labels, either classes or regression targets.
     pub(crate) fn empty_like(&self) -> Self {
         match self {
             Self::Classes(_) => Self::Classes(Vec::new()),
@@ -72,7 +72,7 @@ impl Rows {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        // An empty set may have a width of zero.
+        // An empty set of rows may have a width of zero, so avoid dividing by it.
         self.features.len() / self.width.max(1)
     }
 

@@ -11,7 +11,7 @@ use super::rows::{Labels, Rows};
 /// The number of outputs of a regression. A spec has at least two classes, so two outputs learn the
 /// same target and the prediction is their mean.
 const VALUE_OUTPUTS: u32 = 2;
-/// The size of the length prefix before the header.
+/// The size in bytes of the length prefix before the safetensors header.
 const LENGTH_BYTES: usize = 8;
 
 /// Whether a file starts like safetensors: with a header length below 4 GiB, whose zero bytes no

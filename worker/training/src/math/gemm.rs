@@ -48,7 +48,7 @@ mod tests {
         c
     }
 
-    /// The naive reference, which computes one sequential sum at a time.
+    /// The naive reference matrix product, which computes one sequential sum at a time.
     fn reference_product(a: Matrix<'_>, b: &[f32], n: usize) -> Vec<u32> {
         let mut c = Vec::new();
         for row in 0..a.rows() {

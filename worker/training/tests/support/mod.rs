@@ -53,7 +53,7 @@ pub(crate) fn context(spec: TrainingSpec) -> Context {
     Context { spec, job: [9; 20], beacon: sha256(&[b"beacon"]) }
 }
 
-/// Returns the context of the small spec, and its dataset.
+/// Returns the context of the small test training job, and its dataset.
 pub(crate) fn small() -> (Context, Dataset) {
     let ctx = context(spec());
     let data = Dataset::parse(csv(120).as_bytes(), &ctx.spec).unwrap();

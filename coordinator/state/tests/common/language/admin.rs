@@ -36,7 +36,7 @@ pub(super) fn economy(args: &Args<'_>) -> Option<v1::Economy> {
     (economy != v1::Economy::default()).then_some(economy)
 }
 
-/// Parses a power policy, as in `power=additive times=10 free=2000`.
+/// Parses a policy for combining computing power, as in `power=additive times=10 free=2000`.
 pub(super) fn power(args: &Args<'_>) -> v1::PowerPolicy {
     v1::PowerPolicy {
         combination: args.get("power").unwrap_or("additive").to_owned(),

@@ -29,7 +29,8 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 } else {
                     vec!["true".to_owned()]
                 },
-                // The syntax is `drill=igemm:4,4,4,1`.
+                // A scenario gives the tasks' benchmark kernel and its parameters as in
+                // `drill=igemm:4,4,4,1`.
                 drill: args.get("drill").map(|drill| {
                     let (kernel, params) = drill.split_once(':').unwrap();
                     let params = params.split(',').map(|one| one.parse().unwrap()).collect();
@@ -183,10 +184,10 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             let attempt = args.number("attempt", attempt.into()) as u32;
-            // `end=first` returns the whole lease.
+            // The argument `end=first` returns all chunks of the lease to the scheduler.
             let all = args.get("end") == Some("first");
             let end = if all { lease.first } else { args.number("end", lease.end.into()) as u32 };
-            // `before=3` also returns one chunk before the end.
+            // The argument `before=3` also returns chunk 3, which lies before the lease's new end.
             let before =
                 args.get("before").map(|block| block.parse().unwrap()).into_iter().collect();
             Kind::BlocksReturned(v1::BlocksReturned { job: job.to_vec(), attempt, end, before })

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// Asserts fields of a row by name, as in `see account alice balance=95MAI`.
 pub fn see(world: &World, rest: &str, place: &str) {
-    // Singletons take no name, as in `see money burned=0`.
+    // A row of which only one exists takes no name, as in `see money burned=0`.
     let (kind, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     let name = rest.split(' ').next().unwrap_or("");
     let args = Args::new(rest, place);
@@ -42,7 +42,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
             let stake = world.state.stake(row.id).map(|row| row.locked).unwrap_or_default();
             fields.insert("stake", stake.to_string());
             fields.insert("reliability", reliability(row.reliability));
-            // These values are in micro-ut per day.
+            // The values of effective computing power are in micro-ut per day.
             let standing = world.state.power_summary(row.id);
             fields.insert("power", power::to_micro(standing.power).to_string());
             fields.insert("drilling", power::to_micro(standing.drilling).to_string());
@@ -130,8 +130,8 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("proposals", world.state.proposals().count().to_string());
             fields.insert("majority", world.state.majority().to_string());
         }
-        // Drilling and job rows are matched against their `Debug` output, as in
-        // `see unit u ~Revealing`.
+        // The rows of benchmarks (drilling) and jobs are matched against their `Debug` output, as
+        // in `see unit u ~Revealing`.
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),

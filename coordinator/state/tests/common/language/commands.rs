@@ -256,7 +256,7 @@ fn task_done(world: &World, signer: &str, args: &Args<'_>) -> v1::TaskDone {
     }
 }
 
-/// Returns the attempt number of a machine's newest replica of a work unit.
+/// Returns the attempt number of a machine's newest replica of a benchmark work unit.
 fn unit_attempt(world: &World, signer: &str, unit: [u8; 20]) -> u32 {
     let replicas =
         world.state.unit(UnitId(unit)).map(|row| row.replicas.as_slice()).unwrap_or_default();

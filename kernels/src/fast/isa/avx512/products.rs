@@ -34,7 +34,8 @@ macro_rules! products {
             let (mut a, mut c) = (strip.a, c);
             let b = strip.b.as_chunks::<COLUMNS>().0;
             let mut ahead = strip.next.chunks(b.len() * LINE);
-            // The last rows use smaller tiles.
+            // The last rows of the matrix product, which do not fill a whole tile, use smaller
+            // tiles.
             loop {
                 let next = ahead.next().unwrap_or_default();
                 let rows = if let Some(a) = a.first_chunk() {
@@ -53,7 +54,7 @@ macro_rules! products {
             }
         }
 
-        /// Computes one tile and returns its number of rows.
+        /// Computes one tile of the matrix product and returns its number of rows.
         #[inline]
         #[target_feature(enable = $features)]
         #[allow(unsafe_code)]

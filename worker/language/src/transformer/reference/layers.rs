@@ -27,7 +27,7 @@ pub(crate) struct Adapter {
     pub(crate) a: usize,
     pub(crate) b: usize,
     pub(crate) rank: usize,
-    /// The scale α / rank, divided in f64.
+    /// The LoRA adapter's scale, α / rank, with the division done in f64.
     pub(crate) scale: f32,
 }
 
@@ -71,7 +71,7 @@ impl Adapter {
 }
 
 impl Linear {
-    /// Returns W as an inputs × outputs matrix.
+    /// Returns the linear layer's weight matrix W as inputs × outputs.
     fn matrix<'a>(&self, weights: &'a Tensors) -> Matrix<'a> {
         let weight = &weights[self.weight];
         if self.is_input_major {
@@ -160,7 +160,7 @@ pub(crate) fn columns(x: &[f32], width: usize, first: usize, count: usize) -> Ve
     x.chunks_exact(width).flat_map(|row| &row[first..first + count]).copied().collect()
 }
 
-/// LayerNorm if `centred` is set, and RMSNorm otherwise.
+/// A normalisation layer, which is LayerNorm if `centred` is set and RMSNorm otherwise.
 #[derive(Clone, Copy)]
 pub(crate) struct Norm {
     pub(crate) weight: usize,

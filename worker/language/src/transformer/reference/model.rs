@@ -56,7 +56,7 @@ struct SavedActivations {
     active: Vec<f32>,
 }
 
-/// The assignment of the file's tensors to the model's layers.
+/// The assignment of a weight file's tensors to the model's layers.
 pub(crate) struct Model {
     config: Config,
     embedding: usize,

@@ -14,7 +14,7 @@ pub(crate) struct Settings {
 
 pub(crate) struct AdamW {
     settings: Settings,
-    /// β₁ and β₂ raised to the number of steps taken.
+    /// AdamW's decay rates β₁ and β₂, raised to the number of steps taken.
     powers: (f64, f64),
     pub(crate) first: Tensors,
     pub(crate) second: Tensors,

@@ -222,7 +222,7 @@ fn cuda_has_the_same_bits() {
     if mock.is_some() {
         std::fs::write(directory.path().join("fault"), "exact_softmax").unwrap();
         assert_eq!(gpus[0].wrong_operator(), Some("exact_softmax"));
-        // The CPU takes over when the device is lost.
+        // The CPU takes over the training when the GPU is lost.
         std::fs::write(directory.path().join("fault"), "lost exact_product").unwrap();
         let (spec, texts) = (spec(llama(), 0, &[]), Texts::new(&llama(), &[9]));
         let mut model = model(

@@ -34,13 +34,13 @@ const AVERAGE_MAX: usize = 4 << 20;
 #[derive(Debug)]
 pub(super) struct LinkedFiles {
     links: PathBuf,
-    /// The link number and size of each file.
+    /// The number under which each checkpoint file is hard-linked, and the file's size.
     files: Vec<(usize, u64)>,
     /// A liveness token that expires when the caller no longer waits for the result.
     alive: Weak<()>,
 }
 
-/// One content-defined part of the file stream.
+/// One part of a checkpoint's concatenated files, with content-defined boundaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) hash: Hash,
@@ -131,7 +131,7 @@ pub(super) fn manifest(listing: &Listing, parts: &[Part]) -> Checkpoint {
 struct Stream<'a> {
     files: &'a LinkedFiles,
     position: usize,
-    /// The open current file and its remaining bytes.
+    /// The checkpoint file that is being read, and its remaining bytes.
     open: Option<(File, u64)>,
 }
 

@@ -12,7 +12,7 @@ pub(super) const QUIET: Duration = Duration::from_secs(5);
 /// The result of one scan of a checkpoint directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Scan {
-    /// The fingerprint of the files, or `None` if there are none.
+    /// The fingerprint of the files in the checkpoint directory, or `None` if there are none.
     pub(super) fingerprint: Option<Hash>,
     /// The latest modification times of any entry, and of any file, since the Unix epoch by the
     /// machine's clock.
@@ -20,7 +20,7 @@ pub(super) struct Scan {
     pub(super) written: Duration,
     /// The inode and modification time of the program's completion marker, if it exists.
     pub(super) marker: Option<(u64, Duration)>,
-    /// The time of the scan.
+    /// The time at which the checkpoint directory was scanned.
     pub(super) now: Duration,
 }
 
@@ -38,14 +38,15 @@ pub(super) enum ProgramExit {
 pub(super) struct Completeness {
     /// The fingerprint of the last stored checkpoint, or of the initial files.
     stored: Option<Hash>,
-    /// The marker that belonged to that checkpoint.
+    /// The completion marker that belonged to the last stored checkpoint.
     marker: Option<(u64, Duration)>,
     /// The last fingerprint seen, and the time when it was first seen.
     seen: Option<(Hash, Duration)>,
 }
 
 impl Completeness {
-    /// Creates the state from a scan taken before the program starts.
+    /// Creates the state from a scan of the checkpoint directory that was taken before the program
+    /// starts.
     pub(super) const fn new(found: &Scan) -> Self {
         Self { stored: found.fingerprint, marker: found.marker, seen: None }
     }
@@ -65,7 +66,8 @@ impl Completeness {
         self.seen = Some((fingerprint, seen));
         let since = if scan.changed <= scan.now { scan.changed } else { seen };
         let is_complete = match scan.marker {
-            // Once a program uses the marker, only the marker decides.
+            // Once a program writes the completion marker, only the marker decides whether a
+            // checkpoint is complete.
             Some(marker) => Some(marker) != self.marker && scan.written <= marker.1,
             None => ended == Some(ProgramExit::Normal) || scan.now.saturating_sub(since) >= QUIET,
         };
@@ -77,7 +79,7 @@ impl Completeness {
         scan.fingerprint.is_some() && scan.fingerprint == self.stored
     }
 
-    /// Records that the scanned files have been stored.
+    /// Records that the scanned checkpoint files have been stored.
     pub(super) const fn mark_stored(&mut self, scan: &Scan) {
         (self.stored, self.marker) = (scan.fingerprint, scan.marker);
     }

@@ -17,7 +17,8 @@ pub(super) struct CheckpointLease {
     pub(super) dir: String,
     /// Whether the job is a gang, whose tasks all run at the same time.
     pub(super) gang: bool,
-    /// Whether this lease uploads checkpoints. A speculative copy normally does not.
+    /// Whether this lease uploads checkpoints. A lease that runs a speculative copy of a task
+    /// normally does not.
     pub(super) stores: bool,
     /// The manifest of each task's latest checkpoint.
     pub(super) newest: Mutex<BTreeMap<u64, Hash>>,

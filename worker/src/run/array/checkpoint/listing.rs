@@ -25,7 +25,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The maximum directory depth.
+/// The maximum depth of subdirectories in a checkpoint directory.
 const DEPTH_MAX: usize = 64;
 const EXECUTE_BITS: u32 = 0o111;
 
@@ -34,7 +34,7 @@ const EXECUTE_BITS: u32 = 0o111;
 pub(super) struct ListedFile {
     /// The path relative to the checkpoint directory.
     pub(super) path: Vec<u8>,
-    /// The number under which the file is hard-linked.
+    /// The number that names this checkpoint file's hard link.
     pub(super) link: usize,
     pub(super) bytes: u64,
     pub(super) executable: bool,
@@ -50,7 +50,7 @@ pub(super) struct Listing {
     pub(super) bytes: u64,
     /// The latest modification time of any file or directory, since the Unix epoch.
     pub(super) changed: Duration,
-    /// The latest modification time of any file, ignoring directories.
+    /// The latest modification time of any file of the checkpoint, ignoring directories.
     pub(super) written: Duration,
 }
 

@@ -31,7 +31,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The number of parts downloaded concurrently.
+/// The number of parts of a checkpoint that are downloaded concurrently.
 const CONCURRENT_DOWNLOADS: usize = 4;
 
 /// Downloaded checkpoint files, staged under their indices and ready to move into a task's
@@ -102,7 +102,7 @@ pub(super) fn read(manifest_bytes: &[u8]) -> Result<(Origin, (Files, Parts)), &'
     Ok((origin, (files, parts.collect::<Option<Parts>>().ok_or("has a part without a hash")?)))
 }
 
-/// Splits a byte stream into consecutive files.
+/// Splits the byte stream of a downloaded checkpoint into consecutive files.
 #[derive(Debug)]
 pub(super) struct Writer {
     staging: OwnedDir,
@@ -151,7 +151,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Finishes after all files are written.
+    /// Returns the restored checkpoint after all of its files have been written.
     pub(super) fn into_restored(self) -> Restored {
         Restored { staging: self.staging, files: self.paths }
     }

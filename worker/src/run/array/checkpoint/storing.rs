@@ -66,7 +66,7 @@ pub(super) enum UploadError {
 
 impl From<io::Error> for UploadError {
     fn from(error: io::Error) -> Self {
-        // These errors mean that a file was removed or truncated.
+        // These I/O errors mean that a checkpoint file was removed or truncated.
         let changed = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof);
         if changed { Self::Changed } else { Self::Files(error) }
     }
@@ -78,7 +78,7 @@ pub(super) struct CheckpointUpload {
     pub(super) lease: Arc<CheckpointLease>,
     pub(super) task: u64,
     pub(super) dir: Arc<OwnedDir>,
-    /// The fingerprint of the files when they were found complete.
+    /// The fingerprint of the checkpoint's files at the time when they were found complete.
     pub(super) fingerprint: Hash,
     /// The ledger time in ms since which the files have been unchanged.
     pub(super) from_ms: u64,
@@ -93,7 +93,7 @@ pub(super) struct CheckpointUpload {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct StoredCheckpoint {
     pub(super) manifest: Hash,
-    /// The total size of the files in bytes.
+    /// The total size of the checkpoint's files in bytes.
     pub(super) bytes: u64,
     /// The parts that need not be uploaded again while this checkpoint is retained.
     pub(super) parts: BTreeSet<Hash>,
@@ -187,7 +187,8 @@ impl CheckpointUpload {
         })
     }
 
-    /// Links and reads the files, and finds the part boundaries.
+    /// Hard-links and reads the checkpoint's files, and finds the boundaries at which they are
+    /// split into parts.
     async fn split(&self) -> Result<SplitCheckpoint, UploadError> {
         let workspace = &self.lease.job.env.workspace;
         let (links, as_nobody, origin) =

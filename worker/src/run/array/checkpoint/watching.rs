@@ -95,11 +95,12 @@ struct Watcher {
     announced: bool,
     /// The ledger time in ms since which the directory has held the stored checkpoint.
     since_ms: u64,
-    /// The time of the next confirmation, and the current confirmation interval.
+    /// The time at which the stored checkpoint is next confirmed to be current, and the interval
+    /// between confirmations.
     confirmed: (Instant, Duration),
-    /// The number of consecutive failed uploads.
+    /// The number of consecutive failed uploads of the task's checkpoint.
     failures: u32,
-    /// The ledger time in ms at which the last upload started.
+    /// The ledger time in ms at which the last checkpoint upload started.
     last_ms: u64,
 }
 
@@ -167,7 +168,7 @@ impl Watcher {
         let (dir, lease) = (Arc::clone(&self.dir), Arc::clone(&self.lease));
         blocking(move || {
             let listing = match Listing::scan(&dir.0, &lease.dir, lease.job.as_nobody, None) {
-                // The directory may not exist yet, or is being replaced.
+                // The checkpoint directory may not exist yet, or the program may be replacing it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Listing::default(),
                 listing => listing?,
             };

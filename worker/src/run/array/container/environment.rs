@@ -81,7 +81,7 @@ pub(super) async fn provide(
         let built = OwnedDir(dir.join(format!("new-{}", hex::encode(key))));
         let (mut builder, build_dir, target) = (plan.clone(), built.0.clone(), inside.clone());
         let prepare = move || {
-            // Remove leftovers from a worker that was killed.
+            // Remove the build directory that a killed worker may have left behind.
             remove(&build_dir).ok();
             let complaint = format!(
                 "the environment has more than {} MiB",

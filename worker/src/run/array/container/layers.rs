@@ -29,7 +29,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 /// The maximum number of layers, which is Docker's limit and what fits in an overlay's mount
 /// options.
 const LAYERS_MAX: usize = 127;
-/// The number of layers unpacked concurrently.
+/// The number of image layers that are unpacked concurrently.
 const CONCURRENT_UNPACKS: usize = 3;
 /// These messages go into the public ledger, so they do not name the image.
 const REGISTRY_UNAVAILABLE: &str = "the image's registry is unavailable or limits pulls; try \
@@ -191,7 +191,7 @@ fn tenant_of(job: &Job) -> io::Result<&Tenant> {
     job.tenant.as_deref().ok_or_else(|| io::Error::other("the job has no tenant on this worker"))
 }
 
-/// A blob reader that fails once its lease is cancelled.
+/// A reader of an image layer's blob that fails once the lease that needs it is cancelled.
 struct CancellableReader<R> {
     blob: R,
     cancel: Cancel,

@@ -38,7 +38,7 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) working_dir: String,
     pub(super) start_dir: String,
     pub(super) binds: Vec<Bind>,
-    /// The quotas of the directories that outlive tasks.
+    /// The disk quotas of the container directories that outlive tasks.
     pub(super) quotas: Vec<DiskQuota>,
     pub(super) networking: Networking,
     /// The environment variables. Later entries override earlier ones.
@@ -93,7 +93,7 @@ impl ContainerPlan {
         }
     }
 
-    /// Mounts a writable directory that outlives tasks, with a quota.
+    /// Mounts a writable directory that outlives tasks into the containers, with a disk quota.
     pub(super) fn share(&mut self, dir: &Path, target: &str, complaint: String) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o777))?;

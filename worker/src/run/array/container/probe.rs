@@ -30,7 +30,7 @@ const IMAGE_NAME: &str = "probe:1";
 /// The capabilities of containers on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Capabilities {
-    /// The accounts whose containers run.
+    /// The accounts whose containers can run on this machine.
     pub(crate) containers: Programs,
     /// The accounts whose containers can reach the internet.
     pub(crate) internet: Programs,
@@ -65,7 +65,7 @@ impl Capabilities {
     }
 }
 
-/// Returns the subset of the allowed capabilities that works.
+/// Returns those of the container capabilities allowed by the owner that work on this machine.
 pub(super) async fn probe(
     resources: &Arc<ContainerResources>,
     workspace: &Workspace,

@@ -12,11 +12,12 @@ const ADDRESSES_MAX: usize = 16;
 /// The networks that are blocked in addition to those in the host's routing tables.
 #[derive(Debug)]
 pub(super) struct PublicAddresses {
-    /// The file with the list, which shims reread every second.
+    /// The file with the list of blocked networks, which the containers' shim processes reread
+    /// every second.
     file: PathBuf,
-    /// The setting `containers.closed_networks`.
+    /// The networks that the setting `containers.closed_networks` blocks.
     configured: Vec<Network>,
-    /// The addresses reported by coordinators, oldest first.
+    /// The worker's public addresses as reported by coordinators, oldest first.
     observed: VecDeque<Network>,
 }
 

@@ -87,12 +87,12 @@ impl ContainerResources {
         })
     }
 
-    /// Returns the host IDs available to containers.
+    /// Returns the user and group IDs of the host that are available to containers.
     pub(super) fn ids(&self) -> HostIds {
         if self.fixed_ids.load(Ordering::Relaxed) { HostIds::Fixed } else { self.runtime.ids }
     }
 
-    /// Reads the CDI descriptions of the GPUs. Blocks.
+    /// Reads the Container Device Interface (CDI) descriptions of the GPUs. This call blocks.
     pub(super) fn read_devices(&self) {
         let described =
             CdiDevices::read(&self.settings.cdi.iter().map(PathBuf::from).collect::<Vec<_>>());
