@@ -43,7 +43,7 @@ pub enum Readers {
 }
 
 impl Readers {
-    /// Returns the readers of a job's inputs.
+    /// Returns the audience that may read a job's input files.
     pub(crate) fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
         custody
             .filter(|custody| !custody.public)

@@ -25,7 +25,7 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
     let job = client.job(&request.job).await?;
     if job.array.is_none() {
         if JobState::of(&job) == JobState::Waiting {
-            // A training job's order has the same id as the job.
+            // A training job's order for machines has the same id as the job.
             return order::explain(context, &hex::encode(&job.id)).await;
         }
         output::show(context.format, &result::receipt(&job), || progress(&job));

@@ -11,7 +11,7 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
     let claims = ProofClaims::read(path)?;
     let ProofClaims { job, transcript, curves, .. } = &claims;
     let (spec, mut value) = (&transcript.context.spec, claims.receipt.clone());
-    // A read-only directory is still shown, only without saving the plot.
+    // A read-only model directory is still shown, but its plot is not saved.
     let plot_path = claims.save_plot().map(|path| path.display().to_string());
     let lines = [
         format!("Job       {} {:?}", hex::encode(&job.id), job.name),

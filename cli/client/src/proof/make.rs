@@ -25,7 +25,7 @@ pub struct SavedProof {
     pub evaluation: Option<Evaluation>,
 }
 
-/// Returns the id of the job named in a directory's receipt.
+/// Returns the id of the training job that the receipt in a model directory names.
 pub fn job_of(directory: &Path) -> Option<Vec<u8>> {
     convert::id(receipt::read(&ModelDirectory(directory.to_owned())).ok()?["job"].as_str()?).ok()
 }

@@ -37,7 +37,7 @@ pub struct CheckFinding {
     pub text: String,
 }
 
-/// The findings of the checks that have run.
+/// The findings of the checks that have run so far on a proof of training.
 #[derive(Debug, Default)]
 pub struct Verification {
     /// The id of the cluster that signed the record, in hex, once it has been read.
