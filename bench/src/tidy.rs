@@ -287,28 +287,7 @@ fn the_state_machine_imports_names_from_their_defining_files() {
 
 /// The names that more than two public types share, with their counts. A new type needs a more
 /// specific name.
-const NAMED_ALIKE: [(&str, usize); 20] = [
-    ("Action", 3),
-    ("Cluster", 3),
-    ("Error", 4),
-    ("Event", 4),
-    ("Header", 3),
-    ("Log", 4),
-    ("Pace", 4),
-    ("Place", 4),
-    ("Plant", 3),
-    ("Programs", 3),
-    ("Reader", 3),
-    ("Ready", 4),
-    ("Reference", 3),
-    ("Rows", 3),
-    ("Standing", 5),
-    ("Task", 3),
-    ("Trial", 4),
-    ("Verdict", 4),
-    ("Worker", 3),
-    ("Writer", 3),
-];
+const NAMED_ALIKE: [(&str, usize); 4] = [("Action", 3), ("Error", 4), ("Event", 4), ("Task", 3)];
 
 #[test]
 fn public_types_have_names_of_their_own() {

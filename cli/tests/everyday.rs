@@ -207,7 +207,8 @@ fn scripts_read_one_value(cluster: &Cluster) {
 #[test]
 fn no_subcommand_hangs_on_an_unreachable_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    // A port that was just released is not handed to another process.
+    // Binding and releasing a port gives an address where nothing listens. Its immediate reuse is
+    // unlikely.
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let run = |args: &[&str]| {
         let mut command = Command::new(PROGRAM);

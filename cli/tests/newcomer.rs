@@ -68,7 +68,7 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     assert_eq!(value(home, &cluster, &["faucet", "60"])["balance"], "60");
     let (code, message) = refusal(home, &cluster, &["faucet", "60"]);
     assert!(
-        code == 1 && message.contains("may have 100 MAI") && message.contains("has had 60"),
+        code == 1 && message.contains("may receive 100 MAI") && message.contains("has had 60"),
         "{code}: {message}"
     );
 

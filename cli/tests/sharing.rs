@@ -123,7 +123,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
         assert!(summary.contains(part) && !summary.contains("--"), "{summary}");
     }
     let poor = buyer.run(&run("--plan --budget 11"), "");
-    assert!(poor.status == 1 && poor.stdout.contains("less than 11 MAI"), "{poor:?}");
+    assert!(poor.status == 1 && poor.stdout.contains("less than the 11 MAI"), "{poor:?}");
     assert_eq!(
         (buyer.json("job list", ""), &buyer.json("account show", "")["balance"]),
         (json!([]), &"10".into())

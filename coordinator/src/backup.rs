@@ -62,7 +62,7 @@ pub struct SnapshotSummary {
 pub enum BackupError {
     /// The file is unreadable, corrupt or not a snapshot.
     #[error(transparent)]
-    Snapshot(#[from] snapshots::Error),
+    Snapshot(#[from] snapshots::SnapshotStoreError),
     /// The snapshot's member list cannot be decoded.
     #[error("{}: the snapshot's member list is invalid: {reason}", path.display())]
     Members {

@@ -88,7 +88,7 @@ impl SnapshotRef {
 
 /// The reason that a snapshot cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum SnapshotStoreError {
     /// A disk operation failed.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -186,18 +186,20 @@ impl SnapshotStore {
     /// one is tried.
     ///
     /// # Errors
-    /// Returns an [`Error`] if the disk fails or a snapshot belongs to another cluster. Corruption
-    /// is not an error here.
-    pub fn newest(&self, cluster_id: &Hash) -> Result<Option<LoadedSnapshot>, Error> {
+    /// Returns a [`SnapshotStoreError`] if the disk fails or a snapshot belongs to another cluster.
+    /// Corruption is not an error here.
+    pub fn newest(&self, cluster_id: &Hash) -> Result<Option<LoadedSnapshot>, SnapshotStoreError> {
         for path in self.paths()?.into_iter().rev() {
             match load(&*self.files, &path) {
                 Ok(loaded) if loaded.header.cluster_id == *cluster_id => return Ok(Some(loaded)),
                 Ok(_) => {
                     let what =
                         "is a snapshot of another cluster than this data directory's".to_owned();
-                    return Err(Error::Foreign { path, what });
+                    return Err(SnapshotStoreError::Foreign { path, what });
                 }
-                Err(Error::Files(error)) if !error.is_damage() => return Err(error.into()),
+                Err(SnapshotStoreError::Files(error)) if !error.is_damage() => {
+                    return Err(error.into());
+                }
                 Err(error) => {
                     tracing::error!(%error, "a snapshot is corrupt and has been quarantined");
                     let mut quarantined = path.clone().into_os_string();
@@ -212,8 +214,9 @@ impl SnapshotStore {
     /// Loads the snapshot at the log index `index`.
     ///
     /// # Errors
-    /// Returns an [`Error`], which wraps [`FilesError::Missing`] if there is no such snapshot.
-    pub fn load(&self, index: u64) -> Result<LoadedSnapshot, Error> {
+    /// Returns a [`SnapshotStoreError`], which wraps [`FilesError::Missing`] if there is no such
+    /// snapshot.
+    pub fn load(&self, index: u64) -> Result<LoadedSnapshot, SnapshotStoreError> {
         let start = format!("{index:020}-");
         let found = self.names()?.into_iter().find(|name| name.starts_with(&start));
         let path = self.dir.join(found.unwrap_or(start));
@@ -307,20 +310,21 @@ impl SnapshotStore {
 /// Loads and verifies the snapshot file at any path.
 ///
 /// # Errors
-/// Returns an [`Error`] that describes the problem with the file.
-pub fn load(files: &dyn Files, path: &Path) -> Result<LoadedSnapshot, Error> {
+/// Returns a [`SnapshotStoreError`] that describes the problem with the file.
+pub fn load(files: &dyn Files, path: &Path) -> Result<LoadedSnapshot, SnapshotStoreError> {
     let damaged = |error| match error {
-        FramingError::Files(error) => Error::Files(error),
-        error => Error::File { path: path.to_owned(), error },
+        FramingError::Files(error) => SnapshotStoreError::Files(error),
+        error => SnapshotStoreError::File { path: path.to_owned(), error },
     };
-    let foreign = |what: &str| Error::Foreign { path: path.to_owned(), what: what.to_owned() };
+    let foreign =
+        |what: &str| SnapshotStoreError::Foreign { path: path.to_owned(), what: what.to_owned() };
     let mut reader = FrameReader::open(files, path).map_err(damaged)?;
     let first = reader.frame().map_err(damaged)?;
     let header: SnapshotHeader = first
         .and_then(|bytes| postcard::from_bytes(&bytes).ok())
         .filter(|header: &SnapshotHeader| header.format == FORMAT)
         .ok_or_else(|| foreign("has no header that this release can read"))?;
-    let corrupt_state = |error| Error::State { path: path.to_owned(), error };
+    let corrupt_state = |error| SnapshotStoreError::State { path: path.to_owned(), error };
     let mut loader = StateLoader::default();
     while let Some(frame) = reader.frame().map_err(damaged)? {
         loader.push(&frame).map_err(corrupt_state)?;

@@ -99,8 +99,8 @@ async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
             wire_mai(&account.held),
             wire_mai(&account.locked),
             or(&account.key, "none"),
-            or(&account.recovery_key, "no key"),
-            or(&account.payout, "to itself")
+            or(&account.recovery_key, "no recovery key is set"),
+            or(&account.payout, "are paid to this account")
         )
     });
     Ok(())

@@ -5,7 +5,7 @@ use super::{
     CliContext, checkpoint, order,
     output_printer::OutputStream,
     outputs, plan,
-    progress::{describe_end, watch_progress},
+    progress::{array_progress, describe_end, watch_progress},
     records::record_json,
     run_options, waiting,
 };
@@ -250,35 +250,6 @@ pub(crate) fn print(context: &CliContext, job: &v1::Job) {
     output::show(context.format, &views::array(job), || status_text(job));
 }
 
-/// Returns the state to display for a job. A running job without any leased task is shown as
-/// waiting.
-pub(super) fn state(job: &v1::Job) -> &str {
-    match &job.array {
-        Some(array) if JobState::of(job).is_open() && array.held => "held",
-        Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
-        _ => &job.state,
-    }
-}
-
-/// Summarises an array job's progress in one line.
-pub(crate) fn progress(job: &v1::Job) -> String {
-    let array = job.array.clone().unwrap_or_default();
-    let failed =
-        if array.failed > 0 { format!(", {} failed", array.failed) } else { String::new() };
-    let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
-    let remaining = match array.rest_ms {
-        0 => String::new(),
-        remaining => format!(", {:.0} s to go", (remaining as f64 / 1e3).ceil()),
-    };
-    format!(
-        "{} {}; {} of {} tasks{failed}{remaining}{reason}",
-        short_id(&job.id),
-        state(job),
-        array.done,
-        array.tasks
-    )
-}
-
 fn status_text(job: &v1::Job) -> String {
     let array = job.array.clone().unwrap_or_default();
     let rows: Vec<Vec<String>> = array
@@ -300,7 +271,7 @@ fn status_text(job: &v1::Job) -> String {
     let took =
         if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
     let checkpoints = checkpoint::line(job, &array);
-    format!("{}{took}{checkpoints}\n\n{}", progress(job), output::table(&head, &rows))
+    format!("{}{took}{checkpoints}\n\n{}", array_progress(job), output::table(&head, &rows))
 }
 
 /// Implements `job tasks`, which lists the result of each task.

@@ -3,7 +3,7 @@
 
 use super::{
     CliContext, array, artifact, cluster, fetch, listing, outputs, plan,
-    progress::{describe_end, progress, watch_progress},
+    progress::{array_progress, describe_end, progress, watch_progress},
     retry, spot_check,
 };
 use crate::{
@@ -104,7 +104,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if job.array.is_some() {
                 let job = client.with_bundle_fields(job).await;
-                output::show(context.format, &views::array(&job), || array::progress(&job));
+                output::show(context.format, &views::array(&job), || array_progress(&job));
                 return Ok(());
             }
             output::show(context.format, &result::receipt(&job), || progress(&job));

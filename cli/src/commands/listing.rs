@@ -1,6 +1,6 @@
 //! Lists of jobs: `ps` and `job list`.
 
-use super::{CliContext, array, checkpoint::age};
+use super::{CliContext, checkpoint::age, progress::displayed_state};
 use crate::{output, result};
 use matrixai_client::{Client, JobState, Result, format::short_id};
 use matrixai_proto::v1;
@@ -47,7 +47,7 @@ pub(crate) async fn list(
     // A running job without a machine matches both "running" and "waiting"; a held job matches
     // neither.
     jobs.retain(|job| {
-        let shown = array::state(job);
+        let shown = displayed_state(job);
         state.is_none_or(|state| shown == state || shown != "held" && job.state == state)
     });
     if limit > 0 {
@@ -75,7 +75,7 @@ async fn show(
             let mut row = vec![
                 short_id(&job.id),
                 job.name.clone(),
-                array::state(job).to_owned(),
+                displayed_state(job).to_owned(),
                 job.array
                     .as_ref()
                     .map_or_else(|| format!("round {}", job.rounds_done), tasks_column),

@@ -1,6 +1,6 @@
 //! Suggests next steps in a few lines, for a user who runs `matrixai` without arguments.
 
-use super::{CliContext, array};
+use super::{CliContext, progress::displayed_state};
 use crate::output;
 use matrixai_client::{
     Client, ErrorKind, JobState, Result,
@@ -81,10 +81,9 @@ async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> 
     };
     let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     let mut waits = None;
-    if let Some(job) = jobs
-        .iter()
-        .find(|job| JobState::of(job).is_open() && matches!(array::state(job), "waiting" | "held"))
-    {
+    if let Some(job) = jobs.iter().find(|job| {
+        JobState::of(job).is_open() && matches!(displayed_state(job), "waiting" | "held")
+    }) {
         let reason = match &job.array {
             Some(_) => {
                 client.explain_array(&v1::ExplainArrayRequest { job: job.id.clone() }).await?.reason

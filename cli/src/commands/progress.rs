@@ -1,11 +1,10 @@
 //! One-line job progress. A terminal updates the line in place; otherwise a new line is printed for
 //! each change.
 
-use super::array;
 use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{
-    Client, Result,
+    Client, JobState, Result,
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
@@ -67,7 +66,7 @@ fn machines(job: &v1::Job) -> String {
 /// Summarises a job's progress in one line.
 pub(crate) fn progress(job: &v1::Job) -> String {
     if job.array.is_some() {
-        return array::progress(job);
+        return array_progress(job);
     }
     let spec = job.spec.clone().unwrap_or_default();
     let watch = job.rounds.last().map_or_else(String::new, |round| {
@@ -99,8 +98,38 @@ pub(crate) fn progress(job: &v1::Job) -> String {
     )
 }
 
+/// Returns the state to display for a job. A running job without any leased task is shown as
+/// waiting.
+pub(super) fn displayed_state(job: &v1::Job) -> &str {
+    match &job.array {
+        Some(array) if JobState::of(job).is_open() && array.held => "held",
+        Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
+        _ => &job.state,
+    }
+}
+
+/// Summarises an array job's progress in one line.
+pub(crate) fn array_progress(job: &v1::Job) -> String {
+    let array = job.array.clone().unwrap_or_default();
+    let failed =
+        if array.failed > 0 { format!(", {} failed", array.failed) } else { String::new() };
+    let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
+    let remaining = match array.rest_ms {
+        0 => String::new(),
+        remaining => format!(", {:.0} s to go", (remaining as f64 / 1e3).ceil()),
+    };
+    format!(
+        "{} {}; {} of {} tasks{failed}{remaining}{reason}",
+        short_id(&job.id),
+        displayed_state(job),
+        array.done,
+        array.tasks
+    )
+}
+
 /// Describes a job's final state, with the reason if it is known.
 pub(crate) fn describe_end(job: &v1::Job) -> String {
     let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
-    format!("the job is {}{reason}", job.state)
+    let verb = if matches!(job.state.as_str(), "failed" | "expired") { "has" } else { "is" };
+    format!("the job {verb} {}{reason}", job.state)
 }

@@ -62,10 +62,10 @@ impl ReadyLine {
             .map(|reason| format!(" {}", output::one_line(reason)));
         let missing = missing.unwrap_or_default();
         if self.containers == "renters" {
-            format!("The trainers' machines can be rented for containers.{missing}")
+            format!("The workers' machines can be rented for containers.{missing}")
         } else {
             format!(
-                "The trainers' machines can only train, and cannot be rented.{missing} Then start \
+                "The workers' machines can only train, and cannot be rented.{missing} Then start \
                  `matrixai up` again."
             )
         }

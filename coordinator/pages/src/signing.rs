@@ -27,7 +27,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum length of the password that encrypts a signing key, in characters.
 pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 
-/// Handles `POST /do/ACTION`, which turns a submitted form into signed commands.
+/// Handles `POST /do/ACTION`. Under `matrixai open`, the handler signs and submits the form's
+/// commands. On a coordinator, it returns them for the browser to sign.
 pub(crate) async fn perform_action(
     context: &RequestContext,
     body: Payload,

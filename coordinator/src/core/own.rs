@@ -22,7 +22,8 @@ pub(super) enum Subject {
     BeaconRound(u64),
     /// The command reports whether this machine is online.
     Machine(MachineId),
-    /// The attestation of an epoch's state root.
+    /// The command attests this coordinator's state root for the epoch with this number, so that
+    /// replicas can detect a divergence.
     Root(u64),
     /// The command announces the version of the state machine's rules that this release supports.
     Rules,

@@ -2,7 +2,7 @@
 //! resumes after a broken connection or a restart. The file is installed only if it is complete and
 //! has the hash that the leader announced.
 
-use super::{Error, SnapshotRef, SnapshotStore, load};
+use super::{SnapshotRef, SnapshotStore, SnapshotStoreError, load};
 use crate::{
     files::{self, AppendFile, FilesError},
     plants::{Plant, planted},
@@ -109,8 +109,8 @@ impl<'a> SnapshotDownload<'a> {
     /// the beginning.
     ///
     /// # Errors
-    /// Returns an [`Error`] if the file is invalid or the disk fails.
-    pub fn install(mut self) -> Result<(), Error> {
+    /// Returns a [`SnapshotStoreError`] if the file is invalid or the disk fails.
+    pub fn install(mut self) -> Result<(), SnapshotStoreError> {
         let SnapshotStore { files, .. } = self.snapshots;
         if !planted(Plant::InstallUnsynced)
             && let Err(error) = self.file.sync()
@@ -124,7 +124,7 @@ impl<'a> SnapshotDownload<'a> {
         }
         let checked = load(&**files, &self.path).and_then(|loaded| {
             let what = "is not the snapshot that the leader announced".to_owned();
-            let other = || Error::Foreign { path: self.path.clone(), what };
+            let other = || SnapshotStoreError::Foreign { path: self.path.clone(), what };
             if loaded.reference == self.reference { Ok(()) } else { Err(other()) }
         });
         if checked.is_err() {

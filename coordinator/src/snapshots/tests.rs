@@ -144,7 +144,7 @@ fn a_fetched_file_that_is_not_the_named_one_is_not_installed() {
     download
         .append(&SnapshotChunk::new(0, from.read(&reference, 0, CHUNK_BYTES).unwrap()))
         .unwrap();
-    assert!(matches!(download.install(), Err(Error::Foreign { .. })));
+    assert!(matches!(download.install(), Err(SnapshotStoreError::Foreign { .. })));
     assert!(newest(&to).is_none());
     assert_eq!(OsFiles.list(&to.dir).unwrap(), [""; 0]);
 }

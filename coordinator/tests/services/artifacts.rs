@@ -262,7 +262,7 @@ async fn without_a_quorum_nothing_is_acknowledged() {
     // the machine that stored it.
     let unknown = get(&cluster, 0, sha256(b"never stored"), 0).await.unwrap_err();
     assert_eq!(unknown.code(), Code::Unavailable, "{unknown}");
-    assert!(alone.message().starts_with("1 of the 2 coordinators"), "{alone}");
+    assert!(alone.message().contains("only 1 of the 2 coordinators"), "{alone}");
     cluster.restart(2).await;
     until("an acknowledgement by two", async || put(&cluster, 0, &signer, &whole).await.is_ok())
         .await;

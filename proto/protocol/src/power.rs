@@ -110,8 +110,8 @@ pub enum Combination {
     /// training.
     #[default]
     Additive,
-    /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the original paper. Under this
-    /// formula two machines are worth less than one of twice the size, and training without
+    /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the MatrixAI litepaper. Under
+    /// this formula two machines are worth less than one of twice the size, and training without
     /// drilling is worth nothing.
     LiteralProduct,
 }

@@ -43,7 +43,7 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
                 .as_ref()
                 .map(|balance| format!("; the balance is {balance} MAI"))
                 .unwrap_or_default();
-            format!("{} MAI drawn{balance}", mai(units))
+            format!("{} MAI received{balance}", mai(units))
         },
     );
     Ok(())

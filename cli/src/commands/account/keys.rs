@@ -79,7 +79,7 @@ pub(super) async fn payout(context: &CliContext, to: Option<String>) -> Result<(
         Some(to) => context.resolve_id(IdKind::Account, &to).await?,
         None => Vec::new(),
     };
-    context.submit(Kind::SetPayout(v1::SetPayout { to }), "set").await
+    context.submit(Kind::SetPayout(v1::SetPayout { to }), "the payout account is set").await
 }
 
 /// Parses a recovery key argument; empty if none was given.

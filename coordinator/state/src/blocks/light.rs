@@ -22,7 +22,7 @@ pub enum NoProof {
     /// A proof that the job's receipt is in a block may become available later.
     #[error("the block that holds this receipt is not written and signed yet")]
     NotYet,
-    /// There will never be a proof that this job's receipt is in a block.
+    /// No block holds this job's receipt, and none will unless the job is still running.
     #[error(
         "no retained block holds a receipt of this job: blocks hold only the training jobs that \
          closed while blocks were enabled"
