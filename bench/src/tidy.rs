@@ -254,7 +254,7 @@ const CIRCLES: [(&str, usize); 11] = [
     ("coordinator/pages/src", 0),
     ("coordinator/state/src", 4),
     ("coordinator/src", 2),
-    ("cli/src", 4),
+    ("cli/src", 3),
     ("worker/src", 5),
     ("worker/language/src", 0),
     ("worker/training/src", 0),
