@@ -1,7 +1,7 @@
 """Draws random comments, help lines and error messages for a readability test.
 
 A reader who has never seen the project gets the texts without their code and explains each one.
-A second person compares the explanations with the code, which `--sources` helps to find.
+A grader compares the explanations with the code, which `--sources` helps to find.
 
     python3 bench/readability.py --seed 1 [--sources]
 """
