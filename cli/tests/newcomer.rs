@@ -119,6 +119,9 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     );
     let receipt = BufReader::new(up.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let receipt: Value = serde_json::from_str(&receipt).unwrap();
+    // `up` adds fields of its own to the receipt, which must not invalidate the proof.
+    let verdict = renter.stdout_of("proof verify ../up --quick", "");
+    assert!(verdict.contains("measuring_seconds"), "{verdict}");
 
     renter.env.push(("MATRIXAI_CLUSTER", receipt["cluster"][0].as_str().unwrap().to_owned()));
     renter.env.push(("MATRIXAI_KEY", renter.key.display().to_string()));

@@ -11,8 +11,17 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 /// The receipt fields that make no claim about the training job: the cluster's state when the
 /// receipt was created, details of a `matrixai up` run, and the block, which `matrixai verify`
 /// checks.
-const UNCLAIMED: [&str; 8] =
-    ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
+const UNCLAIMED: [&str; 9] = [
+    "block",
+    "digest",
+    "drilling",
+    "web",
+    "cluster",
+    "model_path",
+    "story",
+    "unmet",
+    "measuring_seconds",
+];
 const UNCLAIMED_OF_SHARES: [&str; 3] = ["speed_now", "micro_ut", "ut"];
 
 pub(super) fn of(
