@@ -226,7 +226,7 @@ fn no_bytes_make_the_decoder_panic() {
                 let at = noise.below(bytes.len());
                 bytes[at] = noise.next() as u8;
             }
-            // What still decodes encodes again to something that decodes to the same.
+            // A message that still decodes must survive a further round trip unchanged.
             if let Ok(decoded) = decode(&bytes) {
                 assert_eq!(decode(&encode(decoded.clone())).unwrap(), decoded);
             }
