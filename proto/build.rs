@@ -4,8 +4,9 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 18] = [
     "matrixai/v1/language.proto",
+    "matrixai/v1/steps.proto",
     "matrixai/v1/types.proto",
     "matrixai/v1/admin.proto",
     "matrixai/v1/blocks.proto",
@@ -21,6 +22,7 @@ const FILES: [&str; 16] = [
     "matrixai/v1/cluster.proto",
     "matrixai/v1/witness.proto",
     "matrixai/v1/agent.proto",
+    "matrixai/v1/gradients.proto",
 ];
 const PEER: &str = "matrixai/v1/peer.proto";
 
@@ -41,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = code.boxed(".matrixai.v1.TrainingSpec.language");
     let code = code.boxed(".matrixai.v1.DeclareCapacity.features");
     let code = code.boxed(".matrixai.v1.Command.kind.write_block");
+    let code = code.boxed(".matrixai.v1.Command.kind.checkpoint_reached");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
 }

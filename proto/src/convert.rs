@@ -7,6 +7,7 @@
 mod array;
 mod blocks;
 mod language;
+mod steps;
 mod training;
 
 pub use array::resources;

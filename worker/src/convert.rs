@@ -110,6 +110,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Write(write) => {
             Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?)))
         }
+        Wire::Steps(_) | Wire::Check(_) | Wire::Deliver(_) => return Err(BadAssignment::NoTask),
         Wire::Begin(begin) => {
             Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? })
         }

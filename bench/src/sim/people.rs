@@ -483,5 +483,6 @@ pub(crate) fn spec(virtual_workers: u32, rounds: u32, spot_checks: u32) -> v1::T
         seed: 1,
         spot_checks,
         language: None,
+        step_sync: None,
     }
 }

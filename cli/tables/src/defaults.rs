@@ -56,5 +56,6 @@ pub fn default_spec(prepared: &PreparedTable, validate_every: u32) -> TrainingSp
         outer_momentum_e6: 0,
         seed: 0,
         spot_checks: 1,
+        sync: Default::default(),
     }
 }

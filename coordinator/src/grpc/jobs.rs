@@ -43,6 +43,13 @@ pub(crate) struct JobsService {
 
 #[tonic::async_trait]
 impl Jobs for JobsService {
+    async fn get_training_progress(
+        &self,
+        _: Request<matrixai_proto::v1::GetJobRequest>,
+    ) -> Result<Response<matrixai_proto::v1::TrainingProgress>, Status> {
+        Ok(Response::new(Default::default()))
+    }
+
     type WatchJobStream = Pin<Box<dyn Stream<Item = Result<Job, Status>> + Send>>;
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {

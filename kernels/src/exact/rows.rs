@@ -52,6 +52,12 @@ vectorised! {
         dot::<V>(x, y)
     }
 
+    /// Returns the sum Σ x.
+    #[must_use]
+    pub fn sum<V>(x: &[f32]) -> f32 {
+        sum::<V>(x)
+    }
+
     /// Applies LayerNorm if `centred`, and RMSNorm otherwise. Writes x̂ = (x − μ) · r to `unit` and
     /// x̂ · weight to `y`, and returns r. μ is the mean if `centred`, and zero otherwise.
     pub fn norm<V>(x: &[f32], weight: &[f32], centred: bool, epsilon: f32, unit: &mut [f32], y: &mut [f32]) -> f32 {
@@ -211,7 +217,7 @@ fn sum<V: Lanes>(x: &[f32]) -> f32 {
 }
 
 #[inline(always)]
-fn fold<V: Lanes>(mut lanes: V) -> f32 {
+pub(super) fn fold<V: Lanes>(mut lanes: V) -> f32 {
     for half in [8, 4, 2, 1] {
         lanes = lanes + lanes.upper(half);
     }

@@ -18,9 +18,9 @@ pub const E12: u64 = 1_000_000_000_000;
 pub const SEQUENCE_MAX: u32 = 1 << 15;
 pub const RANK_MAX: u32 = 1024;
 pub const WATCHED_MAX: u32 = 4096;
-/// The maximum number of trainable parameters in a training job on a cluster, chosen so that their
-/// f32 values fit in one artifact.
-pub const TRAINED_MAX: u64 = 1 << 28;
+/// The maximum number of trainable parameters in a training job on a cluster, chosen so that
+/// AdamW's two moments fit in one artifact.
+pub const TRAINED_MAX: u64 = 2_000_000_000;
 
 /// The former name of [`RateDecay`].
 #[deprecated(note = "renamed to `RateDecay`")]

@@ -28,6 +28,7 @@ pub mod power;
 pub mod reading;
 pub mod spec;
 pub mod split;
+pub mod steps;
 pub mod training;
 pub mod vrf;
 
@@ -37,8 +38,12 @@ use std::fmt;
 /// A SHA-256 value.
 pub type Hash = [u8; 32];
 
-/// The maximum size of an artifact in bytes, whether a user uploads it or a task produces it.
+/// The maximum size in bytes of an artifact that a user uploads or a task produces, unless it holds
+/// a model. Larger files are divided into several artifacts.
 pub const ARTIFACT_BYTES_MAX: u64 = 1 << 30;
+/// The maximum size in bytes of an artifact that holds a model's weights or optimiser state, which
+/// is the largest artifact that coordinators store.
+pub const MODEL_BYTES_MAX: u64 = 16 << 30;
 
 /// Returns the SHA-256 hash of the concatenated parts. Callers must keep the encoding unambiguous
 /// by passing a domain tag first and fixed-width fields after it.

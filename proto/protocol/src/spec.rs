@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::credit::KAPPA_DENSE_Q32;
 use crate::language::{LanguageSpec, TRAINED_MAX, spot_checks};
 pub use crate::limit::SpecError;
-use crate::limit::check;
-use crate::{ARTIFACT_BYTES_MAX, Hash};
+use crate::limit::{check, require};
+use crate::steps::{SEGMENT_STEPS_MAX, Synchronisation};
+use crate::{Hash, MODEL_BYTES_MAX};
+use std::ops::Range;
 
 /// The value 1 in millionths.
 pub const E6: u32 = 1_000_000;
@@ -123,8 +125,9 @@ impl Model {
     }
 }
 
-/// The specification of a training job, whose work is divided among virtual workers in the style of
-/// DiLoCo.
+/// The specification of a training job. In [`Synchronisation::Rounds`], its work is divided among
+/// virtual workers in the style of DiLoCo. A step-synchronous job has one virtual worker, whose
+/// steps all machines compute together, and its rounds are the segments between checkpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "stored::StoredSpec", into = "stored::StoredSpec")]
 pub struct TrainingSpec {
@@ -150,6 +153,8 @@ pub struct TrainingSpec {
     pub seed: u64,
     /// The number of segments that are sampled for replay in addition to the first and the last.
     pub spot_checks: u32,
+    /// How the machines combine their work.
+    pub sync: Synchronisation,
 }
 
 impl TrainingSpec {
@@ -168,6 +173,7 @@ impl TrainingSpec {
             outer_momentum_e6: 0,
             seed,
             spot_checks: 1,
+            sync: Synchronisation::Rounds,
             model: Model::Language(Box::new(language)),
         }
     }
@@ -180,6 +186,9 @@ impl TrainingSpec {
     pub fn validate(&self) -> Result<(), SpecError> {
         check("dataset_bytes", self.dataset_bytes, 1, DATASET_BYTES_MAX)?;
         match &self.model {
+            Model::Perceptron(_) if self.sync.is_step() => {
+                return Err(SpecError::Misfit("only language models are trained step by step"));
+            }
             Model::Perceptron(perceptron) => perceptron.validate()?,
             Model::Language(language) => self.validate_language(language)?,
             Model::Conflicting(..) => {
@@ -208,10 +217,66 @@ impl TrainingSpec {
         )?;
         let mut files = language.buyers_files();
         files.try_for_each(|file| {
-            check("the size in bytes of an uploaded model file", file.bytes, 1, ARTIFACT_BYTES_MAX)
+            check("the size in bytes of an uploaded model file", file.bytes, 1, MODEL_BYTES_MAX)
         })?;
         check("the number of operations per segment", self.task_ops(), 0, 1u64 << 60)?;
+        if self.sync.is_step() {
+            return self.validate_segments(language);
+        }
         check("spot_checks", self.spot_checks, spot_checks(self.segments()).into(), SPOT_CHECKS_MAX)
+    }
+
+    fn validate_segments(&self, language: &LanguageSpec) -> Result<(), SpecError> {
+        check("steps_per_round", self.steps_per_round, 1, SEGMENT_STEPS_MAX)?;
+        check("rounds", self.rounds, 1, language.schedule.steps.div_ceil(self.steps_per_round))?;
+        let outer = (self.virtual_workers, self.outer_rate_e6, self.outer_momentum_e6);
+        require(
+            outer == (1, E6, 0)
+                && self.spot_checks == 0
+                && language.schedule.round_warmup_steps == 0,
+            "a step-synchronous job has one virtual worker, and no outer optimiser, spot checks or \
+             warm-up in each round",
+        )
+    }
+
+    /// Returns this single-machine spec of a language model as a step-synchronous one, with
+    /// segments of nearly equal length and at most `segment_steps` steps. The length of the
+    /// segments does not affect the weights.
+    ///
+    /// # Panics
+    /// Panics if `segment_steps` or the number of steps is 0.
+    #[must_use]
+    pub fn step_synchronous(self, seeded: bool, segment_steps: u32) -> Self {
+        let steps = self.language().map_or(self.steps_per_round, |model| model.schedule.steps);
+        let steps_per_round = steps.div_ceil(steps.div_ceil(segment_steps));
+        Self {
+            rounds: steps.div_ceil(steps_per_round),
+            steps_per_round,
+            spot_checks: 0,
+            sync: Synchronisation::Step { seeded },
+            ..self
+        }
+    }
+
+    /// Returns the number of steps that each virtual worker takes in the whole job.
+    #[must_use]
+    pub fn steps(&self) -> u32 {
+        self.steps_before(self.rounds)
+    }
+
+    /// Returns the steps of a round, counted from 0. Only the last round of a step-synchronous job
+    /// can be shorter than the others.
+    #[must_use]
+    pub fn steps_of(&self, round: u32) -> Range<u32> {
+        self.steps_before(round)..self.steps_before(round.saturating_add(1))
+    }
+
+    /// Returns the number of steps before the checkpoint after `round` rounds.
+    #[must_use]
+    pub fn steps_before(&self, round: u32) -> u32 {
+        let planned = self.language().filter(|_| self.sync.is_step());
+        let planned = planned.map_or(u32::MAX, |language| language.schedule.steps);
+        round.saturating_mul(self.steps_per_round).min(planned)
     }
 
     /// Returns the language model's hyperparameters, or `None` for an MLP.
@@ -327,6 +392,7 @@ mod tests {
             outer_momentum_e6: 500_000,
             seed: 1,
             spot_checks: 8,
+            sync: Synchronisation::Rounds,
         }
     }
 

@@ -2,7 +2,10 @@
 
 use super::{BadMessage, bytes};
 use crate::v1;
-use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
+use matrixai_protocol::{
+    spec::{Model, PerceptronSpec, TrainingSpec},
+    steps::Synchronisation,
+};
 
 impl TryFrom<v1::TrainingSpec> for TrainingSpec {
     type Error = BadMessage;
@@ -38,6 +41,9 @@ impl TryFrom<v1::TrainingSpec> for TrainingSpec {
             outer_momentum_e6: wire.outer_momentum_e6,
             seed: wire.seed,
             spot_checks: wire.spot_checks,
+            sync: wire.step_sync.map_or(Synchronisation::Rounds, |v1::StepSync { seeded }| {
+                Synchronisation::Step { seeded }
+            }),
         })
     }
 }
@@ -67,6 +73,10 @@ impl From<&TrainingSpec> for v1::TrainingSpec {
             target_e6: perceptron.target_e6,
             seed: spec.seed,
             spot_checks: spec.spot_checks,
+            step_sync: match spec.sync {
+                Synchronisation::Rounds => None,
+                Synchronisation::Step { seeded } => Some(v1::StepSync { seeded }),
+            },
         }
     }
 }

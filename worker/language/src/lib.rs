@@ -1,10 +1,12 @@
 //! Language model training as pure computation (protocol.md §2.8): a bit-reproducible transformer,
-//! its tokenized dataset, and the DiLoCo rounds in which untrusted machines train it together.
+//! its tokenized dataset, and the two ways in which untrusted machines train it together: step by
+//! step (§2.10), or in DiLoCo rounds.
 //!
 //! By design, the crate has no networking, files, clocks, tokenizers or randomness of its own.
 //! Threads and SIMD come from the kernels crate and do not affect the results.
 #![forbid(unsafe_code)]
 
 pub mod rounds;
+pub mod steps;
 pub mod tokens;
 pub mod transformer;

@@ -17,6 +17,20 @@ pub struct Example<'a> {
     pub loss_mask: &'a [bool],
 }
 
+impl Example<'_> {
+    /// Returns the number of input tokens.
+    #[must_use]
+    pub const fn tokens(&self) -> usize {
+        self.ids.len().saturating_sub(1)
+    }
+
+    /// Returns the number of tokens that contribute to the loss.
+    #[must_use]
+    pub fn loss_tokens(&self) -> usize {
+        self.loss_mask.iter().skip(1).filter(|&&counts| counts).count()
+    }
+}
+
 /// The reason why a file is not a valid token dataset, or does not match a job's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenDatasetError {

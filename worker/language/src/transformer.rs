@@ -13,13 +13,16 @@ mod pass;
 mod plan;
 #[cfg(test)]
 mod reference;
+mod rounding;
 mod store;
+mod synchronous;
 #[cfg(test)]
 mod tests;
 
 pub use files::ModelLoadError;
 pub use pass::KvCache;
 pub use plan::{Initialiser, TensorInfo};
+pub use synchronous::{BadCheckpoint, BatchSize, ExampleOutcome};
 
 use crate::tokens::Example;
 use attention::Attention;
@@ -35,6 +38,7 @@ use matrixai_protocol::{
 use optimiser::Optimiser;
 use pass::{Activations, Pass};
 use plan::Plan;
+use rounding::{Rounder, TensorLevel};
 use store::{ParameterStore, UNTHROTTLED};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -55,6 +59,7 @@ pub struct Transformer {
     plan: Plan,
     store: ParameterStore,
     optimiser: Optimiser,
+    rounder: Rounder,
     attention: Attention,
     activations: Activations,
     scratch: [Floats; 2],
@@ -115,6 +120,7 @@ impl Transformer {
         )?;
         Ok(Self {
             optimiser: Optimiser::new(spec.optimiser, store.trained().len()),
+            rounder: Rounder::new(&plan, &store),
             attention: Attention::new(&spec.decoder),
             activations: Activations::default(),
             scratch: Default::default(),
@@ -151,6 +157,7 @@ impl Transformer {
     pub fn restart(&mut self, trained: &[f32]) {
         self.set_parameters(trained);
         self.optimiser.restart();
+        self.rounder.levels.fill(TensorLevel::default());
     }
 
     /// Sets the trainable parameters but keeps the optimiser's moments. A cluster never does this;
@@ -223,7 +230,8 @@ impl Transformer {
     }
 
     fn pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> Pass<'a> {
-        let Self { plan, store, optimiser, attention, activations, scratch, thread_pool } = self;
+        let Self { plan, store, optimiser, attention, activations, scratch, thread_pool, .. } =
+            self;
         let layers = Layers {
             scope: thread_pool.scope(throttle),
             store,

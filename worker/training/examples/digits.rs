@@ -99,6 +99,7 @@ fn defaults(data: &[u8]) -> TrainingSpec {
         outer_momentum_e6: 300_000,
         seed: 1,
         spot_checks: 1,
+        sync: Default::default(),
     }
 }
 

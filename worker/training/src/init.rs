@@ -131,6 +131,7 @@ mod tests {
             outer_momentum_e6: 0,
             seed: 0,
             spot_checks: 0,
+            sync: Default::default(),
         };
         Context { spec, job: [byte; 20], beacon: [0; 32] }
     }

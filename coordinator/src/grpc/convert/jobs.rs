@@ -107,6 +107,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     let keys: BTreeMap<MachineId, &[u8; 32]> =
         row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
+        steps: None,
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
@@ -230,6 +231,7 @@ fn round_summary(
     let tasks =
         || behind.into_iter().flat_map(|round| state.tasks_of(job, round)).map(|(_, task)| task);
     v1::RoundFigure {
+        beacon: Vec::new(),
         round: row.round,
         watch_correct: row.model.watch_correct,
         watch_total: row.model.watch_total,

@@ -182,6 +182,7 @@ pub(crate) fn settled() -> JobRow {
             outer_momentum_e6: 8,
             seed: u64::MAX,
             spot_checks: 1,
+            sync: Default::default(),
         },
         order: OrderTerms {
             machines: 2,

@@ -246,6 +246,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::WriteBlock(c) => Command::Block(blocks::write(*c)?.into()),
         Kind::AttestBlock(c) => Command::Block(blocks::attestation(&c)?.into()),
         Kind::SignHandover(c) => Command::Block(blocks::handover(&c)?.into()),
+        Kind::CheckpointReached(_)
+        | Kind::SharesChecked(_)
+        | Kind::AggregatorLost(_)
+        | Kind::ModelDelivered(_) => return Err(malformed("the command is empty")),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),

@@ -318,5 +318,6 @@ pub fn spec(workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
         seed: 1,
         spot_checks,
         language: None,
+        step_sync: None,
     }
 }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Model, PerceptronSpec, TrainingSpec};
-use crate::{Hash, language::LanguageSpec};
+use crate::{Hash, language::LanguageSpec, steps::Synchronisation};
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "TrainingSpec")]
@@ -39,13 +39,19 @@ pub(super) struct StoredSpec {
 enum StoredModel {
     Perceptron { hidden: Vec<u32> },
     Language(Box<LanguageSpec>),
+    StepSynchronous { language: Box<LanguageSpec>, seeded: bool },
 }
 
 impl From<StoredSpec> for TrainingSpec {
     fn from(stored: StoredSpec) -> Self {
-        let (hidden, language) = match stored.model {
-            StoredModel::Perceptron { hidden } => (hidden, None),
-            StoredModel::Language(language) => (Vec::new(), Some(language)),
+        let (hidden, language, sync) = match stored.model {
+            StoredModel::Perceptron { hidden } => (hidden, None, Synchronisation::Rounds),
+            StoredModel::Language(language) => {
+                (Vec::new(), Some(language), Synchronisation::Rounds)
+            }
+            StoredModel::StepSynchronous { language, seeded } => {
+                (Vec::new(), Some(language), Synchronisation::Step { seeded })
+            }
         };
         let perceptron = PerceptronSpec {
             features: stored.features,
@@ -71,6 +77,7 @@ impl From<StoredSpec> for TrainingSpec {
             outer_momentum_e6: stored.outer_momentum_e6,
             seed: stored.seed,
             spot_checks: stored.spot_checks,
+            sync,
         }
     }
 }
@@ -80,9 +87,12 @@ impl From<TrainingSpec> for StoredSpec {
         let perceptron = spec.perceptron().clone();
         let model = match spec.model {
             Model::Perceptron(_) => StoredModel::Perceptron { hidden: perceptron.hidden },
-            Model::Language(language) | Model::Conflicting(language, _) => {
-                StoredModel::Language(language)
-            }
+            Model::Language(language) | Model::Conflicting(language, _) => match spec.sync {
+                Synchronisation::Rounds => StoredModel::Language(language),
+                Synchronisation::Step { seeded } => {
+                    StoredModel::StepSynchronous { language, seeded }
+                }
+            },
         };
         Self {
             dataset: spec.dataset,

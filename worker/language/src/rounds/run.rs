@@ -9,6 +9,7 @@ use matrixai_protocol::{
     philox::Draw,
     sha256,
     spec::TrainingSpec,
+    steps::Synchronisation,
     training::{SIGMA_INIT, sigma},
 };
 use matrixai_training::Context;
@@ -24,8 +25,17 @@ pub struct TrainingRun<'a> {
     pub spec: &'a TrainingSpec,
     pub language: &'a LanguageSpec,
     pub tokens: &'a TokenDataset,
-    /// The seed derived from the job's sigma and the buyer's seed, which nobody can choose.
+    /// The seed derived from the buyer's seed and the job's sigma, which nobody can choose. A
+    /// seeded step-synchronous job has no sigma.
     seed: Hash,
+}
+
+/// Selects the examples of each step, and keeps the order of the epoch that it used last.
+#[derive(Debug)]
+pub struct BatchSampler<'a> {
+    training_run: TrainingRun<'a>,
+    epoch: Option<u64>,
+    order: Vec<u32>,
 }
 
 impl<'a> TrainingRun<'a> {
@@ -36,7 +46,12 @@ impl<'a> TrainingRun<'a> {
     #[must_use]
     pub fn new(context: &'a Context, tokens: &'a TokenDataset) -> Self {
         let spec = &context.spec;
-        let sigma = sigma(&context.job, SIGMA_INIT, &context.beacon);
+        let sigma = match spec.sync {
+            Synchronisation::Step { seeded: true } => [0; 32],
+            Synchronisation::Step { seeded: false } | Synchronisation::Rounds => {
+                sigma(&context.job, SIGMA_INIT, &context.beacon)
+            }
+        };
         let seed = sha256(&[b"MatrixAI/PoT/language/v1", &sigma, &spec.seed.to_le_bytes()]);
         Self { spec, language: spec.language().expect("a language model's context"), tokens, seed }
     }
@@ -53,29 +68,21 @@ impl<'a> TrainingRun<'a> {
         schedule::rate(&self.language.schedule, self.steps_before(round) + u64::from(step), step)
     }
 
-    /// Iterates over the batches of a segment. The examples form a sequence of independently
-    /// shuffled epochs, from which the virtual workers take their batches in turn at each step.
-    /// Within a batch, the examples are in dataset order.
+    /// Iterates over the batches of a segment.
     pub fn batches(
         self,
         round: u32,
         virtual_worker: u32,
     ) -> impl Iterator<Item = Vec<Example<'a>>> {
-        let (count, batch) = (self.tokens.training_len() as u64, u64::from(self.spec.batch));
-        let (mut epoch, mut order) = (None, Vec::new());
-        (self.steps_before(round)..self.steps_before(round + 1)).map(move |step| {
-            let first =
-                (step * u64::from(self.spec.virtual_workers) + u64::from(virtual_worker)) * batch;
-            let mut indices: Vec<u32> = Vec::with_capacity(batch as usize);
-            for taken in first..first + batch {
-                if epoch != Some(taken / count) {
-                    (epoch, order) = (Some(taken / count), self.shuffled(taken / count));
-                }
-                indices.push(order[(taken % count) as usize]);
-            }
-            indices.sort_unstable();
-            indices.into_iter().map(|index| self.tokens.example(index as usize)).collect()
-        })
+        let mut sampler = self.sampler();
+        (self.steps_before(round)..self.steps_before(round + 1))
+            .map(move |step| sampler.batch(step, virtual_worker))
+    }
+
+    /// Returns a sampler for the batches of any steps.
+    #[must_use]
+    pub const fn sampler(self) -> BatchSampler<'a> {
+        BatchSampler { training_run: self, epoch: None, order: Vec::new() }
     }
 
     /// Returns the samples of the training set and of the validation set on which each checkpoint's
@@ -121,5 +128,26 @@ impl<'a> TrainingRun<'a> {
 
     fn seed_of(&self, purpose: &[u8], number: u64) -> Hash {
         sha256(&[&self.seed, &number.to_le_bytes(), purpose])
+    }
+}
+
+impl<'a> BatchSampler<'a> {
+    /// Returns a virtual worker's batch for a step of the job, counted from 0. The examples form a
+    /// sequence of independently shuffled epochs, from which the virtual workers take their batches
+    /// in turn at each step. Within a batch, the examples are in dataset order.
+    pub fn batch(&mut self, step: u64, virtual_worker: u32) -> Vec<Example<'a>> {
+        let TrainingRun { spec, tokens, .. } = self.training_run;
+        let (count, batch) = (tokens.training_len() as u64, u64::from(spec.batch));
+        let first = (step * u64::from(spec.virtual_workers) + u64::from(virtual_worker)) * batch;
+        let mut indices: Vec<u32> = Vec::with_capacity(batch as usize);
+        for taken in first..first + batch {
+            if self.epoch != Some(taken / count) {
+                self.order = self.training_run.shuffled(taken / count);
+                self.epoch = Some(taken / count);
+            }
+            indices.push(self.order[(taken % count) as usize]);
+        }
+        indices.sort_unstable();
+        indices.into_iter().map(|index| tokens.example(index as usize)).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The multi-threaded AdamW optimiser with gradient clipping, which is DiLoCo's inner optimiser.
+//! The multi-threaded AdamW optimiser with gradient clipping.
 
 use super::{
     layers::{HEAVY, LIGHT},
@@ -18,9 +18,9 @@ const CHUNK: usize = 1 << 16;
 /// The AdamW state. Its arrays take no physical memory until the first step writes them.
 #[derive(Debug)]
 pub(super) struct Optimiser {
-    settings: AdamW,
+    pub(super) settings: AdamW,
     /// AdamW's decay rates β₁ and β₂, raised to the number of steps taken.
-    powers: [f64; 2],
+    pub(super) powers: [f64; 2],
     pub(super) moments: [Floats; 2],
     /// The accumulated gradients, which are all +0 between steps.
     pub(super) gradients: Floats,
@@ -45,6 +45,11 @@ impl Optimiser {
         if std::mem::replace(&mut self.begun, true) {
             self.gradients.fill(0.0);
         }
+    }
+
+    /// Ends a step whose gradients have all been reset to +0 without updating the weights.
+    pub(super) const fn gradients_consumed(&mut self) {
+        self.begun = false;
     }
 
     /// Updates the weights and returns whether all of them are still finite.

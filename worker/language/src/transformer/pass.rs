@@ -16,6 +16,9 @@ use matrixai_protocol::language::Family;
 use matrixai_training::math::detlog;
 use std::collections::BTreeMap;
 
+/// A function that is called when a stage of the backward pass has completed its gradients.
+pub(super) type OnStage<'a> = dyn FnMut(usize, &mut Layers<'_>) -> Result<(), Stopped> + 'a;
+
 /// The KV cache of one sequence.
 #[derive(Debug, Clone, Default)]
 pub struct KvCache {
@@ -80,24 +83,36 @@ impl Pass<'_> {
         examples: &[Example<'_>],
         with_gradients: bool,
     ) -> Result<f64, Stopped> {
-        let counted = examples
-            .iter()
-            .flat_map(|example| example.loss_mask.iter().skip(1))
-            .filter(|&&counts| counts)
-            .count();
+        let counted: usize = examples.iter().map(Example::loss_tokens).sum();
+        let share = with_gradients.then_some(1.0 / counted as f32);
+        let total = self.loss_sum(examples, share, &mut |_, _| Ok(()))?;
+        // The NaN is canonicalised, because CPUs produce NaNs with different bits.
+        Ok(Some(total / counted as f64).filter(|mean| !mean.is_nan()).unwrap_or(f64::NAN))
+    }
+
+    /// Returns the sum of the losses of all unmasked tokens. If `share` is given, it also
+    /// accumulates the gradients of `share` times that sum. For a single example, `on_stage` is
+    /// called once after each of the [`Plan::backward_stages`].
+    pub(super) fn loss_sum(
+        &mut self,
+        examples: &[Example<'_>],
+        share: Option<f32>,
+        on_stage: &mut OnStage<'_>,
+    ) -> Result<f64, Stopped> {
+        let with_gradients = share.is_some();
         // The embedding's gradients are kept separate from those of a tied output layer until the
         // end.
         let (mut total, mut embedded) = (0.0, BTreeMap::new());
         for micro_batch in MicroBatch::split(examples) {
             self.forward(&micro_batch, with_gradients, None)?;
-            let losses = self.head(&micro_batch, with_gradients.then_some(1.0 / counted as f32))?;
+            let losses = self.head(&micro_batch, share)?;
             for rows in &micro_batch.sequences {
                 let own = &losses
                     [micro_batch.targets_before(rows.start)..micro_batch.targets_before(rows.end)];
                 total += own.iter().fold(0.0, |sum, &loss| sum + f64::from(loss));
             }
             if with_gradients {
-                self.backward(&micro_batch)?;
+                self.backward(&micro_batch, on_stage)?;
                 self.embedding_backward(&micro_batch, &mut embedded);
             }
         }
@@ -109,8 +124,8 @@ impl Pass<'_> {
                 self.layers.scope.instructions().add(gradient.row(id as usize), &sum);
             }
         }
-        // The NaN is canonicalised, because CPUs produce NaNs with different bits.
-        Ok(Some(total / counted as f64).filter(|mean| !mean.is_nan()).unwrap_or(f64::NAN))
+        on_stage(self.plan.sublayers.len(), &mut self.layers)?;
+        Ok(total)
     }
 
     pub(super) fn logits(
@@ -282,7 +297,11 @@ impl Pass<'_> {
 
     /// Runs the backward pass from the gradient of the final norm's output to that of the
     /// embeddings.
-    fn backward(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
+    fn backward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        on_stage: &mut OnStage<'_>,
+    ) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
         let (rows, ends) = (micro_batch.rows(), &micro_batch.ends);
         // −0 is the additive identity that preserves every bit, including the sign of a zero.
@@ -294,7 +313,8 @@ impl Pass<'_> {
             ends,
             &mut buffers.residual,
         )?;
-        for (sublayer, saved) in plan.sublayers.iter().zip(&mut buffers.saved).rev() {
+        let sublayers = plan.sublayers.iter().zip(&mut buffers.saved);
+        for (stage, (sublayer, saved)) in sublayers.rev().enumerate() {
             let (g, mixed) = (
                 Matrix::new(&buffers.residual, plan.width()),
                 buffers.mixed.fit(saved.mixed.len()),
@@ -351,6 +371,7 @@ impl Pass<'_> {
                 ends,
                 &mut buffers.residual,
             )?;
+            on_stage(stage, layers)?;
         }
         Ok(())
     }

@@ -73,7 +73,7 @@ pub(super) struct Norm {
 
 /// The attention or feed-forward sublayer of a block: a norm, the input projections that read its
 /// output, and an output projection into the residual stream.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Sublayer {
     pub(super) norm: Norm,
     pub(super) input_projections: Vec<Linear>,
@@ -81,7 +81,7 @@ pub(super) struct Sublayer {
     pub(super) is_attention: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) decoder: Decoder,
     /// The base model's tensors in the order of their use, followed by the adapters' tensors. Every
@@ -200,6 +200,26 @@ impl Plan {
                 sublayer.input_projections.iter().chain([&sublayer.output_projection])
             })
             .chain([&self.head])
+    }
+
+    /// Returns for each tensor the stage of the backward pass that completes its gradient. Stage n
+    /// is the n-th sublayer from the end, counted from 0, and the last stage is the embedding.
+    pub(super) fn backward_stages(&self) -> Vec<usize> {
+        let mut stages = vec![0; self.tensors.len()];
+        for (stage, sublayer) in self.sublayers.iter().rev().enumerate() {
+            let linears = sublayer.input_projections.iter().chain([&sublayer.output_projection]);
+            let of_linears = linears.flat_map(|linear| {
+                let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
+                adapter.chain([linear.weight]).chain(linear.bias)
+            });
+            for id in of_linears.chain([sublayer.norm.weight]).chain(sublayer.norm.bias) {
+                stages[id] = stage;
+            }
+        }
+        for id in self.positions.into_iter().chain([self.embedding]) {
+            stages[id] = self.sublayers.len();
+        }
+        stages
     }
 
     pub(super) const fn width(&self) -> usize {

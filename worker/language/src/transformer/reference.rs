@@ -13,4 +13,5 @@ pub(super) mod functions;
 pub(super) mod layers;
 pub(super) mod model;
 pub(super) mod optimiser;
+pub(super) mod rounding;
 pub(super) mod sums;

@@ -10,13 +10,15 @@ use matrixai_kernels::{
     exact::{Factor, Floats, Matrix, MatrixMut, Packed, PoolScope, Product},
 };
 use matrixai_protocol::Hash;
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 pub(super) const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
 #[derive(Debug)]
 pub(super) struct ParameterStore {
     pub(super) layout: Vec<TensorInfo>,
+    /// The id of each tensor in `layout`.
+    pub(super) layout_ids: Vec<TensorId>,
     trained: Floats,
     /// The storage of each of the model's tensors, indexed as in the plan that lists them.
     slots: Vec<Slot>,
@@ -24,16 +26,17 @@ pub(super) struct ParameterStore {
     frozen: Vec<(TensorId, TensorInfo)>,
 }
 
-#[derive(Debug, Default)]
+/// The storage of one tensor. Forked models share everything but the trainable parameters.
+#[derive(Debug, Clone, Default)]
 struct Slot {
     trained: Option<Range<usize>>,
     /// A frozen tensor in its stored layout. It is empty if only matrix products read the tensor.
-    plain: Vec<f32>,
+    plain: Arc<[f32]>,
     /// W packed as inputs × outputs. Frozen layers always have it, and trainable layers have it
     /// during generation.
-    forward: Option<Packed>,
+    forward: Option<Arc<Packed>>,
     /// The packed transpose of W, which frozen layers have from the first training step on.
-    backward: Option<Packed>,
+    backward: Option<Arc<Packed>>,
 }
 
 impl ParameterStore {
@@ -71,8 +74,13 @@ impl ParameterStore {
             .try_reserve_exact(count)
             .map_err(|_| ModelLoadError::Memory(count as u64))?;
         let slots = plan.tensors.iter().map(|_| Slot::default()).collect();
-        let mut store =
-            Self { layout: Vec::new(), trained: Floats::zeros(count), slots, frozen: Vec::new() };
+        let mut store = Self {
+            layout: Vec::new(),
+            layout_ids: Vec::new(),
+            trained: Floats::zeros(count),
+            slots,
+            frozen: Vec::new(),
+        };
         for (id, stored) in trained {
             store.add_trained(plan, id, stored, seed)?;
         }
@@ -81,10 +89,10 @@ impl ParameterStore {
             let (slot, values) = (&mut store.slots[id], scratch.fit(plan.tensors[id].range.len()));
             stored.widen(values)?;
             let linear = plan.linears().find(|linear| linear.weight == id);
-            slot.forward =
-                linear.map(|linear| scope.pack(by_inputs(linear, values)).expect(UNTHROTTLED));
+            slot.forward = linear
+                .map(|linear| Arc::new(scope.pack(by_inputs(linear, values)).expect(UNTHROTTLED)));
             if linear.is_none() || id == plan.embedding {
-                slot.plain = values.to_vec();
+                slot.plain = Arc::from(&*values);
             }
             store.frozen.push((id, TensorInfo { name: stored.name, ..plan.tensors[id].clone() }));
         }
@@ -112,7 +120,21 @@ impl ParameterStore {
         tensor.initialiser.initialise(seed, self.layout.len(), values);
         self.slots[id].trained = Some(tensor.range.clone());
         self.layout.push(tensor);
+        self.layout_ids.push(id);
         Ok(())
+    }
+
+    /// Returns a store with a copy of the trainable parameters, which shares the frozen ones.
+    pub(super) fn fork(&self) -> Self {
+        let mut trained = Floats::zeros(self.trained.len());
+        trained.copy_from_slice(&self.trained);
+        Self {
+            layout: self.layout.clone(),
+            layout_ids: self.layout_ids.clone(),
+            trained,
+            slots: self.slots.clone(),
+            frozen: self.frozen.clone(),
+        }
     }
 
     pub(super) fn trained(&self) -> &[f32] {
@@ -146,20 +168,20 @@ impl ParameterStore {
     /// Returns a linear layer's weight matrix W as inputs × outputs, for the forward pass.
     pub(super) fn forward(&self, linear: &Linear) -> Factor<'_> {
         let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)));
-        self.slots[linear.weight].forward.as_ref().map_or_else(plain, Factor::Packed)
+        self.slots[linear.weight].forward.as_deref().map_or_else(plain, Factor::Packed)
     }
 
     /// Returns W as outputs × inputs, for the backward pass. [`ParameterStore::pack_for_training`]
     /// must have been called.
     pub(super) fn backward(&self, linear: &Linear) -> Factor<'_> {
         let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)).transposed());
-        self.slots[linear.weight].backward.as_ref().map_or_else(plain, Factor::Packed)
+        self.slots[linear.weight].backward.as_deref().map_or_else(plain, Factor::Packed)
     }
 
     pub(super) fn pack_for_training(&mut self, scope: &mut PoolScope<'_>) -> Result<(), Stopped> {
         for slot in &mut self.slots {
             if let Slot { trained: None, forward: Some(forward), backward: None, .. } = slot {
-                slot.backward = Some(scope.transpose(forward)?);
+                slot.backward = Some(Arc::new(scope.transpose(forward)?));
             }
         }
         Ok(())
@@ -174,7 +196,7 @@ impl ParameterStore {
     ) -> Result<(), Stopped> {
         for linear in plan.linears() {
             if let Factor::Plain(matrix) = self.forward(linear) {
-                self.slots[linear.weight].forward = Some(scope.pack(matrix)?);
+                self.slots[linear.weight].forward = Some(Arc::new(scope.pack(matrix)?));
             }
         }
         Ok(())

@@ -47,6 +47,7 @@ fn order(hidden: &[u32], rounds: u32, seed: u64) -> Context {
         outer_momentum_e6: 300_000,
         seed,
         spot_checks: 1,
+        sync: Default::default(),
     };
     Context { spec, job: [9; 20], beacon: [5; 32] }
 }

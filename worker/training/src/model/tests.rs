@@ -32,6 +32,7 @@ fn context() -> Context {
         outer_momentum_e6: 0,
         seed: 0,
         spot_checks: 0,
+        sync: Default::default(),
     };
     Context { spec, job: [1; 20], beacon: [2; 32] }
 }

@@ -46,6 +46,7 @@ pub(crate) fn spec() -> TrainingSpec {
         outer_momentum_e6: 300_000,
         seed: 5,
         spot_checks: 1,
+        sync: Default::default(),
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) fn plain_spec() -> TrainingSpec {
         outer_momentum_e6: 0,
         seed: 0,
         spot_checks: 1,
+        sync: Default::default(),
     }
 }
 
@@ -123,6 +124,7 @@ pub(super) fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpe
         seed,
         spot_checks: spot_checks.unwrap_or(base.spot_checks),
         language: None,
+        step_sync: None,
     })
 }
 

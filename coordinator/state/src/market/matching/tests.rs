@@ -164,6 +164,7 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
         outer_momentum_e6: 0,
         seed: 0,
         spot_checks: 0,
+        sync: Default::default(),
     };
     let order = OrderTerms {
         machines,

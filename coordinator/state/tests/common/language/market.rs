@@ -156,5 +156,6 @@ pub(super) fn spec(args: &Args<'_>) -> v1::TrainingSpec {
         seed: 1,
         spot_checks: args.number("spots", 1) as u32,
         language: None,
+        step_sync: None,
     }
 }

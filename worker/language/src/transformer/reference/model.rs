@@ -224,9 +224,20 @@ impl Model {
 
     /// Returns the batch's mean loss and the gradients of all tensors.
     pub(crate) fn gradients(&self, weights: &Tensors, batch: &[Sequence]) -> (f64, Tensors) {
+        let counted = batch.iter().flat_map(|sequence| &sequence.targets).flatten().count();
+        self.partial_gradients(weights, batch, counted)
+    }
+
+    /// Returns the part that some sequences have in the mean loss and in the gradients of a batch
+    /// with `counted` targets.
+    pub(crate) fn partial_gradients(
+        &self,
+        weights: &Tensors,
+        batch: &[Sequence],
+        counted: usize,
+    ) -> (f64, Tensors) {
         let mut gradients: Tensors = weights.iter().map(|w| vec![0.0; w.len()]).collect();
         let mut embedded = vec![0.0; weights[self.embedding].len()];
-        let counted = batch.iter().flat_map(|sequence| &sequence.targets).flatten().count();
         let share = 1.0 / counted as f32;
         let mut loss = 0.0;
         for sequence in batch {

@@ -1,0 +1,89 @@
+//! Step-synchronous training (protocol.md §2.10). A step's [`share`]s may be computed on any
+//! machines, and their total gives the same weights as a [`LocalTrainer`] gets on one. A
+//! [`checkpoint`] holds the weights and AdamW's state between two segments.
+
+pub mod checkpoint;
+pub mod share;
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    rounds::run::{BatchSampler, TrainingRun},
+    transformer::{StepOutcome, Transformer},
+};
+use checkpoint::StepCheckpoint;
+use matrixai_kernels::{Stopped, Throttle};
+use matrixai_protocol::steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS};
+use share::Share;
+
+/// Takes whole steps on one machine.
+#[derive(Debug)]
+pub struct LocalTrainer<'a> {
+    training_run: TrainingRun<'a>,
+    sampler: BatchSampler<'a>,
+    share: Share,
+}
+
+impl<'a> LocalTrainer<'a> {
+    #[must_use]
+    pub fn new(training_run: TrainingRun<'a>) -> Self {
+        let share = Share::new(training_run.language.trainable_parameters() as usize);
+        Self { training_run, sampler: training_run.sampler(), share }
+    }
+
+    /// Takes a step, counted from 0. The model must have taken exactly the steps before it. The
+    /// outcome's loss is NaN if an example's loss is not finite.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the step. The model must then be restored.
+    pub fn step(
+        &mut self,
+        model: &mut Transformer,
+        step: u32,
+        throttle: &mut dyn Throttle,
+    ) -> Result<StepOutcome, Stopped> {
+        let batch = self.sampler.batch(step.into(), 0);
+        self.share.restart([0; 32]);
+        for position in 0..batch.len() as u32 {
+            self.share.add(model, (&batch, position), &mut |_, _| {}, throttle)?;
+        }
+        let units = self.share.loss();
+        let finite = apply(&self.training_run, model, step, self.share.sums_mut(), throttle)?;
+        let loss =
+            if units < EXAMPLE_LOSS_MAX { units as f64 / LOSS_UNITS as f64 } else { f64::NAN };
+        Ok(StepOutcome { loss, finite })
+    }
+
+    /// Computes the segment that starts from the checkpoint after `round` segments, and returns the
+    /// next checkpoint before its evaluation. The model must hold the starting checkpoint.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the computation.
+    pub fn segment(
+        &mut self,
+        model: &mut Transformer,
+        round: u32,
+        throttle: &mut dyn Throttle,
+    ) -> Result<StepCheckpoint, Stopped> {
+        for step in self.training_run.spec.steps_of(round) {
+            self.step(model, step, throttle)?;
+        }
+        Ok(StepCheckpoint::of(model))
+    }
+}
+
+/// Takes a step, counted from 0, with the total of its shares, and resets the total to 0. Returns
+/// whether all weights are still finite.
+///
+/// # Errors
+/// Returns `Stopped` if the throttle cancels the step. The model must then be restored.
+pub fn apply(
+    training_run: &TrainingRun<'_>,
+    model: &mut Transformer,
+    step: u32,
+    total: &mut [i32],
+    throttle: &mut dyn Throttle,
+) -> Result<bool, Stopped> {
+    // The schedule depends only on the step's number in the job, as if it had a single round.
+    model.apply_total((total, training_run.spec.batch), training_run.rate(0, step), throttle)
+}

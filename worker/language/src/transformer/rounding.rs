@@ -1,0 +1,212 @@
+//! Integer gradients for step-synchronous training (§2.10). Each example's gradient is rounded
+//! under a scale that all machines share, so that a batch's sum does not depend on how the batch is
+//! divided. `reference/rounding.rs` defines the results.
+
+use super::{
+    layers::HEAVY,
+    plan::{Plan, TensorInfo},
+    store::ParameterStore,
+};
+use matrixai_kernels::{
+    Stopped,
+    exact::{GradientScale, PIECE, PoolScope, Rounding},
+};
+use matrixai_protocol::{
+    Hash, Sha256,
+    steps::{BLOCK_VALUES, gradient_limit},
+};
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU32, Ordering},
+};
+
+/// The size of an integer step relative to the expected magnitude of one example's gradient.
+const COARSENESS: f32 = 0.5;
+/// The scale of a tensor whose last gradient was zero, which is 2⁻²⁶.
+const INITIAL_SCALE: f32 = f32::from_bits((127 - 26) << 23);
+/// The finest scale, which is 2⁻⁶⁰.
+const SCALE_MIN: f32 = f32::from_bits((127 - 60) << 23);
+/// A second moment counts as at least this fraction of its tensor's mean, and at least 2⁻¹⁰⁰.
+const FLOOR_FRACTION: f32 = 1.0 / 4096.0;
+const FLOOR_MIN: f32 = f32::from_bits((127 - 100) << 23);
+/// The number of values that a thread rounds at a time.
+const RUN_VALUES: usize = 4 * PIECE;
+
+/// What a tensor's scales depend on, besides AdamW's second moment v.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(super) struct TensorLevel {
+    /// The smallest value that v counts as.
+    pub(super) floor: f32,
+    /// The tensor's mean of (last gradient)² / v. AdamW remembers large early gradients for a long
+    /// time, so v gives only the shape of the scales, and this their level.
+    pub(super) level: f32,
+}
+
+/// A run of consecutive values that lies within one tensor.
+#[derive(Debug, Clone)]
+struct Run {
+    /// The tensor's index in the layout.
+    tensor: usize,
+    range: Range<usize>,
+}
+
+/// A block of the gradient, which is the unit in which it is sent.
+#[derive(Debug, Clone)]
+struct Block {
+    /// The stage of the backward pass after which all of the block's tensors are complete.
+    stage: usize,
+    runs: Vec<Run>,
+}
+
+/// The state and the tables with which a model's gradients are rounded.
+#[derive(Debug, Clone)]
+pub(super) struct Rounder {
+    pub(super) levels: Vec<TensorLevel>,
+    blocks: Vec<Block>,
+}
+
+/// The rounding of one example's gradient, which advances with the backward pass.
+pub(super) struct ExampleRounding<'a> {
+    rounder: &'a Rounder,
+    second: &'a [f32],
+    batch: u32,
+    key: u32,
+    digests: Vec<AtomicU32>,
+}
+
+impl TensorLevel {
+    fn scale(self, batch: u32) -> GradientScale {
+        if self.level > 0.0 {
+            let factor = COARSENESS * (self.level / batch as f32).sqrt();
+            GradientScale { floor: self.floor, factor, finest: SCALE_MIN }
+        } else {
+            GradientScale { floor: 0.0, factor: 0.0, finest: INITIAL_SCALE }
+        }
+    }
+}
+
+impl Rounder {
+    pub(super) fn new(plan: &Plan, store: &ParameterStore) -> Self {
+        let empty = Block { stage: 0, runs: Vec::new() };
+        let mut blocks = vec![empty; store.trained().len().div_ceil(BLOCK_VALUES)];
+        let stages = plan.backward_stages();
+        for (tensor, (info, id)) in store.layout.iter().zip(&store.layout_ids).enumerate() {
+            let mut start = info.range.start;
+            while start < info.range.end {
+                let end = info.range.end.min((start + 1).next_multiple_of(RUN_VALUES));
+                let block = &mut blocks[start / BLOCK_VALUES];
+                block.stage = block.stage.max(stages[*id]);
+                block.runs.push(Run { tensor, range: start..end });
+                start = end;
+            }
+        }
+        Self { levels: vec![TensorLevel::default(); store.layout.len()], blocks }
+    }
+
+    pub(super) fn begin_example<'a>(
+        &'a self,
+        second: &'a [f32],
+        batch: u32,
+        salt: &Hash,
+    ) -> ExampleRounding<'a> {
+        ExampleRounding {
+            rounder: self,
+            second,
+            batch,
+            key: u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]),
+            digests: self.levels.iter().map(|_| AtomicU32::new(0)).collect(),
+        }
+    }
+
+    /// Converts a batch's total to gradients. The total is left holding their bits, which
+    /// [`Rounder::update_levels`] needs after AdamW has reset the gradients.
+    pub(super) fn scale_total(
+        &self,
+        (total, batch): (&mut [i32], u32),
+        second: &[f32],
+        gradients: &mut [f32],
+        scope: &mut PoolScope<'_>,
+    ) -> Result<(), Stopped> {
+        let runs: Vec<&Run> = self.blocks.iter().flat_map(|block| &block.runs).collect();
+        let lengths = || runs.iter().map(|run| run.range.len());
+        let slices = split(total, lengths()).into_iter().zip(split(gradients, lengths()));
+        scope.each(slices.zip(&runs), |thread, ((total, gradients), run)| {
+            let scale = self.levels[run.tensor].scale(batch);
+            thread.instructions.scale_total(&scale, total, &second[run.range.clone()], gradients);
+            thread.record_ops(HEAVY * run.range.len())
+        })
+    }
+
+    /// Computes each tensor's level from the updated second moments and the bits of the step's
+    /// gradients, which are reset to 0.
+    pub(super) fn update_levels(
+        &mut self,
+        layout: &[TensorInfo],
+        bits: &mut [i32],
+        second: &[f32],
+        scope: &mut PoolScope<'_>,
+    ) -> Result<(), Stopped> {
+        let tensors = split(bits, layout.iter().map(|tensor| tensor.range.len()));
+        let tensors = tensors.into_iter().zip(layout).zip(&mut self.levels);
+        scope.each(tensors, |thread, ((bits, tensor), level)| {
+            let (second, count) = (&second[tensor.range.clone()], bits.len() as f32);
+            let floor = (thread.instructions.sum(second) / count * FLOOR_FRACTION).max(FLOOR_MIN);
+            let mut squares = 0.0;
+            for (bits, second) in bits.chunks_mut(PIECE).zip(second.chunks(PIECE)) {
+                squares += thread.instructions.relative_squares(bits, second, floor);
+                thread.record_ops(HEAVY * bits.len())?;
+            }
+            *level = TensorLevel { floor, level: squares / count };
+            Ok(())
+        })
+    }
+}
+
+impl ExampleRounding<'_> {
+    /// Rounds the blocks that a stage of the backward pass has completed, adds them to `sums`, and
+    /// passes each block's index and sums to `on_block`.
+    pub(super) fn round_stage(
+        &self,
+        stage: usize,
+        (gradients, sums): (&mut [f32], &mut [i32]),
+        scope: &mut PoolScope<'_>,
+        on_block: &mut dyn FnMut(usize, &[i32]),
+    ) -> Result<(), Stopped> {
+        let values = gradients.chunks_mut(BLOCK_VALUES).zip(sums.chunks_mut(BLOCK_VALUES));
+        let blocks = self.rounder.blocks.iter().zip(values).enumerate();
+        for (index, (block, (gradients, sums))) in blocks.filter(|(_, (at, _))| at.stage == stage) {
+            let lengths = || block.runs.iter().map(|run| run.range.len());
+            let slices = split(gradients, lengths()).into_iter().zip(split(sums, lengths()));
+            scope.each(slices.zip(&block.runs), |thread, ((gradients, sums), run)| {
+                let rounding = Rounding {
+                    scale: self.rounder.levels[run.tensor].scale(self.batch),
+                    limit: gradient_limit(self.batch),
+                    key: self.key,
+                    first: run.range.start as u32,
+                };
+                let second = &self.second[run.range.clone()];
+                let digest =
+                    thread.instructions.round_gradients(&rounding, gradients, second, sums);
+                self.digests[run.tensor].fetch_add(digest, Ordering::Relaxed);
+                thread.record_ops(HEAVY * run.range.len())
+            })?;
+            on_block(index, sums);
+        }
+        Ok(())
+    }
+
+    /// Returns the hash of the tensors' digests.
+    pub(super) fn digest(self) -> Hash {
+        let mut hasher = Sha256::new();
+        for digest in self.digests {
+            hasher.update(&digest.into_inner().to_le_bytes());
+        }
+        hasher.finish()
+    }
+}
+
+/// Splits a slice into consecutive parts of these lengths.
+fn split<T>(mut values: &mut [T], lengths: impl Iterator<Item = usize>) -> Vec<&mut [T]> {
+    let part = |length| values.split_off_mut(..length).expect("the parts cover the slice");
+    lengths.map(part).collect()
+}
