@@ -202,22 +202,34 @@ impl LanguageSpec {
     /// micro-batch saves for the backward pass.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
+        let Decoder { vocabulary, width, .. } = self.decoder;
+        let frozen = match self.lora {
+            Some(_) => 2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width),
+            None => 0,
+        };
+        self.start_bytes() + 4 * (frozen + 10 * self.trainable_parameters() + self.activations())
+    }
+
+    /// Estimates the memory that a member of a step-synchronous job needs, in bytes. It trains one
+    /// model and checks other members' shares on a second. The two share the frozen weights, so the
+    /// second adds its activations and three copies of the trainable weights.
+    #[must_use]
+    pub fn step_memory_bytes(&self) -> u64 {
+        self.memory_bytes() + 4 * (3 * self.trainable_parameters() + self.activations())
+    }
+
+    /// Estimates the number of values that one micro-batch saves for the backward pass.
+    fn activations(&self) -> u64 {
         const MICRO_BATCH_TOKENS: u64 = 512;
         let Decoder { vocabulary, width, layers, heads, key_heads, head_width, inner, .. } =
             self.decoder;
-        let (frozen, rank) = match &self.lora {
-            Some(lora) => (
-                2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width),
-                lora.rank,
-            ),
-            None => (0, 0),
-        };
+        let rank = self.lora.as_ref().map_or(0, |lora| lora.rank);
         let block =
             u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank);
         let activations =
             MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
                 + MICRO_BATCH_TOKENS * u64::from(vocabulary);
-        self.start_bytes() + 4 * (frozen + 10 * self.trainable_parameters() + activations / 8 * 9)
+        activations / 8 * 9
     }
 }
 
