@@ -1,12 +1,13 @@
 //! Renders proofs of training and the results of their verification.
 
 mod conditions;
+mod record;
 mod show;
 
 pub(crate) use matrixai_client::proof::job_of;
 pub(crate) use show::show;
 
-use crate::{output, result::evaluation};
+use crate::result::{self, ReceiptExtras};
 use matrixai_client::{
     Client, Result,
     proof::{self, CheckFinding, SavedProof, Verification},
@@ -20,23 +21,26 @@ use std::path::Path;
 pub(crate) struct ProofReport {
     /// The contents of `receipt.json`.
     pub(crate) value: Value,
-    /// The evaluation and the proof's conditions as text, to be printed below the receipt.
-    pub(crate) conditions: String,
+    /// The receipt as text.
+    pub(crate) text: String,
 }
 
-/// Writes the model and proof of a settled training job into a directory.
-pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<ProofReport> {
+/// Writes the model and proof of a settled training job into a directory. `model` is the path under
+/// which the receipt names the model: the directory, or a file in it.
+pub(crate) async fn make(
+    client: &Client,
+    job: &v1::Job,
+    directory: &Path,
+    model: &Path,
+) -> Result<ProofReport> {
     let SavedProof { receipt, evaluation } = proof::make(client, job, directory).await?;
-    let conditions = match output::is_fitted() {
-        true => format!(
-            "Checks    {}\n          `matrixai proof show {}`\n",
-            conditions::summary(&receipt),
-            directory.display()
-        ),
-        false => format!("\n{}\n", conditions::table(&receipt)),
+    let extras = ReceiptExtras {
+        evaluation: evaluation.as_ref(),
+        model: Some(model),
+        proof: Some(directory),
+        failed_conditions: conditions::failed(&receipt),
     };
-    let evaluation = evaluation.as_ref().map(evaluation::text).unwrap_or_default();
-    Ok(ProofReport { value: receipt, conditions: evaluation + &conditions })
+    Ok(ProofReport { text: result::receipt_text_with(job, &extras), value: receipt })
 }
 
 /// Renders the findings of a verification.

@@ -1,148 +1,244 @@
 //! Renders a training job's receipt as text, for `job result` and `up`.
 
-pub(crate) mod evaluation;
+mod evaluation;
 
 pub(crate) use matrixai_client::receipt::to_json as receipt;
 
 use crate::output;
 use matrixai_client::{
+    JobState, duration,
     format::{self, count, short_id},
+    model::Evaluation,
     money::wire_mai,
-    receipt::split_speed,
+    receipt::{split_speed, steps_before},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
+use std::path::Path;
 
-/// Renders the receipt as text, condensed to one screen on a terminal.
+/// The facts that a receipt shows besides the ledger's record.
+#[derive(Debug, Default)]
+pub(crate) struct ReceiptExtras<'a> {
+    /// The evaluation of an MLP.
+    pub(crate) evaluation: Option<&'a Evaluation>,
+    /// The path of the saved model.
+    pub(crate) model: Option<&'a Path>,
+    /// The directory of the saved proof.
+    pub(crate) proof: Option<&'a Path>,
+    /// The names of the proof's statistical conditions that failed.
+    pub(crate) failed_conditions: Vec<String>,
+}
+
+/// Renders the receipt of a job whose model has not been saved.
 pub(crate) fn receipt_text(job: &v1::Job) -> String {
-    let rows: Vec<Vec<String>> = job.shares.iter().map(share_row).collect();
-    let head = [
-        "machine",
-        "account",
-        "speed (fgemm)",
-        "ut",
-        "tasks",
-        "share",
-        "CPU s",
-        "MAI/h",
-        "billed s",
-        "paid MAI",
-        "standing",
-    ];
+    receipt_text_with(job, &ReceiptExtras::default())
+}
+
+/// Renders the receipt: the result, time, cost and verdict, and then each machine's share. The
+/// hashes, replays and statistics are left to `proof show`.
+pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> String {
     let mut text = format!("Job {} “{}”: {}", hex::encode(&job.id), job.name, job.state);
     if !job.reason.is_empty() {
         text.push_str(&format!(" ({})", job.reason));
     }
-    text.push_str(
-        "\n\nShare of work per machine (virtual workers are split by measured fgemm speed)\n",
-    );
-    let first = ["machine", "speed (fgemm)", "tasks", "share", "MAI/h", "paid MAI", "standing"];
-    text.push_str(&output::table_by(&head, &rows, &first.map(|head| (head, head))));
-    text + &if output::is_fitted() { brief_summary(job) } else { full_details(job) }
-}
-
-fn brief_summary(job: &v1::Job) -> String {
-    let (escrow, proof) =
-        (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
-    let [held, paid, fees, refunded] =
-        [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
-    let equal = proof.replayed.iter().filter(|replay| replay.state == "equal").count();
-    let replayed = count(proof.replayed.len() as u64, "segment");
-    format!(
-        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of the {held} MAI \
-         reserved were refunded\n{}Proof     {}: other machines replayed {replayed}, {equal} \
-         bit-identical\n",
-        loss_line(job).unwrap_or_else(|| accuracy(job)),
-        if proof.verdict.is_empty() { "–" } else { &proof.verdict },
-    )
-}
-
-fn full_details(job: &v1::Job) -> String {
-    let (escrow, proof) =
-        (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
-    let mut text = String::new();
-    text.push_str(&format!(
-        "\nEscrow    held {} = paid {} + fees {} + refunded {} MAI\n",
-        wire_mai(&escrow.held),
-        wire_mai(&escrow.paid),
-        wire_mai(&escrow.fees),
-        wire_mai(&escrow.refunded)
-    ));
-    text.push_str(&loss_line(job).unwrap_or_else(|| accuracy(job)));
-    text.push_str(&format!(
-        "Proof     {} root {}\n",
-        if proof.verdict.is_empty() { "–" } else { &proof.verdict },
-        hex::encode(&proof.root)
-    ));
-    for replay in &proof.replayed {
-        text.push_str(&format!(
-            "          segment {} (round {}, virtual worker {}): computed by {}, replayed by {}: \
-             {}\n",
-            replay.segment,
-            replay.round,
-            replay.virtual_worker,
-            short_id(&replay.prover),
-            short_id(&replay.verifier),
-            replay.state
-        ));
+    text.push_str("\n\n");
+    text.extend(loss_lines(job).or_else(|| accuracy_line(job)));
+    text.extend(extras.evaluation.map(evaluation::text));
+    text.extend(extras.model.map(|model| format!("Model     {}\n", model.display())));
+    text.extend(time_line(job));
+    text.push_str(&cost_lines(job));
+    text.push_str(&format!("Verified  {}\n", verdict(job)));
+    for share in job.shares.iter().filter(|share| share.standing == "guilty") {
+        let machine = short_id(&share.machine);
+        text.push_str(&format!("Caught    Machine {machine} returned false results.\n"));
     }
-    text.push_str(&format!(
-        "Drilling  {} of {} units accepted\n",
-        job.drilling_accepted, job.drilling_units
-    ));
-    for digest in &job.digest {
-        text.push_str(&format!(
-            "State     node {} at entry {}: {}\n",
-            digest.node,
-            digest.index,
-            hex::encode(&digest.root)
-        ));
+    if !extras.failed_conditions.is_empty() {
+        let failed = extras.failed_conditions.join(", ");
+        text.push_str(&format!("Warning   These statistical conditions failed: {failed}.\n"));
+    }
+    text.extend(details_line(job, extras.proof));
+    if !job.shares.is_empty() {
+        text.push_str(&format!("\n{}", share_table(job)));
     }
     text
 }
 
-fn accuracy(job: &v1::Job) -> String {
-    let accuracy = job.accuracy.unwrap_or_default();
-    format!(
-        "Accuracy  {:.1} % before, {:.1} % after {} rounds ({} validation rows)\n",
-        100.0 * views::fraction(accuracy.first_correct, accuracy.total),
-        100.0 * views::fraction(accuracy.last_correct, accuracy.total),
-        job.rounds_done,
-        accuracy.total
-    )
+/// Returns the header of the column that counts a machine's work.
+pub(crate) const fn work_unit(job: &v1::Job) -> &'static str {
+    if job.steps.is_some() { "examples" } else { "tasks" }
 }
 
-/// Returns the loss line that replaces the accuracy line for a language model. It is empty before
-/// the first checkpoint, and `None` for other jobs.
-fn loss_line(job: &v1::Job) -> Option<String> {
-    job.spec.as_ref()?.language.as_ref()?;
+fn accuracy_line(job: &v1::Job) -> Option<String> {
+    let accuracy = job.accuracy.filter(|accuracy| accuracy.total > 0)?;
+    Some(format!(
+        "Accuracy  {:.1} % before, {:.1} % after {} ({} validation rows)\n",
+        100.0 * views::fraction(accuracy.first_correct, accuracy.total),
+        100.0 * views::fraction(accuracy.last_correct, accuracy.total),
+        count(job.rounds_done.into(), "round"),
+        accuracy.total
+    ))
+}
+
+/// Returns the losses of a language model, or `None` if no checkpoint has been evaluated.
+fn loss_lines(job: &v1::Job) -> Option<String> {
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
-    let Some((first, last)) = readings().next().zip(readings().next_back()) else {
-        return Some(String::new());
-    };
+    let (first, last) = readings().next().zip(readings().next_back())?;
     let both = |first: u32, last: u32| {
         format!("{:.3} before, {:.3} after", views::loss(first), views::loss(last))
     };
-    let validation = first.held_back_loss_e6.zip(last.held_back_loss_e6);
-    let validation = validation
-        .map(|(first, last)| format!("; validation {}", both(first, last)))
-        .unwrap_or_default();
-    let rounds = count(job.rounds_done.into(), "round");
-    Some(format!("Loss      {} {rounds}{validation}\n", both(first.loss_e6, last.loss_e6)))
+    let length = if job.steps.is_some() {
+        // The checkpoint after a divergence repeats the one before it.
+        let segments = (readings().count() - 1).saturating_sub(last.diverged_at.is_some().into());
+        count(steps_before(job, segments as u32).into(), "step")
+    } else {
+        count(job.rounds_done.into(), "round")
+    };
+    let mut text = format!("Loss      {} {length}\n", both(first.loss_e6, last.loss_e6));
+    if let Some((first, last)) = first.held_back_loss_e6.zip(last.held_back_loss_e6) {
+        text.push_str(&format!("          on the validation set: {}\n", both(first, last)));
+    }
+    Some(text)
 }
 
-fn share_row(share: &v1::Share) -> Vec<String> {
-    vec![
-        short_id(&share.machine),
-        short_id(&share.account),
-        format::speed(split_speed(share)),
-        format!("{:.6}", views::ut(&share.micro_ut)),
-        share.tasks.to_string(),
-        format!("{:.1} %", f64::from(share.share_e6) / 1e4),
-        format!("{:.2}", share.cpu_us as f64 / 1e6),
-        wire_mai(&share.price_per_hour),
-        format!("{:.2}", share.billed_ms as f64 / 1e3),
-        wire_mai(&share.paid),
-        share.standing.clone(),
-    ]
+/// Returns the duration of a closed job, or `None` while it is open.
+fn time_line(job: &v1::Job) -> Option<String> {
+    let elapsed_ms = job.closed_ms.checked_sub(job.submitted_ms).filter(|_| job.closed_ms > 0)?;
+    let elapsed = duration::format_approx(elapsed_ms.div_ceil(1000));
+    Some(format!("Time      {elapsed} from submission to the end\n"))
+}
+
+fn cost_lines(job: &v1::Job) -> String {
+    let escrow = job.escrow.clone().unwrap_or_default();
+    let [held, paid, fees, refunded] =
+        [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
+    let reserved = if JobState::of(job).is_open() {
+        format!("{held} MAI are reserved until the job ends")
+    } else {
+        format!("{refunded} of the {held} MAI reserved were refunded")
+    };
+    format!("Cost      {paid} MAI and a fee of {fees}\n          {reserved}\n")
+}
+
+/// States whether the job's work was verified, and how.
+fn verdict(job: &v1::Job) -> String {
+    let (outcome, replays) =
+        job.proof.as_ref().map_or(("", 0), |proof| (proof.verdict.as_str(), proof.replayed.len()));
+    match (outcome, &job.steps) {
+        ("accepted", Some(steps)) => format!(
+            "yes: other owners recomputed {:.1} % of the work, bit for bit",
+            100.0 * steps.checked_tokens as f64 / steps.tokens.max(1) as f64
+        ),
+        ("accepted", None) => {
+            let workers = job.spec.as_ref().map_or(0, |spec| spec.virtual_workers);
+            let segments = count(u64::from(job.rounds_done) * u64::from(workers), "segment");
+            format!("yes: other owners replayed {replays} of {segments}, bit for bit")
+        }
+        ("rejected", _) => "no: the proof of training was rejected".to_owned(),
+        _ if JobState::of(job).is_open() => "not yet: the job has not ended".to_owned(),
+        _ => "no: the job ended before its proof was accepted".to_owned(),
+    }
+}
+
+/// Names the command that prints the statistics. Only a settled job has a proof.
+fn details_line(job: &v1::Job, proof: Option<&Path>) -> Option<String> {
+    let commands = match proof {
+        Some(directory) => format!("matrixai proof show {}", directory.display()),
+        None if JobState::of(job) == JobState::Settled => format!(
+            "matrixai proof make DIR --job {} && matrixai proof show DIR",
+            short_id(&job.id)
+        ),
+        None => return None,
+    };
+    Some(format!("Details   {commands}\n"))
+}
+
+fn share_table(job: &v1::Job) -> String {
+    let row = |share: &v1::Share| {
+        vec![
+            short_id(&share.machine),
+            format::speed(split_speed(share)),
+            share.tasks.to_string(),
+            format!("{:.1} %", f64::from(share.share_e6) / 1e4),
+            wire_mai(&share.price_per_hour),
+            wire_mai(&share.paid),
+            share.standing.clone(),
+        ]
+    };
+    let header =
+        ["machine", "speed (fgemm)", work_unit(job), "share", "MAI/h", "paid MAI", "standing"];
+    output::table(&header, &job.shares.iter().map(row).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settled() -> v1::Job {
+        let share = |machine: u8, standing: &str| v1::Share {
+            machine: vec![machine; 20],
+            standing: standing.to_owned(),
+            ..v1::Share::default()
+        };
+        let [held, paid, fees, refunded] =
+            ["4000000000", "1000000000", "10000000", "2990000000"].map(str::to_owned);
+        v1::Job {
+            id: vec![0xab; 2],
+            name: "digits".to_owned(),
+            state: "settled".to_owned(),
+            submitted_ms: 1_000,
+            closed_ms: 64_000,
+            rounds_done: 2,
+            spec: Some(v1::TrainingSpec { virtual_workers: 3, ..v1::TrainingSpec::default() }),
+            accuracy: Some(v1::Accuracy { first_correct: 1, last_correct: 9, total: 10 }),
+            escrow: Some(v1::Escrow { held, paid, fees, refunded }),
+            proof: Some(v1::Proof {
+                verdict: "accepted".to_owned(),
+                replayed: vec![v1::Replay::default(); 2],
+                ..v1::Proof::default()
+            }),
+            shares: vec![share(0x11, "active"), share(0x22, "guilty")],
+            ..v1::Job::default()
+        }
+    }
+
+    #[test]
+    fn the_receipt_starts_with_the_result_time_cost_and_verdict() {
+        let extras = ReceiptExtras {
+            evaluation: None,
+            model: Some(Path::new("out/model.safetensors")),
+            proof: Some(Path::new("out")),
+            failed_conditions: vec!["V1 progress".to_owned()],
+        };
+        let text = receipt_text_with(&settled(), &extras);
+        let expected = [
+            "Job abab “digits”: settled",
+            "",
+            "Accuracy  10.0 % before, 90.0 % after 2 rounds (10 validation rows)",
+            "Model     out/model.safetensors",
+            "Time      1min 3s from submission to the end",
+            "Cost      1 MAI and a fee of 0.01",
+            "          2.99 of the 4 MAI reserved were refunded",
+            "Verified  yes: other owners replayed 2 of 6 segments, bit for bit",
+            "Caught    Machine 2222222222 returned false results.",
+            "Warning   These statistical conditions failed: V1 progress.",
+            "Details   matrixai proof show out",
+            "",
+        ];
+        assert_eq!(Vec::from_iter(text.lines().take(expected.len())), expected);
+    }
+
+    #[test]
+    fn only_an_accepted_proof_counts_as_verified() {
+        let steps = v1::StepState { tokens: 800, checked_tokens: 60, ..v1::StepState::default() };
+        let synchronous = v1::Job { steps: Some(steps), ..settled() };
+        assert_eq!(
+            verdict(&synchronous),
+            "yes: other owners recomputed 7.5 % of the work, bit for bit"
+        );
+        for (state, expected) in [("training", "Verified  not yet"), ("failed", "Verified  no:")] {
+            let job = v1::Job { state: state.to_owned(), proof: None, ..settled() };
+            let text = receipt_text(&job);
+            assert!(text.contains(expected) && !text.contains("proof show"), "{text}");
+        }
+    }
 }

@@ -227,15 +227,14 @@ async fn build_outcome(
         DemoJob::Perceptron(_) => (home.path.clone(), home.path.join("model.safetensors")),
         DemoJob::Language(..) => (home.path.join("model"), home.path.join("model")),
     };
-    match proof::make(client, job, &folder).await {
+    match proof::make(client, job, &folder, &model).await {
         Ok(proven) => {
-            value = proven.value;
-            page.push_str(&format!("{}\n", proven.conditions.trim_end()));
+            (value, page) = (proven.value, proven.text);
             value["model_path"] = json!(model);
-            page.push_str(&format!("Model     {}\n", model.display()));
         }
         Err(error) => unmet.push(error.message_with_hint()),
     }
+    page.push('\n');
     // A cluster that an earlier version bootstrapped has no ledger blocks.
     if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?
         .block_bp

@@ -9,8 +9,12 @@ pub use block::{COVERED_FIELDS, add_block, verify_block};
 pub use matrixai_state::blocks::light::ProvenReceipt;
 
 use matrixai_proto::v1;
+use matrixai_protocol::spec::TrainingSpec;
 use matrixai_views as views;
 use serde_json::Value;
+
+/// The fields of a job's view that only the receipt of a step-synchronous job has.
+const STEP_FIELDS: [&str; 4] = ["steps_wanted", "sync", "seeded", "steps"];
 
 /// Returns the receipt of a job as JSON.
 pub fn to_json(job: &v1::Job) -> Value {
@@ -23,7 +27,19 @@ pub fn to_json(job: &v1::Job) -> Value {
     value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
     let shares = value["shares"].as_array_mut().into_iter().flatten();
     shares.zip(&job.shares).for_each(|(value, share)| value["speed"] = split_speed(share).into());
+    // A proof is verified by rebuilding its receipt, so the receipts of other jobs must keep the
+    // form that earlier releases wrote.
+    if let Some(fields) = value.as_object_mut().filter(|_| job.steps.is_none()) {
+        fields.retain(|name, _| !STEP_FIELDS.contains(&name.as_str()));
+    }
     value
+}
+
+/// Returns the number of steps before a job's checkpoint after `round` rounds or segments, or 0 if
+/// the job has no valid spec.
+pub fn steps_before(job: &v1::Job, round: u32) -> u32 {
+    let spec = job.spec.clone().and_then(|spec| TrainingSpec::try_from(spec).ok());
+    spec.map_or(0, |spec| spec.steps_before(round))
 }
 
 /// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.
@@ -31,4 +47,24 @@ pub fn split_speed(share: &v1::Share) -> u64 {
     let speeds: Vec<u64> =
         share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
     speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `proof verify` rejects a saved receipt that lacks a field, so this list must not grow.
+    #[test]
+    fn a_job_in_rounds_has_exactly_the_fields_of_earlier_releases() {
+        let released = "accuracy array beacon closed closed_ms dataset digest drilling escrow \
+            fault \
+            id job matched_ms model name order owner private proof readers reason rounds \
+            rounds_done rounds_wanted seconds shares state steps_per_round submitted_ms target_e6 \
+            tasks_done virtual_workers";
+        let receipt = to_json(&v1::Job::default());
+        let mut fields: Vec<_> =
+            receipt.as_object().into_iter().flat_map(|all| all.keys()).collect();
+        fields.sort();
+        assert_eq!(fields, Vec::from_iter(released.split(' ')));
+    }
 }

@@ -11,7 +11,7 @@ use crate::{
     inputs,
     language::cluster::{self as training, Submission},
     output,
-    result::{self, evaluation},
+    result::{self, ReceiptExtras},
 };
 use matrixai_client::{
     Client, Error, JobState, Result,
@@ -239,12 +239,12 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     } else {
         Err(Error::refused(describe_end(job)).named(job.state.clone()))
     };
-    let (mut value, mut page) = (result::receipt(job), result::receipt_text(job));
-    if let Some(evaluation) = Evaluation::fetch(client, job).await {
+    let (mut value, evaluation) = (result::receipt(job), Evaluation::fetch(client, job).await);
+    if let Some(evaluation) = &evaluation {
         value[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
-        page.push_str(&evaluation::text(&evaluation));
     }
-    context.print_result(value, verdict, || page)
+    let extras = ReceiptExtras { evaluation: evaluation.as_ref(), ..ReceiptExtras::default() };
+    context.print_result(value, verdict, || result::receipt_text_with(job, &extras))
 }
 
 async fn logs(context: &CliContext, job: &str) -> Result<()> {

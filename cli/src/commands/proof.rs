@@ -1,7 +1,7 @@
 //! The `proof` subcommands, which download, show and verify proofs of training.
 
 use super::CliContext;
-use crate::{args::ProofCommand, output, proof, result, terminal::Terminal};
+use crate::{args::ProofCommand, output, proof, terminal::Terminal};
 use matrixai_client::{
     Error, Result,
     format::short_id,
@@ -50,10 +50,8 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     }
     let client = context.client().await?;
     let job = client.job(&id).await?;
-    let proven = proof::make(&client, &job, folder).await?;
-    output::show(context.format, &proven.value, || {
-        format!("{}{}Folder    {name}", result::receipt_text(&job), proven.conditions)
-    });
+    let proven = proof::make(&client, &job, folder, folder).await?;
+    output::show(context.format, &proven.value, || proven.text);
     Ok(())
 }
 

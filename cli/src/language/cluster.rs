@@ -126,7 +126,7 @@ pub(crate) async fn save_results(
             || result::receipt_text(job),
         );
     }
-    let mut proven = proof::make(client, job, directory).await?;
+    let mut proven = proof::make(client, job, directory, directory).await?;
     proven.value["model_path"] = json!(directory);
     let diverged = views::diverged_at_step(job).map(|step| {
         let text = format!(
@@ -140,7 +140,6 @@ pub(crate) async fn save_results(
         false => format!("predict {:?} FILE.csv", directory.join("model.safetensors")),
     };
     context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {
-        let (page, conditions) = (result::receipt_text(job), proven.conditions.trim_end());
-        format!("{page}{conditions}\nModel     {}\nNext      matrixai {next}", directory.display())
+        format!("{}\nNext      matrixai {next}", proven.text)
     })
 }

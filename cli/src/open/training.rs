@@ -1,11 +1,12 @@
 //! Plans and starts the training jobs of the pages, saves their models and predicts with them.
 
 use super::key_holder::NO_KEY;
-use crate::{commands::progress::describe_end, proof, tablefile::ChildDecoder};
+use crate::{commands::progress::describe_end, tablefile::ChildDecoder};
 use matrixai_client::{
     Client, Error, JobState, Result, Signer,
     model::download_safetensors,
     money::mai,
+    proof,
     training::{
         InputReader, RentalOptions,
         language::{LanguageJob, LanguageOptions, RentalPlan},

@@ -11,7 +11,7 @@ pub(super) fn table(receipt: &Value) -> String {
         |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), format::statistic);
     let mut rows = Vec::new();
     for condition in list(&receipt["conditions"]) {
-        let mut title = format!("{} {}", text(&condition["name"]), text(&condition["about"]));
+        let mut title = title(condition);
         let (verdict, statistics) = (text(&condition["verdict"]), list(&condition["statistics"]));
         if statistics.is_empty() {
             rows.push([&title, "", "", "", &verdict].map(str::to_owned).to_vec());
@@ -32,8 +32,9 @@ pub(super) fn table(receipt: &Value) -> String {
     }
     let mut table =
         output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
-    if list(&receipt["conditions"]).iter().any(|condition| condition["verdict"] == "failed") {
-        let replayed = count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
+    if !failed(receipt).is_empty() {
+        let unit = if receipt["sync"] == "step" { "check" } else { "replayed segment" };
+        let replayed = count(list(&receipt["proof"]["replayed"]).len() as u64, unit);
         table.push_str(&format!(
             "A statistical condition failed, but only a replay mismatch rejects a proof, and \
              there was none in {replayed}.\n"
@@ -42,25 +43,14 @@ pub(super) fn table(receipt: &Value) -> String {
     table
 }
 
-/// Summarises a receipt's conditions in one line. Conditions that cannot be evaluated do not count
-/// against the job.
-pub(super) fn summary(receipt: &Value) -> String {
-    let named = |verdicts: &[&str]| {
-        let conditions = list(&receipt["conditions"]).iter();
-        let of_these = conditions
-            .filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
-        of_these.filter_map(|condition| condition["name"].as_str()).collect::<Vec<_>>().join(" ")
-    };
-    let groups = [
-        ("failed", named(&["failed"])),
-        ("hold", named(&["holds"])),
-        ("do not apply", named(&["too few", "not applicable"])),
-    ];
-    let parts = groups
-        .iter()
-        .filter(|(_, names)| !names.is_empty())
-        .map(|(verdict, names)| format!("{verdict}: {names}"));
-    parts.collect::<Vec<_>>().join("; ")
+/// Returns the titles of a receipt's failed conditions, such as `V1 progress`.
+pub(super) fn failed(receipt: &Value) -> Vec<String> {
+    let conditions = list(&receipt["conditions"]).iter();
+    conditions.filter(|condition| condition["verdict"] == "failed").map(title).collect()
+}
+
+fn title(condition: &Value) -> String {
+    ["name", "about"].map(|field| condition[field].as_str().unwrap_or_default()).join(" ")
 }
 
 fn list(value: &Value) -> &[Value] {

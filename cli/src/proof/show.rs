@@ -1,29 +1,23 @@
 //! Implements `proof show`, which prints a model directory's claims with a plot, without verifying
 //! them.
 
-use super::conditions;
+use super::{conditions, record};
 use crate::output::{self, Format};
-use matrixai_client::{Result, format::count, proof::ProofClaims};
+use matrixai_client::{Result, proof::ProofClaims};
 use serde_json::json;
 use std::path::Path;
 
 pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
     let claims = ProofClaims::read(path)?;
     let ProofClaims { job, transcript, curves, .. } = &claims;
-    let (spec, mut value) = (&transcript.context.spec, claims.receipt.clone());
+    let mut value = claims.receipt.clone();
     // A read-only model directory is still shown, but its plot is not saved.
     let plot_path = claims.save_plot().map(|path| path.display().to_string());
     let lines = [
         format!("Job       {} {:?}", hex::encode(&job.id), job.name),
         format!("Cluster   {}", hex::encode(transcript.cluster_id)),
         format!("Root      {}", hex::encode(transcript.committed.root)),
-        format!(
-            "Training  {} parameters, {}; {} of {} replayed\n",
-            spec.parameters(),
-            count(spec.rounds.into(), "round"),
-            transcript.replays.len(),
-            count(spec.segments(), "segment")
-        ),
+        record::text(&claims),
         claims.plot().text(),
         conditions::table(&value),
         format!(

@@ -7,7 +7,7 @@ use matrixai_views::fraction;
 const NAMED_MAX: usize = 8;
 
 /// Renders the model's evaluation as newline-terminated lines for a training job's receipt.
-pub(crate) fn text(evaluation: &Evaluation) -> String {
+pub(super) fn text(evaluation: &Evaluation) -> String {
     let Evaluation::Classification { classes, largest } = evaluation else {
         return "Baseline  0.0 % by always predicting the mean (a regression's accuracy is \
                     R²)\n"

@@ -65,14 +65,22 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
         ),
     );
     let wanted = job.order.as_ref().map_or(0, |order| order.machines as usize);
-    require(job.shares.len() == wanted, format!("{} shares instead of {wanted}", job.shares.len()));
+    // A step-synchronous job also recruits verifiers and replacements.
+    let is_step = job.steps.is_some();
+    require(
+        job.shares.len() == wanted || is_step && job.shares.len() > wanted,
+        format!("{} shares instead of {wanted}", job.shares.len()),
+    );
     // A small table has too few virtual workers to split by speed, and the slowest machine may get
-    // none.
+    // none. A step-synchronous job has only one, and deals out examples by the speed that it
+    // observes instead of the benchmark's.
     let is_fine_grained =
         job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
     for share in &job.shares {
+        let has_earned =
+            is_fine_grained || is_step && share.tasks > 0 && share.standing == "active";
         require(
-            !is_fine_grained || units(&share.paid) > 0,
+            !has_earned || units(&share.paid) > 0,
             format!("machine {} was not paid", hex::encode(&share.machine)),
         );
     }
@@ -125,6 +133,31 @@ mod tests {
         assert!(proportional(&[16.0, 8.0, 4.0], &[4.0, 2.1, 0.9]));
         assert!(!proportional(&[16.0, 8.0, 4.0], &[4.0, 2.0, 2.0]));
         assert!(!proportional(&[0.0], &[0.0]));
+    }
+
+    #[test]
+    fn a_step_synchronous_job_may_have_recruits_without_examples() {
+        let share = |tasks, paid: &str| v1::Share {
+            tasks,
+            paid: paid.to_owned(),
+            standing: "active".to_owned(),
+            ..v1::Share::default()
+        };
+        let complaints = |shares| {
+            let job = v1::Job {
+                steps: Some(v1::StepState::default()),
+                spec: Some(v1::TrainingSpec { virtual_workers: 1, ..v1::TrainingSpec::default() }),
+                order: Some(v1::OrderTerms { machines: 1, ..v1::OrderTerms::default() }),
+                shares,
+                ..v1::Job::default()
+            };
+            let is_about_shares =
+                |text: &&String| text.contains("shares") || text.contains("machine");
+            unmet(&job).iter().filter(is_about_shares).count()
+        };
+        assert_eq!(complaints(vec![share(8, "5"), share(0, "0")]), 0);
+        assert_eq!(complaints(vec![share(8, "0")]), 1);
+        assert_eq!(complaints(Vec::new()), 1);
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! [`ProofError`].
 
 mod auditor;
+mod checks;
 mod error;
 mod language;
 mod perceptron;
+mod steps;
 mod transcript;
 
 pub use auditor::{ProofAuditor, replay};
+pub use checks::{PassedCheck, RecordedChecks};
 pub use error::ProofError;
 pub use language::LanguageAuditor;
 pub use perceptron::PerceptronAuditor;
@@ -17,8 +20,8 @@ pub use transcript::{EvidenceFile, EvidenceReader, Transcript};
 use crate::Curves;
 use std::collections::BTreeSet;
 
-/// Lists the weight files and excerpts that an audit reads. The list depends on the dataset, which
-/// `evidence` must therefore provide.
+/// Lists the weight files, optimiser states and excerpts that an audit reads. The list depends on
+/// the dataset, which `evidence` must therefore provide.
 ///
 /// # Errors
 /// Fails if the dataset is missing or invalid.
@@ -27,18 +30,16 @@ pub fn evidence_files(
     evidence: &EvidenceReader<'_>,
 ) -> Result<Vec<EvidenceFile>, ProofError> {
     let spec = &transcript.context.spec;
-    let starts =
-        transcript.replays.iter().map(|&(segment, _)| transcript.round_and_worker(segment).0);
-    // Replays of the first round start from the initial weights that the spec determines, so they
-    // need no file.
-    let mut rounds: BTreeSet<u32> =
-        starts.filter(|&round| round > 0).chain([spec.rounds]).collect();
+    let starts = transcript.stored_starts();
+    let optimisers = starts.iter().filter(|_| spec.sync.is_step());
+    let mut rounds: BTreeSet<u32> = starts.iter().copied().chain([spec.rounds]).collect();
     if spec.language().is_none() {
         rounds.extend(PerceptronAuditor::new(transcript, evidence)?.rounds_read());
     }
     Ok(rounds
         .into_iter()
         .map(|round| transcript.weights(round))
+        .chain(optimisers.map(|&round| transcript.optimiser(round)))
         .chain(transcript.excerpts())
         .collect())
 }

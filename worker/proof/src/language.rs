@@ -97,21 +97,27 @@ fn continuity(
     curves: &Curves,
 ) -> Condition {
     let numbers = checkpoints.first().map_or(0, |(_, excerpt)| excerpt.numbers.len());
+    let length = |round| training_run.spec.steps_of(round).len() as u32;
     let rates = |round| {
-        (0..training_run.spec.steps_per_round)
-            .map(|step| f64::from(training_run.rate(round, step)))
-            .sum::<f64>()
+        (0..length(round)).map(|step| f64::from(training_run.rate(round, step))).sum::<f64>()
     };
     let inner = (0..curves.steps.len() as u32)
         .map(|round| ADAM_STEP_BOUND * (numbers as f64).sqrt() * rates(round));
     let bounds = trajectory::outer_step_bounds(training_run.spec, inner);
     let relative_steps: Vec<f64> =
         curves.steps.iter().zip(bounds).map(|(step, bound)| step / bound).collect();
+    // The last segment of a step-synchronous job can be much shorter than the others. The noise in
+    // n steps adds up to only √n times that of one, so a short segment is faster relative to its
+    // bound by up to this factor, which is exactly 1 for a whole segment.
+    let shortness =
+        |round| (f64::from(training_run.spec.steps_per_round) / f64::from(length(round))).sqrt();
+    let speeds: Vec<f64> =
+        (0..).zip(&relative_steps).map(|(round, step)| step / shortness(round)).collect();
     let roots: Vec<Hash> = checkpoints.iter().map(|(_, excerpt)| excerpt.root).collect();
     let longest = AtMost(1.0).on_worst("step / bound", relative_steps.iter().copied());
     Condition::from_statistics(
         Continuity,
-        [longest, trajectory::jump(&relative_steps, JUMP_MAX), trajectory::repeats(&roots)],
+        [longest, trajectory::jump(&speeds, JUMP_MAX), trajectory::repeats(&roots)],
     )
 }
 

@@ -9,3 +9,4 @@ mod forgeries;
 mod jobs;
 mod language;
 mod perceptron;
+mod steps;

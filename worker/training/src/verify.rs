@@ -16,7 +16,9 @@ use crate::throttle::{Stopped, ThrottleFn};
 use crate::weights::Weights;
 
 /// The hashes that one leaf of the chain commits to. Checkpoint 0 has no deltas. Later ones have
-/// one per virtual worker, in order, with the key of the machine that computed it.
+/// one per virtual worker, in order, with the key of the machine that computed it. In a
+/// step-synchronous job, the deltas are the machines' commitments to the preceding segment, and the
+/// momentum is AdamW's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub weights: Hash,
@@ -36,10 +38,16 @@ pub struct Chain {
 #[must_use]
 pub fn chain(spec: &TrainingSpec, checkpoints: &[Checkpoint]) -> Chain {
     let mut leaves: Vec<Hash> = Vec::with_capacity(checkpoints.len());
-    for (i, checkpoint) in (0u64..).zip(checkpoints) {
+    for (round, checkpoint) in (0u32..).zip(checkpoints) {
         let prev = leaves.last().copied().unwrap_or([0; 32]);
         let opt = optstate_hash(&checkpoint.momentum, &checkpoint.deltas, &checkpoint.machine_keys);
-        leaves.push(leaf(i, i * u64::from(spec.steps_per_round), &checkpoint.weights, &opt, &prev));
+        leaves.push(leaf(
+            round.into(),
+            spec.steps_before(round).into(),
+            &checkpoint.weights,
+            &opt,
+            &prev,
+        ));
     }
     let root = merkle_root(&leaves);
     Chain { leaves, root }

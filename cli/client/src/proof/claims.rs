@@ -46,7 +46,7 @@ impl ProofClaims {
 
     /// Returns a plot of the curves.
     pub fn plot(&self) -> Plot<'_> {
-        Plot::new(&self.curves, self.transcript.context.spec.language().is_some())
+        Plot::new(&self.curves, &self.transcript.context.spec)
     }
 
     /// Writes the plot into the directory as `proof.svg`, and returns the file's path.

@@ -3,7 +3,6 @@
 
 use crate::{Error, Result};
 use matrixai_proof::audit::EvidenceFile;
-use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use std::{
     fmt::Display,
     fs::{self, File},
@@ -54,7 +53,7 @@ impl ModelDirectory {
         &self,
     ) -> impl Fn(&EvidenceFile) -> std::result::Result<Vec<u8>, String> {
         |evidence_file| {
-            self.bytes(&evidence_path(evidence_file), ARTIFACT_BYTES_MAX)
+            self.bytes(&evidence_path(evidence_file), evidence_file.bytes_max)
                 .map_err(|error| error.to_string())
         }
     }

@@ -79,7 +79,8 @@ async fn fetch(
     if evidence_file.read(&directory.evidence()).is_ok() {
         return Ok(());
     }
-    directory.write(&evidence_path(evidence_file), &client.download(&evidence_file.sha256).await?)
+    let bytes = client.download(&evidence_file.sha256).await?;
+    directory.write(&evidence_path(evidence_file), &bytes)
 }
 
 /// Writes the model, its README and the plot. Returns the receipt and the evaluation.
@@ -93,10 +94,7 @@ fn write_model(
     model.write(directory)?;
     readme::write(directory, model.usage())?;
     let (conditions, curves) = model.auditor().conditions()?;
-    directory.write(
-        PICTURE,
-        Plot::new(&curves, transcript.context.spec.language().is_some()).svg().as_bytes(),
-    )?;
+    directory.write(PICTURE, Plot::new(&curves, &transcript.context.spec).svg().as_bytes())?;
     let evaluation = model.evaluation();
     Ok((receipt::of(job, &conditions, evaluation), evaluation.cloned()))
 }

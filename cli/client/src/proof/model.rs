@@ -16,6 +16,7 @@ use matrixai_proof::audit::{
     Transcript,
 };
 use matrixai_protocol::{
+    ARTIFACT_BYTES_MAX,
     language::{HubModel, LanguageSpec, ModelFile},
     sha256,
 };
@@ -184,11 +185,19 @@ impl<'a> ProvenModel<'a> {
 }
 
 fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
-    language.papers.map(|sha256| EvidenceFile { name: "papers".to_owned(), sha256 })
+    language.papers.map(|sha256| EvidenceFile {
+        name: "papers".to_owned(),
+        sha256,
+        bytes_max: ARTIFACT_BYTES_MAX,
+    })
 }
 
 fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
-    EvidenceFile { name: format!("start-{}", hex::encode(&file.sha256[..8])), sha256: file.sha256 }
+    EvidenceFile {
+        name: format!("start-{}", hex::encode(&file.sha256[..8])),
+        sha256: file.sha256,
+        bytes_max: file.bytes,
+    }
 }
 
 /// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is

@@ -3,6 +3,7 @@
 
 use crate::format;
 use matrixai_proof::Curves;
+use matrixai_protocol::spec::TrainingSpec;
 
 /// The size of a terminal panel in characters. Three panels fit into 80 columns.
 const COLUMNS: usize = 24;
@@ -24,6 +25,8 @@ pub struct Plot<'a>([Panel<'a>; 3]);
 #[derive(Debug)]
 struct Panel<'a> {
     title: &'static str,
+    /// The name of the interval between two checkpoints, which labels the horizontal axis.
+    unit: &'static str,
     rounds: &'a [u32],
     values: &'a [f64],
     /// The validation loss, drawn as a second line in the SVG only.
@@ -31,19 +34,31 @@ struct Panel<'a> {
 }
 
 impl<'a> Plot<'a> {
-    pub(super) fn new(curves: &'a Curves, is_language: bool) -> Self {
-        let (rounds, title) =
-            (&curves.rounds[..], if is_language { "Loss" } else { "Validation error" });
+    pub(super) fn new(curves: &'a Curves, spec: &TrainingSpec) -> Self {
+        let title = if spec.language().is_some() { "Loss" } else { "Validation error" };
+        Self::labelled(curves, title, if spec.sync.is_step() { "segment" } else { "round" })
+    }
+
+    fn labelled(curves: &'a Curves, title: &'static str, unit: &'static str) -> Self {
+        let rounds = &curves.rounds[..];
         Self([
-            Panel { title, rounds, values: &curves.loss, validation: &curves.validation_loss },
+            Panel {
+                title,
+                unit,
+                rounds,
+                values: &curves.loss,
+                validation: &curves.validation_loss,
+            },
             Panel {
                 title: "Step size",
+                unit,
                 rounds: rounds.get(1..).unwrap_or(&[]),
                 values: &curves.steps,
                 validation: &[],
             },
             Panel {
                 title: "Distance to the end",
+                unit,
                 rounds,
                 values: &curves.distances,
                 validation: &[],
@@ -62,11 +77,11 @@ impl<'a> Plot<'a> {
 
     /// Draws the panels as an SVG document.
     pub fn svg(&self) -> String {
-        let width = PANEL_WIDTH * self.0.len();
+        let (width, unit) = (PANEL_WIDTH * self.0.len(), self.0[0].unit);
         let mut svg = format!(
             "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} 250' \
              role='img'>\n<title>Loss, step size and distance to the end, by \
-             round</title>\n<style>{STYLE}</style>\n<rect width='{width}' height='250' \
+             {unit}</title>\n<style>{STYLE}</style>\n<rect width='{width}' height='250' \
              fill='#fff'/>\n"
         );
         for (index, panel) in self.0.iter().enumerate() {
@@ -101,7 +116,7 @@ impl Panel<'_> {
         });
         let axis = self.rounds.first().zip(self.rounds.last());
         let axis = axis.map(|(first, last)| {
-            format!("round {first}{last:>room$}", room = COLUMNS - "round 0".len())
+            format!("{} {first}{last:>room$}", self.unit, room = COLUMNS - self.unit.len() - 2)
         });
         let head = [self.title.to_owned(), ends.unwrap_or_default()];
         head.into_iter().chain((0..ROWS).rev().map(row)).chain([axis.unwrap_or_default()]).collect()
@@ -116,7 +131,7 @@ impl Panel<'_> {
             svg += &format!("<line x2='{PLOT_WIDTH}' y1='{y}' y2='{y}'/>\n");
             svg += &format!("<text x='-8' y='{}' text-anchor='end'>{label}</text>\n", y + 4.0);
         }
-        for (part, label) in [(0.0, "0"), (0.5, "round"), (1.0, &last.to_string())] {
+        for (part, label) in [(0.0, "0"), (0.5, self.unit), (1.0, &last.to_string())] {
             let (x, y) = (PLOT_WIDTH * part, PLOT_HEIGHT + 20.0);
             svg += &format!("<text x='{x}' y='{y}' text-anchor='middle'>{label}</text>\n");
         }
@@ -171,7 +186,7 @@ mod tests {
         let mut steps = vec![1.0; 1000];
         (steps[517], steps[3]) = (9.0, f64::NAN);
         let curves = Curves { rounds: (0..=1000).collect(), steps, ..Curves::default() };
-        let plot = Plot::new(&curves, true);
+        let plot = Plot::labelled(&curves, "Loss", "round");
         assert_eq!(plot.text().lines().nth(2).map(str::trim), Some("█"));
         assert!(plot.text().lines().all(|line| line.chars().count() <= 80));
         assert!(plot.svg().contains("126.4,16.0 ") && !plot.svg().contains("NaN"));

@@ -74,6 +74,53 @@ pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<
     Ok(())
 }
 
+/// Checks that no machine of a step-synchronous job is credited with more examples than the
+/// segments with its commitment contain. The chain does not record the exact division, and members
+/// that only verified have no examples.
+pub(super) fn check_step_shares(job: &v1::Job, transcript: &Transcript) -> Result<()> {
+    let spec = &transcript.context.spec;
+    let examples = |steps: usize| steps as u64 * u64::from(spec.batch);
+    let all = examples(spec.steps() as usize);
+    for share in &job.shares {
+        let segments = (0..).zip(&transcript.checkpoints[1..]);
+        let own = segments.filter(|(_, checkpoint)| {
+            checkpoint.machine_keys.iter().any(|key| key[..] == share.machine_key)
+        });
+        let most: u64 = own.map(|(round, _)| examples(spec.steps_of(round).len())).sum();
+        if share.tasks > most || u64::from(share.share_e6) != share.tasks * u64::from(E6) / all {
+            let machine = short_id(&share.machine);
+            return Err(unproven(format!(
+                "the share of machine {machine} does not match its commitments in the checkpoint \
+                 chain"
+            )));
+        }
+    }
+    if job.shares.iter().map(|share| share.tasks).sum::<u64>() > all {
+        return Err(unproven("the shares add up to more examples than the job has"));
+    }
+    Ok(())
+}
+
+/// Checks that each passed check of a step-synchronous job ran on another owner's machine.
+pub(super) fn check_step_verifiers(job: &v1::Job) -> Result<()> {
+    let checks = job.proof.iter().flat_map(|proof| &proof.replayed);
+    for check in checks.filter(|check| check.state == "equal") {
+        let prover = job.shares.get(check.virtual_worker as usize);
+        let prover = prover.filter(|share| share.machine == check.prover);
+        let verifier = job.shares.iter().find(|share| share.machine == check.verifier);
+        let problem = match prover.zip(verifier) {
+            None => "names a machine without a share",
+            Some((prover, verifier)) if prover.account == verifier.account => {
+                "was made by the prover's own owner"
+            }
+            _ if u64::from(check.round) != check.segment => "names another round",
+            _ => continue,
+        };
+        return Err(unproven(format!("a check of segment {} {problem}", check.segment)));
+    }
+    Ok(())
+}
+
 /// Whether `parts` sum to `whole`. All are decimal amounts in minor units of money.
 fn adds_up<'a>(whole: &str, mut parts: impl Iterator<Item = &'a String>) -> bool {
     let sum = parts.try_fold(0u128, |sum, part| sum.checked_add(part.parse().ok()?));

@@ -1,8 +1,8 @@
 //! Converts the ledger's record of a training job into the transcript that an audit reads.
 
-use matrixai_proof::audit::{ProofError, Transcript};
+use matrixai_proof::audit::{PassedCheck, ProofError, RecordedChecks, Transcript};
 use matrixai_proto::{convert::BadMessage, v1};
-use matrixai_protocol::Hash;
+use matrixai_protocol::{Hash, spec::TrainingSpec};
 use matrixai_training::{
     Context,
     verify::{Chain, Checkpoint},
@@ -14,10 +14,16 @@ pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofErr
     let malformed = |error: BadMessage| ProofError::Malformed(error.to_string());
     let (proof, counted) =
         (job.proof.clone().unwrap_or_default(), job.accuracy.unwrap_or_default());
-    let spec = job.spec.clone().unwrap_or_default().try_into().map_err(malformed)?;
+    let spec: TrainingSpec = job.spec.clone().unwrap_or_default().try_into().map_err(malformed)?;
     let readings = job.rounds.iter().filter_map(|round| round.reading.clone());
-    let replays =
-        proof.replayed.iter().map(|replay| Ok((replay.segment, to_array(&replay.trace_root)?)));
+    let (challenge_beacon, replays, checks) = if spec.sync.is_step() {
+        ([0; 32], Vec::new(), checks(job, &proof)?)
+    } else {
+        let replays =
+            proof.replayed.iter().map(|replay| Ok((replay.segment, to_array(&replay.trace_root)?)));
+        let replays = replays.collect::<Result<_, ProofError>>()?;
+        (to_array(&proof.beacon)?, replays, RecordedChecks::default())
+    };
     let transcript = Transcript {
         cluster_id,
         context: Context { spec, job: to_array(&job.id)?, beacon: to_array(&job.beacon)? },
@@ -28,8 +34,9 @@ pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofErr
             leaves: hashes(job.rounds.iter().map(|round| &round.leaf))?,
             root: to_array(&proof.root)?,
         },
-        challenge_beacon: to_array(&proof.beacon)?,
-        replays: replays.collect::<Result<_, ProofError>>()?,
+        challenge_beacon,
+        replays,
+        checks,
     };
     transcript.validate()?;
     let ends_with_model = job.rounds.last().is_some_and(|last| last.weights == job.model);
@@ -37,6 +44,24 @@ pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofErr
         return Err(ProofError::Malformed("its model is not its last checkpoint".to_owned()));
     }
     Ok(transcript)
+}
+
+/// Collects the beacons and the passed checks of a step-synchronous job.
+fn checks(job: &v1::Job, proof: &v1::Proof) -> Result<RecordedChecks, ProofError> {
+    let key = |machine: &[u8]| {
+        let share = job.shares.iter().find(|share| share.machine == machine).ok_or_else(|| {
+            ProofError::Malformed("a check names a machine that is not a member".to_owned())
+        })?;
+        to_array(&share.machine_key)
+    };
+    let passed = proof.replayed.iter().filter(|check| check.state == "equal").map(|check| {
+        let (prover, verifier) = (key(&check.prover)?, key(&check.verifier)?);
+        Ok(PassedCheck { segment: check.segment, prover, verifier })
+    });
+    Ok(RecordedChecks {
+        beacons: hashes(job.rounds.iter().skip(1).map(|round| &round.beacon))?,
+        passed: passed.collect::<Result<_, ProofError>>()?,
+    })
 }
 
 fn checkpoint(round: &v1::RoundFigure) -> Result<Checkpoint, ProofError> {

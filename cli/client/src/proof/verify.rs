@@ -14,6 +14,7 @@ use matrixai_proof::{
     audit::{self, ProofAuditor, ProofError, Transcript},
 };
 use matrixai_proto::v1;
+use matrixai_protocol::steps::Synchronisation;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -22,7 +23,8 @@ use std::path::Path;
 pub enum ReplayDepth {
     /// No segment is recomputed, so the replays are trusted on the strength of their signatures.
     Nothing,
-    /// The segments that the cluster sampled for replay are recomputed.
+    /// The segments that the cluster sampled for replay are recomputed, or the first and the last
+    /// segment of a step-synchronous job.
     Challenged,
     /// The whole training is recomputed.
     Everything,
@@ -147,9 +149,18 @@ impl Verification {
             format!("{} leaves lead to the committed root", transcript.checkpoints.len()),
         );
         self.confirm("escrow", settlement::check_money(&job)?);
-        settlement::check_shares(&job, &transcript)?;
-        self.confirm("shares", "each machine's share matches the segments recorded under its key");
-        settlement::check_verifiers(&job, &transcript)?;
+        if transcript.context.spec.sync.is_step() {
+            settlement::check_step_shares(&job, &transcript)?;
+            self.confirm("shares", "each machine's share fits the commitments under its key");
+            settlement::check_step_verifiers(&job)?;
+        } else {
+            settlement::check_shares(&job, &transcript)?;
+            self.confirm(
+                "shares",
+                "each machine's share matches the segments recorded under its key",
+            );
+            settlement::check_verifiers(&job, &transcript)?;
+        }
         self.confirm("verifiers", "each has a different owner than the machine that it verified");
         Ok((job, transcript))
     }
@@ -166,11 +177,15 @@ impl Verification {
         {
             return Err(ProofError::Start.into());
         }
-        let base = transcript.context.spec.language().and_then(|language| language.base.as_ref());
-        let origin = base.map_or(
-            "match the initialisation seeded by the beacon",
-            |_| "come from the base model whose hash the job specifies",
-        );
+        let spec = &transcript.context.spec;
+        let origin = match (spec.language().and_then(|language| language.base.as_ref()), spec.sync)
+        {
+            (Some(_), _) => "come from the base model whose hash the job specifies",
+            (None, Synchronisation::Step { seeded: true }) => {
+                "match the initialisation that the job's seed determines"
+            }
+            (None, _) => "match the initialisation seeded by the beacon",
+        };
         self.confirm("start", format!("the first weights {origin}"));
         let verdicts = [Failed, Holds, TooFew, NotApplicable].into_iter().filter_map(|verdict| {
             let matching = conditions.iter().filter(|condition| condition.verdict == verdict);
@@ -179,10 +194,12 @@ impl Verification {
         });
         self.confirm("conditions", verdicts.collect::<Vec<_>>().join("; "));
         transcript.check_challenge(&conditions)?;
-        self.confirm(
-            "challenge",
-            "the replayed segments are those sampled from the root and the beacon",
-        );
+        let challenge = if spec.sync.is_step() {
+            "every segment has a beacon, and every commitment has passed a check"
+        } else {
+            "the replayed segments are those sampled from the root and the beacon"
+        };
+        self.confirm("challenge", challenge);
         Ok(conditions)
     }
 
@@ -203,8 +220,14 @@ impl Verification {
             ),
             None => self.confirm("accuracy", "the first and last are recomputed"),
         }
-        let (challenged, all) =
-            (count(transcript.replays.len() as u64, "segment"), count(spec.segments(), "segment"));
+        let segments = transcript.replayed_segments().len() as u64;
+        let (challenged, all) = (count(segments, "segment"), count(spec.segments(), "segment"));
+        let (compared, others) = if spec.sync.is_step() {
+            self.skip("division", "which machine computed which example rests on the signatures");
+            ("weights and optimiser state", "other segments and intermediate metrics")
+        } else {
+            ("deltas and traces", "other segments, delta reductions and intermediate metrics")
+        };
         if depth == ReplayDepth::Nothing {
             self.skip(
                 "replays",
@@ -214,11 +237,11 @@ impl Verification {
                 ),
             );
         } else {
-            observer.notice(Notice::Replaying { segments: transcript.replays.len() as u64 });
+            observer.notice(Notice::Replaying { segments });
             audit::replay(transcript, auditor)?;
             self.confirm(
                 "replays",
-                format!("{challenged} recomputed locally, with identical deltas and traces"),
+                format!("{challenged} recomputed locally, with identical {compared}"),
             );
         }
         if depth == ReplayDepth::Everything {
@@ -229,10 +252,7 @@ impl Verification {
                 format!("{all} and every checkpoint recomputed locally, bit for bit"),
             );
         } else {
-            self.skip(
-                "training",
-                "other segments, delta reductions and intermediate metrics: use --all",
-            );
+            self.skip("training", format!("{others}: use --all"));
         }
         Ok(())
     }

@@ -119,6 +119,7 @@ impl Work {
             committed: Chain { leaves: Vec::new(), root: [0; 32] },
             challenge_beacon: [2; 32],
             replays: Vec::new(),
+            checks: audit::RecordedChecks::default(),
         };
         transcript.committed = transcript.chain();
         transcript.validate().expect("the work has the order's shape");

@@ -19,16 +19,26 @@ pub trait ProofAuditor {
     /// round starts from the initial weights that the spec determines.
     fn segment(&mut self, coordinates: (u32, u32)) -> Result<Segment, ProofError>;
 
+    /// Recomputes a segment of a step-synchronous job, and compares the weights, optimiser state
+    /// and evaluation at its end with the chain. It fails for a model that has no such jobs.
+    fn replay_steps(&mut self, _round: u32) -> Result<(), ProofError> {
+        Err(ProofError::Malformed("only language models are trained step by step".to_owned()))
+    }
+
     /// Recomputes the whole training job, and compares every delta, checkpoint and evaluation with
     /// the chain.
     fn recompute(&mut self) -> Result<(), ProofError>;
 }
 
-/// Replays the challenged segments.
+/// Replays the segments of [`Transcript::replayed_segments`].
 ///
 /// # Errors
-/// Reports the first segment whose delta or trace differs.
+/// Reports the first segment whose delta, trace or checkpoint differs.
 pub fn replay(transcript: &Transcript, auditor: &mut dyn ProofAuditor) -> Result<(), ProofError> {
+    if transcript.context.spec.sync.is_step() {
+        let mut segments = transcript.replayed_segments().into_iter();
+        return segments.try_for_each(|segment| auditor.replay_steps(segment as u32));
+    }
     transcript.replays.iter().try_for_each(|&(segment, trace_root)| {
         let coordinates = transcript.round_and_worker(segment);
         let replayed = auditor.segment(coordinates)?;

@@ -30,4 +30,10 @@ pub enum ProofError {
     Trace(u64),
     #[error("checkpoint {0} does not follow from its round's deltas")]
     Checkpoint(u32),
+    #[error("a commitment to segment {0} has no passed check by another machine")]
+    Unchecked(u64),
+    #[error("a recomputation gives different weights than checkpoint {0} records")]
+    Weights(u32),
+    #[error("a recomputation gives a different optimiser state than checkpoint {0} records")]
+    Optimiser(u32),
 }

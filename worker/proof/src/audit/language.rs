@@ -3,6 +3,7 @@
 use super::{
     auditor::ProofAuditor,
     error::ProofError,
+    steps::StepReplayer,
     transcript::{EvidenceReader, Transcript},
 };
 use crate::{condition::Condition, language, trajectory::Curves};
@@ -19,7 +20,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{segment::Segment, weights::Weights};
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
@@ -115,12 +116,15 @@ impl<'a> LanguageAuditor<'a> {
             diverged_at,
             &mut Unthrottled,
         );
-        match (recomputed.expect(UNTHROTTLED).0, self.transcript.readings[round as usize]) {
-            (recomputed, claimed) if recomputed.excerpt != claimed.excerpt => {
-                Err(ProofError::Excerpt(round))
-            }
-            (recomputed, claimed) if recomputed != claimed => Err(ProofError::Metrics(round)),
-            _ => Ok(()),
+        self.transcript.check_reading(round, &recomputed.expect(UNTHROTTLED).0)
+    }
+
+    fn step_replayer(&mut self) -> StepReplayer<'_> {
+        StepReplayer {
+            transcript: self.transcript,
+            training_run: TrainingRun::new(&self.transcript.context, &self.tokens),
+            model: &mut self.model,
+            first: self.first.as_slice(),
         }
     }
 
@@ -144,15 +148,11 @@ impl ProofAuditor for LanguageAuditor<'_> {
     }
 
     fn check_metrics(&mut self) -> Result<(), ProofError> {
-        let Transcript { context, readings, replays, .. } = self.transcript;
+        let Transcript { context, readings, .. } = self.transcript;
         for round in [0, context.spec.rounds] {
             self.check_reading(round, &self.weights(round)?, readings[round as usize].diverged_at)?;
         }
-        let starts: BTreeSet<u32> = replays
-            .iter()
-            .map(|&(segment, _)| self.transcript.round_and_worker(segment).0)
-            .collect();
-        starts.range(1..).try_for_each(|&round| {
+        self.transcript.stored_starts().into_iter().try_for_each(|round| {
             let recomputed = Excerpt::encode(
                 &self.training_run(),
                 self.weights(round)?.as_slice(),
@@ -171,8 +171,16 @@ impl ProofAuditor for LanguageAuditor<'_> {
         Ok(self.train(&self.weights(coordinates.0)?, coordinates))
     }
 
+    fn replay_steps(&mut self, round: u32) -> Result<(), ProofError> {
+        let evidence = self.evidence;
+        self.step_replayer().replay(round, evidence)
+    }
+
     fn recompute(&mut self) -> Result<(), ProofError> {
         let spec = &self.transcript.context.spec;
+        if spec.sync.is_step() {
+            return self.step_replayer().recompute();
+        }
         let mut recomputed = LanguageCheckpoint::first(self.first.as_slice());
         self.check_checkpoint(0, &recomputed)?;
         for round in 0..spec.rounds {

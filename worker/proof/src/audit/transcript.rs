@@ -1,12 +1,13 @@
 //! The ledger's record of a training job, the evidence files that it names, and the checks that
 //! need only hashes.
 
-use super::error::ProofError;
+use super::{checks::RecordedChecks, error::ProofError};
 use crate::condition::Condition;
 use matrixai_protocol::{
-    Hash,
+    ARTIFACT_BYTES_MAX, Hash,
     reading::{CheckpointReading, further},
     sha256,
+    steps::{MEMBERS_MAX, checked_steps},
     training::{challenge, challenged},
 };
 use matrixai_training::{
@@ -14,13 +15,19 @@ use matrixai_training::{
     verify::{Chain, Checkpoint, chain},
     weights::Weights,
 };
-use std::fmt::Display;
+use std::{collections::BTreeSet, fmt::Display};
+
+/// An upper bound on the number of trainable tensors in one layer of a language model, and on the
+/// number outside its layers.
+const TENSORS_PER_LAYER_MAX: u64 = 32;
 
 /// An evidence file of a proof, identified by name and hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvidenceFile {
     pub name: String,
     pub sha256: Hash,
+    /// The largest size that the file can have. A reader must refuse a larger one.
+    pub bytes_max: u64,
 }
 
 /// A function that returns an evidence file's unverified contents, or the reason why it cannot.
@@ -40,10 +47,13 @@ pub struct Transcript {
     pub accuracy: [u32; 3],
     pub committed: Chain,
     /// The value R of the randomness beacon that followed the commitment to the checkpoint chain's
-    /// Merkle root.
+    /// Merkle root. A step-synchronous job has one value per segment in `checks` instead.
     pub challenge_beacon: Hash,
-    /// The replayed segments in ascending order, each with the Merkle root of its trace.
+    /// The replayed segments in ascending order, each with the Merkle root of its trace. It is
+    /// empty for a step-synchronous job.
     pub replays: Vec<(u64, Hash)>,
+    /// The checks of a step-synchronous job's shares.
+    pub checks: RecordedChecks,
 }
 
 impl EvidenceFile {
@@ -74,19 +84,35 @@ impl Transcript {
     pub fn validate(&self) -> Result<(), ProofError> {
         let spec = &self.context.spec;
         spec.validate().map_err(|error| ProofError::Malformed(error.to_string()))?;
-        let count = spec.rounds as usize + 1;
+        let (count, is_step) = (spec.rounds as usize + 1, spec.sync.is_step());
         let is_whole = |(round, checkpoint): (usize, &Checkpoint)| {
-            let deltas = if round == 0 { 0 } else { spec.virtual_workers as usize };
-            checkpoint.deltas.len() == deltas && checkpoint.machine_keys.len() == deltas
+            let (deltas, keys) = (checkpoint.deltas.len(), &checkpoint.machine_keys);
+            let is_expected = match (round, is_step) {
+                (0, _) => deltas == 0,
+                (_, false) => deltas == spec.virtual_workers as usize,
+                (_, true) => {
+                    (1..=MEMBERS_MAX).contains(&deltas) && BTreeSet::from_iter(keys).len() == deltas
+                }
+            };
+            is_expected && keys.len() == deltas
         };
+        // A divergence ends a step-synchronous job.
+        let continues_after_divergence = is_step
+            && self.readings.iter().rev().skip(1).any(|reading| reading.diverged_at.is_some());
+        let is_replayable = |&(segment, _): &(u64, Hash)| !is_step && segment < spec.segments();
         let lists = [
             (
                 "checkpoints",
                 self.checkpoints.len() == count && self.committed.leaves.len() == count,
             ),
             ("readings", self.readings.len() == spec.language().map_or(0, |_| count)),
-            ("deltas", self.checkpoints.iter().enumerate().all(is_whole)),
-            ("replays", self.replays.iter().all(|&(segment, _)| segment < spec.segments())),
+            ("readings", !continues_after_divergence),
+            ("beacons", self.checks.beacons.len() == if is_step { count - 1 } else { 0 }),
+            (
+                if is_step { "commitments" } else { "deltas" },
+                self.checkpoints.iter().enumerate().all(is_whole),
+            ),
+            ("replays", self.replays.iter().all(is_replayable)),
         ];
         let wrong = lists.into_iter().find(|(_, fits)| !fits);
         wrong.map_or(Ok(()), |(list, _)| {
@@ -142,13 +168,48 @@ impl Transcript {
         drawn
     }
 
-    /// Checks that the right segments were replayed.
+    /// Returns the segments that an audit replays, in ascending order. They are those that the
+    /// cluster replayed, or the first and the last of a step-synchronous job.
+    #[must_use]
+    pub fn replayed_segments(&self) -> Vec<u64> {
+        let spec = &self.context.spec;
+        if spec.sync.is_step() {
+            return BTreeSet::from([0, spec.segments() - 1]).into_iter().collect();
+        }
+        self.replays.iter().map(|&(segment, _)| segment).collect()
+    }
+
+    /// Returns the checkpoints from which replays start and which the evidence must therefore hold.
+    /// The spec determines checkpoint 0, so that one needs no file.
+    pub(super) fn stored_starts(&self) -> BTreeSet<u32> {
+        let segments = self.replayed_segments().into_iter();
+        segments
+            .map(|segment| self.round_and_worker(segment).0)
+            .filter(|&round| round > 0)
+            .collect()
+    }
+
+    /// Returns the steps that the beacon selected for checking in a segment, counted from 0. It is
+    /// empty unless a step-synchronous job has this segment.
+    #[must_use]
+    pub fn checked_steps(&self, round: u32) -> Vec<u32> {
+        let Some(beacon) = self.checks.beacons.get(round as usize) else { return Vec::new() };
+        let leaf = &self.committed.leaves[round as usize + 1];
+        let rho = challenge(&self.cluster_id, &self.context.job, leaf, beacon);
+        checked_steps(&rho, self.context.spec.steps_of(round))
+    }
+
+    /// Checks that the right segments were replayed or, in a step-synchronous job, that another
+    /// machine has checked every commitment. Failed conditions add no checks to such a job.
     ///
     /// # Errors
     /// Fails if the replayed segments differ from the selected ones. Replaying the further segments
     /// without need is harmless and is accepted.
     pub fn check_challenge(&self, conditions: &[Condition]) -> Result<(), ProofError> {
-        let found: Vec<u64> = self.replays.iter().map(|&(segment, _)| segment).collect();
+        if self.context.spec.sync.is_step() {
+            return self.checks.cover(&self.checkpoints);
+        }
+        let found = self.replayed_segments();
         let drawn = self.challenged_segments(conditions.iter().any(Condition::failed));
         if found == drawn || found == self.challenged_segments(true) {
             Ok(())
@@ -166,7 +227,11 @@ impl Transcript {
 
     #[must_use]
     pub fn data(&self) -> EvidenceFile {
-        EvidenceFile { name: "data".to_owned(), sha256: self.context.spec.dataset }
+        EvidenceFile {
+            name: "data".to_owned(),
+            sha256: self.context.spec.dataset,
+            bytes_max: ARTIFACT_BYTES_MAX,
+        }
     }
 
     /// Reads the weights of the checkpoint after `round` rounds.
@@ -193,6 +258,19 @@ impl Transcript {
         EvidenceFile {
             name: format!("weights-{round:04}"),
             sha256: self.checkpoints[round as usize].weights,
+            bytes_max: 4 * self.context.spec.parameters(),
+        }
+    }
+
+    /// Returns the file with AdamW's state at a checkpoint of a step-synchronous job. It has a
+    /// header of 16 bytes, and two f32 for each tensor and for each parameter.
+    pub(super) fn optimiser(&self, round: u32) -> EvidenceFile {
+        let spec = &self.context.spec;
+        let layers = spec.language().map_or(0, |language| u64::from(language.decoder.layers));
+        EvidenceFile {
+            name: format!("optimiser-{round:04}"),
+            sha256: self.checkpoints[round as usize].momentum,
+            bytes_max: 16 + 8 * (TENSORS_PER_LAYER_MAX * (layers + 1) + spec.parameters()),
         }
     }
 
@@ -201,7 +279,21 @@ impl Transcript {
         readings.map(|(round, reading)| EvidenceFile {
             name: format!("excerpt-{round:04}"),
             sha256: reading.excerpt,
+            bytes_max: ARTIFACT_BYTES_MAX,
         })
+    }
+
+    /// Compares a locally computed evaluation of a checkpoint with the one in the chain.
+    pub(super) fn check_reading(
+        &self,
+        round: u32,
+        recomputed: &CheckpointReading,
+    ) -> Result<(), ProofError> {
+        match &self.readings[round as usize] {
+            claimed if recomputed.excerpt != claimed.excerpt => Err(ProofError::Excerpt(round)),
+            claimed if recomputed != claimed => Err(ProofError::Metrics(round)),
+            _ => Ok(()),
+        }
     }
 
     /// Compares the hash of a locally computed weight delta with the one in the committed
