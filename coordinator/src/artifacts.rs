@@ -72,7 +72,7 @@ const FETCHES_MAX: usize = 32;
 /// The idle timeout of a transfer. An upload that times out keeps the data received so far.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The maximum time that `put` waits for replication to a quorum.
+/// The maximum time that `put` waits for replication to a quorum, in addition to the transfer time.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The client that uploads an artifact.
@@ -371,11 +371,9 @@ impl ArtifactStore {
                 }
             }
         };
-        if timeout(QUORUM_TIMEOUT, all).await.is_err() {
-            reason = format!(
-                "the other coordinators did not respond within {} s",
-                QUORUM_TIMEOUT.as_secs()
-            );
+        let wait = QUORUM_TIMEOUT + peers::transfer_time(size);
+        if timeout(wait, all).await.is_err() {
+            reason = format!("the other coordinators did not respond within {} s", wait.as_secs());
         }
         if replicas < quorum {
             Err(ArtifactError::NoQuorum { replicas, quorum, reason })

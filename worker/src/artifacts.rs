@@ -19,7 +19,7 @@ use matrixai_proto::{
     envelope::SignatureError,
     v1::{Envelope, PutHeader, StatRequest},
 };
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
+use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
     fs::OpenOptions,
@@ -152,10 +152,16 @@ impl Artifacts {
         if let Some(bytes) = blocking(move || cache.read(&cache_key)).await? {
             return Ok(bytes);
         }
-        let bytes = self.download(hash, bytes_max, Some(&self.cache.partial(&cache_key))).await?;
-        let cache = Arc::clone(&self.cache);
-        Ok(blocking(move || cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes.into()))
-            .await?)
+        let (cache, partial) = (Arc::clone(&self.cache), self.cache.partial(&cache_key));
+        // Converting the downloaded vector to an `Arc` would hold the artifact in memory twice, so
+        // the vector is freed and the verified file is read instead.
+        drop(self.download(hash, bytes_max, Some(&partial)).await?);
+        let adopt = move || {
+            let bytes =
+                cache::read_shared(&partial).map_err(IdentityError::io("read", &partial))?;
+            cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes)
+        };
+        Ok(blocking(adopt).await?)
     }
 
     /// Downloads an artifact from a coordinator without writing anything to the local disk.
@@ -175,7 +181,7 @@ impl Artifacts {
         bytes_max: u64,
         partial: Option<&Path>,
     ) -> Result<Vec<u8>, ArtifactError> {
-        let limit = bytes_max.min(ARTIFACT_BYTES_MAX);
+        let limit = bytes_max.min(MODEL_BYTES_MAX);
         let mut last = None;
         let mut refused = 0;
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);

@@ -1,6 +1,7 @@
 //! Chunked, resumable uploads and downloads of artifacts, addressed by SHA-256.
 
 mod attempts;
+mod content;
 pub(crate) mod packing;
 mod progress;
 pub(crate) mod saving;
@@ -8,20 +9,19 @@ mod upload_cache;
 
 pub(crate) use progress::TransferProgress;
 
-use crate::{Client, Error, Result};
+use crate::{Client, Error, Result, TransferDirection, format};
 use attempts::Attempts;
+use content::Content;
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
     envelope::{self, Signer},
     v1,
 };
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, array::Vault};
+use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, MODEL_BYTES_MAX, array::Vault};
 use progress::Progress;
 use prost::Message as _;
-use std::sync::Arc;
+use std::{fs::File, io, path::Path, sync::Arc};
 use tonic::{Status, transport::Channel};
-
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
 pub(crate) const OR_PUBLIC: &str =
@@ -108,14 +108,40 @@ impl Uploader<'_> {
             )));
         }
         let hash = matrixai_protocol::sha256(&[bytes]);
-        self.put_hashed(hash, Arc::new(bytes.to_vec()), &TransferProgress::default()).await?;
+        let content = Content::Memory(Arc::new(bytes.to_vec()));
+        self.put_hashed(hash, content, &TransferProgress::default()).await?;
+        Ok(hash)
+    }
+
+    /// Stores a file of model weights on a quorum of coordinators and returns its SHA-256. The file
+    /// is never held in memory.
+    pub(crate) async fn put_model_file(&self, path: &Path) -> Result<Hash> {
+        let failed = |error| Error::local(&format!("read {}", path.display()), error);
+        let mut file = File::open(path).map_err(failed)?;
+        let size = file.metadata().map_err(failed)?.len();
+        if size > MODEL_BYTES_MAX {
+            return Err(Error::usage(format!(
+                "{} has {}, but an uploaded model file can have at most {}: save the model in \
+                 smaller shards",
+                path.display(),
+                format::bytes(size),
+                format::bytes(MODEL_BYTES_MAX)
+            )));
+        }
+        let hashed = tokio::task::spawn_blocking(move || {
+            saving::hash_file(&mut file).map(|(hasher, size)| (file, hasher.finish(), size))
+        });
+        let (file, hash, size) =
+            hashed.await.unwrap_or_else(|error| Err(io::Error::from(error))).map_err(failed)?;
+        let transfer = TransferProgress::start(self.client, TransferDirection::Upload, size);
+        self.put_hashed(hash, Content::File { file: Arc::new(file), size }, &transfer).await?;
         Ok(hash)
     }
 
     async fn put_hashed(
         &self,
         hash: Hash,
-        bytes: Arc<Vec<u8>>,
+        content: Content,
         transfer: &TransferProgress,
     ) -> Result<()> {
         let (mut attempts, progress) =
@@ -124,7 +150,7 @@ impl Uploader<'_> {
         loop {
             let (channel, reached) = (attempts.coordinator()?.1, progress.reached());
             let status = match self
-                .put_once(channel, is_first, hash, bytes.len() as u64, Some((&bytes, &progress)))
+                .put_once(channel, is_first, hash, content.size(), Some((&content, &progress)))
                 .await
             {
                 Ok(()) => return Ok(()),
@@ -162,7 +188,7 @@ impl Uploader<'_> {
         is_first: bool,
         hash: Hash,
         size: u64,
-        upload: Option<(&Arc<Vec<u8>>, &Progress)>,
+        upload: Option<(&Content, &Progress)>,
     ) -> std::result::Result<(), PutError> {
         let Self { client, signer, readers } = *self;
 
@@ -172,18 +198,18 @@ impl Uploader<'_> {
                 .await;
         let stat = stat.map_err(PutError::Status)?;
         let offset = if stat.complete { 0 } else { stat.received.min(size) };
-        let bytes = match upload {
+        let content = match upload {
             // A signer who can already read the artifact sends only the header, which adds the new
             // readers. After a failed attempt, this shortcut is not taken.
-            _ if stat.complete && is_first => Arc::default(),
-            Some((bytes, _)) => Arc::clone(bytes),
+            _ if stat.complete && is_first => Content::Memory(Arc::default()),
+            Some((content, _)) => content.clone(),
             None => return Err(PutError::Status(Status::not_found("the artifact is not stored"))),
         };
         let progress = upload.map_or_else(
             || Progress::new(&TransferProgress::default()),
             |(_, progress)| progress.clone(),
         );
-        progress.skipped_to(if bytes.is_empty() { size } else { offset });
+        progress.skipped_to(if content.size() == 0 { size } else { offset });
         let (vault, secret) = (readers.vault(), matches!(readers, Readers::MachinesOf(_)));
         let payload =
             v1::PutClaim { sha256: hash.to_vec(), size, vault, secret, ..Default::default() }
@@ -200,12 +226,9 @@ impl Uploader<'_> {
             renews,
             ..Default::default()
         };
-        artifacts::upload(channel, header, bytes, CHUNK_BYTES, move |offset| {
-            progress.sent_to(offset)
-        })
-        .await
-        .map(drop)
-        .map_err(PutError::Status)
+        let unreadable = |error| PutError::Local(Error::local("read the file to upload", error));
+        let reply = content.send(channel, header, progress).await.map_err(unreadable)?;
+        reply.map(drop).map_err(PutError::Status)
     }
 }
 
@@ -225,19 +248,36 @@ impl Client {
     /// Fails if no coordinator holds the artifact, if the client's key may not read it, or if the
     /// cluster is unreachable.
     pub async fn download(&self, hash: &[u8]) -> Result<Vec<u8>> {
-        let mut download =
-            FailoverDownload::new(self, hash, Download::new(hash, ARTIFACT_BYTES_MAX));
+        self.download_at_most(hash, MODEL_BYTES_MAX).await
+    }
+
+    /// Downloads an artifact of an array job. A machine chooses its content, so the limit is lower
+    /// than that of a model.
+    pub(crate) async fn download_part(&self, hash: &[u8]) -> Result<Vec<u8>> {
+        self.download_at_most(hash, ARTIFACT_BYTES_MAX).await
+    }
+
+    async fn download_at_most(&self, hash: &[u8], bytes_max: u64) -> Result<Vec<u8>> {
+        let mut download = FailoverDownload::new(self, hash, Download::new(hash, bytes_max));
         let mut bytes = Vec::new();
         loop {
             match download.next_chunk().await? {
-                Received::Chunk(chunk) => bytes.extend(chunk),
+                Received::Chunk(chunk) => {
+                    // Growing by doubling could reserve twice the size of a large model.
+                    let size = download.inner.size();
+                    let missing = usize::try_from(size).unwrap_or(usize::MAX);
+                    bytes.try_reserve_exact(missing.saturating_sub(bytes.len())).map_err(
+                        |error| Error::local(&format!("allocate {}", format::bytes(size)), error),
+                    )?;
+                    bytes.extend(chunk);
+                }
                 Received::End => return Ok(bytes),
                 Received::WrongHash => {
                     let reason = format!(
                         "{} sent data that does not match the hash",
                         download.attempts.coordinator()?.0
                     );
-                    (download.inner, bytes) = (Download::new(hash, ARTIFACT_BYTES_MAX), Vec::new());
+                    (download.inner, bytes) = (Download::new(hash, bytes_max), Vec::new());
                     download.attempts.failed(&Status::data_loss(reason)).await?;
                 }
             }

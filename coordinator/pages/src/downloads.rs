@@ -22,7 +22,7 @@ use matrixai_proto::{
     envelope::random,
     v1::{self, cluster_client::ClusterClient, jobs_client::JobsClient},
 };
-use matrixai_protocol::ARTIFACT_BYTES_MAX;
+use matrixai_protocol::MODEL_BYTES_MAX;
 use prost::Message as _;
 use serde_json::json;
 use std::{
@@ -160,7 +160,7 @@ async fn artifacts(
     // Check access first, so that an unauthorised reader gets an error instead of an empty file.
     let (site, claim) = (context.site.clone(), output.claim());
     let first = hashes.first().map_or(&[][..], Vec::as_slice);
-    site.download(|| Download::new(first, ARTIFACT_BYTES_MAX), claim.as_ref()).await?;
+    site.download(|| Download::new(first, MODEL_BYTES_MAX), claim.as_ref()).await?;
     let chunks = stream::iter(hashes)
         .then(move |hash| verified_stream(site.clone(), hash, claim.clone()))
         .try_flatten();
@@ -175,7 +175,7 @@ async fn verified_stream(
     claim: Option<v1::Envelope>,
 ) -> std::result::Result<impl Stream<Item = std::result::Result<Bytes, Status>>, Status> {
     let download =
-        site.download(|| Download::new(&sha256, ARTIFACT_BYTES_MAX), claim.as_ref()).await?;
+        site.download(|| Download::new(&sha256, MODEL_BYTES_MAX), claim.as_ref()).await?;
     Ok(stream::try_unfold(download, async |mut download| {
         loop {
             match download.next_chunk().await {

@@ -7,7 +7,7 @@
 
 use super::upload::Upload;
 use crate::clock;
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
+use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
@@ -35,11 +35,15 @@ pub(crate) enum DiskError {
     TooLarge {
         /// The artifact's size as declared by the uploader, in bytes.
         size: u64,
-        /// The maximum size, [`ARTIFACT_BYTES_MAX`].
+        /// The maximum size, [`MODEL_BYTES_MAX`].
         max: u64,
     },
     /// The store has reached its size limit, or the disk is full.
-    #[error("the artifact store {} is full: {need} bytes are needed and {free} are free", path.display())]
+    #[error(
+        "the artifact store {} is full: {need} bytes are needed and {free} are free. The \
+         coordinator's operator can free disk space or raise `artifacts.bytes_max`",
+        path.display()
+    )]
     Full {
         /// The store's directory.
         path: PathBuf,
@@ -455,8 +459,8 @@ impl DiskStore {
     }
 
     fn check_size(&self, size: u64) -> Result<(), DiskError> {
-        if size > ARTIFACT_BYTES_MAX {
-            return Err(DiskError::TooLarge { size, max: ARTIFACT_BYTES_MAX });
+        if size > MODEL_BYTES_MAX {
+            return Err(DiskError::TooLarge { size, max: MODEL_BYTES_MAX });
         }
         Ok(())
     }

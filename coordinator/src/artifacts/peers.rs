@@ -7,7 +7,7 @@ use matrixai_proto::{
     artifacts::{self as client, Download, DownloadError},
     v1::{self, StatRequest, StoreRequest, peer_client::PeerClient},
 };
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash};
+use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,8 +19,10 @@ pub(crate) const LOCAL_ONLY: &str = "matrixai-local-only";
 
 /// The base timeout of a copy to or from a peer, to which the transfer time is added.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The minimum transfer rate that the copy timeout allows for, in bytes per second.
-const SPEED_MIN: u64 = 4 << 20;
+/// The minimum transfer rate that the copy timeout allows for, in bytes per second. Four
+/// concurrent copies reach it on a link of 10 Mbit/s. A stalled copy ends much sooner, through the
+/// store's idle timeout.
+const SPEED_MIN: u64 = 256 << 10;
 
 /// The timeout for asking a peer whether it has an artifact.
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -163,7 +165,7 @@ pub(super) async fn fetch(
 ) -> Result<(), PeerError> {
     // The store verifies the hash while it writes the file, so the download need not.
     let mut download =
-        Download::new(&hash, ARTIFACT_BYTES_MAX).unverified_from(0).with_metadata(LOCAL_ONLY, "1");
+        Download::new(&hash, MODEL_BYTES_MAX).unverified_from(0).with_metadata(LOCAL_ONLY, "1");
     let opening = async {
         download.connect(peer.channel, Some(artifacts.peers.claim(peer.id))).await?;
         download.next_chunk().await?.ok_or(PeerError::Size)
@@ -177,7 +179,12 @@ pub(super) async fn fetch(
 }
 
 const fn copy_timeout(size: u64) -> Duration {
-    COPY_TIMEOUT.saturating_add(Duration::from_secs(size / SPEED_MIN))
+    COPY_TIMEOUT.saturating_add(transfer_time(size))
+}
+
+/// Returns the longest time that `size` bytes may take to reach a peer.
+pub(super) const fn transfer_time(size: u64) -> Duration {
+    Duration::from_secs(size / SPEED_MIN)
 }
 
 /// Receives and stores the artifact data that a peer sends.
@@ -212,4 +219,16 @@ fn local_only<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(LOCAL_ONLY, tonic::metadata::MetadataValue::from_static("1"));
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_artifact_reaches_four_peers_over_10_mbit_per_second() {
+        let needed = Duration::from_secs(4 * MODEL_BYTES_MAX * 8 / 10_000_000);
+        assert!(transfer_time(MODEL_BYTES_MAX) > needed);
+        assert_eq!(copy_timeout(1_000), COPY_TIMEOUT);
+    }
 }

@@ -228,7 +228,7 @@ impl ArtifactsService {
         artifacts.quota().reserve(account, size, from.bytes_max).map(Some).map_err(|used| {
             Status::permission_denied(format!(
                 "storage_exceeded: account {account} has {used} bytes at this coordinator, and \
-                 {size} more would exceed its limit of {}",
+                 {size} more would exceed its limit of {}, which the cluster's operator can raise",
                 from.bytes_max
             ))
         })

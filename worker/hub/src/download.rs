@@ -12,9 +12,9 @@ use std::{
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The maximum number of broken connections in one download. A connection is retried only if it
-/// made progress.
-const RECONNECTS_MAX: u32 = 16;
+/// The maximum number of broken connections for each started GiB of a download. A connection is
+/// retried only if it made progress.
+const RECONNECTS_MAX: u64 = 16;
 /// The interval at which a process that waits for another one's download polls its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,11 +62,11 @@ impl Download<'_> {
     }
 
     fn fill(&self, part: &File, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
-        let mut reconnects = 0;
+        let (mut reconnects, reconnects_max) = (0, RECONNECTS_MAX * self.bytes.div_ceil(1 << 30));
         while let Some(before) = Some(self.length(part)?).filter(|length| *length < self.bytes) {
             match self.append(part, before, should_continue) {
                 Err(HubError::Unreachable(_))
-                    if reconnects < RECONNECTS_MAX && self.length(part)? > before =>
+                    if reconnects < reconnects_max && self.length(part)? > before =>
                 {
                     reconnects += 1
                 }

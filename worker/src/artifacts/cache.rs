@@ -10,7 +10,7 @@ use matrixai_protocol::{Hash, sha256};
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
-    io::{ErrorKind, Write as _},
+    io::{self, ErrorKind, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
@@ -111,7 +111,7 @@ impl Cache {
         CacheKey { hash, name }: &CacheKey,
     ) -> Result<Option<Arc<[u8]>>, IdentityError> {
         let path = self.path(name);
-        let bytes = match fs::read(&path) {
+        let bytes = match read_shared(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(IdentityError::io("read", &path)(error)),
@@ -127,7 +127,7 @@ impl Cache {
         if let Ok(file) = OpenOptions::new().write(true).open(&path) {
             file.set_modified(SystemTime::now()).ok();
         }
-        Ok(Some(bytes.into()))
+        Ok(Some(bytes))
     }
 
     /// Caches bytes under their hash, which the caller has computed.
@@ -239,6 +239,15 @@ impl Cache {
         }
         Ok(())
     }
+}
+
+/// Reads a file directly into shared memory, without the copy that converting a vector makes.
+pub(super) fn read_shared(path: &Path) -> io::Result<Arc<[u8]>> {
+    let mut file = File::open(path)?;
+    let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
+    let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, size).collect();
+    file.read_exact(Arc::make_mut(&mut bytes))?;
+    Ok(bytes)
 }
 
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, IdentityError> {

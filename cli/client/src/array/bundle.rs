@@ -122,7 +122,7 @@ impl Client {
                 array.program.clone().unwrap_or_default();
             return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
         };
-        matrixai_proto::bounded::decode(&self.download(hash).await?)
+        matrixai_proto::bounded::decode(&self.download_part(hash).await?)
             .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
     }
 

@@ -47,7 +47,7 @@ impl Client {
             TaskStream::Stderr => (&task.stderr, task.stderr_bytes, &task.all_stderr),
         };
         match all {
-            Some(all) if all.problem.is_empty() => return self.download(&all.sha256).await,
+            Some(all) if all.problem.is_empty() => return self.download_part(&all.sha256).await,
             Some(all) => self.observer().notice(Notice::OutputTruncated {
                 task: task_index(task),
                 saved: beginning.len() as u64,
@@ -99,7 +99,7 @@ impl Client {
         if indices.is_empty() {
             return Ok(index);
         }
-        let text = self.download(indices).await?;
+        let text = self.download_part(indices).await?;
         let position = String::from_utf8_lossy(&text)
             .lines()
             .position(|line| line.trim().parse() == Ok(index));
@@ -116,9 +116,10 @@ pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) ->
         .filter(|hash| !hash.is_empty());
     let (exists, which) = match indices {
         None => (task < array.tasks, "numbered from 0"),
-        Some(hash) => {
-            (contains_index(&client.download(hash).await?, task), "with explicitly listed indices")
-        }
+        Some(hash) => (
+            contains_index(&client.download_part(hash).await?, task),
+            "with explicitly listed indices",
+        ),
     };
     if exists {
         return Ok(());

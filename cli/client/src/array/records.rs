@@ -49,7 +49,7 @@ impl Client {
         if report.records.is_empty() {
             return Ok(Vec::new());
         }
-        let bytes = self.download(&report.records).await?;
+        let bytes = self.download_part(&report.records).await?;
         of_report(&bytes, job, report)
             .map_err(|error| Error::refused(format!("a machine's records cannot be read: {error}")))
     }

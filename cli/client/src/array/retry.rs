@@ -166,7 +166,7 @@ async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
     let ends = more.map(|more| Some(more.first)).chain([None]);
     let mut text = Vec::new();
     for ((first, hash), end) in parts.zip(ends) {
-        let text_part = client.download(hash).await?;
+        let text_part = client.download_part(hash).await?;
         // One part of the job's input list may have more lines than it has tasks.
         let tasks =
             end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
@@ -187,7 +187,7 @@ async fn indices_of(
     if program.indices.is_empty() {
         return Ok(positions);
     }
-    let text = client.download(&program.indices).await?;
+    let text = client.download_part(&program.indices).await?;
     let text = String::from_utf8_lossy(&text);
     let all: Vec<u64> = text.lines().map_while(|line| line.trim().parse().ok()).collect();
     let index = |position: u64| {

@@ -1,6 +1,6 @@
 //! Uploads files and image layers of any size as parts, keeping only a few parts in memory.
 
-use super::{TransferProgress, Uploader, upload_cache};
+use super::{Content, TransferProgress, Uploader, upload_cache};
 use crate::{Error, Notice, Observer, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_images::FoundImage;
@@ -210,7 +210,7 @@ async fn part(
 ) -> Result<v1::PackPart> {
     let (hash, bytes) = run_blocking(move || Ok((sha256(&[&bytes]), bytes))).await?;
     let size = bytes.len() as u32;
-    store.put_hashed(hash, Arc::new(bytes), transfer).await?;
+    store.put_hashed(hash, Content::Memory(Arc::new(bytes)), transfer).await?;
     Ok(v1::PackPart { sha256: hash.to_vec(), bytes: size })
 }
 

@@ -128,7 +128,7 @@ async fn resume_download(
 }
 
 /// Hashes a file to its end, and returns the hasher and the length.
-fn hash_file(file: &mut File) -> io::Result<(Sha256, u64)> {
+pub(crate) fn hash_file(file: &mut File) -> io::Result<(Sha256, u64)> {
     let (mut hasher, mut bytes, mut buffer) = (Sha256::new(), 0, vec![0; READ_BYTES]);
     loop {
         let read = file.read(&mut buffer)?;

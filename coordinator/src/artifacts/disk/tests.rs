@@ -90,8 +90,12 @@ fn wrong_bytes_are_refused_and_leave_nothing() {
 fn limits_are_checked_before_a_byte_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let disk = opened(&dir);
-    let large = disk.upload([1; 32], ARTIFACT_BYTES_MAX + 1, 0).unwrap_err();
+    let large = disk.upload([1; 32], MODEL_BYTES_MAX + 1, 0).unwrap_err();
     assert!(matches!(large, DiskError::TooLarge { .. }), "{large}");
+    // The largest model file is refused only because this store is too small for it.
+    let model = disk.upload([1; 32], MODEL_BYTES_MAX, 0).unwrap_err();
+    assert!(matches!(model, DiskError::Full { need: MODEL_BYTES_MAX, .. }), "{model}");
+    assert!(model.to_string().contains("artifacts.bytes_max"), "{model}");
     let running = disk.upload([1; 32], 700, 0).unwrap();
     let full = disk.upload([2; 32], 301, 0).unwrap_err();
     assert!(matches!(&full, DiskError::Full { need: 301, free: 300, .. }), "{full}");

@@ -1,15 +1,16 @@
 //! Locates a model's files in a local directory or on the Hugging Face Hub.
 
-use crate::{Error, ErrorKind, Notice, Observer, Result, text, training::InputReader};
-use matrixai_hub::{Hub, HubError, HubRevision};
-use matrixai_protocol::{
-    language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
-    sha256,
+use crate::{
+    Error, ErrorKind, Notice, Observer, Result, text, training::InputReader,
+    transfer::saving::hash_file,
 };
+use matrixai_hub::{Hub, HubError, HubRevision};
+use matrixai_protocol::language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain};
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
     fmt, fs,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,6 +19,8 @@ pub(super) const WEIGHTS: &str = "model.safetensors";
 pub(super) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(super) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
+/// The first bytes of a file that Git LFS has not downloaded.
+const LFS_POINTER: &[u8] = b"version https://git-lfs";
 
 #[derive(Debug)]
 pub(super) enum ModelSource {
@@ -123,18 +126,21 @@ impl ModelSource {
             )
         };
         let path = self.path(name, FILE_BYTES_MAX)?.ok_or_else(absent)?;
-        let bytes = text::bytes_of(&path, FILE_BYTES_MAX)?;
-        if bytes.starts_with(b"version https://git-lfs") {
+        let failed = |error| Error::local(&format!("read {}", path.display()), error);
+        let mut opened = fs::File::open(&path).map_err(failed)?;
+        if opened.metadata().map_err(failed)?.len() > FILE_BYTES_MAX {
+            let gib = FILE_BYTES_MAX >> 30;
+            return Err(self.file_error(name, format!("the file is larger than {gib} GiB")));
+        }
+        let mut start = [0; LFS_POINTER.len()];
+        if opened.read_exact_at(&mut start, 0).is_ok() && start == LFS_POINTER {
             return Err(self.file_error(
                 name,
                 "the file is only a Git LFS pointer: download the weights with `git lfs pull`",
             ));
         }
-        let file = ModelFile {
-            name: name.to_owned(),
-            sha256: sha256(&[&bytes]),
-            bytes: bytes.len() as u64,
-        };
+        let (hasher, bytes) = hash_file(&mut opened).map_err(failed)?;
+        let file = ModelFile { name: name.to_owned(), sha256: hasher.finish(), bytes };
         if matches!(self, Self::Hub(revision, _) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
             let blob = fs::canonicalize(&path).unwrap_or(path);

@@ -112,10 +112,7 @@ impl LanguageJob {
         let uploader = transfer::Uploader { client, signer: buyer, readers };
         uploader.put(&self.tokens.to_bytes()).await?;
         for path in &self.uploads {
-            let bytes = tokio::fs::read(path)
-                .await
-                .map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
-            uploader.put(&bytes).await?;
+            uploader.put_model_file(path).await?;
         }
         let mut spec = v1::TrainingSpec::from(&plan.spec);
         spec.language.get_or_insert_default().papers =
