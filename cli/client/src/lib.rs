@@ -52,6 +52,7 @@ pub mod transfer;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};
 pub use error::{Error, ErrorKind, Result};
+pub use follow::TrainingEvent;
 pub use matrixai_proto::{envelope::Signer, v1};
 pub use observer::{Notice, Observer, OmittedGroup, Silent, TransferDirection, TransferObserver};
 pub use state::JobState;

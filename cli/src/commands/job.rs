@@ -3,7 +3,7 @@
 
 use super::{
     CliContext, array, artifact, cluster, fetch, listing, outputs, plan,
-    progress::{array_progress, describe_end, progress, watch_progress},
+    progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
     retry, spot_check,
 };
 use crate::{
@@ -107,7 +107,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 output::show(context.format, &views::array(&job), || array_progress(&job));
                 return Ok(());
             }
-            output::show(context.format, &result::receipt(&job), || progress(&job));
+            let (live, mut value) = (client.training_progress(&job).await, result::receipt(&job));
+            if job.steps.is_some() {
+                value["progress"] = live.as_ref().map(views::training_progress).into();
+            }
+            output::show(context.format, &value, || progress_with_shares(&job, live.as_ref()));
             Ok(())
         }
         JobCommand::Watch { job } => {

@@ -76,9 +76,7 @@ async fn show(
                 short_id(&job.id),
                 job.name.clone(),
                 displayed_state(job).to_owned(),
-                job.array
-                    .as_ref()
-                    .map_or_else(|| format!("round {}", job.rounds_done), tasks_column),
+                job.array.as_ref().map_or_else(|| training_column(job), tasks_column),
                 format!("{} ago", age(now_ms.saturating_sub(job.submitted_ms) / 1_000)),
                 took.unwrap_or_else(|| "–".to_owned()),
             ];
@@ -92,6 +90,14 @@ async fn show(
         output::table(head, &jobs.iter().map(row).collect::<Vec<_>>())
     });
     Ok(())
+}
+
+/// Names the latest checkpoint of a training job.
+fn training_column(job: &v1::Job) -> String {
+    match job.spec.as_ref().filter(|spec| spec.step_sync.is_some()) {
+        Some(spec) => format!("step {}", views::steps_before(spec, job.rounds_done)),
+        None => format!("round {}", job.rounds_done),
+    }
 }
 
 /// Formats the numbers of succeeded and failed tasks of an array job.

@@ -1,38 +1,53 @@
-//! One-line job progress. A terminal updates the line in place; otherwise a new line is printed for
-//! each change.
+//! The progress of a job. A terminal updates it in place; otherwise a new line is printed for each
+//! change in the ledger, and now and then for the live figures of a training job.
+
+mod language;
 
 use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
+use language::MACHINES_SHOWN;
 use matrixai_client::{
-    Client, JobState, Result,
+    Client, JobState, Result, TrainingEvent,
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views as views;
-use std::io::IsTerminal as _;
+use matrixai_views::ProgressSummary;
+use std::{
+    io::IsTerminal as _,
+    time::{Duration, Instant},
+};
 
-/// The maximum number of machines that a terminal lists while a training job runs.
-const MACHINES_SHOWN: usize = 12;
+/// The minimum time before a log gets another line in which only the live figures have changed.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Follows a job until it is closed, showing its progress.
 pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job> {
+    let mut previous: Option<v1::Job> = None;
+    let mut events = |job: &v1::Job| {
+        let before = previous.replace(job.clone());
+        before.map(|before| TrainingEvent::between(&before, job)).unwrap_or_default()
+    };
     if !std::io::stderr().is_terminal() {
-        let mut last_line = String::new();
-        let print_change = |job: &v1::Job| {
-            let before = std::mem::replace(&mut last_line, progress(job));
-            if last_line != before {
-                output::note(&last_line);
+        let mut log = ProgressLog::default();
+        let job = client.follow_with_progress(id, |job, live| {
+            events(job).iter().for_each(|event| output::note(&event.to_string()));
+            if let Some(line) = log.next_line(job, live, Instant::now()) {
+                output::note(&line);
             }
-        };
-        return Ok(client.with_bundle_fields(client.follow(id, print_change).await?).await);
+        });
+        return Ok(client.with_bundle_fields(job.await?).await);
     }
     let line = ProgressStyle::with_template("{wide_msg}\n{prefix}")
         .unwrap_or_else(|_| ProgressStyle::default_spinner());
     let bar = ProgressBar::no_length().with_style(line);
     let job = client
-        .follow(id, |job| {
-            bar.set_prefix(machines(job));
-            bar.set_message(progress(job));
+        .follow_with_progress(id, |job, live| {
+            for event in events(job) {
+                bar.suspend(|| output::note(&event.to_string()));
+            }
+            let (headline, details) = panel(job, live);
+            bar.set_prefix(output::sanitise(&details.join("\n")));
+            bar.set_message(output::one_line(&headline));
         })
         .await;
     bar.finish_and_clear();
@@ -40,8 +55,45 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
     Ok(client.with_bundle_fields(job).await)
 }
 
-/// Returns one line per machine of a training job, shown below its progress.
-fn machines(job: &v1::Job) -> String {
+/// The state that decides which updates of a job are worth a line in a log.
+#[derive(Debug, Default)]
+struct ProgressLog {
+    /// The job's progress according to the ledger alone.
+    recorded: String,
+    /// The last line that was printed, and its time.
+    printed: Option<(String, Instant)>,
+}
+
+impl ProgressLog {
+    /// Returns the line to print for an update, if any.
+    fn next_line(
+        &mut self,
+        job: &v1::Job,
+        live: Option<&v1::TrainingProgress>,
+        now: Instant,
+    ) -> Option<String> {
+        let before = std::mem::replace(&mut self.recorded, progress(job));
+        let line = progress_with_shares(job, live);
+        let is_due = self.printed.as_ref().is_none_or(|(last, at)| {
+            *last != line && (before != self.recorded || now.duration_since(*at) >= LOG_INTERVAL)
+        });
+        is_due.then(|| self.printed.insert((line, now)).0.clone())
+    }
+}
+
+/// Returns the headline that a terminal shows for a job, and the lines below it.
+fn panel(job: &v1::Job, live: Option<&v1::TrainingProgress>) -> (String, Vec<String>) {
+    let Some(summary) = ProgressSummary::of(job, live) else {
+        return (progress(job), machines(job));
+    };
+    let figures = language::figures(&summary);
+    let figures = (!figures.is_empty()).then(|| format!("  {}", figures.join(", ")));
+    let details = figures.into_iter().chain(language::machine_lines(job, &summary));
+    (headline(job, &language::position(job, &summary)), details.collect())
+}
+
+/// Returns one line per machine of a job that trains on a table, shown below its progress.
+fn machines(job: &v1::Job) -> Vec<String> {
     let replays = job.proof.as_ref().map_or(&[][..], |proof| &proof.replayed);
     let line = |share: &v1::Share| {
         let assigned: u64 = share.tasks_per_round.iter().copied().map(u64::from).sum();
@@ -60,42 +112,46 @@ fn machines(job: &v1::Job) -> String {
         let (machine, done) = (short_id(&share.machine), count(share.tasks, "segment"));
         format!("  machine {machine}  {:>12}  {done} done, {activity}", format::speed(share.speed))
     };
-    job.shares.iter().take(MACHINES_SHOWN).map(line).collect::<Vec<_>>().join("\n")
+    job.shares.iter().take(MACHINES_SHOWN).map(line).collect()
 }
 
-/// Summarises a job's progress in one line.
+/// Summarises a job's progress in one line, from the ledger alone.
 pub(crate) fn progress(job: &v1::Job) -> String {
     if job.array.is_some() {
         return array_progress(job);
     }
-    let spec = job.spec.clone().unwrap_or_default();
-    let watch = job.rounds.last().map_or_else(String::new, |round| {
-        if let Some(reading) = &round.reading {
-            let validation = reading
-                .held_back_loss_e6
-                .map(|loss_e6| format!(" (validation {:.3})", views::loss(loss_e6)));
-            return format!(
-                ", loss {:.3}{}",
-                views::loss(reading.loss_e6),
-                validation.unwrap_or_default()
-            );
-        }
+    if let Some(summary) = ProgressSummary::of(job, None) {
+        return language_progress(job, &summary);
+    }
+    let accuracy = job.rounds.last().map_or_else(String::new, |round| {
         format!(
             ", accuracy {:.1} % on {} training rows",
             100.0 * f64::from(round.watch_correct) / f64::from(round.watch_total.max(1)),
             round.watch_total
         )
     });
+    headline(job, &language::round_position(job)) + &accuracy
+}
+
+/// Summarises a job's progress in one line. For a language model, the line includes the live
+/// figures and each machine's share.
+pub(super) fn progress_with_shares(job: &v1::Job, live: Option<&v1::TrainingProgress>) -> String {
+    let Some(summary) = ProgressSummary::of(job, live) else { return progress(job) };
+    let line = language_progress(job, &summary);
+    match language::shares(&summary) {
+        Some(shares) => format!("{line}; {shares}"),
+        None => line,
+    }
+}
+
+fn language_progress(job: &v1::Job, summary: &ProgressSummary) -> String {
+    let headline = headline(job, &language::position(job, summary));
+    [vec![headline], language::figures(summary)].concat().join(", ")
+}
+
+fn headline(job: &v1::Job, position: &str) -> String {
     let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
-    format!(
-        "{} {}{reason}; round {}/{}, task {}/{}{watch}",
-        short_id(&job.id),
-        job.state,
-        job.rounds_done,
-        spec.rounds,
-        job.tasks_done,
-        spec.virtual_workers
-    )
+    format!("{} {}{reason}; {position}", short_id(&job.id), job.state)
 }
 
 /// Returns the state to display for a job. A running job without any leased task is shown as
@@ -133,3 +189,6 @@ pub(crate) fn describe_end(job: &v1::Job) -> String {
     let verb = if matches!(job.state.as_str(), "failed" | "expired") { "has" } else { "is" };
     format!("the job {verb} {}{reason}", job.state)
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from playwright.sync_api import expect
 
-from network import Network
+from network import Network, get
 from visitor import Visitor
 
 # Notes whether the task's output ever leaves the page. A reload would lose the variable.
@@ -130,3 +130,32 @@ def test_a_language_model_is_planned_trained_and_fetched(network: Network, visit
     buyer.sees("The job is complete, verified and paid")
     buyer.sees("loss")
     assert buyer.saves("Download the model").stat().st_size > 10_000
+
+
+def test_a_step_synchronous_job_shows_its_live_progress(network: Network, visit: Callable[..., Visitor]) -> None:
+    desk = network.computer("trainer")
+    (desk.folder / "tales.txt").write_text("".join(f"Tale {number} is about a fox.\n\n" for number in range(400)))
+    desk.run("account", "new")
+    desk.run("faucet", "100")
+    # The job is long enough to be still training when the test stops it.
+    options = "--data=tales.txt --layers=1 --width=32 --heads=2 --batch=8 --steps=10000 --sync=step --machines=2"
+    job = desk.run("train", *options.split(), "--detach", "--yes")["job"]
+    visitor = visit(f"{network.web}/jobs/{job}")
+    try:
+        visitor.sees(re.compile(r"[1-9]\d* of 10000\s+[1-9]\d* of \d+ segments verified"))
+        visitor.sees(re.compile(r"\d+ tokens/s\s+about .+ remaining"))
+        visitor.sees(re.compile(r"[\d.]+ %\s+\d+ tokens/s"), "#activity")
+        visitor.sees(re.compile(r"Training loss: [\d.]+ after step [1-9]"), "#chart")
+        visitor.sees("Validation loss", "#chart")
+        visitor.unfold("Verification")
+        visitor.sees("10000 steps of 8 examples", "#terms")
+        visitor.sees("Checked by", "#proof")
+        assert not re.search(r"\bround|virtual worker", visitor.page.inner_text("main"), re.IGNORECASE)
+        visitor.looks("job-steps")
+        for status in [get(f"{network.web}/api/jobs/{job}"), desk.run("job", "status", job)]:
+            assert (status["sync"], status["steps_wanted"]) == ("step", 10000)
+            assert status["progress"]["losses_e6"] and len(status["progress"]["machines"]) >= 2
+    finally:
+        desk.run("stop", job)
+    # The bar disappears when the job closes, which frees the machines for the other tests.
+    expect(visitor.page.locator("main progress")).to_have_count(0)

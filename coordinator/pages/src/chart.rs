@@ -30,7 +30,7 @@ const LABELS_MAX: usize = 7;
 #[derive(Debug)]
 pub(crate) struct Series {
     pub(crate) name: &'static str,
-    /// The chart's values by training round, in ascending order of rounds.
+    /// The chart's values by training round or step, in ascending order.
     pub(crate) points: Vec<(u32, f64)>,
     /// The text that the legend adds to the last value, such as its row counts.
     pub(crate) detail: String,
@@ -48,8 +48,11 @@ impl Series {
 /// Draws accuracy (0 to 1) by round. `target_e6` is the requested validation accuracy in
 /// millionths, or 0 for none.
 pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
-    let scale =
-        Scale { top: 1.0, format: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
+    let scale = Scale {
+        unit: "round",
+        top: 1.0,
+        format: |share, decimals| format!("{:.decimals$} %", share * 100.0),
+    };
     let wanted = format!(
         "The dashed line is the target validation accuracy, {}.",
         units::percent_e6(target_e6)
@@ -57,13 +60,13 @@ pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
     curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
 }
 
-/// Draws a chart of the loss in each training round.
-pub(crate) fn loss(series: &[Series; 2]) -> Html {
+/// Draws a chart of the loss. `unit` is what the horizontal axis counts: "round" or "step".
+pub(crate) fn loss(series: &[Series; 2], unit: &'static str) -> Html {
     let top =
         series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
     curves(
         series,
-        &Scale { top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) },
+        &Scale { unit, top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) },
         None,
     )
 }
@@ -134,15 +137,20 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
 /// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra
 /// decimals.
 struct Scale {
+    /// What the horizontal axis counts.
+    unit: &'static str,
     top: f64,
     format: fn(f64, usize) -> String,
 }
 
-/// Draws values by round. `target` is an optional target level with its legend text.
+/// Draws values by round or step. `target` is an optional target level with its legend text.
 fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) -> Html {
     let rounds = || series.iter().flat_map(|one| &one.points).map(|(round, _)| *round);
     let Some((first_round, last_round)) = rounds().min().zip(rounds().max()) else {
-        return html("<p class=\"empty\">The chart appears after the first round.</p>", &[]);
+        return html(
+            "<p class=\"empty\">The chart appears after the first {}.</p>",
+            &[&scale.unit],
+        );
     };
     let span = last_round - first_round;
     let x = |round: u32| {
@@ -170,13 +178,14 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
         let dot = |at: usize| {
             let (round, value) = points[at];
             html(
-                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"{}\"><title>{} after round {}: \
+                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"{}\"><title>{} after {} {}: \
                  {}</title></circle>",
                 &[
                     &coordinate(x(round)),
                     &coordinate(y(value)),
                     &if *is_connected { "4" } else { "7" },
                     name,
+                    &scale.unit,
                     &round,
                     &(scale.format)(value, 1),
                 ],
@@ -185,7 +194,8 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
         let dots: Html = sample_indices(points.len(), MARKS_MAX).map(dot).collect();
         drawn.push(html("<g class=\"{}\">{}{}</g>", &[&class, &path, &dots]));
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let text = format!("{name}: {} after round {round}{detail}", (scale.format)(*last, 1));
+        let text =
+            format!("{name}: {} after {} {round}{detail}", (scale.format)(*last, 1), scale.unit);
         legend.push(html("<li class=\"{}\">{}</li>", &[&class, &text]));
         summary.push(text);
     }
@@ -217,7 +227,7 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
     )
 }
 
-/// Draws the machines' shares of the tasks as one stacked bar.
+/// Draws the machines' shares of the work as one stacked bar.
 pub(crate) fn shares(shares: &[v1::Share]) -> Html {
     if shares.iter().all(|share| share.share_e6 == 0) {
         return Html::default();
@@ -248,7 +258,7 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
         .collect();
     let all: Vec<String> = shares.iter().map(|share| units::percent_e6(share.share_e6)).collect();
     html(
-        "<svg viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"Shares of the tasks: {}\">{}</svg>",
+        "<svg viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"Shares of the work: {}\">{}</svg>",
         &[&coordinate(WIDTH), &coordinate(BAR_HEIGHT), &all.join(", "), &parts],
     )
 }

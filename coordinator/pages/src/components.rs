@@ -212,7 +212,7 @@ pub(crate) fn badge(state: &str) -> Html {
         "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired"
         | "resting" | "draining" | "undrawn" | "unanswered" | "unattested" => "warn",
         "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal"
-        | "forfeited" | "wrong" => "bad",
+        | "forfeited" | "wrong" | "convicted" => "bad",
         _ => "plain",
     };
     let label = match state {

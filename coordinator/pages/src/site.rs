@@ -6,7 +6,7 @@ use crate::{
     submitted::Submitted,
 };
 use matrixai_proto::artifacts::Download;
-use matrixai_proto::v1::{self, cluster_client::ClusterClient};
+use matrixai_proto::v1::{self, cluster_client::ClusterClient, jobs_client::JobsClient};
 use matrixai_protocol::Hash;
 use prost::Message as _;
 use std::{
@@ -23,6 +23,8 @@ use tonic::{Code, Request, Response, Status, metadata::AsciiMetadataValue};
 /// The time limit for one coordinator before the next is tried. It exceeds the three seconds that a
 /// machine has to return a task's output.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time limit for a training job's live progress, after which a page does without it.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum size of a gRPC response, in bytes. It fits a job with a thousand rounds of 256
 /// deltas.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -169,6 +171,19 @@ impl Site {
             first.get_or_insert(status);
         }
         Err(first.unwrap_or_else(|| Status::unavailable("no coordinator address is known")))
+    }
+
+    /// Returns the live progress of a step-synchronous job that is training. Returns `None` for any
+    /// other job, and if its aggregator does not answer promptly.
+    pub async fn training_progress(&self, job: &v1::Job) -> Option<v1::TrainingProgress> {
+        if job.steps.is_none() || job.state != "training" {
+            return None;
+        }
+        let reply = self.read(|channel| {
+            let request = stale(v1::GetJobRequest { job: job.id.clone() });
+            async move { JobsClient::new(channel).get_training_progress(request).await }
+        });
+        tokio::time::timeout(PROGRESS_TIMEOUT, reply).await.ok()?.ok().filter(|live| live.steps > 0)
     }
 
     /// Starts an artifact download as a stale read. `prepare` is called for each coordinator tried.

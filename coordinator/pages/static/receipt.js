@@ -164,6 +164,10 @@ function receiptOf(job) {
     ...pick(spec.number, { virtual_workers: 13, rounds_wanted: 14, steps_per_round: 15, target_e6: 18 }),
     ...pick(losses, { losses: 2, held_back_losses: 3 }),
     dataset: spec.hex(1),
+    sync: spec.has(22) ? "step" : "rounds",
+    seeded: spec.part(22).number(1) === 1,
+    steps_wanted: Math.min(spec.number(14) * spec.number(15), spec.has(22) ? spec.part(21).part(5).number(4) : 2 ** 32 - 1),
+    steps: job.has(28) ? pick(job.part(28).number, { verified_rounds: 1, aggregator: 2, rollbacks: 3, tokens: 4, checked_tokens: 5 }) : null,
     base_model: spec.part(21).part(2).part(1).text(1) || null,
     method: spec.part(21).has(3) ? "lora" : "full",
     order: {

@@ -10,6 +10,7 @@ use actix_web::{
     HttpResponse,
     web::{Data, Path, Query},
 };
+use matrixai_pages::Site;
 use matrixai_proto::v1;
 use matrixai_state::{State, ids::JobId};
 use matrixai_views::{self as views, list, mai};
@@ -143,9 +144,22 @@ pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpRes
     })
 }
 
-pub(super) async fn job(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
-    respond(&shared, |state| {
-        Some(views::job(&convert::AnyJob::by_id(state, JobId(id_of(&id)?))?.to_wire(state)))
+/// Serves `GET /api/jobs/ID`: one job, with its live progress if it is step-synchronous.
+pub(super) async fn job(shared: Data<Shared>, site: Data<Site>, id: Path<String>) -> HttpResponse {
+    let job = shared.stale_view().ok().and_then(|state| {
+        Some(convert::AnyJob::by_id(&state, JobId(id_of(&id)?))?.to_wire(&state))
+    });
+    let live = match &job {
+        Some(job) => site.training_progress(job).await,
+        None => None,
+    };
+    respond(&shared, |_| {
+        let job = job?;
+        let mut value = views::job(&job);
+        if job.steps.is_some() {
+            value["progress"] = live.as_ref().map(views::training_progress).into();
+        }
+        Some(value)
     })
 }
 

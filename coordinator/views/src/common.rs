@@ -1,12 +1,12 @@
 //! Helpers shared by several JSON views.
 
 use matrixai_proto::v1;
-use matrixai_state::money::{InMai, Money};
+use matrixai_protocol::money;
 use serde_json::{Value, json};
 
 /// Converts a protobuf amount in minor units to exact decimal MAI. An invalid amount becomes "0".
 pub fn mai(minor: &str) -> String {
-    Money::parse(minor).map_or_else(|| "0".to_owned(), |money| InMai(money).to_string())
+    money::exact(money::units(minor))
 }
 
 /// Converts an optional amount to MAI. Returns `None` if the protobuf field is empty.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 pub fn job(job: &v1::Job) -> Value {
     match job.array {
         Some(_) => merge([common_fields(job), training(job), array_fields(job)]),
-        None => merge([common_fields(job), training(job), language(job)]),
+        None => merge([common_fields(job), training(job), language(job), step_fields(job)]),
     }
 }
 
@@ -141,6 +141,32 @@ fn training(job: &v1::Job) -> Value {
     })
 }
 
+/// Returns the fields that only a step-synchronous job has. Other jobs lack them, because a saved
+/// receipt is verified against exactly the fields that its release wrote.
+fn step_fields(job: &v1::Job) -> Value {
+    let Some((spec, sync)) = job.spec.as_ref().and_then(|spec| Some((spec, spec.step_sync?)))
+    else {
+        return Value::Null;
+    };
+    json!({
+        "sync": "step",
+        "seeded": sync.seeded,
+        "steps_wanted": steps_before(spec, spec.rounds),
+        "steps": job.steps.as_ref().map(step_state),
+    })
+}
+
+/// Returns the ledger's state of a step-synchronous job.
+fn step_state(state: &v1::StepState) -> Value {
+    json!({
+        "verified_rounds": state.verified_rounds,
+        "aggregator": state.aggregator,
+        "rollbacks": state.rollbacks,
+        "tokens": state.tokens,
+        "checked_tokens": state.checked_tokens,
+    })
+}
+
 /// Returns the fields specific to language model training. `losses` holds the loss at each
 /// checkpoint.
 fn language(job: &v1::Job) -> Value {
@@ -156,6 +182,14 @@ fn language(job: &v1::Job) -> Value {
         "checkpoints_ms": job.rounds.iter().map(|round| round.closed_ms).collect::<Vec<_>>(),
         "diverged_at_step": diverged_at_step(job),
     })
+}
+
+/// Returns the number of steps that each virtual worker takes before the checkpoint after `round`
+/// rounds. The last segment of a step-synchronous job can be shorter than the others.
+pub fn steps_before(spec: &v1::TrainingSpec, round: u32) -> u32 {
+    let language = spec.language.as_ref().filter(|_| spec.step_sync.is_some());
+    let schedule = language.and_then(|language| language.schedule.as_ref());
+    round.saturating_mul(spec.steps_per_round).min(schedule.map_or(u32::MAX, |of| of.steps))
 }
 
 /// Converts a loss in millionths to nats per token.
@@ -231,6 +265,7 @@ pub fn round(round: &v1::RoundFigure) -> Value {
         "momentum": hex::encode(&round.momentum),
         "closed_ms": round.closed_ms,
         "leaf": hex::encode(&round.leaf),
+        "beacon": hex::encode(&round.beacon),
         "deltas": round.deltas.iter().map(hex::encode).collect::<Vec<_>>(),
         "machine_keys": round.machine_keys.iter().map(hex::encode).collect::<Vec<_>>(),
     })

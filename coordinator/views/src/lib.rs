@@ -15,12 +15,16 @@ mod common;
 mod job;
 mod machine;
 mod market;
+mod progress;
 
 pub use account::account;
 pub use common::{list, mai, ut};
-pub use job::{accuracy, array, diverged_at_step, fraction, job, loss, round, seconds};
+pub use job::{
+    accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,
+};
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
+pub use progress::{MemberProgress, ProgressSummary, training_progress};
 
 #[cfg(test)]
 mod tests;

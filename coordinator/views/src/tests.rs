@@ -34,7 +34,7 @@ const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks
                      checkpoint.tasks checkpoint.bytes machines machines.machine machines.tasks \
                      machines.busy_ms machines.leased machines.failures machines.lost";
 const TRAINING: &str = "rounds_done rounds_wanted tasks_done virtual_workers steps_per_round \
-    target_e6 dataset order \
+     rounds.beacon target_e6 dataset order \
      order.machines order.price_limit order.total_limit order.duration_s order.query shares \
      shares.machine shares.machine_key shares.account shares.speed_matched shares.speed \
      shares.speed_now shares.micro_ut shares.ut shares.cpu_us shares.cpu_s shares.tasks \
@@ -58,9 +58,18 @@ fn jobs_keep_their_fields() {
         accuracy: Some(v1::Accuracy::default()),
         proof: Some(v1::Proof { replayed: vec![v1::Replay::default()], ..v1::Proof::default() }),
         digest: vec![v1::Digest::default()],
+        steps: Some(v1::StepState::default()),
         ..v1::Job::default()
     };
     has(&job(&training), &format!("{ANY_JOB} {TRAINING}"));
+    let spec = v1::TrainingSpec { step_sync: Some(v1::StepSync::default()), ..Default::default() };
+    has(
+        &job(&v1::Job { spec: Some(spec), ..training.clone() }),
+        &format!(
+            "{ANY_JOB} {TRAINING} sync seeded steps_wanted steps steps.verified_rounds \
+             steps.aggregator steps.rollbacks steps.tokens steps.checked_tokens"
+        ),
+    );
     let members = vec![v1::ArrayMember::default()];
     let figures = v1::Array {
         members,
@@ -70,6 +79,17 @@ fn jobs_keep_their_fields() {
     let both = v1::Job { array: Some(figures), ..training };
     has(&array(&both), &format!("{ANY_JOB} {ARRAY}"));
     has(&job(&both), &format!("{ANY_JOB} {ARRAY} {TRAINING}"));
+}
+
+#[test]
+fn live_progress_keeps_its_fields() {
+    let machines = vec![v1::MachineProgress::default()];
+    has(
+        &training_progress(&v1::TrainingProgress { machines, ..Default::default() }),
+        "steps_done steps losses_e6 tokens_per_s remaining_ms share_bytes total_bytes step_ms \
+         machines machines.machine machines.connected machines.examples machines.tokens \
+         machines.tokens_per_s",
+    );
 }
 
 #[test]
@@ -94,7 +114,8 @@ fn machines_keep_their_fields() {
          reliability reliability.completed reliability.failed reliability.share owner_reliability \
          owner_reliability.completed owner_reliability.failed owner_reliability.share enrolled_ms \
          features features.containers features.internet features.arch features.limits \
-         features.gpus features.gpu_model features.gpu_ram_bytes features.provenance",
+         features.gpus features.gpu_model features.gpu_ram_bytes features.provenance \
+         features.step_sync",
     );
 }
 

@@ -4,6 +4,7 @@
 mod array;
 mod curves;
 mod language;
+mod steps;
 mod stop;
 mod training;
 mod usage;
@@ -51,7 +52,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             let usage = (can_read && has_model).then(|| {
                 usage::usage_card(&job, &downloads::file_name(&job), context.site.agent.is_some())
             });
-            (training::content(&job, evaluation.as_ref(), usage.unwrap_or_default()), has_model)
+            let (live, usage) =
+                (context.site.training_progress(&job).await, usage.unwrap_or_default());
+            (training::content(&job, live.as_ref(), evaluation.as_ref(), usage), has_model)
         }
     };
     let wait_reason =
@@ -120,6 +123,9 @@ fn status_text(job: &v1::Job) -> String {
         "waiting" => "The job is waiting for machines.",
         "seeding" => "The machines are rented, and the job is about to start.",
         "training" | "running" => "The job is running.",
+        "verifying" if job.steps.is_some() => {
+            "Training has finished and is verified. The machines are delivering the model."
+        }
         "challenging" | "verifying" => {
             "Training has finished. Other machines are verifying parts of it before anyone is paid."
         }
@@ -143,6 +149,9 @@ fn actions(
     let stop = (open && own).then(|| {
         let cost = match job.array {
             Some(_) => "The output that the tasks have produced so far is kept.",
+            None if job.steps.is_some() => {
+                "Verified segments are paid for. The remaining funds are refunded."
+            }
             None => "Completed rounds are verified and paid for. The remaining funds are refunded.",
         };
         collapsible(

@@ -12,6 +12,7 @@ use crate::{
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
+use matrixai_views::steps_before;
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
@@ -160,13 +161,17 @@ fn progress_text(job: &v1::Job) -> String {
             )
         }
         Some(array) => format!("{} of {}", array.done, units::count(array.tasks, "task")),
-        None => {
-            format!(
-                "{} of {}",
-                job.rounds_done,
-                units::count(job.spec.as_ref().map_or(0, |spec| spec.rounds), "round")
-            )
-        }
+        None => match &job.spec {
+            Some(spec) if spec.step_sync.is_some() => {
+                let [done, all] =
+                    [job.rounds_done, spec.rounds].map(|round| steps_before(spec, round));
+                format!("{done} of {}", units::count(all, "step"))
+            }
+            spec => {
+                let rounds = spec.as_ref().map_or(0, |spec| spec.rounds);
+                format!("{} of {}", job.rounds_done, units::count(rounds, "round"))
+            }
+        },
     }
 }
 

@@ -10,12 +10,17 @@ use crate::{
     units,
 };
 use matrixai_proto::v1;
+use matrixai_views::steps_before;
 
 /// Renders the learning curves of a language model or a tabular model.
-pub(super) fn cards(job: &v1::Job, evaluation: Option<&Evaluation>) -> Html {
+pub(super) fn cards(
+    job: &v1::Job,
+    live: Option<&v1::TrainingProgress>,
+    evaluation: Option<&Evaluation>,
+) -> Html {
     let spec = job.spec.clone().unwrap_or_default();
     match evaluation {
-        _ if spec.language.is_some() => language(&job.rounds),
+        _ if spec.language.is_some() => language(job, &spec, live),
         Some(Evaluation::Done(fits)) if !fits.is_empty() => evaluated(fits, spec.target_e6),
         _ => from_ledger(job, spec.target_e6, evaluation),
     }
@@ -30,16 +35,30 @@ fn share(correct: u32, all: u32) -> f64 {
     f64::from(correct) / f64::from(all.max(1))
 }
 
-fn language(rounds: &[v1::RoundFigure]) -> Html {
-    let series = |name, loss: fn(&v1::CheckpointReading) -> Option<u32>| {
+/// Draws the losses at the checkpoints. For the latest steps of a running step-synchronous job, the
+/// training curve shows the loss of each step's batch instead.
+fn language(job: &v1::Job, spec: &v1::TrainingSpec, live: Option<&v1::TrainingProgress>) -> Html {
+    let is_step = spec.step_sync.is_some();
+    let points = |loss: fn(&v1::CheckpointReading) -> Option<u32>| -> Vec<(u32, f64)> {
         let point = |round: &v1::RoundFigure| {
-            Some((round.round, units::loss(loss(round.reading.as_ref()?)?)))
+            let at = if is_step { steps_before(spec, round.round) } else { round.round };
+            Some((at, units::loss(loss(round.reading.as_ref()?)?)))
         };
-        Series::new(name, rounds.iter().filter_map(point).collect(), String::new())
+        job.rounds.iter().filter_map(point).collect()
     };
-    let training = series("Training loss", |reading| Some(reading.loss_e6));
-    let validation = series("Validation loss", |reading| reading.held_back_loss_e6);
-    card("chart", "Loss per round", &chart::loss(&[training, validation]))
+    let mut training = points(|reading| Some(reading.loss_e6));
+    if let Some(live) = live {
+        let losses = live.losses_e6.iter().rev().copied().map(units::loss);
+        let latest: Vec<(u32, f64)> = (1..=live.steps_done).rev().zip(losses).collect();
+        training.retain(|(step, _)| latest.last().is_none_or(|(first, _)| step < first));
+        training.extend(latest.into_iter().rev());
+    }
+    let series = [
+        Series::new("Training loss", training, String::new()),
+        Series::new("Validation loss", points(|reading| reading.held_back_loss_e6), String::new()),
+    ];
+    let unit = if is_step { "step" } else { "round" };
+    card("chart", &format!("Loss per {unit}"), &chart::loss(&series, unit))
 }
 
 fn evaluated(fits: &[CheckpointFit], target_e6: u32) -> Html {
@@ -74,7 +93,7 @@ fn evaluated(fits: &[CheckpointFit], target_e6: u32) -> Html {
         note(&"If the validation loss rises while the training loss falls, the model overfits.");
     two_columns(
         &card("chart", title, &chart::accuracy(&accuracy, target_e6)),
-        &card("loss", loss, &stack([chart::loss(&losses), reading])),
+        &card("loss", loss, &stack([chart::loss(&losses, "round"), reading])),
     )
 }
 
@@ -144,7 +163,7 @@ mod tests {
             accuracy,
             ..Default::default()
         };
-        let public = cards(&job, None).into_string();
+        let public = cards(&job, None, None).into_string();
         assert!(
             public.contains("Training accuracy: 100.0 % after round 1 (14 of 14 rows, a sample"),
             "{public}"
@@ -160,7 +179,7 @@ mod tests {
             training: fit(143, 143, 0.01),
             validation: fit(33, 35, 0.4),
         }];
-        let own = cards(&job, Some(&Evaluation::Done(fits.into()))).into_string();
+        let own = cards(&job, None, Some(&Evaluation::Done(fits.into()))).into_string();
         assert!(
             own.contains("(143 of 143 rows)")
                 && own.contains("Validation loss: 0.400 after round 1"),

@@ -1,15 +1,54 @@
 //! The parts of a training job's page that are specific to language models.
 
-use crate::units;
+use crate::{
+    components::{badge, card, machine_link, table},
+    html::{Html, html},
+    units,
+};
 use matrixai_proto::v1;
+use matrixai_views::{MemberProgress, ProgressSummary};
 
 /// Formats the first and the latest training loss.
-pub(super) fn losses(job: &v1::Job) -> String {
-    match job.rounds.as_slice() {
-        [] => "–".to_owned(),
-        [only] => format!("loss {}", loss(only)),
-        [first, .., last] => format!("loss {} → {}", loss(first), loss(last)),
+pub(super) fn losses(job: &v1::Job, summary: &ProgressSummary) -> String {
+    match (job.rounds.first(), summary.training_loss) {
+        (_, None) => "–".to_owned(),
+        (Some(first), Some(latest)) if summary.steps_done > 0 => {
+            format!("loss {} → {latest:.3}", loss(first))
+        }
+        (_, Some(latest)) => format!("loss {latest:.3}"),
     }
+}
+
+/// Formats the throughput and the time remaining, which are known only while the job is training.
+pub(super) fn throughput(summary: &ProgressSummary) -> Option<(String, String)> {
+    let remaining = summary.remaining_ms.map_or_else(String::new, |ms| {
+        format!("about {} remaining", units::seconds(ms.div_ceil(1_000)))
+    });
+    Some((tokens_per_s(summary.tokens_per_s?), remaining))
+}
+
+fn tokens_per_s(speed: u64) -> String {
+    format!("{speed} tokens/s")
+}
+
+/// Renders what each machine of a running job is doing.
+pub(super) fn activity(job: &v1::Job, summary: &ProgressSummary) -> Html {
+    let row = |(member, share): (&MemberProgress, &v1::Share)| {
+        html(
+            "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td \
+             class=\"num\">{}</td></tr>",
+            &[
+                &machine_link(&member.machine),
+                &badge(&member.activity),
+                &format!("{:.1} %", 100.0 * member.share),
+                &member.tokens_per_s.map_or_else(|| units::speed(share.speed), tokens_per_s),
+            ],
+        )
+    };
+    let columns = [("Machine", false), ("Activity", false), ("Share", true), ("Speed", true)];
+    let rows = summary.members.iter().zip(&job.shares).map(row).collect();
+    let machines = table("Machines at work", &columns, &rows, "No machine has been matched yet.");
+    card("activity", "Machines at work", &machines)
 }
 
 pub(super) fn loss(round: &v1::RoundFigure) -> String {

@@ -1,7 +1,7 @@
 //! The page of a training job: its metrics, the payment to each machine and, in a collapsed
 //! section, the proof of training.
 
-use super::{curves, language};
+use super::{curves, language, steps};
 use crate::{
     chart,
     components::{
@@ -9,23 +9,31 @@ use crate::{
         short_id, stack, stat_cards, table, timestamp, two_columns,
     },
     evaluation::Evaluation,
-    html::{Html, html},
+    html::{Html, Render, html},
     units,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::money;
+use matrixai_views::{ProgressSummary, steps_before};
 
 /// The maximum number of replayed segments, and of recent rounds, that are listed.
 const ROWS: usize = 40;
 
-/// Renders the page body. `usage` is the card that explains how to use the model.
-pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Html) -> Html {
+/// Renders the page body. `live` is the aggregator's progress of a step-synchronous job, and
+/// `usage` is the card that explains how to use the model.
+pub(super) fn content(
+    job: &v1::Job,
+    live: Option<&v1::TrainingProgress>,
+    evaluation: Option<&Evaluation>,
+    usage: Html,
+) -> Html {
     let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
+    let summary = ProgressSummary::of(job, live);
     let is_regression = matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
     let (metric_name, metric, caption) =
-        match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
-            (Some(_), _) => {
-                ("Language model", language::losses(job), language::validation_loss(job))
+        match (&summary, job.accuracy.filter(|measured| measured.total > 0)) {
+            (Some(summary), _) => {
+                ("Language model", language::losses(job, summary), language::validation_loss(job))
             }
             (None, Some(measured)) if is_regression => (
                 "Explained variance",
@@ -65,30 +73,51 @@ pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Htm
             )
         }
     };
-    let each = u64::from(spec.virtual_workers);
-    let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
+    let (bar, unit, position, detail) = match job.steps.as_ref().zip(summary.as_ref()) {
+        Some((state, summary)) => (
+            components::progress("Steps done", summary.steps_done.into(), summary.steps.into()),
+            "Steps",
+            format!("{} of {}", summary.steps_done, summary.steps),
+            steps::verified(state, &spec),
+        ),
+        None => {
+            let each = u64::from(spec.virtual_workers);
+            let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
+            (
+                components::progress("Tasks done", done, u64::from(spec.rounds) * each),
+                "Rounds",
+                format!("{} of {}", job.rounds_done, spec.rounds),
+                tasks(job, &spec),
+            )
+        }
+    };
+    let throughput = summary.as_ref().and_then(language::throughput);
+    let mut figures: Vec<(&str, &dyn Render, &dyn Render)> =
+        vec![(metric_name, &metric, &caption), (unit, &position, &detail)];
+    if let Some((speed, remaining)) = &throughput {
+        figures.push(("Throughput", speed, remaining));
+    }
+    figures.push((cost, &amount, &breakdown));
+    let activity = summary.as_ref().filter(|_| job.state == "training");
+    let (proof, checkpoints_title) = match &job.steps {
+        Some(state) => (steps::proof(job, state, &spec), "Latest checkpoints"),
+        None => (proof(job), "Checkpoints of the latest rounds"),
+    };
     let checked = stack([
-        card("proof", "Proof", &proof(job)),
+        card("proof", "Proof", &proof),
         two_columns(
             &card("terms", "Job settings", &settings(job, &spec)),
             &card("times", "Timeline", &timeline(job)),
         ),
-        card("rounds", "Checkpoints of the latest rounds", &rounds(job)),
+        card("rounds", checkpoints_title, &rounds(job)),
         note(&html("<a href=\"/check\">Verify the job's receipt in your browser</a>", &[])),
     ]);
     stack([
-        if job.closed_ms == 0 {
-            components::progress("Tasks done", done, u64::from(spec.rounds) * each)
-        } else {
-            Html::default()
-        },
-        stat_cards(&[
-            (metric_name, &metric, &caption),
-            ("Rounds", &format!("{} of {}", job.rounds_done, spec.rounds), &tasks(job, &spec)),
-            (cost, &amount, &breakdown),
-        ]),
+        if job.closed_ms == 0 { bar } else { Html::default() },
+        stat_cards(&figures),
         usage,
-        curves::cards(job, evaluation),
+        curves::cards(job, live, evaluation),
+        activity.map(|summary| language::activity(job, summary)).unwrap_or_default(),
         card("shares", "Who was paid what, and why", &shares(job)),
         collapsible("checked", "Verification", &checked),
     ])
@@ -110,7 +139,6 @@ fn accuracy(job: &v1::Job) -> String {
         Some(round) if round.watch_total > 0 => {
             format!("≈ {}", units::percent(round.watch_correct.into(), round.watch_total.into()))
         }
-        Some(round) if round.reading.is_some() => language::losses(job),
         _ => "–".to_owned(),
     }
 }
@@ -147,20 +175,29 @@ fn shares(job: &v1::Job) -> Html {
             ],
         )
     };
+    let (work, assignment) = match job.steps {
+        Some(_) => (
+            "Examples (share)",
+            "The examples of each step are divided among the machines in proportion to their \
+             recent speed. Each machine is paid its price for its verified work and its checks.",
+        ),
+        None => (
+            "Tasks (share)",
+            "Tasks are assigned in proportion to benchmarked speed. Each machine is paid its price \
+             for the time that it spent training and verifying.",
+        ),
+    };
     let columns = [
         ("Machine", false),
         ("Status", false),
         ("Speed", true),
-        ("Tasks (share)", true),
+        (work, true),
         ("Price", true),
         ("Billed", true),
         ("Paid", true),
     ];
     stack([
-        note(
-            &"Tasks are assigned in proportion to benchmarked speed. Each machine is paid its \
-              price for the time that it spent training and verifying.",
-        ),
+        note(&assignment),
         chart::shares(&job.shares),
         table(
             "Machines",
@@ -243,6 +280,26 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
             format!("learning rate {rate}, momentum {momentum}, weight decay {decay}"),
         ),
     };
+    let outer = format!(
+        "learning rate {}, momentum {}",
+        e6(spec.outer_rate_e6),
+        e6(spec.outer_momentum_e6)
+    );
+    let (work, optimiser, combination) = match spec.step_sync {
+        Some(_) => (
+            steps::work(spec),
+            "Optimiser",
+            ("Synchronisation", "the machines sum their gradients in every step"),
+        ),
+        None => (
+            format!(
+                "{} rounds × {} virtual workers × {} steps of {} rows",
+                spec.rounds, spec.virtual_workers, spec.steps_per_round, spec.batch
+            ),
+            "Inner optimiser",
+            ("Outer optimiser", outer.as_str()),
+        ),
+    };
     definition_list(&[
         ("Machines", &order.machines),
         ("Price limit", &format!("{} per hour and machine", units::mai(&order.price_limit))),
@@ -255,22 +312,9 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
         ("Data set", &full_id(&spec.dataset)),
         ("Size of the data set", &units::bytes(spec.dataset_bytes)),
         ("Layers", &layers),
-        (
-            "Work",
-            &format!(
-                "{} rounds × {} virtual workers × {} steps of {} rows",
-                spec.rounds, spec.virtual_workers, spec.steps_per_round, spec.batch
-            ),
-        ),
-        ("Inner optimiser", &inner_steps),
-        (
-            "Outer optimiser",
-            &format!(
-                "learning rate {}, momentum {}",
-                e6(spec.outer_rate_e6),
-                e6(spec.outer_momentum_e6)
-            ),
-        ),
+        ("Work", &work),
+        (optimiser, &inner_steps),
+        (combination.0, &combination.1),
     ])
 }
 
@@ -286,6 +330,7 @@ fn timeline(job: &v1::Job) -> Html {
 }
 
 fn rounds(job: &v1::Job) -> Html {
+    let (spec, is_step) = (spec(job), job.steps.is_some());
     let rows: Html = job
         .rounds
         .iter()
@@ -295,7 +340,7 @@ fn rounds(job: &v1::Job) -> Html {
                 "<tr><th scope=\"row\">{}</th><td \
                  class=\"num\">{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
                 &[
-                    &round.round,
+                    &if is_step { steps_before(&spec, round.round) } else { round.round },
                     &match round.reading {
                         Some(_) => language::loss(round),
                         None => {
@@ -309,16 +354,19 @@ fn rounds(job: &v1::Job) -> Html {
             )
         })
         .collect();
-    let metric_name =
-        if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
+    let metric_name = if spec.language.is_some() { "Loss" } else { "Training accuracy (sample)" };
+    let (unit, name, empty) = match is_step {
+        true => ("Step", "One checkpoint per segment", "There is no checkpoint yet."),
+        false => ("Round", "One checkpoint per round", "No round has finished yet."),
+    };
     let columns = [
-        ("Round", false),
+        (unit, false),
         (metric_name, true),
         ("Weights", false),
         ("Leaf", false),
         ("Finished", false),
     ];
-    table("One checkpoint per round", &columns, &rows, "No round has finished yet.")
+    table(name, &columns, &rows, empty)
 }
 
 #[cfg(test)]
@@ -328,7 +376,7 @@ mod tests {
     const HOSTILE: &str = "</title><script>alert(1)</script>\" onmouseover=\"x";
 
     fn content(job: &v1::Job) -> Html {
-        super::content(job, None, Html::default())
+        super::content(job, None, None, Html::default())
     }
 
     fn hostile() -> v1::Job {
