@@ -10,7 +10,7 @@ use matrixai_client::{
     format::{self, count, short_id},
     model::Evaluation,
     money::wire_mai,
-    receipt::{split_speed, steps_before},
+    receipt::split_speed,
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -86,10 +86,10 @@ fn loss_lines(job: &v1::Job) -> Option<String> {
     let both = |first: u32, last: u32| {
         format!("{:.3} before, {:.3} after", views::loss(first), views::loss(last))
     };
-    let length = if job.steps.is_some() {
+    let length = if let Some(spec) = job.spec.as_ref().filter(|spec| spec.step_sync.is_some()) {
         // The checkpoint after a divergence repeats the one before it.
         let segments = (readings().count() - 1).saturating_sub(last.diverged_at.is_some().into());
-        count(steps_before(job, segments as u32).into(), "step")
+        count(views::steps_before(spec, segments as u32).into(), "step")
     } else {
         count(job.rounds_done.into(), "round")
     };

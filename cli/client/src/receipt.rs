@@ -9,12 +9,8 @@ pub use block::{COVERED_FIELDS, add_block, verify_block};
 pub use matrixai_state::blocks::light::ProvenReceipt;
 
 use matrixai_proto::v1;
-use matrixai_protocol::spec::TrainingSpec;
 use matrixai_views as views;
 use serde_json::Value;
-
-/// The fields of a job's view that only the receipt of a step-synchronous job has.
-const STEP_FIELDS: [&str; 4] = ["steps_wanted", "sync", "seeded", "steps"];
 
 /// Returns the receipt of a job as JSON.
 pub fn to_json(job: &v1::Job) -> Value {
@@ -27,19 +23,7 @@ pub fn to_json(job: &v1::Job) -> Value {
     value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
     let shares = value["shares"].as_array_mut().into_iter().flatten();
     shares.zip(&job.shares).for_each(|(value, share)| value["speed"] = split_speed(share).into());
-    // A proof is verified by rebuilding its receipt, so the receipts of other jobs must keep the
-    // form that earlier releases wrote.
-    if let Some(fields) = value.as_object_mut().filter(|_| job.steps.is_none()) {
-        fields.retain(|name, _| !STEP_FIELDS.contains(&name.as_str()));
-    }
     value
-}
-
-/// Returns the number of steps before a job's checkpoint after `round` rounds or segments, or 0 if
-/// the job has no valid spec.
-pub fn steps_before(job: &v1::Job, round: u32) -> u32 {
-    let spec = job.spec.clone().and_then(|spec| TrainingSpec::try_from(spec).ok());
-    spec.map_or(0, |spec| spec.steps_before(round))
 }
 
 /// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.

@@ -257,7 +257,8 @@ impl Client {
         self.download_at_most(hash, ARTIFACT_BYTES_MAX).await
     }
 
-    async fn download_at_most(&self, hash: &[u8], bytes_max: u64) -> Result<Vec<u8>> {
+    /// Downloads an artifact, and refuses one of more than `bytes_max` bytes.
+    pub(crate) async fn download_at_most(&self, hash: &[u8], bytes_max: u64) -> Result<Vec<u8>> {
         let mut download = FailoverDownload::new(self, hash, Download::new(hash, bytes_max));
         let mut bytes = Vec::new();
         loop {

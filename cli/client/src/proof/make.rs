@@ -79,7 +79,7 @@ async fn fetch(
     if evidence_file.read(&directory.evidence()).is_ok() {
         return Ok(());
     }
-    let bytes = client.download(&evidence_file.sha256).await?;
+    let bytes = client.download_at_most(&evidence_file.sha256, evidence_file.bytes_max).await?;
     directory.write(&evidence_path(evidence_file), &bytes)
 }
 

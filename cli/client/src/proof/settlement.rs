@@ -76,7 +76,7 @@ pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<
 
 /// Checks that no machine of a step-synchronous job is credited with more examples than the
 /// segments with its commitment contain. The chain does not record the exact division, and members
-/// that only verified have no examples.
+/// that only verified have no examples. The shares must add up to all examples of the job.
 pub(super) fn check_step_shares(job: &v1::Job, transcript: &Transcript) -> Result<()> {
     let spec = &transcript.context.spec;
     let examples = |steps: usize| steps as u64 * u64::from(spec.batch);
@@ -95,8 +95,8 @@ pub(super) fn check_step_shares(job: &v1::Job, transcript: &Transcript) -> Resul
             )));
         }
     }
-    if job.shares.iter().map(|share| share.tasks).sum::<u64>() > all {
-        return Err(unproven("the shares add up to more examples than the job has"));
+    if job.shares.iter().map(|share| share.tasks).sum::<u64>() != all {
+        return Err(unproven("the shares do not add up to all examples"));
     }
     Ok(())
 }
