@@ -8,7 +8,13 @@
 //!
 //! Hashes cover the planes and not the coded bytes, so the coder can change without changing any
 //! commitment.
+//!
+//! The aggregator's pure parts are here too: [`dealing`] divides each batch among the machines, and
+//! [`summing`] validates and adds their shares.
 #![forbid(unsafe_code)]
+
+pub mod dealing;
+pub mod summing;
 
 pub use matrixai_protocol::steps::BLOCK_VALUES;
 
