@@ -110,7 +110,7 @@ class SlowCluster:
 
     def train(self, options: str) -> dict[str, Any]:
         """Trains a model. Returns its throughput between the first and last checkpoint, and the validation loss over time."""
-        line = f"train {MODEL} --batch {BATCH} {options}"
+        line = f"train {MODEL} --sync rounds --batch {BATCH} {options}"
         plan = self.run(f"{line} --plan")
         receipt = self.run(line)
         closed = receipt["checkpoints_ms"]
@@ -128,7 +128,7 @@ class SlowCluster:
 
     def seconds_to_first_step(self) -> float:
         """Returns the time from the command until the machines have produced checkpoint 0, which opens the first round."""
-        line = f"train --model {BASE} --data example:stories --sequence 64 --steps 300 --machines 3"
+        line = f"train --model {BASE} --data example:stories --sequence 64 --steps 300 --machines 3 --sync rounds"
         self.run(f"{line} --plan")
         began = time.monotonic()
         job = self.run(f"{line} --detach")["job"]

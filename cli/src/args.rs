@@ -34,7 +34,7 @@ pub(crate) use proof::ProofCommand;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
 pub(crate) use table::{TableArgs, date_order};
-pub(crate) use train::{GenerateArgs, TrainArgs, TrainOptions};
+pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};

@@ -72,6 +72,18 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
         assert!(plan["batch"] == batch && plan["steps_per_round"] == steps, "{plan}");
     }
 
+    let step = "train --data counting.jsonl --sync step --steps 30 --plan";
+    let plan = buyer(&cluster, &format!("{step} --machines 3")).unwrap();
+    assert!(plan["sync"] == "step" && plan["batch"] == 16 && plan["steps"] == 30, "{plan}");
+    for (options, status, reason) in [
+        ("--rounds 2", 2, "--rounds applies only to --sync rounds"),
+        ("--machines 4", 1, "has 3 measured machines of 3 owners"),
+        ("--where cores>4096", 1, "none of the 3 offered machines qualifies"),
+    ] {
+        let (code, message) = buyer(&cluster, &format!("{step} {options}")).unwrap_err();
+        assert!(code == status && message.contains(reason), "{message}");
+    }
+
     // Every machine loses its disk and the coordinators lose their relayed artifacts, so everything
     // is recomputed.
     let job = buyer(&cluster, "job submit job.toml").unwrap()["job"].as_str().unwrap().to_owned();

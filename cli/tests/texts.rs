@@ -125,6 +125,25 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
 }
 
 #[test]
+fn step_synchronous_bits_depend_on_the_seed_and_not_on_threads() {
+    let home = Home::new();
+    let train = |options: &str| {
+        home.done(&format!(
+            "train --here --layers 1 --width 32 --steps 20 --data chats.jsonl {options}"
+        ))
+    };
+    let step = train("--sync step --seed 7 --threads 1");
+    // Twenty steps span two segments.
+    assert_eq!(step["losses"].as_array().unwrap().len(), 20);
+    assert_eq!(step["root"], train("--sync step --seed 7 --threads 2 --batch 16")["root"]);
+    assert_ne!(step["root"], train("--sync step --seed 8")["root"]);
+    let plain = train("--seed 7 --batch 16");
+    assert_ne!(step["root"], plain["root"]);
+    assert_eq!(plain["root"], train("--sync rounds --seed 7 --batch 16")["root"]);
+    home.refuses("train --data sizes.csv --label kind --sync step", 2, "only to language models");
+}
+
+#[test]
 fn bits_depend_on_the_seed_and_not_on_threads_accumulation_or_encoding() {
     let home = Home::new();
     let root = |options: &str| {

@@ -3,7 +3,7 @@
 
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
-use matrixai_client::training::language::{DecaySchedule, LanguageOptions, TuningMethod};
+use matrixai_client::training::language::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 use std::path::PathBuf;
 
 const DATA: &str = "Data";
@@ -49,6 +49,12 @@ pub(crate) enum Schedule {
     Cosine,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SyncArg {
+    Step,
+    Rounds,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct TrainOptions {
     /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
@@ -65,7 +71,8 @@ pub(crate) struct TrainOptions {
     /// Fraction of the examples used as the validation set [default: 0.05].
     #[arg(long = "validation-fraction", visible_alias = "held-back", value_name = "FRACTION", help_heading = DATA)]
     pub(crate) held_back: Option<f64>,
-    /// Random seed for the initial weights, the validation split and the order of examples.
+    /// Random seed for the initial weights, the validation split and the order of examples. With
+    /// --sync step, the same seed gives the same weights on any machines and with --here.
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) seed: Option<u64>,
 
@@ -113,7 +120,12 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = SCRATCH)]
     pub(crate) vocabulary: Option<u32>,
 
-    /// Batch size, in examples [default: 4].
+    /// How the machines combine their work: they divide every batch and sum their gradients (step),
+    /// or train separately and average their weights after each round (rounds). By default, the
+    /// mode that is predicted to reach the result soonest.
+    #[arg(long, value_enum, value_name = "MODE", help_heading = OPTIMISER)]
+    pub(crate) sync: Option<SyncArg>,
+    /// Batch size, in examples [default: 16 with --sync step, otherwise 4].
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) batch: Option<u32>,
     /// Gradient accumulation: number of batches per optimiser step. The result is bit-identical to
@@ -149,7 +161,7 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "NORM", help_heading = OPTIMISER)]
     pub(crate) clip: Option<f64>,
     /// Stop early after this many evaluations without a lower validation loss. The model is
-    /// evaluated once per round, or 20 times in total with --here.
+    /// evaluated once per round or segment, or 20 times in total with --here.
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) patience: Option<u32>,
 }
@@ -212,6 +224,7 @@ impl From<TrainOptions> for LanguageOptions {
             heads,
             inner: ffn_width,
             vocabulary,
+            sync,
             batch,
             accumulate,
             steps,
@@ -234,6 +247,10 @@ impl From<TrainOptions> for LanguageOptions {
             Schedule::Linear => DecaySchedule::Linear,
             Schedule::Cosine => DecaySchedule::Cosine,
         });
+        let sync = sync.map(|sync| match sync {
+            SyncArg::Step => SyncMode::Step,
+            SyncArg::Rounds => SyncMode::Rounds,
+        });
         Self {
             data,
             tokens,
@@ -253,6 +270,7 @@ impl From<TrainOptions> for LanguageOptions {
             heads,
             ffn_width,
             vocabulary,
+            sync,
             batch,
             accumulate,
             steps,

@@ -7,7 +7,8 @@ use matrixai_client::{duration, training::RentalOptions};
 #[command(next_help_heading = "Machines and cost")]
 #[group(id = "market", multiple = true, conflicts_with = "here")]
 pub(crate) struct MarketOptions {
-    /// Number of machines that train together; by default up to three of similar speed.
+    /// Number of machines that train together, at most 32 with --sync step. By default, as many as
+    /// shorten the training, or up to three with --sync rounds or --label.
     #[arg(long, value_name = "N")]
     pub(crate) machines: Option<u32>,
     /// Maximum total cost, in MAI, including fees.
@@ -24,7 +25,8 @@ pub(crate) struct MarketOptions {
     #[arg(long = "where", value_name = "QUERY")]
     pub(crate) query: Option<String>,
     /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by
-    /// default chosen from their speed and bandwidth.
+    /// default chosen from their speed and bandwidth. This and the --outer options imply --sync
+    /// rounds.
     #[arg(long, value_name = "N")]
     pub(crate) rounds: Option<u32>,
     /// Assumed network bandwidth of the machines, in Mbit/s [default: 50].

@@ -62,6 +62,14 @@ pub(crate) async fn run(
     let summary = job.summary_with(&plan);
     if submission.plan_only {
         let value = json!({
+            "sync": plan.spec.sync.as_str(),
+            "sync_reason": plan.reason(),
+            "predicted_s": {
+                "one_machine": plan.predicted.one_machine_s,
+                "step": plan.predicted.step_s,
+                "rounds": plan.predicted.rounds_s,
+            },
+            "steps": plan.spec.steps(),
             "machines": plan.order.machines,
             "rounds": plan.spec.rounds,
             "batch": plan.spec.batch,

@@ -1,5 +1,5 @@
-//! Trains a language model on the local machine, as a single segment of a job whose id and beacon
-//! are zero.
+//! Trains a language model on the local machine, as a job whose id and beacon are zero. With
+//! `--sync step` and a seed, neither affects the weights, so a cluster gets the same ones.
 
 use super::{interrupt::Interrupt, line, memory};
 use crate::{args::TrainArgs, inputs, output};
@@ -7,11 +7,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{
     Error, Result, duration,
     format::count,
-    training::language::{LanguageJob, LanguageOptions, local_output_directory},
+    training::language::{LanguageJob, LanguageOptions, SyncMode, local_output_directory},
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{merkle, run::TrainingRun},
+    steps::LocalTrainer,
     transformer::Transformer,
 };
 use matrixai_protocol::language::LanguageSpec;
@@ -58,7 +59,8 @@ struct BestCheckpoint {
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = LanguageOptions::from(args.options.clone());
     let directory = local_output_directory(args.out.as_deref(), &options.job_name()?)?;
-    let prepared = LanguageJob::prepare_if(&options, &inputs::reader(), &check_memory)?;
+    let admit = |language: &LanguageSpec| check_memory(language, options.sync);
+    let prepared = LanguageJob::prepare_if(&options, &inputs::reader(), &admit)?;
     prepared.metadata().check(&directory)?;
     output::note(&prepared.summary());
 
@@ -94,7 +96,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)),
         directory.display().to_string(),
     );
-    let mut page = steps.lines(training_run.spec.steps_per_round);
+    let mut page = steps.lines(training_run.spec.steps());
     page.extend([line("Root", &root), line("Saved", &directory)]);
     page.extend(
         options
@@ -111,7 +113,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
             "--model"
         };
         let method = if training_run.language.lora.is_none() { " --method full" } else { "" };
-        let (taken, total_steps) = (steps.losses.len(), training_run.spec.steps_per_round);
+        let (taken, total_steps) = (steps.losses.len(), training_run.spec.steps());
         let reason = format!(
             "the training was interrupted after step {taken} of {total_steps}, and its weights \
              are saved: continue with {option} {directory:?}{method}"
@@ -123,10 +125,12 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     Ok(LocalOutcome { value, page: page.join("\n"), verdict })
 }
 
-fn check_memory(language: &LanguageSpec) -> Result<()> {
+fn check_memory(language: &LanguageSpec, sync: Option<SyncMode>) -> Result<()> {
     // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
     // and deltas. A local run needs only one, for the best weights or the saved file.
-    let bytes = language.memory_bytes() - 3 * 4 * language.trainable_parameters();
+    // Step-synchronous training needs two more, for the integer sums and the rounding scales.
+    let unused_copies = if sync == Some(SyncMode::Step) { 1 } else { 3 };
+    let bytes = language.memory_bytes() - unused_copies * 4 * language.trainable_parameters();
     memory::check_memory(
         bytes,
         "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
@@ -136,7 +140,7 @@ fn check_memory(language: &LanguageSpec) -> Result<()> {
 impl TrainingProgress {
     fn run(training_run: TrainingRun<'_>, model: &mut Transformer, interrupt: &Interrupt) -> Self {
         let (total_steps, patience, [_, validation]) = (
-            training_run.spec.steps_per_round,
+            training_run.spec.steps(),
             training_run.language.patience,
             training_run.eval_examples(),
         );
@@ -145,11 +149,16 @@ impl TrainingProgress {
         let style = ProgressStyle::with_template("{wide_msg}")
             .unwrap_or_else(|_| ProgressStyle::default_spinner());
         let progress_bar = ProgressBar::no_length().with_style(style);
-        for (step, batch) in (1..).zip(training_run.batches(0, 0)) {
+        let mut trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
+        let mut sampler = training_run.sampler();
+        for step in 1..=total_steps {
+            let batch = sampler.batch((step - 1).into(), 0);
             let started = Instant::now();
-            let outcome = model
-                .step(&batch, training_run.rate(0, step - 1), &mut Unthrottled)
-                .expect(UNTHROTTLED);
+            let outcome = match &mut trainer {
+                Some(trainer) => trainer.step(model, step - 1, &mut Unthrottled),
+                None => model.step(&batch, training_run.rate(0, step - 1), &mut Unthrottled),
+            }
+            .expect(UNTHROTTLED);
             steps.time += started.elapsed();
             steps.tokens += batch.iter().map(|example| example.ids.len() as u64 - 1).sum::<u64>();
             steps.diverged = !outcome.finite || !outcome.loss.is_finite();

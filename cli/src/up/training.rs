@@ -5,7 +5,7 @@ use matrixai_client::{
     Client, Error, Result,
     training::{
         job_file_text,
-        language::{LanguageFile, LanguageJob},
+        language::{LanguageFile, LanguageJob, SyncMode},
         table::TableJob,
     },
 };
@@ -16,8 +16,8 @@ use matrixai_proto::envelope::Signer;
 const WORKERS_MIN: usize = 3;
 /// The maximum number of workers. More would only share the same few cores.
 const WORKERS_MAX: usize = 32;
-/// The default cores per worker. An MLP demonstrates splitting work by speed, whereas a language
-/// model needs machines of similar speed.
+/// The default cores per worker. An MLP and step-synchronous training demonstrate splitting work by
+/// speed, whereas a language model that trains in rounds needs machines of similar speed.
 const UNEQUAL_CORES: [f64; 3] = [1.0, 0.5, 0.25];
 const EQUAL_CORES: [f64; 3] = [1.0; 3];
 
@@ -39,7 +39,8 @@ impl DemoJob {
         if let Some((path, text)) = &file
             && let Some(mut file) = LanguageFile::parse(path, text, &reader)?
         {
-            let workers = workers(args, EQUAL_CORES)?;
+            let is_step = file.language.sync == Some(SyncMode::Step);
+            let workers = workers(args, if is_step { UNEQUAL_CORES } else { EQUAL_CORES })?;
             file.order.machines = file.order.machines.or(Some(workers.len() as u32));
             file.order.rounds = args.rounds.or(file.order.rounds);
             file.language.seed = args.seed.or(file.language.seed);

@@ -1,9 +1,10 @@
 //! Training and fine-tuning of language models.
 //!
-//! [`LanguageJob::prepare`] reads and tokenizes the data, [`LanguageJob::plan`] chooses machines
-//! and estimates the cost, and [`LanguageJob::submit`] starts the job. [`Pretrained`] opens a saved
-//! model for local use.
+//! [`LanguageJob::prepare`] reads and tokenizes the data, [`LanguageJob::plan`] chooses the mode
+//! and the machines and estimates the cost, and [`LanguageJob::submit`] starts the job.
+//! [`Pretrained`] opens a saved model for local use.
 
+mod choice;
 mod corpus;
 mod estimate;
 mod hyperparameters;
@@ -11,18 +12,24 @@ mod job_file;
 mod loading;
 mod metadata;
 mod options;
+mod planning;
 mod preparation;
 mod pretrained;
+mod proposal;
 mod rental;
+mod requirements;
+mod rounds;
 mod selection;
 mod source;
+mod steps;
 mod submission;
 mod summary;
 mod work;
 
+pub use choice::PredictedTimes;
 pub use job_file::LanguageFile;
 pub use metadata::{ModelMetadata, local_output_directory, metadata_file_names, output_directory};
-pub use options::{DecaySchedule, LanguageOptions, TuningMethod};
+pub use options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 pub use preparation::LanguageJob;
 pub use pretrained::Pretrained;
 pub use rental::RentalPlan;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RentalOptions {
-    /// The number of machines that train together. The default is up to three.
+    /// The number of machines that train together. By default the planner chooses it.
     pub machines: Option<u32>,
     /// The maximum total cost including fees, as a decimal amount of MAI such as `"1.5"`.
     pub total_limit: Option<String>,
@@ -32,6 +32,15 @@ pub struct RentalOptions {
     pub outer_rate: Option<f64>,
     /// The momentum of the outer optimiser.
     pub outer_momentum: Option<f64>,
+}
+
+impl RentalOptions {
+    /// Returns the flag of an option that is set and applies only to training in rounds.
+    pub(super) fn rounds_flag(&self) -> Option<&'static str> {
+        (self.rounds.map(|_| "--rounds"))
+            .or(self.outer_rate.map(|_| "--outer-rate"))
+            .or(self.outer_momentum.map(|_| "--outer-momentum"))
+    }
 }
 
 fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {

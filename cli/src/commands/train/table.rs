@@ -2,7 +2,7 @@
 //! with the model and its proof.
 
 use crate::{
-    args::{TableArgs, TrainArgs, TrainOptions, date_order},
+    args::{SyncArg, TableArgs, TrainArgs, TrainOptions, date_order},
     commands::CliContext,
     confirm, inputs,
     language::cluster,
@@ -30,8 +30,13 @@ use std::{
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -> Result<()> {
-    let TrainOptions { data, seed, .. } = &args.options;
-    if args.options != (TrainOptions { data: data.clone(), seed: *seed, ..TrainOptions::default() })
+    let TrainOptions { ref data, seed, sync, .. } = args.options;
+    if sync == Some(SyncArg::Step) {
+        return Err(Error::usage(
+            "--sync step applies only to language models: a model of a table trains in rounds",
+        ));
+    }
+    if args.options != (TrainOptions { data: data.clone(), seed, sync, ..TrainOptions::default() })
     {
         let reason = "with --label, the model and optimiser options do not apply: set them in a \
                       job file instead";

@@ -1,6 +1,6 @@
-//! Estimates the time and cost of a training job on the selected machines. The estimate mirrors the
-//! ledger: a round lasts as long as its slowest member needs, each machine is paid for its own time
-//! at its own price, and verifiers are elected at random.
+//! Estimates the time and cost of training in rounds on the selected machines. The estimate mirrors
+//! the ledger: a round lasts as long as its slowest member needs, each machine is paid for its own
+//! time at its own price, and verifiers are elected at random.
 
 use super::{
     selection::{Candidate, MachineSelection},
@@ -15,7 +15,7 @@ pub(super) const LINK_MBIT: u32 = 50;
 const LOCAL_LINK_MBIT: u32 = 1_000;
 /// The fixed overhead in seconds for matching, beacon rounds and the verdict. `ROUND_S` is the
 /// additional overhead of each round.
-const START_S: f64 = 5.0;
+pub(super) const START_S: f64 = 5.0;
 const ROUND_S: f64 = 0.5;
 /// The number of simulated verifier elections over which replay time and cost are averaged.
 const TRIALS: u32 = 64;
@@ -38,10 +38,9 @@ impl Estimate {
     ) -> Self {
         let language = spec.language().expect("a language model's training");
         let transfer_s = |machine: &Candidate, bytes: u64| {
-            let usual = if machine.is_nearby { LOCAL_LINK_MBIT } else { LINK_MBIT };
-            bytes as f64 * 8e-6 / f64::from(link_mbit.unwrap_or(usual).max(1))
+            bytes as f64 * 8e-6 / self::link_mbit(machine, link_mbit)
         };
-        let compute_s = |machine: &Candidate, ops: f64| ops / (machine.gain * machine.speed as f64);
+        let compute_s = Candidate::compute_s;
         let loading_s = |machine: &Candidate| {
             transfer_s(machine, language.start_bytes() + spec.dataset_bytes)
                 + compute_s(machine, work.loading)
@@ -53,9 +52,7 @@ impl Estimate {
         let slowest = |seconds: &dyn Fn(&Candidate) -> f64| {
             selection.members.iter().map(seconds).fold(0.0, f64::max)
         };
-        let rent = |machine: &Candidate, seconds: f64| {
-            machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000
-        };
+        let rent = Candidate::rent;
 
         // Members are paid for their segments only. Loading and checkpoints take time, but cost
         // nothing.
@@ -115,6 +112,12 @@ impl Estimate {
     }
 }
 
+/// Returns a machine's assumed bandwidth in Mbit/s. `specified` is the buyer's value, if any.
+pub(super) fn link_mbit(machine: &Candidate, specified: Option<u32>) -> f64 {
+    let usual = if machine.is_nearby { LOCAL_LINK_MBIT } else { LINK_MBIT };
+    specified.unwrap_or(usual).max(1).into()
+}
+
 /// Returns the number of segments that other owners replay: the sampled ones, the first and the
 /// last.
 pub(super) fn replayed_segments(spec: &TrainingSpec) -> u64 {
@@ -141,7 +144,7 @@ mod tests {
         };
         let offered = (0..).zip(offered).map(|(owner, &(price, seconds))| {
             let speed = (work.segment(1000, 4) / seconds / 2.0) as u64;
-            Candidate { owner: vec![owner], price, speed, gain: 2.0, is_nearby }
+            Candidate { owner: vec![owner], price, speed, gain: 2.0, is_nearby, round_trip_s: 0.0 }
         });
         let Estimate { seconds, price_seconds } = Estimate::of(
             &spec,

@@ -1,7 +1,7 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option
 //! names, and supplies defaults for the rest.
 
-use super::options::{DecaySchedule, LanguageOptions, TuningMethod};
+use super::options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 use crate::{Error, Result};
 use matrixai_protocol::{
     language::{
@@ -15,6 +15,8 @@ use matrixai_texts::{adapter, scratch::VOCABULARY_MIN};
 /// The maximum number of steps. The limit exists because the loss of every step is kept in memory.
 const STEPS_MAX: u32 = 10_000_000;
 const DEFAULT_BATCH: u32 = 4;
+/// The default batch of step-synchronous training, which is large enough to divide among machines.
+const DEFAULT_STEP_BATCH: u32 = 16;
 const DEFAULT_RANK: u32 = 16;
 const DEFAULT_ALPHA: f64 = 32.0;
 const VALIDATION_FRACTION: f64 = 0.05;
@@ -42,7 +44,7 @@ pub(super) fn check(options: &LanguageOptions) -> Result<()> {
             "accumulate",
             whole(options.accumulate),
             1.0,
-            (BATCH_MAX / options.batch.unwrap_or(DEFAULT_BATCH).max(1)).into(),
+            (BATCH_MAX / micro_batch(options).max(1)).into(),
         ),
         ("steps", whole(options.steps), 1.0, STEPS_MAX.into()),
         ("rank", whole(options.rank), 1.0, RANK_MAX.into()),
@@ -113,7 +115,14 @@ fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
 
 /// Returns the number of examples per optimiser step, including gradient accumulation.
 pub(super) fn batch(options: &LanguageOptions) -> u32 {
-    options.batch.unwrap_or(DEFAULT_BATCH) * options.accumulate.unwrap_or(1)
+    micro_batch(options) * options.accumulate.unwrap_or(1)
+}
+
+/// Returns the batch size before gradient accumulation. A file of token ids is cut into one batch,
+/// so its default must be the same in both modes.
+fn micro_batch(options: &LanguageOptions) -> u32 {
+    let is_divided = options.sync == Some(SyncMode::Step) && options.tokens.is_none();
+    options.batch.unwrap_or(if is_divided { DEFAULT_STEP_BATCH } else { DEFAULT_BATCH })
 }
 
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
@@ -208,6 +217,12 @@ pub(super) fn schedule(
         Some(TuningMethod::Full) => (5e-5, 200.0, 3.0),
         _ => (2e-4, 200.0, 3.0),
     };
+    // Four times the batch halves the noise of a gradient, so half as many steps are taken.
+    let growth = match options.sync {
+        Some(SyncMode::Step) => batch(options).clamp(DEFAULT_BATCH, DEFAULT_STEP_BATCH),
+        Some(SyncMode::Rounds) | None => DEFAULT_BATCH,
+    };
+    let steps_enough = steps_enough / (f64::from(growth) / f64::from(DEFAULT_BATCH)).sqrt();
     let steps_per_epoch = examples as f64 / f64::from(batch(options));
     let epochs = options.epochs.unwrap_or((steps_enough / steps_per_epoch).clamp(1.0, epochs_max));
     // The epsilon prevents a rounding error in the quotient from adding a step.

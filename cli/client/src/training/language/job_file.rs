@@ -1,6 +1,10 @@
 //! The job file for training a language model, which has the sections `[language]` and `[order]`.
 
-use super::{options::LanguageOptions, preparation::LanguageJob};
+use super::{
+    options::{LanguageOptions, SyncMode},
+    planning,
+    preparation::LanguageJob,
+};
 use crate::{
     Error, Result,
     training::{InputReader, RentalOptions},
@@ -29,7 +33,8 @@ pub struct LanguageFile {
 
 impl LanguageFile {
     /// Parses the text of the job file at `path`, and resolves its paths against the file's
-    /// directory. Returns `None` if the text is another kind of job file or is not TOML.
+    /// directory. Returns `None` if the text is another kind of job file or is not TOML. A file
+    /// without the key `sync` trains in rounds.
     ///
     /// # Errors
     /// Fails on unknown keys and on values of the wrong type.
@@ -37,8 +42,9 @@ impl LanguageFile {
         if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
             return Ok(None);
         }
-        let file: Self = toml::from_str(text)
+        let mut file: Self = toml::from_str(text)
             .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
+        file.language.sync.get_or_insert(SyncMode::Rounds);
         let directory = path.parent().unwrap_or(Path::new(""));
         Ok(Some(Self { language: file.language.relative_to(directory, reader), ..file }))
     }
@@ -46,8 +52,11 @@ impl LanguageFile {
     /// Prepares the job that this file describes. This call blocks.
     ///
     /// # Errors
-    /// Fails like [`LanguageJob::prepare`].
+    /// Fails like [`LanguageJob::prepare`], and if an option for rounds is combined with
+    /// step-synchronous training.
     pub fn prepare(&self, reader: &InputReader) -> Result<LanguageJob> {
+        // A conflict is reported before a download that may take minutes.
+        planning::requested_mode(self.language.sync, &self.order)?;
         let job = LanguageJob::prepare(&self.language, reader)?;
         Ok(LanguageJob { name: self.name.clone().unwrap_or(job.name), public: self.public, ..job })
     }
@@ -82,6 +91,17 @@ mod tests {
                 (Some(10), Some("cores > 1"), Some(7_200))
             );
         }
+    }
+
+    #[test]
+    fn a_job_file_trains_in_rounds_unless_it_says_otherwise() {
+        let file = |keys: &str| parse(&format!("[language]\n{keys}")).map(Option::unwrap);
+        assert_eq!(file("").unwrap().language.sync, Some(SyncMode::Rounds));
+        assert_eq!(file("sync = 'step'").unwrap().language.sync, Some(SyncMode::Step));
+        assert!(file("sync = 'often'").unwrap_err().message().contains("`step` or `rounds`"));
+        let conflicting = file("sync = 'step'\n[order]\nouter_rate = 0.5").unwrap();
+        let error = conflicting.prepare(&InputReader::new("")).unwrap_err();
+        assert!(error.message().starts_with("--outer-rate applies only to --sync rounds"));
     }
 
     #[test]

@@ -29,6 +29,17 @@ pub enum DecaySchedule {
     Cosine,
 }
 
+/// How the machines of a training job combine their work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SyncMode {
+    /// The machines divide every batch and sum their gradients. The weights do not depend on the
+    /// machines.
+    Step,
+    /// Each machine trains alone for a round, and the weight changes are averaged (DiLoCo).
+    Rounds,
+}
+
 /// The data, model and hyperparameters of training a language model. Only `data` is required.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -83,7 +94,10 @@ pub struct LanguageOptions {
     /// The maximum vocabulary size of a new model's tokenizer. The default is 512 to 8192.
     pub vocabulary: Option<u32>,
 
-    /// The batch size in examples. The default is 4.
+    /// How the machines combine their work. Without it, the planner chooses, except that a job file
+    /// or an option that applies only to rounds selects rounds.
+    pub sync: Option<SyncMode>,
+    /// The batch size in examples. The default is 16 in step-synchronous training, and otherwise 4.
     pub batch: Option<u32>,
     /// The number of batches per optimiser step (gradient accumulation).
     pub accumulate: Option<u32>,

@@ -5,13 +5,17 @@ use super::{
     corpus::{Corpus, CorpusContent},
     hyperparameters,
     metadata::ModelMetadata,
-    options::LanguageOptions,
+    options::{LanguageOptions, SyncMode},
     pretrained::{InitialWeightFiles, Pretrained},
+    steps::SEGMENT_STEPS,
     summary,
 };
 use crate::{Error, Result, training::InputReader};
 use matrixai_language::tokens::TokenDataset;
-use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
+use matrixai_protocol::{
+    language::LanguageSpec,
+    spec::{Model, TrainingSpec},
+};
 use matrixai_texts::{
     PLAIN_TEMPLATE, config,
     examples::Tokenized,
@@ -33,6 +37,11 @@ pub struct LanguageJob {
     /// Whether everybody may read the job's data and models. Jobs are private by default.
     pub public: bool,
     pub(super) spec: TrainingSpec,
+    /// The mode that the options asked for.
+    pub(super) sync: Option<SyncMode>,
+    /// The job as step-synchronous training, which has its own defaults, or the reason why the
+    /// options do not suit that mode.
+    pub(super) step_spec: Result<TrainingSpec, String>,
     /// Whether the user left both steps and batch size unspecified, so that they may be adapted to
     /// the machines.
     pub(super) uses_default_steps: bool,
@@ -145,6 +154,18 @@ impl LanguageJob {
         summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
         summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
         summary.extend(notes.iter().map(|note| summary::line("Note", note)));
+        let metadata = ModelMetadata::new(
+            texts,
+            model.zip(language.lora.as_ref()).filter(|_| !options.merge),
+        )?;
+        let spec = TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed);
+        let step_spec = step_spec(&spec, options, tokens.training_len());
+        let (spec, step_spec) = match options.sync {
+            Some(SyncMode::Step) => step_spec.map(|spec| (spec.clone(), Ok(spec)))?,
+            Some(SyncMode::Rounds) | None => {
+                (spec, step_spec.map_err(|error| error.message().to_owned()))
+            }
+        };
         Ok(Self {
             name: options.job_name()?,
             public: false,
@@ -155,11 +176,10 @@ impl LanguageJob {
                 .chain(&initial_weights.adapter)
                 .cloned()
                 .collect(),
-            metadata: ModelMetadata::new(
-                texts,
-                model.zip(language.lora.as_ref()).filter(|_| !options.merge),
-            )?,
-            spec: TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed),
+            metadata,
+            spec,
+            sync: options.sync,
+            step_spec,
             uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
             tokens,
             initial_weights,
@@ -167,8 +187,9 @@ impl LanguageJob {
         })
     }
 
-    /// Returns the specification, with all steps in one round on one machine. [`plan`](Self::plan)
-    /// distributes the steps and checks a cluster's limits.
+    /// Returns the specification for one machine. It is step-synchronous if the options asked for
+    /// that, and otherwise has all steps in one round. [`plan`](Self::plan) distributes the steps
+    /// and checks a cluster's limits.
     pub const fn spec(&self) -> &TrainingSpec {
         &self.spec
     }
@@ -191,6 +212,22 @@ impl LanguageJob {
     pub(super) fn language(&self) -> &LanguageSpec {
         self.spec.language().expect("a language job has a language model")
     }
+}
+
+/// Returns the step-synchronous form of a single-machine spec with `examples` training examples. It
+/// depends only on the options and the data, so a cluster and a local run get the same weights.
+fn step_spec(
+    spec: &TrainingSpec,
+    options: &LanguageOptions,
+    examples: usize,
+) -> Result<TrainingSpec> {
+    let options = LanguageOptions { sync: Some(SyncMode::Step), ..options.clone() };
+    hyperparameters::check(&options)?;
+    let mut language = spec.language().expect("a language model's training").clone();
+    language.schedule = hyperparameters::schedule(&options, &language.decoder, examples)?;
+    let (model, batch) = (Model::Language(Box::new(language)), hyperparameters::batch(&options));
+    let spec = TrainingSpec { model, batch, ..spec.clone() };
+    Ok(spec.step_synchronous(options.seed.is_some(), SEGMENT_STEPS))
 }
 
 impl TokenizedCorpus {
@@ -276,5 +313,32 @@ impl TokenizedCorpus {
             ))),
             _ => Ok(Self { examples, texts, vocabulary, notes }),
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use matrixai_protocol::steps::Synchronisation;
+
+    #[test]
+    fn the_step_synchronous_job_is_the_same_whether_it_is_requested_or_chosen() {
+        let directory = tempfile::tempdir().unwrap();
+        let text: String = (0..800).map(|line| format!("This is line {line}.\n")).collect();
+        std::fs::write(directory.path().join("lines.txt"), text).unwrap();
+        let prepare = |sync, seed, batch| {
+            let data = Some("lines.txt".into());
+            let options = LanguageOptions { data, sync, seed, batch, ..LanguageOptions::default() };
+            LanguageJob::prepare(&options, &InputReader::new(directory.path())).unwrap()
+        };
+        let (open, step) =
+            (prepare(None, Some(7), None), prepare(Some(SyncMode::Step), Some(7), None));
+        assert_eq!((open.spec.batch, open.spec.sync), (4, Synchronisation::Rounds));
+        assert_eq!((step.spec.batch, step.spec.sync), (16, Synchronisation::Step { seeded: true }));
+        assert_eq!(open.step_spec, Ok(step.spec));
+
+        let unseeded = prepare(None, None, Some(6)).step_spec.unwrap();
+        assert_eq!((unseeded.batch, unseeded.sync), (6, Synchronisation::Step { seeded: false }));
     }
 }

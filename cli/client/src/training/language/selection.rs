@@ -1,12 +1,25 @@
-//! Selects the offered machines that train a language model together. Each machine runs one virtual
-//! worker, so a round lasts as long as the slowest machine needs, and adding a slow machine can
-//! slow down the whole job.
+//! Selects the offered machines that train a language model together. In rounds, each machine runs
+//! one virtual worker, so a round lasts as long as the slowest machine needs, and adding a slow
+//! machine can slow down the whole job. Step-synchronous training can use machines of any speed.
+//!
+//! An order does not name its machines. The market matches the cheapest offers that satisfy its
+//! query, so a selection always consists of the cheapest machines above some speed.
 
-/// The largest number of machines selected by default. With three, a majority decides on each
-/// checkpoint.
-const DEFAULT_MACHINES_MAX: usize = 3;
+use std::collections::BTreeSet;
+
+/// The largest number of machines selected by default for rounds. With three, a majority decides on
+/// each checkpoint.
+pub(super) const DEFAULT_MACHINES_MAX: u32 = 3;
 /// A larger selection is preferred if it reaches this fraction of the fastest selection's speed.
 const SPEED_FRACTION_MIN: f64 = 0.85;
+/// The fraction of the slowest member's speed that the order requires, since measured speeds vary.
+const REQUIRED_SPEED_FRACTION: f64 = 0.7;
+/// A query can reliably exclude a cheaper machine only if it has at most this fraction of the speed
+/// of the slowest selected one.
+const EXCLUDED_SPEED_FRACTION_MAX: f64 = 0.85;
+/// The price limit of a step-synchronous job admits a replacement that costs up to this many times
+/// as much as the most expensive member.
+const REPLACEMENT_PRICE_FACTOR: u128 = 2;
 
 /// An offered machine that could take part in the training job.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,16 +36,38 @@ pub(super) struct Candidate {
     /// Whether the round-trip time is so short that the machine must share a network with the
     /// coordinators.
     pub(super) is_nearby: bool,
+    /// The round-trip time to the coordinators, in seconds.
+    pub(super) round_trip_s: f64,
+}
+
+impl Candidate {
+    /// Returns the time in seconds that the machine needs for `ops` operations of training.
+    pub(super) fn compute_s(&self, ops: f64) -> f64 {
+        ops / (self.gain * self.speed as f64)
+    }
+
+    /// Returns the machine's hourly price times `seconds`.
+    pub(super) fn rent(&self, seconds: f64) -> u128 {
+        self.price.saturating_mul((seconds * 1e3) as u128) / 1_000
+    }
+}
+
+/// Returns the number of distinct owners of these machines.
+pub(super) fn owners(offered: &[Candidate]) -> usize {
+    offered.iter().map(|candidate| &candidate.owner).collect::<BTreeSet<_>>().len()
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct MachineSelection {
     pub(super) machines: u32,
     pub(super) members: Vec<Candidate>,
-    /// The other machines within the price limit. Verifiers are elected from these first.
+    /// For rounds, the other machines within the price limit, from which verifiers are elected
+    /// first. For step-synchronous training on one machine, the verifier that the ledger recruits.
     pub(super) non_members: Vec<Candidate>,
     /// The speed of the slowest machine that is selected to train.
     pub(super) slowest: u64,
+    /// The minimum speed in the order's query.
+    pub(super) required_speed: u64,
     /// The sum of the members' prices, in minor units per hour. `price_limit` is the lowest limit
     /// that admits all members and a verifier.
     pub(super) price_sum: u128,
@@ -40,15 +75,15 @@ pub(super) struct MachineSelection {
 }
 
 impl MachineSelection {
-    /// Selects machines. Returns `None` if too few are offered or no machine of a second owner
-    /// could verify them.
+    /// Selects machines for rounds. Returns `None` if too few are offered or no machine of a second
+    /// owner could verify them.
     pub(super) fn select(mut offered: Vec<Candidate>, machines: Option<u32>) -> Option<Self> {
         offered.sort_by_key(|candidate| candidate.price);
         if let Some(machines) = machines {
             return Self::best(&offered, machines as usize);
         }
         let selections: Vec<Self> = (1..=DEFAULT_MACHINES_MAX)
-            .filter_map(|machines| Self::best(&offered, machines))
+            .filter_map(|machines| Self::best(&offered, machines as usize))
             .collect();
         let fastest = selections.iter().map(Self::speed).fold(0.0, f64::max);
         selections.into_iter().rfind(|selection| selection.speed() >= SPEED_FRACTION_MIN * fastest)
@@ -82,13 +117,67 @@ impl MachineSelection {
         let verifier = offered.iter().find(|candidate| candidate.owner != most_expensive.owner)?;
         let price_limit = most_expensive.price.max(verifier.price);
         others.retain(|candidate| candidate.price <= price_limit);
+        let slowest = members.iter().map(|member| member.speed).min()?;
         Some(Self {
             machines: machines as u32,
-            slowest: members.iter().map(|member| member.speed).min()?,
+            slowest,
+            required_speed: (REQUIRED_SPEED_FRACTION * slowest as f64) as u64,
             price_sum: members.iter().map(|member| member.price).sum(),
             price_limit,
             members: members.into_iter().cloned().collect(),
             non_members: others.into_iter().cloned().collect(),
+        })
+    }
+
+    /// Returns every selection of this many machines that an order for step-synchronous training
+    /// can obtain by requiring a minimum speed.
+    pub(super) fn for_steps(offered: &[Candidate], machines: u32) -> Vec<Self> {
+        let mut offered: Vec<&Candidate> = offered.iter().collect();
+        offered.sort_by_key(|candidate| candidate.price);
+        let speeds: BTreeSet<u64> = offered.iter().map(|candidate| candidate.speed).collect();
+        let mut selections: Vec<Self> = speeds
+            .into_iter()
+            .filter_map(|speed| Self::for_steps_with_speed(&offered, machines as usize, speed))
+            .collect();
+        selections.dedup();
+        selections
+    }
+
+    /// Selects the cheapest machines of at least `speed`, one per owner. A single machine comes
+    /// with its verifier, which the ledger recruits under the same query and price limit.
+    fn for_steps_with_speed(offered: &[&Candidate], machines: usize, speed: u64) -> Option<Self> {
+        let cheapest = |speed: u64| {
+            let mut owners = BTreeSet::new();
+            offered.iter().filter(move |offer| offer.speed >= speed && owners.insert(&offer.owner))
+        };
+        let needed = machines.max(2);
+        let mut members: Vec<Candidate> =
+            cheapest(speed).take(needed).map(|member| (*member).clone()).collect();
+        let highest_price = members.get(needed - 1)?.price;
+        let slowest = members.iter().map(|member| member.speed).min()? as f64;
+        let excluded = offered
+            .iter()
+            .filter(|offer| offer.speed < speed && offer.price <= highest_price)
+            .map(|offer| offer.speed as f64)
+            .fold(0.0, f64::max);
+        if excluded > EXCLUDED_SPEED_FRACTION_MAX * slowest {
+            return None;
+        }
+        let required_speed =
+            (REQUIRED_SPEED_FRACTION * slowest).max(f64::midpoint(excluded, slowest)) as u64;
+        let replacement = cheapest(required_speed).nth(needed).map(|offer| offer.price);
+        let price_limit = replacement
+            .filter(|price| *price <= highest_price.saturating_mul(REPLACEMENT_PRICE_FACTOR))
+            .unwrap_or(highest_price);
+        let non_members = members.split_off(machines);
+        Some(Self {
+            machines: machines as u32,
+            slowest: members.iter().map(|member| member.speed).min()?,
+            required_speed,
+            price_sum: members.iter().map(|member| member.price).sum(),
+            price_limit,
+            members,
+            non_members,
         })
     }
 
@@ -107,18 +196,44 @@ impl MachineSelection {
 mod tests {
     use super::*;
 
-    /// Selects from offers of (owner, price, speed) and returns (machine count, slowest speed,
-    /// price limit).
-    fn chosen(offered: &[(u8, u128, u64)], machines: Option<u32>) -> Option<(u32, u64, u128)> {
-        let offered = offered.iter().map(|&(owner, price, speed)| Candidate {
+    /// Builds offers from (owner, price, speed).
+    fn candidates(offered: &[(u8, u128, u64)]) -> Vec<Candidate> {
+        let candidate = |&(owner, price, speed): &(u8, u128, u64)| Candidate {
             owner: vec![owner],
             price,
             speed,
             gain: 1.0,
             is_nearby: false,
-        });
-        MachineSelection::select(offered.collect(), machines)
+            round_trip_s: 0.0,
+        };
+        offered.iter().map(candidate).collect()
+    }
+
+    /// Selects for rounds, and returns (machine count, slowest speed, price limit).
+    fn chosen(offered: &[(u8, u128, u64)], machines: Option<u32>) -> Option<(u32, u64, u128)> {
+        MachineSelection::select(candidates(offered), machines)
             .map(|selection| (selection.machines, selection.slowest, selection.price_limit))
+    }
+
+    /// Returns (slowest speed, required speed, price limit) of each selection for steps.
+    fn for_steps(offered: &[(u8, u128, u64)], machines: u32) -> Vec<(u64, u64, u128)> {
+        let selections = MachineSelection::for_steps(&candidates(offered), machines);
+        selections.iter().map(|s| (s.slowest, s.required_speed, s.price_limit)).collect()
+    }
+
+    #[test]
+    fn the_order_excludes_cheaper_machines_and_admits_a_replacement() {
+        let offered = [(1, 3, 800), (2, 6, 1000), (3, 7, 1000), (4, 12, 1000), (5, 99, 1000)];
+        assert_eq!(for_steps(&offered, 2), [(800, 560, 7), (1000, 900, 12)]);
+        assert_eq!(for_steps(&offered, 4), [(800, 560, 12), (1000, 900, 99)]);
+        // No query separates the speeds 990 and 1000 reliably.
+        assert_eq!(for_steps(&[(1, 3, 990), (2, 6, 1000), (3, 7, 1000)], 2), [(990, 693, 7)]);
+    }
+
+    #[test]
+    fn the_order_for_one_machine_admits_a_verifier_of_another_owner() {
+        assert_eq!(for_steps(&[(1, 10, 1000), (1, 10, 1000)], 1), []);
+        assert_eq!(for_steps(&[(1, 10, 1000), (2, 30, 200)], 1), [(1000, 140, 30)]);
     }
 
     #[test]

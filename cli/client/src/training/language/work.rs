@@ -34,7 +34,13 @@ const HASH_OPS: f64 = 700.0;
 /// The cost of reading, checking, converting and packing a parameter when a model is loaded.
 const LOAD_OPS: f64 = 2_000.0;
 /// The forward pass's share of the total computation for one training example.
-const FORWARD_SHARE: f64 = 0.4;
+pub(super) const FORWARD_SHARE: f64 = 0.4;
+/// The estimated cost per trainable parameter of hashing and rounding one example's gradient. Like
+/// `EXCHANGE_OPS`, it was not part of the fit.
+const ROUNDING_OPS: f64 = 100.0;
+/// The estimated cost per trainable parameter and step of computing the rounding scale, and of
+/// coding and hashing a share and a total.
+const EXCHANGE_OPS: f64 = 500.0;
 
 /// The default ratio of training speed to measured `fgemm` speed. Training uses fused multiply-add,
 /// whereas `fgemm` is measured without it. That makes no difference on a CPU with separate adders
@@ -59,6 +65,9 @@ pub(super) struct TrainingCost {
     /// update.
     update: f64,
     trace_hash: f64,
+    /// The numbers of trainable and of frozen parameters.
+    trained: f64,
+    frozen: f64,
     pub(super) loading: f64,
 }
 
@@ -79,12 +88,26 @@ impl TrainingCost {
                 + f64::from(language.mean_tokens) * (between_products - skipped),
             update: TRAINED_OPS * trained + FROZEN_OPS * frozen,
             trace_hash: HASH_OPS * trained,
+            trained,
+            frozen,
             loading: LOAD_OPS * all,
         }
     }
 
     pub(super) fn step(&self, batch: u32) -> f64 {
         self.example * f64::from(batch) + self.update
+    }
+
+    /// Returns the cost of an example in step-synchronous training, where each example has its own
+    /// pass over the weights. `length` is relative to the mean length.
+    pub(super) fn lone_example(&self, length: f64) -> f64 {
+        length * self.example + FROZEN_OPS * self.frozen + ROUNDING_OPS * self.trained
+    }
+
+    /// Returns the cost of a step that every member of a step-synchronous job has, whichever
+    /// examples it computes.
+    pub(super) fn synchronous_update(&self) -> f64 {
+        (TRAINED_OPS + EXCHANGE_OPS) * self.trained
     }
 
     pub(super) fn segment(&self, steps: u32, batch: u32) -> f64 {

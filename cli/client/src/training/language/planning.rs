@@ -1,0 +1,280 @@
+//! Plans a language model's training job on the machines that are on offer.
+
+use super::{
+    choice::{self, Choice, PredictedTimes},
+    options::SyncMode,
+    preparation::LanguageJob,
+    proposal::SpendingLimits,
+    rental::RentalPlan,
+    requirements::{Requirement, disk_gib, listed_owners, no_machines},
+    rounds::RoundsPlanner,
+    selection::{Candidate, MachineSelection},
+    steps::StepPlanner,
+    summary,
+    work::{self, TrainingCost},
+};
+use crate::{
+    Client, Error, Result, ask, money,
+    training::{RentalOptions, split_speed},
+};
+use matrixai_proto::{envelope::Signer, v1};
+use matrixai_protocol::spec::TrainingSpec;
+use std::sync::LazyLock;
+
+/// The number of market offers from which training machines are selected, taken in order of price
+/// per unit of speed.
+const OFFERS_CONSIDERED: u32 = 100;
+/// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
+/// Home connections take several times as long.
+const NEARBY_ROUND_TRIP_US: u64 = 2_000;
+/// The round-trip time that is assumed for a machine without a measurement, in microseconds.
+const DEFAULT_ROUND_TRIP_US: u64 = 40_000;
+/// The first rules version with step-synchronous training.
+const STEP_RULES_VERSION: u32 = 5;
+
+/// The ratio of training speed to `fgemm` speed on the local CPU. It is measured when the first
+/// machine with the same CPU model is offered.
+static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
+
+/// The market as one buyer sees it.
+struct Market<'a> {
+    client: &'a Client,
+    buyer: Vec<u8>,
+    options: &'a RentalOptions,
+}
+
+/// The machines that meet the requirements of one mode.
+struct Supply {
+    disk_gib: u64,
+    requirements: Vec<Requirement>,
+    offers: Vec<Candidate>,
+}
+
+impl LanguageJob {
+    /// Selects machines from those currently offered to this buyer, and plans their rental. Unless
+    /// the options select a synchronisation mode, the one that is predicted to reach the result
+    /// soonest is chosen. Planning changes nothing on the cluster.
+    ///
+    /// # Errors
+    /// Fails with the name `no_machines` if too few suitable machines are offered, and with
+    /// `total_too_low` if the spending limit does not cover the expected time. Also fails if the
+    /// job exceeds a cluster's limits.
+    pub async fn plan(
+        &self,
+        client: &Client,
+        buyer: &Signer,
+        options: &RentalOptions,
+    ) -> Result<RentalPlan> {
+        let mode = requested_mode(self.sync, options)?;
+        let market = Market { client, buyer: client.own_account(buyer).await?, options };
+        let policy =
+            ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
+        let limits = SpendingLimits {
+            total: options.total_limit.as_deref().map(money::parse_mai).transpose()?,
+            duration_s: options.duration_s,
+            fee_bp: policy.fee_bp,
+        };
+        let work = TrainingCost::of(self.language(), work::counted_share(&self.tokens));
+        let rounds = RoundsPlanner {
+            spec: &self.spec,
+            may_split_batch: self.uses_default_steps,
+            work,
+            options,
+        };
+        if mode == Some(SyncMode::Rounds) {
+            return market.plan_rounds(&rounds, Vec::new(), &limits).await;
+        }
+        let steps = self.step_planner(work, options, policy.rules_version);
+        if mode == Some(SyncMode::Step) {
+            return market.plan_best(&steps?, None, &limits).await;
+        }
+        let obstacle = match steps {
+            Ok(steps) => match market.plan_best(&steps, Some(&rounds), &limits).await {
+                Err(error) if error.name() == "no_machines" => error,
+                planned => return planned,
+            },
+            Err(error) => error,
+        };
+        let reason =
+            vec!["rounds, because step is not possible".to_owned(), obstacle.message().to_owned()];
+        market.plan_rounds(&rounds, reason, &limits).await
+    }
+
+    /// Describes the job and its plan, as a user should see them before funds are reserved.
+    pub fn summary_with(&self, plan: &RentalPlan) -> String {
+        let steps_line = |spec: &TrainingSpec| {
+            let schedule = &spec.language().expect("a language model's training").schedule;
+            summary::steps_line(schedule, spec.batch, self.tokens.training_len())
+        };
+        let mut lines = self.summary.clone();
+        // The planner may have chosen step-synchronous training, which has its own default batch.
+        if plan.spec.sync.is_step() {
+            let prepared = steps_line(&self.spec);
+            let stale = lines.iter_mut().filter(|line| **line == prepared);
+            stale.for_each(|line| *line = steps_line(&plan.spec));
+        }
+        [lines, plan.summary_lines(self.public)].concat().join("\n")
+    }
+
+    fn step_planner(
+        &self,
+        work: TrainingCost,
+        options: &RentalOptions,
+        rules_version: u32,
+    ) -> Result<StepPlanner<'_>> {
+        if rules_version < STEP_RULES_VERSION {
+            return Err(Error::refused(format!(
+                "--sync step needs rules version {STEP_RULES_VERSION}, but the cluster runs \
+                 version \
+                 {rules_version}"
+            ))
+            .with_hint(": use --sync rounds, or ask the operator to upgrade the cluster"));
+        }
+        let spec = self.step_spec.as_ref().map_err(Error::usage)?;
+        let lengths: Vec<usize> = (0..self.tokens.training_len())
+            .map(|index| self.tokens.example(index).ids.len())
+            .collect();
+        StepPlanner::new(spec, (work, &lengths), options.machines, options.link_mbit)
+    }
+}
+
+/// Returns the mode that the options select, or `None` if they leave the choice to the planner.
+pub(super) fn requested_mode(
+    sync: Option<SyncMode>,
+    options: &RentalOptions,
+) -> Result<Option<SyncMode>> {
+    match (sync, options.rounds_flag()) {
+        (Some(SyncMode::Step), Some(flag)) => Err(Error::usage(format!(
+            "{flag} applies only to --sync rounds, and cannot be used with --sync step"
+        ))),
+        (_, Some(_)) => Ok(Some(SyncMode::Rounds)),
+        (sync, None) => Ok(sync),
+    }
+}
+
+// The disk space that a job needs depends on its rounds or segments, and these depend on the
+// machines. Both plans therefore start with a low demand, and search again whenever the planned job
+// needs more. The demand only grows and a job's size is limited, so the loops end.
+impl Market<'_> {
+    /// Plans training in rounds on machines of similar speed.
+    async fn plan_rounds(
+        &self,
+        planner: &RoundsPlanner<'_>,
+        reason: Vec<String>,
+        limits: &SpendingLimits,
+    ) -> Result<RentalPlan> {
+        let mut supply = self.supply(planner.spec, disk_gib(planner.spec)).await?;
+        loop {
+            let selection = MachineSelection::select(supply.offers.clone(), self.options.machines);
+            let Some(selection) = selection else { return Err(self.shortage(&supply).await?) };
+            let proposal = planner.propose(selection)?;
+            let needed_gib = disk_gib(&proposal.spec);
+            if needed_gib <= supply.disk_gib {
+                let choice = Choice { proposal, reason, predicted: PredictedTimes::default() };
+                return RentalPlan::of(choice, &supply.order_query(), limits);
+            }
+            supply = self.supply(planner.spec, needed_gib).await?;
+        }
+    }
+
+    /// Plans step-synchronous training, or training in rounds if `rounds` is given and is better.
+    /// Fails with `no_machines` if the market cannot supply the former.
+    async fn plan_best(
+        &self,
+        steps: &StepPlanner<'_>,
+        rounds: Option<&RoundsPlanner<'_>>,
+        limits: &SpendingLimits,
+    ) -> Result<RentalPlan> {
+        let mut for_steps = self.supply(steps.spec, disk_gib(steps.spec)).await?;
+        let mut for_rounds = match rounds {
+            Some(planner) => Some(self.supply(planner.spec, disk_gib(planner.spec)).await?),
+            None => None,
+        };
+        loop {
+            let choice = choice::choose(
+                (steps, &for_steps.offers),
+                rounds.zip(for_rounds.as_ref().map(|supply| &supply.offers[..])),
+                self.options.machines,
+                limits,
+            );
+            let Some(choice) = choice.filter(|choice| choice.predicted.step_s.is_some()) else {
+                return Err(self.shortage(&for_steps).await?);
+            };
+            let spec = &choice.proposal.spec;
+            let supply = match &mut for_rounds {
+                Some(supply) if !spec.sync.is_step() => supply,
+                _ => &mut for_steps,
+            };
+            if disk_gib(spec) <= supply.disk_gib {
+                return RentalPlan::of(choice, &supply.order_query(), limits);
+            }
+            *supply = self.supply(spec, disk_gib(spec)).await?;
+        }
+    }
+
+    async fn supply(&self, spec: &TrainingSpec, disk_gib: u64) -> Result<Supply> {
+        let requirements = Requirement::all(spec, disk_gib, self.options)?;
+        let offers = self.search(&requirements).await?.iter().filter_map(candidate).collect();
+        Ok(Supply { disk_gib, requirements, offers })
+    }
+
+    /// Returns other owners' offers that meet the requirements.
+    async fn search(&self, requirements: &[Requirement]) -> Result<Vec<v1::Listing>> {
+        let others = format!("owner != \"{}\"", hex::encode(&self.buyer));
+        let query = match requirements {
+            [] => others,
+            _ => format!("{} && {others}", Requirement::query(requirements)),
+        };
+        let search = v1::SearchOffersRequest {
+            query,
+            per_page: OFFERS_CONSIDERED,
+            buyer: self.buyer.clone(),
+            ..Default::default()
+        };
+        Ok(ask!(self.client, market_client::MarketClient.search_offers, search.clone())?.listings)
+    }
+
+    /// Applies the requirements one after another, and returns a refusal that describes the first
+    /// one that leaves too few owners.
+    async fn shortage(&self, supply: &Supply) -> Result<Error> {
+        let needed = self.options.machines.unwrap_or(0).max(2) as usize;
+        let mut offered = self.search(&[]).await?;
+        for (index, requirement) in supply.requirements.iter().enumerate() {
+            let passing = self.search(&supply.requirements[..=index]).await?;
+            if listed_owners(&passing).len() < needed {
+                return Ok(requirement.shortage(needed, &offered, &passing));
+            }
+            offered = passing;
+        }
+        Ok(no_machines(match self.options.machines {
+            Some(0) => "a training job needs at least 1 machine".to_owned(),
+            _ => "the offers changed while the job was being planned, so try again".to_owned(),
+        }))
+    }
+}
+
+impl Supply {
+    fn order_query(&self) -> String {
+        Requirement::query(self.requirements.iter().filter(|each| each.belongs_in_order()))
+    }
+}
+
+fn candidate(listing: &v1::Listing) -> Option<Candidate> {
+    let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
+    let speed = split_speed(machine)?;
+    let has_local_cpu = machine
+        .inventory
+        .as_ref()
+        .is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
+    let price = money::units(&offer.price_per_hour);
+    let round_trip_us =
+        if machine.round_trip_us == 0 { DEFAULT_ROUND_TRIP_US } else { machine.round_trip_us };
+    (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
+        owner: offer.owner.clone(),
+        price,
+        speed: speed.ops_per_s,
+        gain: has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
+        is_nearby: (1..=NEARBY_ROUND_TRIP_US).contains(&machine.round_trip_us),
+        round_trip_s: 1e-6 * round_trip_us as f64,
+    })
+}
