@@ -311,6 +311,7 @@ impl Run {
             | Task::Replay { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::Member(_)
             | Task::Block(_)
             | Task::Begin { .. } => None,
         }

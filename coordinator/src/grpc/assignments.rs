@@ -4,7 +4,7 @@ use super::convert;
 use matrixai_proto::v1::{self, assignment::Task as Wire};
 use matrixai_state::{
     Assignment, Task,
-    assignments::{BlockTask, Reduction, TrainingContext},
+    assignments::{BlockTask, MemberTask, Reduction, TrainingContext},
 };
 
 /// Converts an assignment to the message that a worker receives, sent at ledger time `now_ms`.
@@ -145,6 +145,34 @@ fn wire_task(task: Task) -> Wire {
             Wire::Write(v1::WriteTask { header: Some((&*header).into()) })
         }
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
+        Task::Member(task) => member_task(task),
+    }
+}
+
+fn member_task(task: MemberTask) -> Wire {
+    match task {
+        MemberTask::Train { context, attempt, round, start } => {
+            let (weights, optimiser) = start
+                .map(|(weights, state)| (weights.to_vec(), state.to_vec()))
+                .unwrap_or_default();
+            let context = Some(wire_context(context));
+            Wire::Steps(v1::StepsTask { context, attempt, round, weights, optimiser })
+        }
+        MemberTask::Check { job, attempt, lease, round, prover, rho } => {
+            Wire::Check(v1::CheckTask {
+                job: job.0.to_vec(),
+                attempt,
+                lease,
+                round,
+                prover: prover.0.to_vec(),
+                rho: rho.to_vec(),
+            })
+        }
+        MemberTask::Deliver { job, attempt, artifacts } => Wire::Deliver(v1::DeliverTask {
+            job: job.0.to_vec(),
+            attempt,
+            artifacts: artifacts.into_iter().map(Vec::from).collect(),
+        }),
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
     },
     rules, scheduling,
     state::State,
-    verdicts,
+    steps, verdicts,
 };
 use std::sync::Arc;
 
@@ -175,6 +175,9 @@ impl State {
             Command::CancelJob(c) if self.arrays.contains(&c.job) => {
                 arrays::close::cancel(self, ctx, account()?, c.job)
             }
+            Command::CancelJob(c) if self.steps.contains(&c.job) => {
+                steps::commands::cancel(self, ctx, account()?, &c)
+            }
             Command::CancelJob(c) => jobs::submit::cancel_job(self, ctx, account()?, &c),
             Command::TaskDone(c) => jobs::rounds::task_done(self, ctx, machine()?, &c),
             Command::RoundReduced(c) => jobs::reduce::round_reduced(self, ctx, machine()?, &c),
@@ -182,6 +185,9 @@ impl State {
             Command::TraceOpened(c) => verdicts::trace_opened(self, ctx, machine()?, &c),
             Command::TaskFailed(c) if self.arrays.contains(&c.job) => {
                 arrays::reports::lease_failed(self, ctx, machine()?, c)
+            }
+            Command::TaskFailed(c) if self.steps.contains(&c.job) => {
+                steps::commands::task_failed(self, ctx, machine()?, &c)
             }
             Command::TaskFailed(c) => jobs::deadlines::task_failed(self, ctx, machine()?, &c),
             Command::Propose(c) => admin::propose(self, ctx, account()?, c),
@@ -247,6 +253,7 @@ impl State {
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),
             Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),
             Command::Block(c) => blocks::decide(self, ctx, (machine(), node()), *c)?,
+            Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
         })
     }
 }

@@ -7,10 +7,11 @@
 
 mod blocks;
 mod of_machine;
+mod steps;
 mod uploads;
 
 use crate::{
-    ids::{AccountId, AgreementId, Hash, JobId, UnitId},
+    ids::{AccountId, AgreementId, Hash, JobId, MachineId, UnitId},
     rows::{arrays::PartialReportRow, jobs::JobRow},
 };
 use matrixai_protocol::{
@@ -241,6 +242,50 @@ pub enum Task {
     /// The machine does work towards producing blocks, which are ranges of log entries that elected
     /// machines check and sign.
     Block(BlockTask),
+    /// The machine works as a member of a step-synchronous training job.
+    Member(MemberTask),
+}
+
+/// The work of a member of a step-synchronous training job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MemberTask {
+    /// Follow the job's steps from a checkpoint, compute the examples that the aggregator deals
+    /// out, and report that checkpoint and every later one. This occupies the machine's slot.
+    Train {
+        /// The training job.
+        context: TrainingContext,
+        /// The lease's fencing token.
+        attempt: u32,
+        /// The last verified checkpoint.
+        round: u32,
+        /// That checkpoint's weights and optimiser state, or `None` for checkpoint 0.
+        start: Option<(Hash, Hash)>,
+    },
+    /// Recompute another member's shares in the checked steps of a segment, and report them.
+    Check {
+        /// The training job.
+        job: JobId,
+        /// The check's fencing token.
+        attempt: u32,
+        /// The fencing token of the verifier's lease.
+        lease: u32,
+        /// The segment, counted from 0.
+        round: u32,
+        /// The member whose shares are checked.
+        prover: MachineId,
+        /// The segment's challenge seed, which selects the steps and keys the fingerprints.
+        rho: Hash,
+    },
+    /// Make sure that a quorum of coordinators stores the job's final artifacts, and report that.
+    Deliver {
+        /// The training job.
+        job: JobId,
+        /// The lease's fencing token.
+        attempt: u32,
+        /// The final weights and, unless it is checkpoint 0, the weights and the optimiser state of
+        /// the checkpoint before them.
+        artifacts: Vec<Hash>,
+    },
 }
 
 /// The work that machines do towards producing blocks, which are ranges of log entries that elected

@@ -9,6 +9,7 @@ pub(crate) mod blocks;
 pub(crate) mod drilling;
 pub(crate) mod keys;
 pub(crate) mod market;
+pub(crate) mod steps;
 
 pub use arrays::{
     AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
@@ -22,6 +23,7 @@ pub use market::{
     AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder,
     RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
+pub use steps::{MemberReport, StepCommand};
 
 use crate::{
     ids::{AccountId, Hash, HoldId, JobId, Key, MachineId, NodeId, ProposalId},
@@ -158,6 +160,8 @@ pub enum Command {
     /// Commands 120 to 125 elect the machines that check blocks of log entries, and record the
     /// signatures on those blocks.
     Block(Box<BlockCommand>),
+    /// Commands 130 to 133 are the reports of the members of a step-synchronous training job.
+    Step(Box<StepCommand>),
 }
 
 impl Command {
@@ -222,6 +226,7 @@ impl Command {
             Command::ShareJob(_) => 111,
             Command::ReportFetching(_) => 112,
             Command::Block(command) => command.number(),
+            Command::Step(command) => command.number(),
         }
     }
 }

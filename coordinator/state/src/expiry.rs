@@ -6,7 +6,7 @@
 
 use crate::{
     admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits,
-    market, power, rewards, rows::time::Timer, stakes, state::State, verdicts,
+    market, power, rewards, rows::time::Timer, stakes, state::State, steps, verdicts,
 };
 
 /// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone
@@ -37,6 +37,9 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
                 arrays::lost_leases::on_lease_due(state, ctx, job, attempt)
             }
             Timer::Job(job) if state.arrays.contains(&job) => arrays::due::on_due(state, ctx, job),
+            Timer::Job(job) if state.steps.contains(&job) => {
+                steps::progress::advance(state, ctx, job)
+            }
             Timer::Lease { job, attempt } => {
                 jobs::deadlines::on_lease_due(state, ctx, job, attempt)
             }

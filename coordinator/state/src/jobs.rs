@@ -12,6 +12,8 @@
 //! the next model and report its hash, and then *compute* the next round's virtual workers, each
 //! under a lease. Rounds, tasks and replays have their own tables, so that a report copies little
 //! data.
+//!
+//! A step-synchronous job follows the rules in `steps.rs` instead, once it is seeded.
 
 pub(crate) mod beats;
 pub(crate) mod close;

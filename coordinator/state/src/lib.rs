@@ -17,6 +17,7 @@
 //! - `market/` has the order book and matching, and `drilling.rs` has verified benchmarking.
 //! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for
 //!   many indices).
+//! - `steps/` has the rules of step-synchronous training jobs, from their seeding onwards.
 //! - `admin.rs` and `admin/` have the administrators' proposals, `nodes.rs` the coordinator
 //!   membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
 //! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
@@ -92,6 +93,7 @@ pub mod snapshot;
 mod splitting;
 pub mod stakes;
 mod state;
+pub mod steps;
 pub mod table;
 mod timers;
 pub mod unknown_signers;

@@ -26,6 +26,7 @@ mod preemptible;
 pub(crate) mod prices;
 pub(crate) mod pricing;
 pub mod query;
+pub(crate) mod recruits;
 pub(crate) mod release;
 mod scan;
 pub(crate) mod tables;

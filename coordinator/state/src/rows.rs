@@ -16,4 +16,5 @@ pub(crate) mod nodes;
 pub(crate) mod power;
 pub(crate) mod reliability;
 pub(crate) mod replays;
+pub(crate) mod steps;
 pub(crate) mod time;

@@ -16,7 +16,7 @@ use crate::{
         time::Timer,
     },
     state::State,
-    verdicts,
+    steps, verdicts,
 };
 
 /// The scheduling steps guaranteed to each command: enough for the reporting machine, an array job
@@ -75,6 +75,9 @@ fn assign(state: &mut State, ctx: &mut Context, machine: MachineId) {
         let deadline_ms = match lease {
             Lease::Drill { unit, attempt } => {
                 drilling::unit_leases::start_lease(state, ctx, unit, machine, attempt)
+            }
+            Lease::Train { job, attempt } if state.steps.contains(&job) => {
+                steps::members::on_slot_assigned(state, ctx, job, machine, attempt)
             }
             Lease::Train { job, attempt } => {
                 jobs::rounds::on_slot_assigned(state, ctx, job, machine, attempt)

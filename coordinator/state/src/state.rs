@@ -32,6 +32,7 @@ use crate::{
     roots::tables::Epochs,
     rows::head::Head,
     stakes::tables::Stakes,
+    steps::tables::Steps,
     timers::Timers,
     verdicts::tables::Verdicts,
     windows::Windows,
@@ -53,7 +54,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 98] = [
+const ORDER: [&str; 103] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -67,6 +68,7 @@ const ORDER: [&str; 98] = [
     "readings", "marks", "custodies", "readers", "features", "by_second",
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
     "array_away", "array_suspended", "departed",
+    "step_sync", "step_jobs", "step_votes", "step_checkpoints", "step_checks",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -176,6 +178,7 @@ state! {
         drilling: Drilling,
         jobs: Jobs,
         verdicts: Verdicts,
+        steps: Steps,
         arrays: Arrays,
         custodies: Custodies,
         timers: Timers,

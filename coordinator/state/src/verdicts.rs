@@ -8,7 +8,7 @@
 
 pub(crate) mod draw;
 pub(crate) mod replay_leases;
-mod settle;
+pub(crate) mod settle;
 pub(crate) mod tables;
 
 pub use crate::rows::replays::{ReplayReport, ReplayRow, ReplayState};

@@ -10,9 +10,10 @@ use matrixai_state::{
     arrays::ArrayRow,
     drilling::UnitState,
     ids::{AccountId, JobId, MachineId},
-    jobs::{ExternalVerifier, JobRow, Member, RoundRow},
+    jobs::{ExternalVerifier, JobRow, Member, RoundRow, RoundShare},
     market::OrderTerms,
     power::SpeedRow,
+    steps::{ShareCheck, StepSummary},
     verdicts::{ReplayRow, ReplayState},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +108,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     let keys: BTreeMap<MachineId, &[u8; 32]> =
         row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
-        steps: None,
+        steps: state.step_summary(row.id).map(step_state),
         id: row.id.0.to_vec(),
         private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
@@ -145,6 +146,11 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     }
 }
 
+const fn step_state(summary: StepSummary) -> v1::StepState {
+    let StepSummary { verified, aggregator, rollbacks, tokens, checked_tokens } = summary;
+    v1::StepState { verified_rounds: verified, aggregator, rollbacks, tokens, checked_tokens }
+}
+
 fn shares(state: &State, row: &JobRow, rounds: &[&RoundRow]) -> Vec<v1::Share> {
     let members =
         row.members.iter().enumerate().map(|(at, each)| member(state, row, rounds, at, each));
@@ -152,7 +158,16 @@ fn shares(state: &State, row: &JobRow, rounds: &[&RoundRow]) -> Vec<v1::Share> {
 }
 
 fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Member) -> v1::Share {
-    let split = || rounds.iter().filter_map(|round| round.shares.get(at));
+    // A member that was recruited later has no share in the rounds before it joined.
+    let split = || {
+        let divided = rounds.iter().filter(|round| !round.shares.is_empty());
+        divided.map(|round| round.shares.get(at).unwrap_or(&RoundShare { tasks: 0, speed: 0 }))
+    };
+    let all_tasks = if job.spec.sync.is_step() {
+        u64::from(job.spec.steps()) * u64::from(job.spec.batch)
+    } else {
+        job.spec.segments()
+    };
     v1::Share {
         machine: row.machine.0.to_vec(),
         account: row.owner.0.to_vec(),
@@ -161,7 +176,7 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
         micro_ut: micro_ut(state, row.machine),
         cpu_us: row.cpu_us,
         tasks: row.tasks.into(),
-        share_e6: share_e6(row.tasks.into(), job.spec.segments()),
+        share_e6: share_e6(row.tasks.into(), all_tasks),
         price_per_hour: row.price_per_hour.to_string(),
         billed_ms: row.billed_ms(),
         paid: row.paid().to_string(),
@@ -231,7 +246,7 @@ fn round_summary(
     let tasks =
         || behind.into_iter().flat_map(|round| state.tasks_of(job, round)).map(|(_, task)| task);
     v1::RoundFigure {
-        beacon: Vec::new(),
+        beacon: state.checkpoint_beacon(job, row.round).map(Vec::from).unwrap_or_default(),
         round: row.round,
         watch_correct: row.model.watch_correct,
         watch_total: row.model.watch_total,
@@ -253,10 +268,12 @@ fn proof(state: &State, row: &JobRow, whole: bool) -> v1::Proof {
         Some(true) => "accepted",
         Some(false) => "rejected",
     };
+    let replays = state.replays_of(row.id).map(replay);
+    let checks = state.share_checks(row.id).map(|(round, check)| share_check(row, round, check));
     v1::Proof {
         root: row.root.map(Vec::from).unwrap_or_default(),
         verdict: verdict.to_owned(),
-        replayed: state.replays_of(row.id).filter(|_| whole).map(replay).collect(),
+        replayed: if whole { replays.chain(checks).collect() } else { Vec::new() },
         beacon: row.challenge_beacon.map(Vec::from).unwrap_or_default(),
     }
 }
@@ -277,6 +294,22 @@ fn replay(row: &ReplayRow) -> v1::Replay {
                 row.report.as_ref().map(|report| report.trace_root.to_vec()).unwrap_or_default()
             }
         },
+    }
+}
+
+/// Converts the check of one member's shares in a segment of a step-synchronous job.
+fn share_check(job: &JobRow, round: u32, check: &ShareCheck) -> v1::Replay {
+    let prover = job.members.iter().position(|member| member.machine == check.work.machine);
+    let state =
+        if check.fingerprints.is_some() { ReplayState::Equal } else { ReplayState::Waiting };
+    v1::Replay {
+        segment: round.into(),
+        round,
+        virtual_worker: prover.and_then(|index| u32::try_from(index).ok()).unwrap_or_default(),
+        prover: check.work.machine.0.to_vec(),
+        verifier: check.verifier.map(|id| id.0.to_vec()).unwrap_or_default(),
+        state: state.as_str().to_owned(),
+        trace_root: Vec::new(),
     }
 }
 

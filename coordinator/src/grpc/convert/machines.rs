@@ -105,7 +105,7 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
 fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     let (features, believed) = state.features(row.id)?;
     Some(v1::Features {
-        step_sync: false,
+        step_sync: state.supports_step_sync(row.id),
         containers: features.containers.as_str().to_owned(),
         internet: features.internet.as_str().to_owned(),
         arch: features.arch.clone(),

@@ -1,6 +1,6 @@
 //! Collects all current assignments of one machine.
 
-use super::{Assignment, Reduction, Task, blocks, uploads};
+use super::{Assignment, Reduction, Task, blocks, steps, uploads};
 use crate::{
     arrays::{self, grace, parallel_leases},
     assignments,
@@ -20,7 +20,8 @@ impl State {
     /// must reveal, and the work that needs no slot. The list is bounded. It has one lease (or
     /// several array leases with their return requests, or a set of drilling leases), as many
     /// reveals and row challenges as drilling leases may be queued, one reduction, one opening or
-    /// upload per challenged segment, one agreement to start, and the work for blocks.
+    /// upload per challenged segment, the checks and uploads of a step-synchronous job,
+    /// one agreement to start, and the work for blocks.
     pub fn assignments(&self, machine: MachineId) -> Vec<Assignment> {
         let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else {
             return Vec::new();
@@ -65,6 +66,7 @@ impl State {
             .chain(reveals)
             .chain(rows)
             .chain(of_jobs)
+            .chain(steps::alongside(self, row))
             .chain(blocks::assignments(self, row))
             .collect()
     }
@@ -85,6 +87,9 @@ impl State {
                     deadline_ms: slot.deadline_ms,
                     task,
                 })
+            }
+            Lease::Train { job, attempt } if self.steps.contains(&job) => {
+                steps::lease(self, self.jobs.get(&job)?, attempt, slot.deadline_ms)
             }
             Lease::Train { job, attempt } => {
                 let row = self.jobs.get(&job)?;

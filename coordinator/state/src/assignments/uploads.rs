@@ -13,7 +13,7 @@ use crate::{
 };
 
 pub(super) fn assignments(state: &State, machine: MachineId, job: &JobRow) -> Vec<Assignment> {
-    if job.spec.language().is_none() {
+    if job.spec.language().is_none() || job.spec.sync.is_step() {
         return Vec::new();
     }
     if job.state != JobState::Verifying {

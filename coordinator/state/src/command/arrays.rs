@@ -299,6 +299,9 @@ pub struct DeclareCapacity {
     pub declared_ms: u64,
     /// The worker's additional capabilities, or `None` for a worker that predates private jobs.
     pub features: Option<Box<Features>>,
+    /// Whether the worker can take part in step-synchronous training. This is not a field of
+    /// [`Features`], whose stored encoding must not change.
+    pub step_sync: bool,
 }
 
 /// The capabilities that a worker claims to have beyond running programs directly on its host.

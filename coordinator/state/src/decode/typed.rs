@@ -1,7 +1,7 @@
 //! Converts wire commands into typed commands. An invalid field causes a refusal that names the
 //! field.
 
-use super::{array, arrays, blocks, buyers, job, malformed, money, orders, post_hold};
+use super::{array, arrays, blocks, buyers, job, malformed, money, orders, post_hold, steps};
 use crate::{
     command::{
         AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
@@ -246,10 +246,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::WriteBlock(c) => Command::Block(blocks::write(*c)?.into()),
         Kind::AttestBlock(c) => Command::Block(blocks::attestation(&c)?.into()),
         Kind::SignHandover(c) => Command::Block(blocks::handover(&c)?.into()),
-        Kind::CheckpointReached(_)
-        | Kind::SharesChecked(_)
-        | Kind::AggregatorLost(_)
-        | Kind::ModelDelivered(_) => return Err(malformed("the command is empty")),
+        Kind::CheckpointReached(c) => steps::checkpoint_reached(*c)?,
+        Kind::SharesChecked(c) => steps::shares_checked(c)?,
+        Kind::AggregatorLost(c) => steps::aggregator_lost(&c)?,
+        Kind::ModelDelivered(c) => steps::model_delivered(&c)?,
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),

@@ -58,7 +58,11 @@ pub(super) struct Candidate {
 
 impl Candidate {
     fn of(state: &State, machine: MachineId) -> Option<Self> {
-        let row = state.machines.get(&machine).filter(|row| row.drills())?;
+        // A member of a step-synchronous job would keep its quorum waiting until the job ends.
+        let row = state
+            .machines
+            .get(&machine)
+            .filter(|row| row.drills() && !state.is_step_member(row))?;
         if state.power.get(&machine).is_some_and(|row| row.eligible_from_ms() > state.head.now_ms())
         {
             return None;

@@ -56,13 +56,29 @@ pub(crate) fn forfeit(
     machine: MachineId,
     attempt: u32,
 ) {
-    let Some(row) = state.drilling.units.get_mut(&unit) else { return };
+    if vacate(state, ctx, unit, machine, attempt) {
+        power::missed(state, machine);
+        let text = format!("Machine {machine} did not deliver unit {unit}.");
+        ctx.event("unit.forfeited", unit, text);
+        leases::end(state, ctx, machine, Lease::Drill { unit, attempt });
+    }
+}
+
+/// Gives up a machine's place in a unit's quorum, unless it has committed. Returns whether it did.
+fn vacate(
+    state: &mut State,
+    ctx: &Context,
+    unit: UnitId,
+    machine: MachineId,
+    attempt: u32,
+) -> bool {
+    let Some(row) = state.drilling.units.get_mut(&unit) else { return false };
     let Some(replica) = row.replica_mut(machine).filter(|replica| replica.attempt == attempt)
     else {
-        return;
+        return false;
     };
     if !matches!(replica.state, ReplicaState::Waiting | ReplicaState::Leased) {
-        return;
+        return false;
     }
     replica.state = ReplicaState::Forfeited;
     let granted_ms = replica.granted_ms;
@@ -70,9 +86,15 @@ pub(crate) fn forfeit(
     row.short_since_ms = row.short_since_ms.or(Some(ctx.now_ms));
     state.timers.cancel(due_ms, timer);
     state.drilling.short_units.insert((state.beats.newest().number.saturating_add(1), unit), ());
-    power::missed(state, machine);
-    ctx.event("unit.forfeited", unit, format!("Machine {machine} did not deliver unit {unit}."));
-    leases::end(state, ctx, machine, Lease::Drill { unit, attempt });
+    true
+}
+
+/// Withdraws the queued units of a machine whose slot a job is about to occupy for a long time, so
+/// that other machines are sampled. The units do not count as missed.
+pub(crate) fn withdraw_queued(state: &mut State, ctx: &Context, machine: MachineId) {
+    for (unit, attempt) in std::mem::take(&mut leases::queue_mut(state, machine).drills) {
+        vacate(state, ctx, unit, machine, attempt);
+    }
 }
 
 /// Forfeits the queued units of a machine that gets no work for now, so that other machines are

@@ -14,6 +14,7 @@ use crate::{
     },
     stakes,
     state::State,
+    steps,
 };
 use std::collections::BTreeMap;
 
@@ -39,6 +40,7 @@ impl State {
         rewards::check(self)?;
         blocks::check::check(self)?;
         jobs::views::check(self)?;
+        steps::invariants::check(self)?;
         arrays::invariants::check(self)
     }
 

@@ -7,12 +7,16 @@ use crate::{
     ids::JobId,
     rows::jobs::JobState,
     state::State,
+    steps::progress,
     verdicts::{self, draw},
 };
 
 /// Advances a job now that the beacon round that it was waiting for has arrived.
 pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
+    if row.spec.sync.is_step() {
+        return progress::on_beat(state, ctx, job);
+    }
     match row.state {
         JobState::Seeding => rounds::seed(state, ctx, job),
         JobState::Challenging => verdicts::challenge(state, ctx, job),

@@ -10,7 +10,7 @@ use crate::{
 use matrixai_protocol::{reading::FURTHER_CHECKS, spec::TrainingSpec};
 
 /// The slowest link that deadlines allow for, in bytes per millisecond (10 Mbit/s).
-const LINK_BYTES_PER_MS: u64 = 1_250;
+pub(crate) const LINK_BYTES_PER_MS: u64 = 1_250;
 /// The query that requires fused multiply-add. A machine without the instruction computes the same
 /// bits, but thirty times slower than its measured speed.
 const FMA_QUERY: &str = "fma == \"yes\"";
@@ -51,7 +51,7 @@ pub(crate) fn verification_ms(row: &JobRow, segments: usize) -> u64 {
 }
 
 /// Returns the reason to stop training early at the checkpoint after this round, if there is one.
-pub(super) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Option<String> {
+pub(crate) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Option<String> {
     let patience = row.spec.language()?.patience;
     let before = round.checked_sub(1)?;
     if let Some(steps) = state.reading(row.id, round)?.diverged_at {

@@ -25,7 +25,12 @@ const PARAMETER_BYTES: u64 = 4;
 /// model.
 pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     let copies = spec.parameters().saturating_mul(PARAMETER_BYTES).saturating_mul(MODEL_COPIES);
-    spec.dataset_bytes.saturating_add(spec.language().map_or(copies, LanguageSpec::memory_bytes))
+    let of_language = if spec.sync.is_step() {
+        LanguageSpec::step_memory_bytes
+    } else {
+        LanguageSpec::memory_bytes
+    };
+    spec.dataset_bytes.saturating_add(spec.language().map_or(copies, of_language))
 }
 
 /// Starts a job for which the market has found all machines. The machines' rows already name the
@@ -49,6 +54,14 @@ pub(crate) fn matched(
     earning::job_matched(state, job);
     let seeded = state.beats.newest().after_now();
     beacon::wait_for(state, job, seeded);
+}
+
+/// Adds a machine that was rented after the match to a job's members.
+pub(crate) fn add(state: &mut State, job: JobId, matched: &MatchedMachine) {
+    let member = member(state, matched);
+    let Some(row) = state.jobs.rows.get_mut(&job) else { return };
+    row.members.extend(member);
+    earning::job_matched(state, job);
 }
 
 fn member(state: &State, matched: &MatchedMachine) -> Option<Member> {

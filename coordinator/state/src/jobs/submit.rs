@@ -11,14 +11,20 @@ use crate::{
     limits,
     market::book,
     outcome::{Detail, Outcome, Refusal},
-    rows::jobs::{JobRow, JobState, Stage},
+    rows::{
+        jobs::{JobRow, JobState, Stage},
+        market::OrderTerms,
+    },
     state::State,
 };
-use matrixai_protocol::array::Custody;
+use matrixai_protocol::{array::Custody, steps::MACHINES_MAX};
 
 /// The query that requires support for private jobs. Workers of earlier versions cannot read
 /// private data, and would publish their outputs.
 const PRIVACY_QUERY: &str = "privacy == \"yes\"";
+/// The query that requires support for step-synchronous training, whose assignments workers of
+/// earlier versions cannot run.
+const STEP_SYNC_QUERY: &str = "step_sync == \"yes\"";
 
 /// Submits a training job. The checks are, in order: its name, its specification, its order terms
 /// and the owner's funds.
@@ -54,6 +60,10 @@ pub(crate) fn submit_training(
              jobs: shorten it",
         ))
         .into();
+    };
+    let order = match if cmd.spec.sync.is_step() { step_order(&order) } else { Ok(order) } {
+        Ok(order) => order,
+        Err(detail) => return Refusal::BadSpec(detail).into(),
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));
@@ -101,6 +111,21 @@ pub(crate) fn submit_training(
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));
     book::place_for_job(state, ctx, id, owner, order, memory_bytes);
     Outcome::created(id)
+}
+
+/// Checks the size of a step-synchronous job's order, and restricts it to workers that can run it.
+fn step_order(order: &OrderTerms) -> Result<OrderTerms, Detail> {
+    if order.machines > MACHINES_MAX {
+        return Err(Detail::new(format_args!(
+            "a step-synchronous job may order at most {MACHINES_MAX} machines"
+        )));
+    }
+    order.with_condition(STEP_SYNC_QUERY).ok_or_else(|| {
+        Detail::new(
+            "the query is too long to add the required condition for workers that support \
+             step-synchronous training: shorten it",
+        )
+    })
 }
 
 /// Cancels a training job at its owner's request. Its complete rounds are proven and paid

@@ -4,7 +4,7 @@
 use crate::{
     ids::{JobId, MachineId},
     part::subsystem,
-    rows::jobs::{JobRow, RoundRow, TaskRow},
+    rows::jobs::{JobRow, RoundRow, RoundShare, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
@@ -52,6 +52,55 @@ impl Jobs {
     /// Returns a job's row for modification by the verification subsystem.
     pub(crate) fn get_mut_for_verdicts(&mut self, job: &JobId) -> Option<&mut JobRow> {
         self.rows.get_mut(job)
+    }
+
+    /// Returns a job's row for modification by the rules of step-synchronous training.
+    pub(crate) fn get_mut_for_steps(&mut self, job: &JobId) -> Option<&mut JobRow> {
+        self.rows.get_mut(job)
+    }
+
+    /// Appends a checkpoint of a step-synchronous job to its chain.
+    pub(crate) fn append_checkpoint(
+        &mut self,
+        job: JobId,
+        checkpoint: RoundRow,
+        reading: CheckpointReading,
+    ) {
+        self.readings.insert((job, checkpoint.round), reading);
+        self.rounds.insert((job, checkpoint.round), checkpoint);
+    }
+
+    /// Stores how a segment of a step-synchronous job was divided among its members.
+    pub(crate) fn record_segment(
+        &mut self,
+        job: JobId,
+        segment: u32,
+        shares: Vec<RoundShare>,
+        tasks: impl Iterator<Item = TaskRow>,
+    ) {
+        if let Some(start) = self.rounds.get_mut(&(job, segment)) {
+            start.shares = shares;
+        }
+        for (task, position) in tasks.zip(0u32..) {
+            self.tasks.insert((job, segment, position), task);
+        }
+    }
+
+    /// Removes the checkpoints and segments that follow checkpoint `last` of a step-synchronous
+    /// job.
+    pub(crate) fn truncate_chain(&mut self, job: JobId, last: u32) {
+        let Some(row) = self.rows.get_mut(&job) else { return };
+        for round in last.saturating_add(1)..=std::mem::replace(&mut row.round, last) {
+            self.rounds.remove(&(job, round));
+            self.readings.remove(&(job, round));
+        }
+        if let Some(checkpoint) = self.rounds.get_mut(&(job, last)) {
+            checkpoint.shares.clear();
+        }
+        let tasks = self.tasks.range((job, last, 0)..=(job, u32::MAX, u32::MAX));
+        for key in tasks.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.tasks.remove(&key);
+        }
     }
 
     /// Removes the selected machines' segments, and the time billed for them, from a round that is

@@ -95,10 +95,12 @@ fn check_members(state: &State, row: &JobRow) -> Result<(), String> {
             || format!("member {} of job {} is active and not available", member.machine, row.id),
         )?;
         let leased = !member.leases.is_empty();
-        ensure(
-            !leased || (row.state == JobState::Training && member.status == MemberStatus::Active),
-            || format!("member {} of job {} has leases it may not have", member.machine, row.id),
-        )?;
+        // The leases of a step-synchronous job last until its model is delivered.
+        let delivering = row.state == JobState::Verifying && row.spec.sync.is_step();
+        let running = row.state == JobState::Training || delivering;
+        ensure(!leased || (running && member.status == MemberStatus::Active), || {
+            format!("member {} of job {} has leases it may not have", member.machine, row.id)
+        })?;
     }
     Ok(())
 }

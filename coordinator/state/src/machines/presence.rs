@@ -16,13 +16,16 @@ use crate::{
     power,
     rows::machines::{Lease, MachineRow},
     state::State,
+    steps,
     verdicts::replay_leases,
 };
 
 /// Resumes the jobs and leases of a machine that has come online.
 pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    if let Some(job) = state.machines.rows.get(&machine).and_then(|row| row.job) {
-        failures::machine_online(state, ctx, job, machine);
+    match state.machines.rows.get(&machine).and_then(|row| row.job) {
+        Some(job) if state.steps.contains(&job) => steps::members::wake(state, ctx, job),
+        Some(job) => failures::machine_online(state, ctx, job, machine),
+        None => {}
     }
     outages::machine_online(state, machine);
     ctx.schedule_machine(machine);
@@ -45,8 +48,12 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
     let lost: Vec<Lease> =
         slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases).collect();
     outages::machine_lost(state, ctx, machine, may_return);
-    if let Some(job) = job {
-        failures::machine_lost(state, ctx, job, machine);
+    match job {
+        Some(job) if state.steps.contains(&job) => {
+            steps::members::machine_lost(state, ctx, job, machine)
+        }
+        Some(job) => failures::machine_lost(state, ctx, job, machine),
+        None => {}
     }
     for lease in lost {
         match lease {

@@ -19,6 +19,8 @@ subsystem! {
         pub(super) by_memory: Table<(u64, MachineId), AccountId> = "by_memory",
         /// The features of the machines whose workers support private jobs.
         pub(super) features: Table<MachineId, Features, 64> = "features",
+        /// The machines whose workers can take part in step-synchronous training.
+        pub(super) step_sync: Table<MachineId, (), 64> = "step_sync",
     }
 }
 
@@ -51,6 +53,24 @@ impl Machines {
         self.features.remove(&machine);
         if let Some(features) = features {
             self.features.insert(machine, features.clone());
+        }
+        true
+    }
+
+    pub(crate) const fn step_sync(&self) -> &Table<MachineId, (), 64> {
+        &self.step_sync
+    }
+
+    /// Stores whether a worker supports step-synchronous training, and returns whether that
+    /// changed.
+    pub(crate) fn set_step_sync(&mut self, machine: MachineId, supported: bool) -> bool {
+        if self.step_sync.contains(&machine) == supported {
+            return false;
+        }
+        if supported {
+            self.step_sync.insert(machine, ());
+        } else {
+            self.step_sync.remove(&machine);
         }
         true
     }

@@ -71,6 +71,7 @@ pub(crate) struct MachineRows<'a> {
     /// The features of all machines. Few queries need them, so a machine's entry is looked up on
     /// demand.
     features: &'a Table<MachineId, Features, 64>,
+    step_sync: &'a Table<MachineId, (), 64>,
 }
 
 impl<'a> MachineRows<'a> {
@@ -80,6 +81,7 @@ impl<'a> MachineRows<'a> {
             machine: Some(machine),
             power: state.power.get(&machine.id),
             features: state.machines.features(),
+            step_sync: state.machines.step_sync(),
         }
     }
 
@@ -168,6 +170,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Arch => Some(self.features()?.arch.as_str().into()),
             TextAttribute::Limits => Some(yes_or_no(self.features()?.limits)),
             TextAttribute::Privacy => Some(yes_or_no(self.features().is_some())),
+            TextAttribute::StepSync => Some(yes_or_no(self.step_sync.contains(&self.machine?.id))),
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
             TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
@@ -221,7 +224,8 @@ impl<'a> OfferRows<'a> {
         power: Option<&'a PowerRow>,
         back: Option<PreemptionCost>,
     ) -> Self {
-        let of = MachineRows { machine, power, features: state.machines.features() };
+        let (features, step_sync) = (state.machines.features(), state.machines.step_sync());
+        let of = MachineRows { machine, power, features, step_sync };
         Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
@@ -328,6 +332,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Arch
             | TextAttribute::Limits
             | TextAttribute::Privacy
+            | TextAttribute::StepSync
             | TextAttribute::Os
             | TextAttribute::Region
             | TextAttribute::Programs => self.of.text(attribute),
@@ -360,6 +365,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Arch
         | TextAttribute::Limits
         | TextAttribute::Privacy
+        | TextAttribute::StepSync
         | TextAttribute::Os
         | TextAttribute::Region
         | TextAttribute::Programs => Provenance::Claimed,

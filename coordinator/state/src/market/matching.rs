@@ -26,7 +26,7 @@ use crate::{
     arrays::returns,
     context::{Context, MATCH_STEPS_PER_ENTRY_MAX},
     effect::Cause,
-    ids::{JobId, OfferId},
+    ids::{AccountId, JobId, MachineId, OfferId, OrderId},
     jobs::members,
     ledger::job_holds,
     money::Money,
@@ -346,7 +346,7 @@ fn fill_order(
         offers.for_each(|place| index.withhold_offer(place));
         mark_rented(state, matched.place);
         state.market.rented.insert(matched.machine, matched.offer);
-        record_trade(state, ctx, row, matched);
+        record_trade(state, ctx, (row.id, row.job, row.buyer), matched);
         if row.job.is_none() {
             rent(state, ctx, (place, row), matched);
         }
@@ -412,9 +412,7 @@ fn assign_to_job(
 ) {
     end_order(state, order.id);
     for matched in &machines {
-        state.machines.set_job(&matched.machine, Some(job));
-        returns::on_user_changed(state, ctx, matched.machine);
-        effective::rental_started(state, matched.machine);
+        assign_machine(state, ctx, job, matched.machine);
     }
     let held =
         pricing::price_of(prices(&machines), order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
@@ -423,13 +421,26 @@ fn assign_to_job(
     members::matched(state, ctx, job, machines);
 }
 
-fn record_trade(state: &mut State, ctx: &Context, order: &OrderRow, matched: &MatchedMachine) {
+/// Starts a machine's rental to a job.
+pub(super) fn assign_machine(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+    state.machines.set_job(&machine, Some(job));
+    returns::on_user_changed(state, ctx, machine);
+    effective::rental_started(state, machine);
+}
+
+/// Appends a match to the recent trades.
+pub(super) fn record_trade(
+    state: &mut State,
+    ctx: &Context,
+    (order, job, buyer): (OrderId, Option<JobId>, AccountId),
+    matched: &MatchedMachine,
+) {
     let trade = TradeRow {
-        order: order.id,
-        job: order.job,
+        order,
+        job,
         offer: matched.offer,
         machine: matched.machine,
-        buyer: order.buyer,
+        buyer,
         seller: matched.owner,
         price_per_hour: matched.price_per_hour,
         matched_ms: ctx.now_ms,

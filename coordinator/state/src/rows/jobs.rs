@@ -185,7 +185,8 @@ pub struct Member {
     pub status: MemberStatus,
     /// The number of failures in this training job that were this machine's own fault.
     pub failures: u32,
-    /// The number of tasks that the member has finished.
+    /// The number of tasks that the member has finished or, in a step-synchronous job, the number
+    /// of its examples in the agreed segments.
     pub tasks: u32,
     /// The claimed CPU time of the member's tasks and reductions, in microseconds.
     pub cpu_us: u64,
@@ -283,7 +284,8 @@ pub struct JobRow {
     pub closed_ms: u64,
     /// The beacon value that followed the match, from which all randomness in the training derives.
     pub beacon: Option<Hash>,
-    /// The job's members in order of machine id. The list is empty before the match.
+    /// The job's members in order of machine id, followed by those that a step-synchronous job has
+    /// recruited since. The list is empty before the match.
     pub members: Vec<Member>,
     /// The verifiers that are not members, in order of their first replay.
     pub external_verifiers: Vec<ExternalVerifier>,

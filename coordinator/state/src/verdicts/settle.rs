@@ -199,7 +199,7 @@ struct Payment {
 /// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold
 /// covers every machine for the whole rental. If replays after the rental's end exceed that, the
 /// last payments get what is left.
-fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
+pub(crate) fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (fee_bp, payments) = (row.fee_bp, payments(row));
     let mut total = Money::ZERO;

@@ -260,7 +260,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
                 vec![format!("replayed job=owed segment={segment} attempt={attempt}{models}")]
             }
             Task::Block(task) => blocks::answer(world, name, task),
-            Task::Show { .. } => Vec::new(),
+            Task::Show { .. } | Task::Member(_) => Vec::new(),
             Task::Open { job, segment, .. } => {
                 world.names.insert("owed".into(), job.0);
                 vec![format!("opened job=owed segment={segment}")]

@@ -416,6 +416,7 @@ impl Sim {
             | Task::Reduce { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }
             | Task::ReturnBlocks { .. }

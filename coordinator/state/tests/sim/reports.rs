@@ -19,6 +19,7 @@ pub fn needs_slot(task: &Task) -> bool {
         | Task::Reduce { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::Member(_)
         | Task::Block(_)
         | Task::ReturnBlocks { .. }
         | Task::Begin { .. } => false,
@@ -138,7 +139,7 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             let root = lie(root, behaviour.lie_trace);
             trace_opened(name, *job, *segment, (*round, *virtual_worker), root)
         }
-        Task::Show { .. } | Task::Block(_) => return None,
+        Task::Show { .. } | Task::Block(_) | Task::Member(_) => return None,
         // The machines of this simulation run no array jobs.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
         Task::Begin { agreement } => {

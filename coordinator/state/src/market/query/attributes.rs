@@ -119,6 +119,8 @@ attributes! {
         /// The billing increment for a buyer who ends the rental early: `second`, or `hour` (every
         /// started hour).
         Billing = "billing",
+        /// Whether the machine's worker supports step-synchronous training: `yes` or `no`.
+        StepSync = "step_sync",
     }
 }
 

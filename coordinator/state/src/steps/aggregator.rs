@@ -1,0 +1,59 @@
+//! The choice of the coordinator that sums a job's gradients. A change of aggregator needs no
+//! rollback, because the new one restores the unverified steps from the members.
+
+use super::members;
+use crate::{
+    context::Context,
+    ids::{Hash, JobId, MachineId, NodeId},
+    state::State,
+};
+use matrixai_protocol::{philox::Draw, sha256};
+
+/// The time after a change of aggregator in which reports of its loss are ignored, in ms. They may
+/// have been sent about its predecessor.
+pub const AGGREGATOR_GRACE_MS: u64 = 10_000;
+
+/// Samples a job's first aggregator from the voters.
+pub(super) fn sample(state: &State, job: JobId, beacon: &Hash) -> Option<NodeId> {
+    let mut draw = Draw::new(&sha256(&[b"MatrixAI/PoT/aggregator/v1", &job.0, beacon]), 0);
+    let index = draw.below(state.voters().count().max(1) as u64);
+    state.voters().nth(index as usize).map(|node| node.id)
+}
+
+/// Records that a member cannot reach the aggregator.
+pub(super) fn record_loss(state: &mut State, now_ms: u64, job: JobId, machine: MachineId) {
+    let Some(steps) = state.steps.rows.get_mut(&job) else { return };
+    if now_ms >= steps.aggregator_since_ms.saturating_add(AGGREGATOR_GRACE_MS)
+        && let Some(participant) = steps.participant_mut(machine)
+    {
+        participant.lost_aggregator = true;
+    }
+}
+
+/// Replaces an aggregator that a majority of the active members has lost, or that is no longer a
+/// voter.
+pub(super) fn replace_if_lost(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some((row, steps)) = state.training_step_rows(job) else { return };
+    let reports = steps.active(row).filter(|(_, participant)| participant.lost_aggregator).count();
+    if members::is_majority(row, reports) || state.voters().all(|node| node.id != steps.aggregator)
+    {
+        replace(state, ctx, job);
+    }
+}
+
+/// Makes the next voter, in order of node number, the job's aggregator.
+pub(super) fn replace(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some(previous) = state.steps.get(&job).map(|steps| steps.aggregator) else { return };
+    let voters = || state.voters().map(|node| node.id);
+    let next = voters().find(|node| *node > previous).or_else(|| voters().next());
+    let Some((next, steps)) = next.zip(state.steps.rows.get_mut(&job)) else { return };
+    (steps.aggregator, steps.aggregator_since_ms, steps.progress_ms) =
+        (next, ctx.now_ms, ctx.now_ms);
+    steps.participants.iter_mut().for_each(|participant| participant.lost_aggregator = false);
+    if next != previous {
+        let text = format!(
+            "Coordinator {next} replaces coordinator {previous} as the aggregator of job {job}."
+        );
+        ctx.event("job.aggregator_changed", job, text);
+    }
+}

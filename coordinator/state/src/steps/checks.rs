@@ -1,0 +1,175 @@
+//! The verdicts on checks, and the verification of segments.
+//!
+//! A check is *equal* if its verifier's results open the prover's commitment. Otherwise a member of
+//! a third owner repeats it, and the machine that differs from the other two is wrong. No machine
+//! is convicted on a single accusation.
+
+use super::{
+    billing, election, ending, members,
+    rollback::{self, RollbackCause},
+};
+use crate::{
+    context::Context,
+    ids::{Hash, JobId, MachineId},
+    outcome::Refusal,
+    rows::{jobs::MemberStatus, steps::StepFingerprints},
+    state::State,
+};
+use matrixai_protocol::{
+    sha256,
+    steps::{ShareOpening, checked_steps},
+};
+
+/// A verifier's report of a check.
+pub(super) struct Recomputation<'a> {
+    pub(super) attempt: u32,
+    pub(super) segment: u32,
+    pub(super) openings: &'a [ShareOpening],
+    pub(super) fingerprints: StepFingerprints,
+    pub(super) cpu_us: u64,
+}
+
+/// Compares a verifier's results with the prover's commitment.
+pub(super) fn judge(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, machine): (JobId, MachineId),
+    report: &Recomputation<'_>,
+) -> Result<(), Refusal> {
+    let Recomputation { attempt, segment, openings, fingerprints, cpu_us } = *report;
+    let (key, check) = state
+        .steps
+        .checks_in(job, segment..=segment)
+        .find(|(_, check)| check.verifier == Some(machine) && check.attempt == attempt)
+        .ok_or(Refusal::StaleAttempt)?;
+    match check.fingerprints {
+        None => {}
+        Some(before) if before == fingerprints => return Ok(()),
+        Some(_) => return Err(Refusal::AlreadyDone),
+    }
+    let (work, dissent) = (check.work, check.dissent);
+    let rho = state.segment_rho(job, segment).ok_or(Refusal::UnknownSegment)?;
+    let steps = state.jobs.get(&job).ok_or(Refusal::UnknownJob)?.spec.steps_of(segment);
+    let checked = checked_steps(&rho, steps.clone());
+    if openings.len() != checked.len() {
+        return Err(Refusal::BadFigures);
+    }
+    let results = || openings.iter().zip(checked.iter().copied());
+    let false_step = results()
+        .find(|(opening, step)| !opening.opens(&work.commitment, *step, &steps))
+        .map(|(_, step)| step);
+    let leaves: Vec<Hash> = results().map(|(opening, step)| opening.leaf(step)).collect();
+    let leaves = sha256(&[leaves.as_flattened()]);
+    if let Some(member) = state.jobs.get_mut_for_steps(&job).and_then(|row| row.member_mut(machine))
+    {
+        member.cpu_us = member.cpu_us.saturating_add(cpu_us);
+    }
+    let check = state.steps.checks.get_mut(&key).ok_or(Refusal::StaleAttempt)?;
+    let prover = work.machine;
+    match (false_step, dissent) {
+        (None, None) => check.fingerprints = Some(fingerprints),
+        (None, Some((dissenter, _))) => {
+            check.fingerprints = Some(fingerprints);
+            let reason = "its check differs from both the prover's shares and another check";
+            rollback::convict(state, ctx, job, dissenter, reason);
+        }
+        (Some(step), None) => {
+            (check.verifier, check.dissent) = (None, Some((machine, leaves)));
+            let text = format!(
+                "Machine {machine} contradicts the share of machine {prover} in step {step} of job \
+                 {job}; a second check will decide."
+            );
+            ctx.event("job.disputed", job, text);
+        }
+        (Some(step), Some((_, first))) if first == leaves => {
+            reject_shares(state, ctx, (job, prover), segment, step);
+        }
+        (Some(step), Some(_)) => {
+            let text = format!(
+                "Two checks of step {step} differ from the share of machine {prover} and from each \
+                 other."
+            );
+            rollback::roll_back(state, ctx, job, RollbackCause::Dispute, &text);
+        }
+    }
+    Ok(())
+}
+
+/// Handles a share that two verifiers agree is false. A prover that has not endorsed its shares is
+/// removed without a conviction, because the aggregator could have forged them.
+fn reject_shares(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, prover): (JobId, MachineId),
+    segment: u32,
+    step: u32,
+) {
+    let text = format!(
+        "The share of machine {prover} in step {step} differs from what two other members computed."
+    );
+    ctx.event("job.false_share", job, text.clone());
+    let vote = state.steps.vote(job, segment.saturating_add(1), prover);
+    let cause = if vote.is_some_and(|vote| vote.endorses) {
+        let reason = format!("its share in step {step} differs from what two verifiers computed");
+        rollback::convict(state, ctx, job, prover, &reason);
+        RollbackCause::Conviction
+    } else {
+        members::exclude(state, ctx, job, prover, MemberStatus::Left);
+        RollbackCause::Aggregator
+    };
+    rollback::roll_back(state, ctx, job, cause, &text);
+}
+
+/// Rolls back if a check is disputed and no member of a third owner can repeat it. Returns whether
+/// it did.
+pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
+    let Some((row, _)) = state.training_step_rows(job) else { return false };
+    let undecidable = state.steps.unverified_checks(job).find(|(_, check)| {
+        check.dissent.is_some()
+            && check.verifier.is_none()
+            && election::eligible(row, check).next().is_none()
+    });
+    let Some(((_, segment, _), check)) = undecidable else { return false };
+    let text = format!(
+        "A check of machine {} in segment {segment} differs from its shares, and no third member \
+         can tell who is wrong.",
+        check.work.machine
+    );
+    rollback::roll_back(state, ctx, job, RollbackCause::Dispute, &text);
+    true
+}
+
+/// Decides the first unverified segment if all of its checks are equal, and returns whether it did.
+pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
+    let Some((row, steps)) = state.training_step_rows(job) else { return false };
+    let (segment, end) = (steps.verified, steps.verified.saturating_add(1));
+    let Some(agreed) = state.steps.agreed.get(&(job, end)) else { return false };
+    let checks = state.steps.checks_in(job, segment..=segment);
+    let fingerprints: Option<Vec<_>> = checks.map(|(_, check)| check.fingerprints).collect();
+    let Some(fingerprints) = fingerprints else { return false };
+    let sum = fingerprints.iter().fold(0u64, |sum, of| sum.wrapping_add(of.shares));
+    if fingerprints.iter().any(|of| of.totals != sum) {
+        let text = format!(
+            "According to the verifiers, the totals that coordinator {} sent in segment {segment} \
+             are not the sums of the shares.",
+            agreed.aggregator
+        );
+        ctx.event("job.false_total", job, text.clone());
+        rollback::roll_back(state, ctx, job, RollbackCause::Aggregator, &text);
+        return true;
+    }
+    // The aggregator and the members drop the steps before the last verified checkpoint, which a
+    // member that is catching up still needs.
+    if !row.active().all(|member| state.steps.has_reported(job, end, member.machine)) {
+        return false;
+    }
+    let (step, all) = (row.spec.steps_before(end), row.spec.steps());
+    ctx.event("job.verified", job, format!("{step} of {all} steps of job {job} are verified."));
+    billing::bill_segment(state, ctx.now_ms, job, segment);
+    state.steps.remove_votes(job, |round, _, _| round < end);
+    let Some(steps) = state.steps.rows.get_mut(&job) else { return false };
+    (steps.verified, steps.progress_ms) = (end, ctx.now_ms);
+    (steps.undecided_rollbacks, steps.members_wanted) = (0, members::ACTIVE_MIN);
+    ending::commit_if_verified(state, ctx, job);
+    true
+}

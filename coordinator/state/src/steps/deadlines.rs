@@ -1,0 +1,144 @@
+//! The deadlines of a step-synchronous job. They are derived from its rows, and the job has one
+//! timer, for the earliest of them.
+//!
+//! The deadlines are generous, because they only catch a machine or coordinator that is connected
+//! but makes no progress. A lost session is noticed much sooner.
+
+use super::billing;
+use crate::{
+    ids::{JobId, MachineId},
+    jobs::language::LINK_BYTES_PER_MS,
+    leases::{self, LEASE_MS_MAX},
+    rows::{
+        jobs::{JobRow, JobState, Member},
+        steps::{Participant, StepRow},
+        time::Timer,
+    },
+    state::State,
+};
+use matrixai_protocol::steps::UNVERIFIED_SEGMENTS_MAX;
+
+/// The size of a checkpoint per trainable parameter: the weight and AdamW's two moments.
+const CHECKPOINT_BYTES: u64 = 12;
+/// A bound on the coded size of a share and a total together, per trainable parameter.
+const STEP_BYTES: u64 = 4;
+/// The number of segments for which a check may wait. It runs only while its verifier is idle,
+/// which the verifier is at the latest when training may not run further ahead.
+const CHECK_SEGMENTS: u64 = UNVERIFIED_SEGMENTS_MAX as u64 + 1;
+/// The number of verifiers in turn that the checks of a job that was cut have time for.
+const CLOSING_ELECTIONS: u64 = 3;
+/// The time for delivering a model in addition to the time that its transfers take, in ms.
+const DELIVERY_MARGIN_MS: u64 = 600_000;
+
+/// The event that is overdue when a deadline passes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Overdue {
+    /// A member has not reported a checkpoint that others have reported.
+    Report(MachineId),
+    /// A verifier has not reported a check.
+    Check(MachineId),
+    /// No member has reported the next checkpoint.
+    Checkpoint,
+    /// The rental has ended.
+    Rental,
+    /// The segments of a job that was cut have not all been verified.
+    Verification,
+    /// The final artifacts have not been delivered.
+    Delivery,
+}
+
+/// Returns the time for transferring this many bytes per trainable parameter, in ms.
+fn transfer_ms(row: &JobRow, bytes_per_parameter: u64) -> u64 {
+    row.spec.parameters().saturating_mul(bytes_per_parameter) / LINK_BYTES_PER_MS
+}
+
+/// Returns the time allowed for one checkpoint, in ms. It suffices for the slowest computing member
+/// to download everything that it needs and to compute the whole segment alone.
+fn segment_ms(row: &JobRow, steps: &StepRow) -> u64 {
+    let computing = steps.active(row).filter(|(_, participant)| participant.computes);
+    let slowest = computing.map(|(member, _)| member.speed_matched).min().unwrap_or(0);
+    let start_bytes = row.spec.language().map_or(0, |language| language.start_bytes());
+    let step_bytes = u64::from(row.spec.steps_per_round).saturating_mul(STEP_BYTES);
+    leases::lease_ms(row.spec.task_ops().into(), slowest)
+        .saturating_add(start_bytes.saturating_add(row.spec.dataset_bytes) / LINK_BYTES_PER_MS)
+        .saturating_add(transfer_ms(row, step_bytes.saturating_add(CHECKPOINT_BYTES)))
+}
+
+/// Returns the time allowed for a check, in ms, if its verifier has this many tokens to recompute
+/// in all of its checks.
+pub(super) fn check_ms(row: &JobRow, steps: &StepRow, verifier: &Member, tokens: u64) -> u64 {
+    let own_ms = leases::lease_ms(billing::operations(&row.spec, tokens), verifier.speed_matched);
+    segment_ms(row, steps).saturating_mul(CHECK_SEGMENTS).saturating_add(own_ms)
+}
+
+/// Returns the time allowed for the remaining checks of a job that is cut now, in ms.
+pub(super) fn closing_ms(row: &JobRow, steps: &StepRow) -> u64 {
+    let check_ms = segment_ms(row, steps).saturating_mul(CHECK_SEGMENTS.saturating_add(1));
+    check_ms.saturating_mul(CLOSING_ELECTIONS).min(LEASE_MS_MAX)
+}
+
+/// Returns the time allowed for delivering the final artifacts, in ms. It suffices for two members
+/// in turn to upload two checkpoints.
+pub(super) fn delivery_ms(row: &JobRow) -> u64 {
+    transfer_ms(row, 4 * CHECKPOINT_BYTES).saturating_add(DELIVERY_MARGIN_MS).min(LEASE_MS_MAX)
+}
+
+/// Returns the earliest deadline of an open job, as a ledger time in ms.
+pub(super) fn earliest(state: &State, now_ms: u64, job: JobId) -> Option<(u64, Overdue)> {
+    let (row, steps) = state.step_rows(job).filter(|(row, _)| !row.state.closed())?;
+    if row.state == JobState::Verifying {
+        return Some((steps.closing_ms?, Overdue::Delivery));
+    }
+    let end = match steps.closing_ms {
+        Some(due_ms) => (due_ms, Overdue::Verification),
+        // A rental counts as expired only after its end time.
+        None => (row.rental_end_ms().saturating_add(1), Overdue::Rental),
+    };
+    let checks = state
+        .steps
+        .unverified_checks(job)
+        .filter_map(|(_, check)| Some((check.due_ms, Overdue::Check(check.awaited()?))));
+    checks.chain(earliest_report(state, now_ms, row, steps)).chain([end]).min()
+}
+
+/// Returns the earliest deadline for reporting a checkpoint. A member is late only if another one
+/// has shown that the checkpoint could be reached.
+fn earliest_report(
+    state: &State,
+    now_ms: u64,
+    row: &JobRow,
+    steps: &StepRow,
+) -> Option<(u64, Overdue)> {
+    let next = state.steps.next_checkpoint(row.id);
+    let reported = |round, member: &Member| state.steps.has_reported(row.id, round, member.machine);
+    let reached = row.active().any(|member| reported(next, member));
+    let reachable =
+        next <= row.spec.rounds.min(steps.verified.saturating_add(UNVERIFIED_SEGMENTS_MAX));
+    let allowed_ms = segment_ms(row, steps);
+    let deadline = |(member, participant): (&Member, &Participant)| {
+        let overdue = if (steps.verified.saturating_add(1)..next)
+            .any(|round| !reported(round, member))
+            || (reached && !reported(next, member))
+        {
+            Overdue::Report(member.machine)
+        } else if reachable && !reached {
+            Overdue::Checkpoint
+        } else {
+            return None;
+        };
+        let started = member.leases.iter().any(|lease| lease.granted_ms > 0);
+        let since_ms =
+            if started { participant.reported_ms.max(steps.progress_ms) } else { now_ms };
+        Some((since_ms.saturating_add(allowed_ms), overdue))
+    };
+    steps.active(row).filter_map(deadline).min()
+}
+
+/// Moves a job's timer to its earliest deadline.
+pub(super) fn arm(state: &mut State, now_ms: u64, job: JobId) {
+    let Some((due_ms, _)) = earliest(state, now_ms, job) else { return };
+    let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };
+    let previous_ms = std::mem::replace(&mut row.due_ms, due_ms);
+    state.timers.cancel(previous_ms, Timer::Job(job));
+    state.timers.set(due_ms, Timer::Job(job));
+}

@@ -1,0 +1,102 @@
+//! The election of the members that check each other's shares.
+//!
+//! A check delays the verification until its verifier has found time for it, so checks are spread
+//! over the members by speed. The beacon chooses among those that would finish nearly as early as
+//! the best, so that a prover cannot count on one verifier.
+
+use super::{billing, deadlines, tables::CheckKey};
+use crate::{
+    ids::{Hash, JobId, MachineId},
+    rows::{
+        jobs::{JobRow, Member},
+        steps::ShareCheck,
+    },
+    state::State,
+};
+use matrixai_protocol::training::verifier_draw;
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The expected number of tokens that each verifier still has to recompute.
+type Backlogs = BTreeMap<MachineId, u64>;
+
+/// Returns the active members that may verify a check: those whose owner is not that of the prover
+/// or of an earlier verifier that contradicted it. The market never rents a buyer's own machines.
+pub(super) fn eligible<'a>(
+    row: &'a JobRow,
+    check: &ShareCheck,
+) -> impl Iterator<Item = &'a Member> + use<'a> {
+    let parties = [Some(check.work.machine), check.dissent.map(|(machine, _)| machine)];
+    let barred = parties.map(|machine| Some(row.member(machine?)?.owner));
+    row.active().filter(move |member| !barred.contains(&Some(member.owner)))
+}
+
+/// Records the newest beacon value for the agreed segments that have been waiting for it.
+pub(super) fn record_beacon(state: &mut State, job: JobId) {
+    let Some((_, steps)) = state.training_step_rows(job) else { return };
+    let newest = *state.beats.newest();
+    for round in steps.verified.saturating_add(1)..state.steps.next_checkpoint(job) {
+        let agreed = state.steps.agreed.get_mut(&(job, round));
+        if let Some(agreed) = agreed.filter(|agreed| agreed.beat <= newest.number) {
+            agreed.beacon.get_or_insert(newest.r);
+        }
+    }
+}
+
+/// Elects a verifier for each check that has none, in each segment starting with the largest.
+pub(super) fn elect_verifiers(state: &mut State, now_ms: u64, job: JobId) {
+    let Some((row, _)) = state.training_step_rows(job) else { return };
+    let (mut backlogs, mut vacant) = (Backlogs::new(), Vec::new());
+    for (key @ (_, segment, _), check) in state.steps.unverified_checks(job) {
+        let tokens = billing::checked_tokens(&row.spec, segment, &check.work);
+        if let Some(verifier) = check.awaited() {
+            add(&mut backlogs, verifier, tokens);
+        } else if check.verifier.is_none() {
+            vacant.extend(state.segment_rho(job, segment).map(|rho| (key, tokens, rho)));
+        }
+    }
+    vacant.sort_by_key(|((_, segment, _), tokens, _)| (*segment, Reverse(*tokens)));
+    for (key, tokens, rho) in vacant {
+        let Some((row, steps)) = state.step_rows(job) else { return };
+        let Some(verifier) = choose(state, row, &backlogs, (key, tokens), &rho) else { continue };
+        let machine = verifier.machine;
+        let backlog = add(&mut backlogs, machine, tokens);
+        let due_ms = now_ms.saturating_add(deadlines::check_ms(row, steps, verifier, backlog));
+        let attempt = state.jobs.get_mut_for_steps(&job).map(JobRow::next_attempt);
+        let Some((attempt, check)) = attempt.zip(state.steps.checks.get_mut(&key)) else { return };
+        (check.verifier, check.attempt, check.due_ms) = (Some(machine), attempt, due_ms);
+        check.elections = check.elections.saturating_add(1);
+    }
+}
+
+/// Adds tokens to a verifier's backlog, and returns the new backlog.
+fn add(backlogs: &mut Backlogs, verifier: MachineId, tokens: u64) -> u64 {
+    let backlog = backlogs.entry(verifier).or_default();
+    *backlog = backlog.saturating_add(tokens);
+    *backlog
+}
+
+/// Samples a check's verifier from the eligible members that would finish it within 1.5 times the
+/// shortest time. A member must first have confirmed the segment's checkpoint: otherwise it could
+/// be convicted for checking against steps with which the aggregator has deceived it.
+fn choose<'a>(
+    state: &State,
+    row: &'a JobRow,
+    backlogs: &Backlogs,
+    (key, tokens): (CheckKey, u64),
+    rho: &Hash,
+) -> Option<&'a Member> {
+    let (job, segment, position) = key;
+    let check = state.steps.checks.get(&key)?;
+    let finish = |member: &Member| {
+        let backlog = backlogs.get(&member.machine).copied().unwrap_or(0).saturating_add(tokens);
+        let scaled = u128::from(backlog).saturating_mul(1 << 64);
+        scaled.checked_div(member.speed_matched.into()).unwrap_or(u128::MAX)
+    };
+    let mut candidates: Vec<&Member> = eligible(row, check)
+        .filter(|member| state.steps.has_reported(job, segment.saturating_add(1), member.machine))
+        .collect();
+    let best = candidates.iter().map(|member| finish(member)).min()?;
+    candidates.retain(|member| finish(member) <= best.saturating_add(best / 2));
+    let mut draw = verifier_draw(rho, position.into(), check.elections);
+    candidates.get(draw.below(candidates.len() as u64) as usize).copied()
+}

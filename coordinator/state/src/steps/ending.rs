@@ -1,0 +1,114 @@
+//! The end of a step-synchronous job: cutting it short, committing its checkpoint chain, the
+//! delivery of its model, and its settlement.
+
+use super::{billing, deadlines, members};
+use crate::{
+    closing::CloseReason,
+    context::Context,
+    ids::{Hash, JobId},
+    jobs::close,
+    rows::jobs::{Accuracy, JobState},
+    state::State,
+    verdicts::settle,
+};
+use matrixai_protocol::training::merkle_root;
+
+/// The state and the reason with which a job closes if it ends without a segment to pay for.
+pub(super) type Unpaid = (JobState, CloseReason);
+
+/// Closes a job, and deletes the reports that only an open job needs.
+pub(super) fn close(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    (to, reason): Unpaid,
+    text: &str,
+) {
+    state.steps.remove_votes(job, |_, _, _| true);
+    close::close(state, ctx, job, to, reason, text);
+}
+
+/// Cuts a job to its agreed segments, which are still checked and paid. Without this rule, a buyer
+/// could cancel just before the end and get nearly all of the training for free.
+pub(super) fn cut(state: &mut State, ctx: &mut Context, job: JobId, unpaid: Unpaid, text: &str) {
+    let agreed = state.steps.next_checkpoint(job).saturating_sub(1);
+    if agreed == 0 {
+        return close(state, ctx, job, unpaid, text);
+    }
+    state.steps.remove_votes(job, |round, _, _| round > agreed);
+    let Some((row, steps)) = state.step_rows_mut(job) else { return };
+    let due_ms = ctx.now_ms.saturating_add(deadlines::closing_ms(row, steps));
+    steps.closing_ms.get_or_insert(due_ms);
+    let wanted = std::mem::replace(&mut row.spec.rounds, agreed);
+    if agreed < wanted {
+        let text =
+            format!("{text} The {agreed} complete segments of {wanted} will be proven and paid.");
+        ctx.event("job.cut", job, text);
+    }
+    commit_if_verified(state, ctx, job);
+}
+
+/// Discards a job's unverified segments, and ends it with the verified ones.
+pub(super) fn cut_to_verified(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    unpaid: Unpaid,
+    text: &str,
+) {
+    discard_unverified(state, job);
+    cut(state, ctx, job, unpaid, text);
+}
+
+/// Deletes everything that follows a job's last verified checkpoint. None of it has been billed.
+pub(super) fn discard_unverified(state: &mut State, job: JobId) {
+    let Some(verified) = state.steps.get(&job).map(|steps| steps.verified) else { return };
+    let next = state.steps.next_checkpoint(job);
+    // Checkpoint 0 counts as verified even before it is agreed, but the votes on it are then void.
+    state.steps.remove_votes(job, |round, _, _| round > verified || round >= next);
+    for round in verified.saturating_add(1)..next {
+        state.steps.agreed.remove(&(job, round));
+    }
+    let checks: Vec<_> =
+        state.steps.unverified_checks(job).map(|(key, check)| (key, check.work)).collect();
+    for (key, work) in checks {
+        state.steps.checks.remove(&key);
+        let row = state.jobs.get_mut_for_steps(&job);
+        if let Some(member) = row.and_then(|row| row.member_mut(work.machine)) {
+            member.tasks = member.tasks.saturating_sub(work.examples);
+        }
+    }
+    state.jobs.truncate_chain(job, verified);
+}
+
+/// Commits the checkpoint chain once its last segment is verified. The members must then deliver
+/// the model, which until now only they have.
+pub(super) fn commit_if_verified(state: &mut State, ctx: &mut Context, job: JobId) {
+    if state.training_step_rows(job).is_none_or(|(row, steps)| steps.verified < row.spec.rounds) {
+        return;
+    }
+    let leaves: Vec<Hash> = state.rounds_of(job).map(|round| round.leaf).collect();
+    let Some((row, steps)) = state.step_rows_mut(job) else { return };
+    (row.state, row.root) = (JobState::Verifying, Some(merkle_root(&leaves)));
+    row.reason.clear();
+    steps.closing_ms = Some(ctx.now_ms.saturating_add(deadlines::delivery_ms(row)));
+    let text = format!("Job {job} is trained; its chain of {} models is committed.", leaves.len());
+    ctx.event("job.committed", job, text);
+}
+
+/// Settles a job once two members, or its only active one, have confirmed the delivery.
+pub(super) fn settle_if_delivered(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some((row, steps)) = state.step_rows(job) else { return };
+    let confirmed = steps.participants.iter().filter(|participant| participant.delivered).count();
+    let needed = members::active_count(row).clamp(1, members::ACTIVE_MIN);
+    if row.state != JobState::Verifying || confirmed < needed as usize {
+        return;
+    }
+    let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };
+    row.accepted = Some(true);
+    // A language model has no accuracy, which a settled job shows as a count of no rows.
+    row.accuracy = Some(Accuracy { first_correct: 0, last_correct: 0, total: 0 });
+    settle::pay(state, ctx, job);
+    billing::credit(state, ctx, job);
+    close(state, ctx, job, (JobState::Settled, CloseReason::Completed), "");
+}
