@@ -82,6 +82,8 @@ pub struct Dealer {
     covered: Vec<bool>,
     /// The duration that was predicted when the step was dealt.
     planned_ms: f64,
+    /// The earliest time of the next search for a better division.
+    next_search_ms: f64,
     /// The time until which the first deal waits for other members, once one is ready.
     wait_until_ms: Option<f64>,
 }
@@ -98,6 +100,7 @@ impl Dealer {
             tokens: Vec::new(),
             covered: vec![false; profile.batch as usize],
             planned_ms: 0.0,
+            next_search_ms: 0.0,
             wait_until_ms: None,
         }
     }
@@ -130,7 +133,7 @@ impl Dealer {
             member.record_unfinished(now_ms);
             member.begin(step, now_ms);
         }
-        self.step = step;
+        (self.step, self.next_search_ms) = (step, now_ms);
         self.tokens.clear();
         self.covered.fill(false);
     }

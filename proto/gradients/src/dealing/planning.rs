@@ -38,6 +38,8 @@ impl Dealer {
         if !orphans.is_empty() {
             let probed = self.members.iter_mut().filter(|member| member.work.is_probe);
             probed.for_each(Member::discard_work);
+        } else if now_ms < self.next_search_ms {
+            return;
         }
         let mut lanes = self.lanes(now_ms);
         let fixed =
@@ -48,6 +50,8 @@ impl Dealer {
         if orphans.is_empty() && !balance::could_finish_by(&lanes, before_ms - gain_min_ms) {
             return;
         }
+        // This pause bounds the searches in a step, however many messages a large batch causes.
+        self.next_search_ms = now_ms + REVISION_GAIN_MIN * self.planned_ms;
         balance::assign(&mut lanes, orphans, &self.tokens);
         balance::improve(&mut lanes, &self.tokens, PRECISION * self.planned_ms);
         if !orphans.is_empty() || before_ms - balance::makespan_ms(&lanes) >= gain_min_ms {
