@@ -210,6 +210,12 @@ impl DataDir {
         self.root.join("artifacts")
     }
 
+    /// Returns the name under which the aggregator creates each temporary file, before it unlinks
+    /// the file.
+    pub(crate) fn gradients(&self) -> PathBuf {
+        self.root.join("gradients.tmp")
+    }
+
     /// Returns the directory of the account statement index, which can be rebuilt.
     pub(crate) fn history(&self) -> PathBuf {
         self.root.join("history")

@@ -13,6 +13,7 @@ pub(crate) mod convert;
 mod counted;
 pub(crate) mod drilling;
 mod forwarding;
+mod gradients;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
 pub(crate) mod market;
@@ -35,10 +36,10 @@ use matrixai_proto::{
     v1::{
         accounts_server::AccountsServer, agent_server::AgentServer,
         artifacts_server::ArtifactsServer, blocks_server::BlocksServer,
-        cluster_server::ClusterServer, drilling_server::DrillingServer, jobs_server::JobsServer,
-        ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer,
-        power_server::PowerServer, sharing_server::SharingServer, stdin_server::StdinServer,
-        witness_server::WitnessServer,
+        cluster_server::ClusterServer, drilling_server::DrillingServer,
+        gradients_server::GradientsServer, jobs_server::JobsServer, ledger_server::LedgerServer,
+        market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
+        sharing_server::SharingServer, stdin_server::StdinServer, witness_server::WitnessServer,
     },
 };
 use matrixai_transport::{ConnectionSlots, Incoming};
@@ -112,6 +113,7 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
         .add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
+        .add(service!(GradientsServer, gradients::GradientsService, gradients::MESSAGE_BYTES_MAX))
         .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, pending: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))
         .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, processes: Arc::default())))

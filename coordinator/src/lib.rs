@@ -12,6 +12,7 @@
 
 mod actors;
 pub mod admission;
+mod aggregator;
 pub mod archive;
 mod artifacts;
 pub mod auditor;

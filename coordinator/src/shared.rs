@@ -7,6 +7,7 @@
 
 use crate::{
     actors::ReplicaHandle,
+    aggregator::Aggregator,
     archive::{ArchiveHead, SealedFiles},
     artifacts::ArtifactStore,
     blocks::BlockStart,
@@ -73,6 +74,7 @@ struct Inner {
     verifier: Verifier<Waiter>,
     new_key_limiter: NewKeyLimiter,
     catalogue: Catalogue,
+    aggregator: Aggregator,
     notice: OnceLock<String>,
     /// Set once this coordinator has applied everything that was committed while it was offline.
     caught_up: OnceLock<()>,
@@ -147,6 +149,7 @@ impl Shared {
         let (running, events, live) =
             (OnceLock::new(), EventRing::new(), Arc::new(LiveState::default()));
         let new_key_limiter = NewKeyLimiter::new(&config.strangers);
+        let aggregator = Aggregator::new(data_dir.gradients(), Arc::clone(&metrics));
         Self(Arc::new(Inner {
             config,
             data_dir,
@@ -166,6 +169,7 @@ impl Shared {
             verifier: Verifier::default(),
             new_key_limiter,
             catalogue: Catalogue::default(),
+            aggregator,
             notice: OnceLock::new(),
             caught_up: OnceLock::new(),
         }))
@@ -337,6 +341,11 @@ impl Shared {
     /// Returns the index of job owners and names.
     pub(crate) fn catalogue(&self) -> &Catalogue {
         &self.0.catalogue
+    }
+
+    /// Returns the aggregator of step-synchronous training jobs.
+    pub(crate) fn aggregator(&self) -> &Aggregator {
+        &self.0.aggregator
     }
 
     /// Returns the coordinator's configuration.

@@ -3,7 +3,7 @@
 use super::{
     attestation,
     convert::{self, AnyJob},
-    forwarding,
+    forwarding, gradients,
     market::query_blocking,
     read_access,
     stopping::UntilShutdown,
@@ -13,7 +13,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply,
     ListJobsRequest, ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply,
-    PlanArraysRequest, TaskRecord, jobs_client::JobsClient, jobs_server::Jobs,
+    PlanArraysRequest, TaskRecord, TrainingProgress, jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -43,14 +43,14 @@ pub(crate) struct JobsService {
 
 #[tonic::async_trait]
 impl Jobs for JobsService {
+    type WatchJobStream = Pin<Box<dyn Stream<Item = Result<Job, Status>> + Send>>;
+
     async fn get_training_progress(
         &self,
-        _: Request<matrixai_proto::v1::GetJobRequest>,
-    ) -> Result<Response<matrixai_proto::v1::TrainingProgress>, Status> {
-        Ok(Response::new(Default::default()))
+        request: Request<GetJobRequest>,
+    ) -> Result<Response<TrainingProgress>, Status> {
+        gradients::progress(&self.shared, request).await.map(Response::new)
     }
-
-    type WatchJobStream = Pin<Box<dyn Stream<Item = Result<Job, Status>> + Send>>;
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;

@@ -96,6 +96,11 @@ pub(crate) struct Metrics {
     pub(crate) disk_full: IntGauge,
     /// The number of open live-update streams to browsers.
     pub(crate) web_streams: IntGauge,
+    /// The number of training steps that this coordinator has summed.
+    pub(crate) aggregated_steps: IntCounter,
+    /// The coded size of the gradients that members have sent, and that were sent to them.
+    pub(crate) gradient_received_bytes: IntCounter,
+    pub(crate) gradient_sent_bytes: IntCounter,
     log_syncs: IntCounter,
     /// The log store's own sync counter; unset until the log is opened.
     log_syncs_counted: Arc<OnceLock<Arc<AtomicU64>>>,
@@ -237,6 +242,21 @@ impl Metrics {
                 r,
                 "matrixai_web_streams",
                 "Number of open live-update streams to browsers",
+            ),
+            aggregated_steps: counter(
+                r,
+                "matrixai_aggregated_steps_total",
+                "Number of steps of step-synchronous training that this coordinator has summed",
+            ),
+            gradient_received_bytes: counter(
+                r,
+                "matrixai_gradient_received_bytes_total",
+                "Coded size of the gradients that this coordinator has received from machines",
+            ),
+            gradient_sent_bytes: counter(
+                r,
+                "matrixai_gradient_sent_bytes_total",
+                "Coded size of the gradients that this coordinator has sent to machines",
             ),
             log_syncs: counter(
                 r,

@@ -1,0 +1,434 @@
+//! The task of one job. It follows the ledger, admits the members' streams, and passes their
+//! reports to the scheduler.
+//!
+//! Each epoch starts at the last verified checkpoint and has three phases. The task *gathers* the
+//! members, *restores* the later steps from the member that is furthest ahead, and then *trains*.
+
+use super::{
+    connection::{Attachment, Connection, Control, Report, superseded},
+    gradient::{CodedGradient, Workspace, coded_bytes},
+    progress::{ProgressLog, StepFigures},
+    retained::{RetainedSteps, SummedStep},
+    storage::SpillFile,
+};
+use futures::future::{BoxFuture, OptionFuture};
+use matrixai_gradients::dealing::{BatchProfile, Dealer};
+use matrixai_proto::v1::{Attach, TrainingProgress};
+use matrixai_protocol::steps::{ShareRecord, StepRecord, UNVERIFIED_SEGMENTS_MAX};
+use matrixai_state::{
+    ids::{JobId, MachineId},
+    steps::StepJob,
+};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::spawn_blocking,
+    time::{Instant, MissedTickBehavior, interval, sleep},
+};
+use tonic::Status;
+
+/// The interval at which deadlines are checked and deals are revised if no message arrives.
+const TICK: Duration = Duration::from_millis(50);
+/// The time for which a new epoch waits for the other members after the first has attached.
+const GATHER_MS: f64 = 5_000.0;
+/// A member that restores steps is given up once it is this far behind a rate of 1 Mbit/s.
+const RESTORE_LAG_MS: f64 = 5_000.0;
+const RESTORE_BYTES_PER_MS: f64 = 125.0;
+/// The pause before a step is computed again because its total could not be stored.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of reports that wait for the task. Further streams are not read meanwhile.
+const REPORTS_MAX: usize = 256;
+
+/// A request to a job's task.
+pub(super) enum Request {
+    Attach(Box<Attachment>),
+    Progress(oneshot::Sender<TrainingProgress>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Phase {
+    /// The epoch waits for its members. The deadline is set when the first one attaches.
+    Gathering {
+        until_ms: Option<f64>,
+    },
+    Restoring {
+        source: MachineId,
+        until_ms: f64,
+    },
+    Training,
+}
+
+/// A member's open stream. Dropping the link ends the stream.
+struct Link {
+    id: u64,
+    attach: Attach,
+    control: watch::Sender<Control>,
+}
+
+/// The state of one epoch. Dropping it ends all streams.
+struct Epoch {
+    id: JobId,
+    job: StepJob,
+    workspace: Arc<Workspace>,
+    origin: Instant,
+    phase: Phase,
+    /// The members that were asked to restore steps. Each is asked only once.
+    asked: Vec<MachineId>,
+    dealer: Dealer,
+    links: BTreeMap<MachineId, Link>,
+    links_opened: u64,
+    reports: mpsc::Sender<(u64, Report)>,
+    steps: watch::Sender<RetainedSteps>,
+    /// The file for the totals of the current segment.
+    spill: Arc<SpillFile>,
+    /// The accepted shares of the current step, and its figures so far.
+    shares: Vec<(ShareRecord, CodedGradient)>,
+    figures: StepFigures,
+    /// The time at which the previous step was published, or the epoch's first step was dealt.
+    began_ms: Option<f64>,
+    /// The summation of the current step, which yields `None` if it fails.
+    summing: Option<BoxFuture<'static, Option<SummedStep>>>,
+    progress: ProgressLog,
+}
+
+/// Aggregates a job until its view becomes `None`.
+pub(super) async fn run(
+    id: JobId,
+    workspace: Arc<Workspace>,
+    mut views: watch::Receiver<Option<(u64, StepJob)>>,
+    mut requests: mpsc::Receiver<Request>,
+) {
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let Some((_, job)) = views.borrow_and_update().clone() else { return };
+        let (sender, mut reports) = mpsc::channel(REPORTS_MAX);
+        let mut epoch = Epoch::new(id, job, Arc::clone(&workspace), sender);
+        loop {
+            tokio::select! {
+                // A member is authenticated against the newest view, so views take precedence.
+                biased;
+                changed = views.changed() => {
+                    let view = changed.ok().and_then(|()| views.borrow_and_update().clone());
+                    if !view.is_some_and(|(_, job)| epoch.follow(job)) {
+                        break;
+                    }
+                }
+                Some(summed) = OptionFuture::from(epoch.summing.as_mut()) => epoch.summed(summed),
+                Some(request) = requests.recv() => match request {
+                    Request::Attach(attachment) => epoch.attach(*attachment),
+                    // The caller may have given up.
+                    Request::Progress(reply) => drop(reply.send(epoch.report_progress())),
+                },
+                Some((link, report)) = reports.recv() => epoch.receive(link, report),
+                _ = ticks.tick() => {}
+            }
+            // Waiting reports are handled first, so that a delay here makes no member look late.
+            for _ in 0..reports.len() {
+                let Ok((link, report)) = reports.try_recv() else { break };
+                epoch.receive(link, report);
+            }
+            epoch.advance();
+        }
+        free(epoch.steps.send_replace(RetainedSteps::default()));
+        if views.has_changed().is_err() {
+            return;
+        }
+    }
+}
+
+impl Epoch {
+    fn new(
+        id: JobId,
+        job: StepJob,
+        workspace: Arc<Workspace>,
+        reports: mpsc::Sender<(u64, Report)>,
+    ) -> Self {
+        let (tokens_max, mean_tokens, ops) = job.spec.language().map_or((1, 1, 1), |language| {
+            (language.sequence, language.mean_tokens.max(1), language.example_ops())
+        });
+        let (batch, ops_per_token) = (job.spec.batch, ops as f64 / f64::from(mean_tokens));
+        let mut epoch = Self {
+            id,
+            origin: Instant::now(),
+            phase: Phase::Gathering { until_ms: None },
+            asked: Vec::new(),
+            dealer: Dealer::new(BatchProfile { batch, tokens_max, mean_tokens, ops_per_token }),
+            links: BTreeMap::new(),
+            links_opened: 0,
+            reports,
+            steps: watch::Sender::new(RetainedSteps::starting_at(
+                job.spec.steps_before(job.verified),
+            )),
+            spill: workspace.storage.spill_file(),
+            shares: Vec::new(),
+            figures: StepFigures::default(),
+            began_ms: None,
+            summing: None,
+            progress: ProgressLog::default(),
+            job,
+            workspace,
+        };
+        epoch.admit_members();
+        epoch
+    }
+
+    fn now_ms(&self) -> f64 {
+        self.origin.elapsed().as_secs_f64() * 1e3
+    }
+
+    /// Returns the first step that is not complete.
+    fn step(&self) -> u32 {
+        self.steps.borrow().end()
+    }
+
+    /// Returns the first step that may not be computed until the ledger verifies more.
+    fn limit(&self) -> u32 {
+        let (spec, verified) = (&self.job.spec, self.job.verified);
+        spec.steps_before(verified.saturating_add(UNVERIFIED_SEGMENTS_MAX)).min(spec.steps())
+    }
+
+    fn holds_lease(&self, machine: MachineId, attempt: u32) -> bool {
+        self.job.members.iter().any(|member| (member.machine, member.attempt) == (machine, attempt))
+    }
+
+    fn admit_members(&mut self) {
+        for member in &self.job.members {
+            self.dealer.admit(member.machine.0, member.speed, member.computes);
+        }
+    }
+
+    /// Adopts a newer state of the job. Returns false if the epoch's steps cannot be continued.
+    fn follow(&mut self, job: StepJob) -> bool {
+        if job.epoch != self.job.epoch || job.spec.steps_before(job.verified) > self.step() {
+            return false;
+        }
+        let previous = mem::replace(&mut self.job, job);
+        for member in &previous.members {
+            if !self.holds_lease(member.machine, member.attempt) {
+                self.close(member.machine, Status::permission_denied("the lease has ended"));
+                self.dealer.admit(member.machine.0, member.speed, false);
+            }
+        }
+        self.admit_members();
+        if self.job.verified != previous.verified {
+            let mut removed = Vec::new();
+            self.steps
+                .send_modify(|steps| removed = steps.prune(&self.job.spec, self.job.verified));
+            free(removed);
+        }
+        true
+    }
+
+    fn attach(&mut self, attachment: Attachment) {
+        let (machine, attach) = (attachment.machine, attachment.attach.clone());
+        if !self.holds_lease(machine, attach.attempt) {
+            return attachment.refuse(superseded());
+        }
+        self.close(machine, Status::aborted("the machine has opened another stream"));
+        let is_following = self.phase == Phase::Training;
+        let is_ahead = !is_following && attach.next_step > self.step();
+        if !is_ahead && !self.can_continue(&attach) {
+            return attachment.report_divergence();
+        }
+        let now_ms = self.now_ms();
+        if let Phase::Gathering { until_ms } = &mut self.phase {
+            until_ms.get_or_insert(now_ms + GATHER_MS);
+        }
+        self.links_opened += 1;
+        let control = watch::Sender::new(Control { is_following, ..Control::default() });
+        tokio::spawn(attachment.serve(Connection {
+            id: self.links_opened,
+            workspace: Arc::clone(&self.workspace),
+            control: control.subscribe(),
+            steps: self.steps.subscribe(),
+            reports: self.reports.clone(),
+        }));
+        self.links.insert(machine, Link { id: self.links_opened, attach, control });
+    }
+
+    fn can_continue(&self, attach: &Attach) -> bool {
+        self.steps.borrow().continue_from(attach.next_step, &attach.previous_record)
+    }
+
+    /// Ends a member's stream, if it has one.
+    fn close(&mut self, machine: MachineId, status: Status) {
+        let Some(link) = self.links.remove(&machine) else { return };
+        link.control.send_modify(|control| control.end = Some(status));
+        self.dealer.disconnect(machine.0);
+        if matches!(self.phase, Phase::Restoring { source, .. } if source == machine) {
+            self.phase = Phase::Gathering { until_ms: Some(0.0) };
+        }
+    }
+
+    fn receive(&mut self, link: u64, report: Report) {
+        let Some((&machine, _)) = self.links.iter().find(|(_, open)| open.id == link) else {
+            return;
+        };
+        let now_ms = self.now_ms();
+        match report {
+            Report::Ready(report) => self.dealer.ready(machine.0, report, now_ms),
+            Report::Started(it) => {
+                self.dealer.started(machine.0, it.generation, it.example, it.last, now_ms);
+            }
+            Report::Block(generation) => self.dealer.block_received(machine.0, generation, now_ms),
+            Report::Share { generation, record, sum } => {
+                if self.dealer.offer(machine.0, generation, &record.examples, now_ms) {
+                    self.accept(record, sum);
+                }
+            }
+            // Only the member that is being asked for steps can send these two reports.
+            Report::Restoring(bytes) => {
+                if let Phase::Restoring { until_ms, .. } = &mut self.phase {
+                    let earned_ms = bytes as f64 / RESTORE_BYTES_PER_MS;
+                    *until_ms = (*until_ms + earned_ms).min(now_ms + RESTORE_LAG_MS);
+                }
+            }
+            Report::Restored(summed) => {
+                let is_asked =
+                    matches!(self.phase, Phase::Restoring { source, .. } if source == machine);
+                if is_asked && summed.record.step == self.step() {
+                    self.publish(summed);
+                } else {
+                    self.close(machine, Status::invalid_argument("the step was not asked for"));
+                }
+            }
+            Report::Closed => self.close(machine, superseded()),
+        }
+    }
+
+    /// Moves on to the next phase when it is due, and sends the deals that have changed.
+    fn advance(&mut self) {
+        let now_ms = self.now_ms();
+        match self.phase {
+            Phase::Gathering { until_ms: Some(until_ms) } => {
+                if now_ms >= until_ms || self.links.len() == self.job.members.len() {
+                    self.restore_or_train();
+                }
+            }
+            Phase::Restoring { source, until_ms } => {
+                let has_more = |link: &Link| link.attach.next_step > self.step();
+                if !self.links.get(&source).is_some_and(has_more) {
+                    self.restore_or_train();
+                } else if now_ms >= until_ms || self.step() >= self.limit() {
+                    self.close(source, Status::aborted("the machine's steps were not restored"));
+                    self.restore_or_train();
+                }
+            }
+            Phase::Gathering { until_ms: None } | Phase::Training => {}
+        }
+        if self.phase == Phase::Training {
+            self.dealer.set_limit(self.limit());
+            for deal in self.dealer.poll(now_ms) {
+                self.began_ms.get_or_insert(now_ms);
+                if let Some(link) = self.links.get(&MachineId(deal.machine)) {
+                    link.control.send_modify(|control| control.deal = Some(deal));
+                }
+            }
+        }
+    }
+
+    /// Asks the member that is furthest ahead for its steps, or starts training if none is left.
+    fn restore_or_train(&mut self) {
+        let (step, now_ms) = (self.step(), self.now_ms());
+        let can_restore = |(machine, link): &(&MachineId, &Link)| {
+            link.attach.next_step > step && step < self.limit() && !self.asked.contains(machine)
+        };
+        let sources = self.links.iter().filter(can_restore);
+        if let Some((&source, link)) = sources.max_by_key(|(_, link)| link.attach.next_step) {
+            link.control.send_modify(|control| control.restore = Some(step));
+            self.asked.push(source);
+            self.phase = Phase::Restoring { source, until_ms: now_ms + RESTORE_LAG_MS };
+            return;
+        }
+        tracing::info!(job = %self.id, epoch = self.job.epoch, step, "aggregating a training job");
+        self.phase = Phase::Training;
+        let differing = self.links.iter().filter(|(_, link)| !self.can_continue(&link.attach));
+        // These members have been told that they are attached, so they learn of their divergence
+        // when they attach again.
+        for machine in differing.map(|(machine, _)| *machine).collect::<Vec<_>>() {
+            self.close(machine, Status::aborted("the machine's steps differ: attach again"));
+        }
+        for link in self.links.values() {
+            link.control.send_replace(Control { is_following: true, ..Control::default() });
+        }
+        self.dealer.begin(step, now_ms);
+    }
+
+    /// Keeps an accepted share, and starts the summation if it is the step's last.
+    fn accept(&mut self, record: ShareRecord, sum: CodedGradient) {
+        let tokens = self.dealer.tokens_of(&record.examples);
+        self.progress.record_share(MachineId(record.machine), record.examples.len(), tokens);
+        self.figures.tokens += tokens;
+        self.figures.share_bytes += coded_bytes(&sum);
+        self.shares.push((record, sum));
+        if !self.dealer.is_covered() {
+            return;
+        }
+        let (shares, sums): (Vec<_>, Vec<_>) = mem::take(&mut self.shares).into_iter().unzip();
+        let (job, step) = (self.id, self.step());
+        let (workspace, spill) = (Arc::clone(&self.workspace), Arc::clone(&self.spill));
+        self.summing = Some(Box::pin(async move {
+            match workspace.sum(&sums, &spill).await {
+                Ok((total, hash)) => {
+                    Some(SummedStep { record: StepRecord { step, shares, total: hash }, total })
+                }
+                Err(error) => {
+                    tracing::warn!(%job, step, %error, "could not sum a step, so it is repeated");
+                    sleep(RETRY_DELAY).await;
+                    None
+                }
+            }
+        }));
+    }
+
+    fn summed(&mut self, summed: Option<SummedStep>) {
+        let now_ms = self.now_ms();
+        if let Some(summed) = summed {
+            self.figures.ms = now_ms - self.began_ms.replace(now_ms).unwrap_or(now_ms);
+            self.workspace.metrics.aggregated_steps.inc();
+            self.publish(summed);
+        }
+        (self.summing, self.figures) = (None, StepFigures::default());
+        self.dealer.begin(self.step(), now_ms);
+    }
+
+    /// Makes a completed step available to all streams, and moves the one before it to disk.
+    fn publish(&mut self, summed: SummedStep) {
+        let (step, loss) = (summed.record.step, summed.record.loss());
+        let total_bytes = coded_bytes(&summed.total);
+        self.progress.record_step(StepFigures { loss, total_bytes, ..self.figures });
+        self.steps.send_modify(|steps| steps.push(summed));
+        let previous = step.checked_sub(1).and_then(|step| self.steps.borrow().get(step));
+        if let Some(previous) = previous {
+            tokio::spawn(evict(previous, Arc::clone(&self.workspace), Arc::clone(&self.spill)));
+        }
+        if step.is_multiple_of(self.job.spec.steps_per_round) {
+            self.spill = self.workspace.storage.spill_file();
+        }
+    }
+
+    fn report_progress(&self) -> TrainingProgress {
+        let members = self.job.members.iter().map(|member| member.machine);
+        self.progress.report((self.step(), self.job.spec.steps()), members, |machine| {
+            (self.links.contains_key(&machine), self.dealer.tokens_per_s(machine.0).unwrap_or(0.0))
+        })
+    }
+}
+
+/// Drops steps on a blocking thread, because closing an unlinked file takes as long as deleting it.
+fn free(steps: impl Send + 'static) {
+    spawn_blocking(move || drop(steps));
+}
+
+/// Moves a total to a file. If the disk is full, the total stays in memory and counts against the
+/// job's budget until its segment is no longer needed.
+async fn evict(summed: Arc<SummedStep>, workspace: Arc<Workspace>, spill: Arc<SpillFile>) {
+    for block in &summed.total {
+        let (block, spill) = (Arc::clone(block), Arc::clone(&spill));
+        if let Err(error) = workspace.blocking(move |_| spill.evict(&block)).await {
+            tracing::debug!(%error, "could not move a step's total to disk");
+            return;
+        }
+    }
+}
