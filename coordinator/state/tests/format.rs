@@ -81,6 +81,10 @@ const COMMANDS: &[&str] = &[
     "write block=2 root=r",
     "vouch block=2 root=r",
     "hand_over",
+    "checkpoint job=j attempt=2 round=1",
+    "checked job=j attempt=3 round=1 totals=9",
+    "aggregator_lost job=j attempt=2",
+    "delivered job=j attempt=2",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -173,6 +177,28 @@ fn rows_keep_their_bytes() {
         writeln!(now, "{name} {}", hex::encode(hash)).unwrap();
     }
     check("rows", include_str!("golden/rows.txt"), &now);
+}
+
+/// Checks the hashes of the tables of step-synchronous training, which the log above leaves empty,
+/// while a job has one verified segment and one that is being checked.
+#[test]
+fn step_rows_keep_their_bytes() {
+    let mut world = crate::properties::steps::training_world();
+    for _ in 0..5 {
+        ["m1", "m2", "m3"].iter().for_each(|name| drop(language::answer(&mut world, name)));
+        world.beat();
+    }
+    let mut now = String::new();
+    for (name, hash) in world.state.part_hashes() {
+        if name.starts_with("step_") {
+            writeln!(now, "{name} {}", hex::encode(hash)).unwrap();
+        }
+    }
+    assert_eq!(
+        (now.lines().count(), world.state.step_job(world.job("steps")).unwrap().verified),
+        (5, 1)
+    );
+    check("step_rows", include_str!("golden/step_rows.txt"), &now);
 }
 
 #[test]

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod snapshots;
+pub(crate) mod steps;
 
 use crate::common::{
     EnvelopeOptions, LIFE_MS, TestGenesis, World,
@@ -372,8 +373,7 @@ fn populated_world() -> World {
 }
 
 /// Runs a sequence of events and returns the number of commands submitted.
-fn play(events: &[TestEvent]) -> usize {
-    let mut world = populated_world();
+fn play(mut world: World, events: &[TestEvent]) -> usize {
     let run_event = |world: &mut World, event: &TestEvent| match event {
         TestEvent::Submit(step) => {
             apply_step(world, step);
@@ -428,7 +428,7 @@ fn nothing_that_is_asked_for_breaks_the_state() {
         let config =
             ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
         let played = TestRunner::new(config).run(&vec(event(), 1..longest), |events| {
-            said.set(said.get() + play(&events));
+            said.set(said.get() + play(populated_world(), &events));
             Ok(())
         });
         played.unwrap_or_else(|broken| panic!("{broken}"));

@@ -15,6 +15,7 @@ mod outages;
 mod properties;
 mod sellers;
 mod sim;
+mod steps;
 mod table;
 mod training;
 mod verdicts;

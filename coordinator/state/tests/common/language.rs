@@ -31,6 +31,7 @@ mod assertions;
 mod blocks;
 mod commands;
 mod market;
+pub mod steps;
 mod words;
 
 use super::{EnvelopeOptions, TestGenesis, World, key};
@@ -260,7 +261,8 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
                 vec![format!("replayed job=owed segment={segment} attempt={attempt}{models}")]
             }
             Task::Block(task) => blocks::answer(world, name, task),
-            Task::Show { .. } | Task::Member(_) => Vec::new(),
+            Task::Member(task) => steps::answer(world, task),
+            Task::Show { .. } => Vec::new(),
             Task::Open { job, segment, .. } => {
                 world.names.insert("owed".into(), job.0);
                 vec![format!("opened job=owed segment={segment}")]

@@ -1,7 +1,7 @@
 //! Maps the short command names of scenarios to commands, with defaults for omitted arguments.
 
 use super::{
-    Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, words::numbers,
+    Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, steps, words::numbers,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, sha256, training};
@@ -106,7 +106,10 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         "withdraw" => Kind::WithdrawOffer(v1::WithdrawOffer { offer: id("offer") }),
         "submit" => Kind::SubmitTraining(v1::SubmitTraining {
             name: "j".repeat(args.number("name_bytes", 3) as usize),
-            spec: Some(market::spec(args)),
+            spec: Some(match args.number("steps", 0) as u32 {
+                0 => market::spec(args),
+                count => steps::step_spec(count, false, 0),
+            }),
             vault: args.get("vault").map(arrays::vault).unwrap_or_default(),
             order: Some(v1::OrderTerms {
                 machines: args.number("machines", 1) as u32,
@@ -164,6 +167,9 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             detail: "d".repeat(args.number("detail_bytes", 3) as usize),
             ..Default::default()
         }),
+        "checkpoint" | "checked" | "aggregator_lost" | "delivered" => {
+            steps::command(world, signer, name, args)
+        }
         "propose" => Kind::Propose(v1::Propose {
             action: args
                 .get("no_action")
