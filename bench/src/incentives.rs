@@ -7,6 +7,7 @@
 pub mod cost;
 mod network;
 mod ordering;
+pub mod steps;
 pub mod weighing;
 
 use crate::sim::worker::blocks::statement;

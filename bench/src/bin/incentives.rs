@@ -1,14 +1,19 @@
-//! Measures the block rewards that dishonest machines earn, and the cost of checking a block.
+//! Measures what dishonest machines earn from blocks and from step-synchronous training, and the
+//! cost of checking a block.
 //!
 //! Run `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30]
-//! [--accounts 10000] [--epochs 75]`. The program prints a line for each strategy, played by a
-//! tenth and by a third of the machines, and then a line of JSON. The exit status is 1 if a
-//! strategy gains more than the rules allow, or if checking 1,000 commands per second takes more
-//! than 5 % of a core.
+//! [--accounts 10000] [--epochs 75] [--jobs 2000]`. The program prints a line for each strategy,
+//! played by a tenth and by a third of the machines, and then a line of JSON. The exit status is 1
+//! if a strategy gains more than the rules allow, if false shares are caught later or less often
+//! than they say, or if checking 1,000 commands per second takes more than 5 % of a core.
 
 use clap::Parser;
 use matrixai_bench::{
-    incentives::{Strategy, cost, weighing::WeightStrategy},
+    incentives::{
+        Strategy, cost,
+        steps::{NAMED_WITHIN_STEPS, StepIncentives},
+        weighing::WeightStrategy,
+    },
     report,
 };
 use serde_json::json;
@@ -30,10 +35,42 @@ struct Args {
     /// Number of eight-second epochs in the block that is checked.
     #[arg(long, default_value_t = 75, value_parser = clap::value_parser!(u32).range(2..=1_000))]
     epochs: u32,
+    /// Number of step-synchronous training jobs in which a machine falsifies one step in ten.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..))]
+    jobs: u32,
+}
+
+/// Prints the results of cheating in step-synchronous training, and returns them as JSON.
+fn report_steps(steps: &StepIncentives) -> serde_json::Value {
+    let StepIncentives { copying_pay, honest_pay, repeated_money, repeated_credit, .. } = *steps;
+    let (named, formula) = (steps.named_after_steps, StepIncentives::survival_formula());
+    report::note(&format!(
+        "a verifier that copies the records is paid {copying_pay} minor units instead of \
+         {honest_pay}"
+    ));
+    report::note(&format!(
+        "repeating a seeded job gains {repeated_money} minor units and {repeated_credit} micro-ut"
+    ));
+    report::note(&format!(
+        "falsifying every step is convicted within {named} steps (at most {NAMED_WITHIN_STEPS})"
+    ));
+    report::note(&format!(
+        "falsifying one step in ten goes unnoticed in {:.1} % of jobs (formula {:.1} %)",
+        100.0 * steps.survival,
+        100.0 * formula
+    ));
+    json!({
+        "copying_pay": copying_pay.to_string(),
+        "honest_pay": honest_pay.to_string(),
+        "repeated_money": repeated_money.to_string(),
+        "repeated_credit": repeated_credit.to_string(),
+        "named_after_steps": named,
+        "survival": { "formula": formula, "measured": steps.survival },
+    })
 }
 
 fn main() -> ExitCode {
-    let Args { blocks, machines, accounts, epochs } = Args::parse();
+    let Args { blocks, machines, accounts, epochs, jobs } = Args::parse();
     let (machines, mut rows, mut good) = (usize::from(machines), Vec::new(), true);
     report::note("strategy            weight  formula  measured");
     for strategy in Strategy::ALL {
@@ -57,8 +94,14 @@ fn main() -> ExitCode {
         good &= profit <= 0.0;
         rows.push(json!({ "strategy": name, "formula": formula, "measured": profit }));
     }
+    let steps = StepIncentives::measure(jobs);
+    good &= steps.is_bounded();
+    let steps = report_steps(&steps);
     report::finish(cost::checking_cpu_share(accounts, COMMANDS_PER_S, epochs).map(|checking| {
         report::note(&format!("checking takes {:.1} % of a core", 100.0 * checking));
-        (json!({ "strategies": rows, "checking": checking }), good && checking <= CHECKING_MAX)
+        (
+            json!({ "strategies": rows, "steps": steps, "checking": checking }),
+            good && checking <= CHECKING_MAX,
+        )
     }))
 }

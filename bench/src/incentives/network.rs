@@ -40,6 +40,9 @@ pub(super) struct Network {
     pub(super) takes_tickets_below: usize,
     /// The applied log entries, if recording is enabled.
     pub(super) log: Option<Vec<Vec<u8>>>,
+    /// Whether the voters and the block hashers follow the log. Without them no block is written,
+    /// but the state may be replaced by an earlier one.
+    pub(super) has_voters: bool,
     voters: Vec<(Signer, Core)>,
     scribe: BlockHasher,
     hasty: BlockHasher,
@@ -120,6 +123,7 @@ impl Network {
             findings: (none, none),
             takes_tickets_below: usize::MAX,
             log: None,
+            has_voters: true,
             relayed: Vec::new(),
             envelopes: 0,
         };
@@ -148,10 +152,16 @@ impl Network {
 
     /// Enrols another machine and returns its index.
     pub(super) fn enrol(&mut self) -> usize {
+        self.enrol_with(Vec::new())
+    }
+
+    /// Enrols another machine with these instruction set extensions, and returns its index.
+    pub(super) fn enrol_with(&mut self, isa: Vec<String>) -> usize {
         let number = self.machines.len();
         let (owner, machine) =
             (signer("owner", number as u64).public_key(), signer("machine", number as u64));
-        let inventory = Some(v1::Inventory { cores: 1, ram_bytes: 1 << 34, ..Default::default() });
+        let inventory =
+            Some(v1::Inventory { cores: 1, ram_bytes: 1 << 34, isa, ..Default::default() });
         let enrolment = v1::EnrolMachine {
             machine_key: machine.public_key().to_vec(),
             possession: vec![0; 64],
@@ -349,6 +359,9 @@ impl Network {
     pub(super) fn apply(&mut self, envelopes: Vec<v1::Envelope>) {
         let (index, entry) = (self.state.index() + 1, self.entry(envelopes));
         let applied = self.state.apply(index, &entry);
+        if !self.has_voters {
+            return;
+        }
         if let Some((block, findings)) =
             self.scribe.feed(index, &entry, self.state.landmark(&applied))
         {
@@ -373,6 +386,9 @@ impl Network {
     /// Delivers an event to every voter, and forwards their messages to each other and to the
     /// leader.
     fn broadcast(&mut self, event: impl Fn() -> Event) {
+        if !self.has_voters {
+            return;
+        }
         let now = self.now_ms - START_MS;
         for from in 1..=VOTERS {
             for action in self.voters[from as usize - 1].1.on(event(), now) {

@@ -94,7 +94,7 @@ impl Network {
             .sum()
     }
 
-    fn offer(&mut self, machine: usize, price: u128) {
+    pub(super) fn offer(&mut self, machine: usize, price: u128) {
         let offer = v1::MakeOffer {
             machine: self.id(machine).0.to_vec(),
             price_per_hour: price.to_string(),
@@ -107,13 +107,20 @@ impl Network {
     }
 
     fn buy(&mut self, command: Kind) {
+        self.fund_buyer();
+        self.submit(signer("buyer", 0).public_key(), command);
+    }
+
+    /// Opens the buyer's account, and draws its funds from the faucet.
+    pub(super) fn fund_buyer(&mut self) {
         let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: (REWARD << 30).to_string() });
-        for command in [Kind::CreateAccount(v1::CreateAccount::default()), draw, command] {
+        for command in [Kind::CreateAccount(v1::CreateAccount::default()), draw] {
             self.submit(signer("buyer", 0).public_key(), command);
         }
     }
 
-    fn fabricate_until(&mut self, holds: impl Fn(&State) -> bool) {
+    /// Answers all assignments with fabricated hashes until a condition holds.
+    pub(super) fn fabricate_until(&mut self, holds: impl Fn(&State) -> bool) {
         let mut journals: Vec<Secrets> = self.machines.iter().map(|_| Secrets::default()).collect();
         for _ in 0..BEATS_MAX {
             if holds(&self.state) {

@@ -1,7 +1,7 @@
 //! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates
 //! many.
 
-use matrixai_bench::incentives::{Strategy, cost, weighing::WeightStrategy};
+use matrixai_bench::incentives::{Strategy, cost, steps::StepIncentives, weighing::WeightStrategy};
 
 #[test]
 fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
@@ -24,6 +24,15 @@ fn no_weight_strategy_is_profitable_and_each_matches_its_formula() {
             "{weighing:?}: {profit}"
         );
     }
+}
+
+#[test]
+fn cheating_in_step_synchronous_training_gains_nothing_and_is_caught_as_predicted() {
+    let steps = StepIncentives::measure(100);
+    assert!(steps.is_bounded(), "{steps:?}");
+    // Honest work must earn something, or the comparisons would prove nothing.
+    assert!(steps.honest_pay > 0 && steps.unseeded_credit > 0, "{steps:?}");
+    assert!(steps.repeated_money < 0, "the fee is lost: {steps:?}");
 }
 
 #[test]
