@@ -20,6 +20,8 @@ from collections.abc import Sequence
 from typing import Any
 
 LINK_BYTES_PER_S = 50e6 / 8
+# The proxy reads this far ahead of the link, so that a late timer does not leave the link idle.
+LINK_BUFFER_S = 0.02
 TIMEOUT_S = 180
 BATCH = 4
 BASE = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -28,9 +30,10 @@ MODEL = "--data example:stories --layers 3 --width 128 --heads 4 --inner 344 --s
 
 
 class Link:
-    """A rate-limiting proxy for a local address. All its connections share one rate in each direction."""
+    """A proxy for a local address that limits the rate and adds a delay. All its connections share one rate in each direction."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, address: str) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, address: str, delay_s: float) -> None:
+        self.delay_s = delay_s
         self.port = int(address.rsplit(":", 1)[1])
         self.free_at = [0.0, 0.0]
         self.carried = [0, 0]
@@ -42,27 +45,46 @@ class Link:
         await asyncio.gather(self.carry(0, reader, far_writer), self.carry(1, far_reader, writer), return_exceptions=True)
 
     async def carry(self, way: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(1 << 16):
-            self.carried[way] += len(data)
-            self.free_at[way] = max(self.free_at[way], time.monotonic()) + len(data) / LINK_BYTES_PER_S
-            await asyncio.sleep(self.free_at[way] - time.monotonic())
-            writer.write(data)
-            await writer.drain()
-        writer.close()
+        in_flight: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
+        delivering = asyncio.create_task(self.deliver(in_flight, writer))
+        try:
+            while data := await reader.read(1 << 16):
+                self.carried[way] += len(data)
+                self.free_at[way] = max(self.free_at[way], time.monotonic()) + len(data) / LINK_BYTES_PER_S
+                in_flight.put_nowait((self.free_at[way] + self.delay_s, data))
+                await asyncio.sleep(self.free_at[way] - time.monotonic() - LINK_BUFFER_S)
+        finally:
+            in_flight.put_nowait((0, b""))
+            await delivering
+
+    async def deliver(self, in_flight: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter) -> None:
+        """Writes each chunk at its arrival time, and closes the connection at the empty chunk that follows the last."""
+        try:
+            while (chunk := await in_flight.get())[1]:
+                await asyncio.sleep(chunk[0] - time.monotonic())
+                writer.write(chunk[1])
+                await writer.drain()
+        finally:
+            writer.close()
 
 
 class SlowCluster:
-    """One coordinator and three separately owned workers, each behind its own rate-limited link."""
+    """One coordinator and separately owned workers, each behind its own rate-limited link."""
 
-    def __init__(self, binary: str, home: str, limits: Sequence[float] = (0.5, 0.5, 0.5), throttled: bool = True) -> None:
-        """`limits` are the workers' CPU limits. If `throttled` is false, the workers connect to the coordinator directly."""
+    def __init__(self, binary: str, home: str, limits: Sequence[float] = (0.5, 0.5, 0.5), throttled: bool = True,
+                 delay_s: float = 0.0) -> None:
+        """`limits` are the workers' CPU limits. If `throttled` is false, the workers connect to the coordinator directly.
+
+        `delay_s` is each link's delay in one direction.
+        """
         self.binary, self.home = os.path.abspath(binary), home
         self.children: list[subprocess.Popen[str]] = []
         loop = asyncio.new_event_loop()
         threading.Thread(target=loop.run_forever, daemon=True).start()
         ready = self.start("coordinator --data coordinator --grpc 127.0.0.1:0 --web 127.0.0.1:0")
         self.address = ready["grpc"]
-        self.links = [Link(loop, self.address) for _ in range(3)]
+        self.links = [Link(loop, self.address, delay_s) for _ in limits]
+        self.workers: dict[str, subprocess.Popen[str]] = {}
         addresses = [link.address if throttled else self.address for link in self.links]
         # The address that the coordinator advertises to workers is also rate-limited.
         node = f"{ready['node_key']}@{addresses[0]}@{ready['web']}"
@@ -71,10 +93,11 @@ class SlowCluster:
         for number, (address, limit) in enumerate(zip(addresses, limits, strict=True)):
             self.run(f"account new --key {number}.key")
             worker = self.start(f"worker --join {address} --data {number} --owner {number}.key --cpu-limit {limit}")
+            self.workers[worker["machine"]] = self.children[-1]
             self.until(number + 1, "enrolled")
             self.run(f"offer make {worker['machine']} --price {2 * limit} --key {number}.key")
-        self.run("drill publish fgemm 512,512,512,34,0 --units 6")
-        self.until(3, "measured")
+        self.run(f"drill publish fgemm 512,512,512,34,0 --units {max(6, 4 * len(limits) - 6)}")
+        self.until(len(limits), "measured")
 
     def start(self, line: str) -> Any:
         command = [self.binary, *line.split(), "--exit-with-parent"]

@@ -25,6 +25,7 @@ mod proofs;
 mod renting;
 mod sharing;
 mod snapshots;
+mod steps;
 mod tables;
 mod texts;
 mod upgrade;

@@ -36,12 +36,12 @@ total_limit = "5"
 const WORDS: [&str; 10] =
     ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
 
-fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
+pub(crate) fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
     cluster.attempt(&line.split(' ').chain(["--key", "buyer.key"]).collect::<Vec<_>>())
 }
 
 /// Starts a cluster without workers, and a buyer with money, examples and a job file.
-fn with_buyer() -> Cluster {
+pub(crate) fn with_buyer() -> Cluster {
     let cluster = Cluster::bootstrap_without_measuring();
     let home = cluster.home.path();
     let line = |first: usize| {

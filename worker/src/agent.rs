@@ -17,9 +17,9 @@ mod tests;
 pub use messages::{Action, Event, LogEvent, TaskEnd};
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk,
-    PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, Task, TaskPriority,
-    Train, TrainingState,
+    Array, Assignment, BeginRental, BlockWork, Check, Checkpoint, Deliver, Drill, Open,
+    PartialChunk, PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, Steps,
+    Task, TaskPriority, Train, TrainingState,
 };
 
 use crate::convert;
@@ -259,6 +259,8 @@ impl Agent {
                     .extend(self.outbox.reports_for(key).filter_map(convert::completed_chunks));
                 array.unreported().is_empty()
             }
+            // The lease lasts until it is withdrawn, however many checkpoints have been reported.
+            Task::Steps(_) => false,
             _ => !reported.is_empty(),
         };
         if nothing_left || reported.contains(&FAILED_PART) {
@@ -485,7 +487,12 @@ impl Agent {
     }
 
     fn start_next(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let concurrent = self.running.iter().filter(|running| !running.has_slot()).count();
+        // Checks only wait for their lease's idle time, and must not keep other tasks from
+        // starting.
+        let counts = |running: &&Running| {
+            !running.has_slot() && !matches!(running.assignment.task, Task::Check(_))
+        };
+        let concurrent = self.running.iter().filter(counts).count();
         for _ in concurrent..CONCURRENT_ROW_CHALLENGES_MAX {
             self.start(now, ..(TaskPriority::Reduce, 0), |_| true, actions);
         }

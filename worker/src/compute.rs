@@ -72,6 +72,13 @@ impl Compute {
         }
     }
 
+    /// Returns a permit for work that takes turns with the holder of the exclusive permit, through
+    /// [`Pacer::suspended`]. It counts towards the same CPU limit.
+    pub(crate) fn alongside_exclusive(&self) -> ComputePermit {
+        let (budget, threads) = (Arc::clone(&self.budget), self.concurrency());
+        ComputePermit { budget, threads, permits: None, nice: false }
+    }
+
     async fn acquire_share(&self, part: u32, threads: u32) -> ComputePermit {
         // The semaphore is never closed, so acquiring always succeeds eventually.
         let permits = Arc::clone(&self.permits).acquire_many_owned(part).await.ok();

@@ -5,9 +5,9 @@
 //! from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk,
-    PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge, Task, Train,
-    TrainingState, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Check, Checkpoint, Deliver, Drill, Open,
+    PartialChunk, PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge,
+    Steps, Task, Train, TrainingState, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -110,7 +110,23 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Write(write) => {
             Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?)))
         }
-        Wire::Steps(_) | Wire::Check(_) | Wire::Deliver(_) => return Err(BadAssignment::NoTask),
+        Wire::Steps(steps) => Task::Steps(steps_task(steps)?),
+        Wire::Check(check) => Task::Check(Check {
+            job: bytes("job", &check.job)?,
+            attempt: check.attempt,
+            lease: check.lease,
+            round: check.round,
+            prover: bytes("prover", &check.prover)?,
+            rho: bytes("rho", &check.rho)?,
+        }),
+        Wire::Deliver(v1::DeliverTask { job, attempt, artifacts }) => Task::Deliver(Deliver {
+            job: bytes("job", &job)?,
+            attempt,
+            artifacts: artifacts
+                .iter()
+                .map(|hash| bytes("artifacts", hash))
+                .collect::<Result<_, _>>()?,
+        }),
         Wire::Begin(begin) => {
             Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? })
         }
@@ -145,6 +161,22 @@ fn train_task(wire: v1::TrainTask) -> Result<Train, BadAssignment> {
         virtual_workers: wire.virtual_workers,
         context,
     })
+}
+
+fn steps_task(wire: v1::StepsTask) -> Result<Steps, BadAssignment> {
+    let context = context(wire.context)?;
+    if !context.spec.sync.is_step() {
+        return Err(BadAssignment::Field("step_sync"));
+    }
+    in_range("the round", wire.round, context.spec.rounds + 1)?;
+    let start = match wire.round {
+        0 => None,
+        _ => Some(TrainingState {
+            weights: bytes("weights", &wire.weights)?,
+            momentum: bytes("optimiser", &wire.optimiser)?,
+        }),
+    };
+    Ok(Steps { context, attempt: wire.attempt, round: wire.round, start })
 }
 
 fn reduce_task(mut wire: v1::ReduceTask) -> Result<Reduce, BadAssignment> {

@@ -9,7 +9,8 @@ use std::{
 };
 
 /// The label values for the kinds of long-running assignments and for their outcomes.
-const KINDS: [&str; 7] = ["drill", "rows", "train", "reduce", "replay", "show", "tasks"];
+const KINDS: [&str; 10] =
+    ["drill", "rows", "train", "reduce", "replay", "show", "tasks", "steps", "check", "deliver"];
 const OUTCOMES: [&str; 3] = ["done", "stopped", "failed"];
 
 /// The counters of one worker.

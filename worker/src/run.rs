@@ -157,6 +157,9 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
             Model::Perceptron(_) => replay::run(job, task).await,
             Model::Language(_) | Model::Conflicting(..) => language::replay(job, task).await,
         },
+        Task::Steps(task) => language::steps::train(job, task).await,
+        Task::Check(task) => language::steps::check(job, task).await,
+        Task::Deliver(task) => language::steps::deliver(job, task).await,
         Task::PublishArtifacts(task) => {
             language::publish(job, task);
             Ok(())
@@ -217,11 +220,15 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let (job_id, attempt, reduction) = match &assignment.task {
         Task::Train(train) => (train.context.job, train.attempt, false),
         Task::Replay(replay) => (replay.context.job, replay.attempt, false),
+        Task::Steps(steps) => (steps.context.job, steps.attempt, false),
+        Task::Check(check) => (check.job, check.attempt, false),
         Task::Array(array) => (array.job, array.attempt, false),
         // A reduction, which combines a training round's deltas, has no lease and therefore no
         // attempt number.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
-        Task::RowChallenge(_) => return TaskEnd::Failed { report: None, retry: true },
+        Task::RowChallenge(_) | Task::Deliver(_) => {
+            return TaskEnd::Failed { report: None, retry: true };
+        }
         // Do not retry a block whose log entries are invalid.
         Task::Block(work) => {
             return TaskEnd::Failed {
@@ -284,6 +291,9 @@ pub(crate) fn immediate_report(
         | Task::Train(_)
         | Task::Reduce(_)
         | Task::Replay(_)
+        | Task::Steps(_)
+        | Task::Check(_)
+        | Task::Deliver(_)
         | Task::Array(_) => {
             return None;
         }

@@ -4,7 +4,7 @@
 use crate::artifacts::Lease;
 use crate::clock::Clock;
 use matrixai_proto::{
-    envelope::{ARTIFACT_PUT, COMMANDS, READ, SESSION, SignatureError, Signer, random},
+    envelope::{ARTIFACT_PUT, COMMANDS, GRADIENTS, READ, SESSION, SignatureError, Signer, random},
     v1::{Envelope, PutClaim, ReadClaim, SessionClaim},
 };
 use matrixai_protocol::{
@@ -96,6 +96,12 @@ impl Sealer {
             self.expires_ms(),
             claim.encode_to_vec(),
         ))
+    }
+
+    /// Signs the claim with which this machine attaches to the aggregator of a training job.
+    pub(crate) fn gradients(&self, job: [u8; 20]) -> Result<Envelope, SignatureError> {
+        let claim = ReadClaim { subject: job.to_vec(), job: job.to_vec() }.encode_to_vec();
+        Ok(self.signer.seal(self.cluster_id, GRADIENTS, random()?, self.expires_ms(), claim))
     }
 
     /// Returns this machine's lottery ticket, a VRF proof, for the election with input `alpha`.

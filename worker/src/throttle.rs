@@ -23,7 +23,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -138,6 +138,8 @@ pub(crate) struct Budget {
     machine_cores: f64,
     cached: Mutex<CachedLimit>,
     busy: AtomicU32,
+    /// The CPU time that all work has been charged so far, in microseconds.
+    charged_us: AtomicU64,
 }
 
 /// The last valid value that was read from the file with the CPU limit.
@@ -153,7 +155,13 @@ impl Budget {
     pub(crate) fn new(data: &Path, cores: u32) -> Self {
         let machine_cores = f64::from(cores.max(1));
         let cached = Mutex::new(CachedLimit { cores: machine_cores, warned: false });
-        Self { data: data.to_owned(), machine_cores, cached, busy: AtomicU32::new(0) }
+        Self {
+            data: data.to_owned(),
+            machine_cores,
+            cached,
+            busy: AtomicU32::new(0),
+            charged_us: AtomicU64::new(0),
+        }
     }
 
     /// Returns the current limit in cores. If the file is invalid, the previous limit applies until
@@ -252,6 +260,8 @@ impl<T: Timing> Throttle<T> {
             }
             let (cpu, share) = (self.timing.cpu(), self.share());
             let used = cpu.saturating_sub(self.cpu_seen).as_secs_f64();
+            let used_us = (used * 1e6) as u64 * u64::from(self.threads);
+            self.budget.charged_us.fetch_add(used_us, Ordering::Relaxed);
             let earned = wall.saturating_sub(self.wall_seen).as_secs_f64() * share;
             (self.cpu_seen, self.wall_seen) = (cpu, wall);
             self.balance_s = (self.balance_s + earned - used).min(PERIOD.as_secs_f64() * share);
@@ -261,6 +271,20 @@ impl<T: Timing> Throttle<T> {
             }
             self.timing.sleep(debt.min(PERIOD));
         }
+    }
+
+    /// Runs `wait`, which must not compute, and meanwhile leaves this work's part of the limit to
+    /// other work. Only the time that the other work leaves unused counts against this one's debt.
+    fn suspended<R>(&mut self, wait: impl FnOnce() -> R) -> R {
+        let charged_us = || self.budget.charged_us.load(Ordering::Relaxed);
+        let (before_us, start) = (charged_us(), self.timing.wall());
+        self.budget.busy.fetch_sub(self.threads, Ordering::Relaxed);
+        let result = wait();
+        self.budget.busy.fetch_add(self.threads, Ordering::Relaxed);
+        let used_by_others = Duration::from_micros(charged_us().wrapping_sub(before_us));
+        let waited = self.timing.wall().saturating_sub(start);
+        self.wall_seen += used_by_others.div_f64(self.limit).min(waited);
+        result
     }
 
     /// Returns the CPU time of this thread so far.
@@ -280,11 +304,25 @@ impl<T: Timing> Drop for Throttle<T> {
 pub(crate) struct Pacer<'a> {
     throttle: &'a mut Throttle,
     cancel: &'a Cancel,
+    /// The thread's CPU time at the last call of [`Pacer::take_cpu_us`].
+    cpu_taken: Duration,
 }
 
 impl<'a> Pacer<'a> {
     pub(crate) fn new(throttle: &'a mut Throttle, cancel: &'a Cancel) -> Self {
-        Self { throttle, cancel }
+        Self { cpu_taken: throttle.cpu(), throttle, cancel }
+    }
+
+    /// Runs `wait`, which must not compute, without taking a part of the CPU limit meanwhile.
+    pub(crate) fn suspended<R>(&mut self, wait: impl FnOnce() -> R) -> R {
+        self.throttle.suspended(wait)
+    }
+
+    /// Estimates the CPU time of all of the work's threads since the last call, in microseconds.
+    pub(crate) fn take_cpu_us(&mut self) -> u64 {
+        let cpu = self.throttle.cpu();
+        let used = cpu.saturating_sub(std::mem::replace(&mut self.cpu_taken, cpu));
+        (used * self.throttle.threads).as_micros() as u64
     }
 
     /// Sleeps as the CPU limit requires. Returns `false` if the work has been cancelled.
@@ -305,235 +343,4 @@ impl matrixai_kernels::Throttle for Pacer<'_> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-    use std::cell::Cell;
-
-    /// A fake clock that advances only when the test computes or the throttle sleeps.
-    #[derive(Default)]
-    struct Fake {
-        cpu: Cell<Duration>,
-        wall: Cell<Duration>,
-        longest_sleep: Cell<Duration>,
-    }
-
-    impl Timing for &Fake {
-        fn cpu(&self) -> Duration {
-            self.cpu.get()
-        }
-        fn wall(&self) -> Duration {
-            self.wall.get()
-        }
-        fn sleep(&self, time: Duration) {
-            self.longest_sleep.set(self.longest_sleep.get().max(time));
-            self.wall.set(self.wall.get() + time);
-        }
-    }
-
-    impl Fake {
-        fn compute(&self, time: Duration) {
-            self.cpu.set(self.cpu.get() + time);
-            self.wall.set(self.wall.get() + time);
-        }
-        fn idle(&self, time: Duration) {
-            self.wall.set(self.wall.get() + time);
-        }
-    }
-
-    /// Creates a throttle for one thread on a machine with two cores.
-    fn new_throttle<T: Timing>(timing: T, data: &Path) -> Throttle<T> {
-        Throttle::begin(timing, Arc::new(Budget::new(data, 2)), 1)
-    }
-
-    fn ms(n: u64) -> Duration {
-        Duration::from_millis(n)
-    }
-
-    #[test]
-    fn the_share_is_the_limit_whatever_the_steps_are() {
-        let data = tempfile::tempdir().unwrap();
-        for (limit, step) in
-            [(0.5, ms(2)), (0.25, ms(2)), (0.9, ms(1)), (0.1, ms(50)), (0.01, ms(2))]
-        {
-            set_limit(data.path(), limit).unwrap();
-            let fake = Fake::default();
-            let mut throttle = new_throttle(&fake, data.path());
-            for _ in 0..500 {
-                fake.compute(step);
-                throttle.pay(&Cancel::default());
-            }
-            throttle.end(&Cancel::default());
-            let share = fake.cpu.get().as_secs_f64() / fake.wall.get().as_secs_f64();
-            assert!((share / limit - 1.0).abs() < 0.01, "limit {limit}: {share}");
-            assert!(fake.longest_sleep.get() <= PERIOD);
-        }
-    }
-
-    /// Work units of 1 ms to 2 s run under a fractional CPU limit: after an idle period, back to
-    /// back, and after a cancelled unit. Each must take as long as on a correspondingly slower
-    /// core, so that the ledger derives the right speed from the elapsed time.
-    #[test]
-    fn a_unit_takes_as_long_as_on_a_slower_core_however_short_it_is() {
-        let data = tempfile::tempdir().unwrap();
-        let fake = Fake::default();
-        for limit in [1.0, 0.5, 0.25, 0.05] {
-            // The new CPU limit applies from the next work unit on.
-            set_limit(data.path(), limit).unwrap();
-            for (cpu_us, step_us, idle) in [
-                (1_000, 700, true),
-                (5_000, 700, true),
-                (5_000, 2_000, false),
-                (50_000, 1_500, true),
-                (2_000_000, 2_000, false),
-            ] {
-                if idle {
-                    fake.idle(Duration::from_secs(5));
-                }
-                let cancelled = Cancel::default();
-                let throttle = new_throttle(&fake, data.path());
-                fake.compute(ms(2));
-                cancelled.set();
-                throttle.end(&cancelled);
-
-                let (start, mut left) = (fake.wall.get(), cpu_us);
-                let mut throttle = new_throttle(&fake, data.path());
-                while left > 0 {
-                    let step = step_us.min(left);
-                    fake.compute(Duration::from_micros(step));
-                    left -= step;
-                    // Call the throttle only between slices of computation, because `end` accounts
-                    // for the last slice.
-                    if left > 0 {
-                        throttle.pay(&Cancel::default());
-                    }
-                }
-                throttle.end(&Cancel::default());
-                let (took, truth) =
-                    ((fake.wall.get() - start).as_secs_f64(), cpu_us as f64 / 1e6 / limit);
-                assert!(
-                    (took / truth - 1.0).abs() < 0.05,
-                    "{cpu_us} us at {limit}: {took} s, not {truth} s"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn threads_share_a_fractional_limit() {
-        let data = tempfile::tempdir().unwrap();
-        set_limit(data.path(), 1.5).unwrap();
-        let budget = Arc::new(Budget::new(data.path(), 4));
-        assert_eq!(budget.threads(), 2);
-        let fake = Fake::default();
-        let one = Throttle::begin(&fake, Arc::clone(&budget), 1);
-        assert_eq!(one.share(), 1.0);
-        let other = Throttle::begin(&fake, Arc::clone(&budget), 1);
-        assert_eq!((one.share(), other.share()), (0.75, 0.75));
-        drop(one);
-        assert_eq!(other.share(), 1.0);
-    }
-
-    #[test]
-    fn idle_time_is_not_saved_up() {
-        let data = tempfile::tempdir().unwrap();
-        set_limit(data.path(), 0.5).unwrap();
-        let fake = Fake::default();
-        let mut throttle = new_throttle(&fake, data.path());
-        fake.idle(Duration::from_secs(60));
-        let start = fake.wall.get();
-        for _ in 0..500 {
-            fake.compute(ms(2));
-            throttle.pay(&Cancel::default());
-        }
-        throttle.end(&Cancel::default());
-        // One second of computation takes two seconds, less one period of credit.
-        assert!(fake.wall.get() - start >= ms(1_898), "{:?}", fake.wall.get() - start);
-    }
-
-    #[test]
-    fn a_changed_limit_applies_and_an_invalid_one_is_ignored() {
-        let data = tempfile::tempdir().unwrap();
-        let fake = Fake::default();
-        let mut throttle = new_throttle(&fake, data.path());
-        let mut compute = |time| {
-            let start = fake.wall.get();
-            for _ in 0..time {
-                fake.compute(ms(1));
-                throttle.pay(&Cancel::default());
-            }
-            (fake.wall.get() - start).as_secs_f64() * 1000.0 / time as f64
-        };
-        assert!(compute(500) < 1.01);
-        set_limit(data.path(), 0.25).unwrap();
-        compute(250);
-        assert!((compute(1000) - 4.0).abs() < 0.1);
-        fs::write(data.path().join(LIMIT_FILE), "fast").unwrap();
-        compute(250);
-        assert!((compute(1000) - 4.0).abs() < 0.1);
-        set_limit(data.path(), 1.0).unwrap();
-        compute(250);
-        assert!(compute(1000) < 1.01);
-    }
-
-    #[test]
-    fn cancelled_work_does_not_sleep_off_its_debt() {
-        let data = tempfile::tempdir().unwrap();
-        set_limit(data.path(), 0.01).unwrap();
-        let fake = Fake::default();
-        let mut throttle = new_throttle(&fake, data.path());
-        fake.compute(Duration::from_secs(10));
-        let cancel = Cancel::default();
-        cancel.set();
-        throttle.pay(&cancel);
-        assert_eq!(fake.longest_sleep.get(), Duration::ZERO);
-    }
-
-    #[test]
-    fn limits_out_of_range_are_refused() {
-        let data = tempfile::tempdir().unwrap();
-        for limit in [0.0, -1.0, 1024.5, f64::NAN, f64::INFINITY] {
-            assert!(matches!(set_limit(data.path(), limit), Err(LimitError::Range(_))), "{limit}");
-        }
-        assert_eq!(limit(data.path()).unwrap(), None);
-        set_limit(data.path(), 2.5).unwrap();
-        assert_eq!(limit(data.path()).unwrap(), Some(2.5));
-        fs::write(data.path().join(LIMIT_FILE), "0.5 cores").unwrap();
-        assert!(matches!(limit(data.path()), Err(LimitError::NotANumber(_))));
-    }
-
-    /// Returns the time that this thread has spent waiting for a core, or `None` if the kernel does
-    /// not report it.
-    fn run_queue_time() -> Option<Duration> {
-        let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        text.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
-    }
-
-    #[test]
-    fn the_systems_clocks_agree_on_the_share() {
-        let data = tempfile::tempdir().unwrap();
-        for limit in [0.5, 0.25] {
-            set_limit(data.path(), limit).unwrap();
-            let mut throttle = new_throttle(SystemTiming, data.path());
-            let (cpu, wall, waited) = (SystemTiming.cpu(), SystemTiming.wall(), run_queue_time());
-            let mut sum = 0u64;
-            while SystemTiming.wall() - wall < ms(500) {
-                let step = SystemTiming.cpu();
-                while SystemTiming.cpu() - step < ms(1) {
-                    sum = std::hint::black_box(sum.wrapping_mul(31).wrapping_add(7));
-                }
-                throttle.pay(&Cancel::default());
-            }
-            throttle.end(&Cancel::default());
-            let used = (SystemTiming.cpu() - cpu).as_secs_f64();
-            let wall = (SystemTiming.wall() - wall).as_secs_f64();
-            assert!(used <= wall * limit * 1.15, "limit {limit}: used {used} of {wall}");
-            // On a busy machine the thread may get less, but only by its time in the run queue.
-            // Skip the lower bound if that time is unknown.
-            if let (Some(before), Some(waited)) = (waited, run_queue_time()) {
-                let minimum = wall - (waited - before).as_secs_f64();
-                assert!(used >= minimum * limit * 0.85, "limit {limit}: used {used} of {wall}");
-            }
-        }
-    }
-}
+mod tests;

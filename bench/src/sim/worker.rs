@@ -421,6 +421,9 @@ impl SimWorker {
             | Task::Reveal(_)
             | Task::Open(_)
             | Task::PublishArtifacts(_)
+            | Task::Steps(_)
+            | Task::Check(_)
+            | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
             | Task::BeginRental(_) => 0,

@@ -42,22 +42,7 @@ impl Client {
     /// Submits the commands in one envelope, trying each coordinator in turn, and asserts that all
     /// of them succeed.
     pub async fn execute(&self, kinds: Vec<Kind>) -> SubmitReply {
-        let envelope = self.seal(kinds);
-        let submitting = async {
-            let mut attempts = interval(ATTEMPT_EVERY);
-            for address in self.addresses.iter().cycle() {
-                attempts.tick().await;
-                if let Ok(Ok(reply)) =
-                    timeout(ATTEMPT_WAIT, submit(address, envelope.clone())).await
-                {
-                    return reply;
-                }
-            }
-            unreachable!("the addresses go round for ever")
-        };
-        let reply = timeout(DEADLINE, submitting)
-            .await
-            .expect("no coordinator accepted the command before the deadline");
+        let reply = submit_to_any(&self.addresses, self.seal(kinds)).await;
         assert!(reply.outcomes.iter().all(|outcome| outcome.code == 0), "{:?}", reply.outcomes);
         reply
     }
@@ -69,6 +54,23 @@ impl Client {
         let open = Kind::CreateAccount(CreateAccount::default());
         self.execute(std::iter::once(open).chain(draw).collect()).await.outcomes[0].id.clone()
     }
+}
+
+/// Submits an envelope to each coordinator in turn, until the leader answers.
+pub async fn submit_to_any(addresses: &[String], envelope: Envelope) -> SubmitReply {
+    let submitting = async {
+        let mut attempts = interval(ATTEMPT_EVERY);
+        for address in addresses.iter().cycle() {
+            attempts.tick().await;
+            if let Ok(Ok(reply)) = timeout(ATTEMPT_WAIT, submit(address, envelope.clone())).await {
+                return reply;
+            }
+        }
+        unreachable!("the addresses go round for ever")
+    };
+    timeout(DEADLINE, submitting)
+        .await
+        .expect("no coordinator accepted the command before the deadline")
 }
 
 async fn submit(address: &str, envelope: Envelope) -> Result<SubmitReply, Status> {

@@ -5,9 +5,9 @@ use super::Cluster;
 use matrixai_proto::{
     envelope::{ARTIFACT_PUT, COMMANDS, SESSION, Signer, random},
     v1::{
-        AgreementStarted, Batch, Command, CommitUnit, CoordinatorMessage, Hello, Pong, PutClaim,
-        PutHeader, PutRequest, RevealUnit, RoundReduced, SessionClaim, ShowRows, TaskDone,
-        WorkerMessage, agent_client::AgentClient, artifacts_client::ArtifactsClient,
+        AgreementStarted, Batch, Command, CommitUnit, CoordinatorMessage, Envelope, Hello, Pong,
+        PutClaim, PutHeader, PutRequest, RevealUnit, RoundReduced, SessionClaim, ShowRows,
+        TaskDone, WorkerMessage, agent_client::AgentClient, artifacts_client::ArtifactsClient,
         assignment::Task, command::Kind, coordinator_message::Kind as Told, put_request::Part,
         worker_message::Kind as Said,
     },
@@ -81,16 +81,7 @@ impl Machine {
         let answers = async {
             while let Some(task) = waiting.recv().await {
                 let Some(kind) = behaviour.respond(self, task).await else { continue };
-                let payload = Batch { commands: vec![Command { kind: Some(kind) }], linked: false }
-                    .encode_to_vec();
-                let id = random().unwrap();
-                send(Said::Envelope(self.signer.seal(
-                    self.cluster_id,
-                    COMMANDS,
-                    id,
-                    expires_ms(),
-                    payload,
-                )))?;
+                send(Said::Envelope(self.seal(kind)))?;
             }
             Some(())
         };
@@ -98,6 +89,13 @@ impl Machine {
             ended = listens => ended,
             ended = answers => ended,
         }
+    }
+
+    /// Signs a command with the machine's key.
+    pub fn seal(&self, kind: Kind) -> Envelope {
+        let batch = Batch { commands: vec![Command { kind: Some(kind) }], linked: false };
+        let (id, payload) = (random().unwrap(), batch.encode_to_vec());
+        self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms(), payload)
     }
 
     /// Returns this machine's hash commitment to a false result digest for a benchmark work unit.

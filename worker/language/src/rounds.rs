@@ -11,4 +11,4 @@ pub mod run;
 pub mod schedule;
 pub mod segment;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -45,8 +45,8 @@ const TRANSIENT_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_ful
 pub struct Report {
     /// The key of the assignment that the report belongs to.
     pub key: String,
-    /// The index among the assignment's reports: the virtual worker for a training job,
-    /// otherwise 0.
+    /// The index among the assignment's reports: the virtual worker or the checkpoint for a
+    /// training job, otherwise 0.
     pub part: u32,
     /// The canonical encoding of the report's commands as a protobuf `Batch`.
     pub payload: Vec<u8>,

@@ -26,6 +26,9 @@ pub enum Task {
     Train(Train),
     Reduce(Reduce),
     Replay(Replay),
+    Steps(Steps),
+    Check(Check),
+    Deliver(Deliver),
     PublishArtifacts(PublishArtifacts),
     /// Reveal the result of a benchmark (drilling) work unit, which opens the machine's commitment
     /// to it.
@@ -95,6 +98,7 @@ pub struct Reduce {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TrainingState {
     pub weights: Hash,
+    /// The outer momentum or, in a step-synchronous job, AdamW's state.
     pub momentum: Hash,
 }
 
@@ -113,6 +117,40 @@ pub struct Replay {
     /// The reductions (the steps that combine a round's deltas into a checkpoint) that only one
     /// machine computed, which the verifier must recompute.
     pub remake: Vec<Reduce>,
+}
+
+/// A lease to follow the steps of a step-synchronous training job, to compute the examples that its
+/// aggregator deals out, and to report each checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Steps {
+    pub context: Arc<Context>,
+    pub attempt: u32,
+    /// The number of segments before the last verified checkpoint, from which the member starts.
+    pub round: u32,
+    /// That checkpoint, or `None` if it is the initial one.
+    pub start: Option<TrainingState>,
+}
+
+/// An assignment to recompute another member's shares in the checked steps of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Check {
+    pub job: [u8; 20],
+    pub attempt: u32,
+    /// The fencing token of the [`Steps`] lease alongside which the check runs.
+    pub lease: u32,
+    pub round: u32,
+    pub prover: [u8; 20],
+    /// The segment's challenge seed.
+    pub rho: Hash,
+}
+
+/// An assignment to make sure that a quorum stores the result of a step-synchronous training job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Deliver {
+    pub job: [u8; 20],
+    /// The fencing token of the member's [`Steps`] lease.
+    pub attempt: u32,
+    pub artifacts: Vec<Hash>,
 }
 
 /// An assignment to upload artifacts of a language model training job that other machines may need.
@@ -284,12 +322,17 @@ impl Task {
             Self::Reveal(_) | Self::Open(_) | Self::ReturnChunks(_) | Self::BeginRental(_) => {
                 TaskPriority::Immediate
             }
-            Self::RowChallenge(_) | Self::PublishArtifacts(_) => TaskPriority::Concurrent,
+            Self::RowChallenge(_)
+            | Self::PublishArtifacts(_)
+            | Self::Check(_)
+            | Self::Deliver(_) => TaskPriority::Concurrent,
             Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
             Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,
             Self::Reduce(_) => TaskPriority::Reduce,
             Self::Drill(_) => TaskPriority::Drill,
-            Self::Train(_) | Self::Replay(_) | Self::Array(_) => TaskPriority::Segment,
+            Self::Train(_) | Self::Replay(_) | Self::Steps(_) | Self::Array(_) => {
+                TaskPriority::Segment
+            }
         }
     }
 }

@@ -45,6 +45,12 @@ impl Failure {
     }
 }
 
+impl From<matrixai_kernels::Stopped> for Failure {
+    fn from(_: matrixai_kernels::Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
 impl From<Stopped> for Failure {
     fn from(Stopped: Stopped) -> Self {
         Self::Stopped

@@ -5,6 +5,7 @@
 //! deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
 
 mod recovery;
+pub(super) mod steps;
 mod store;
 mod trainer;
 

@@ -39,6 +39,13 @@ impl<'a> AssignmentTelemetry<'a> {
                 Some(inner.context.job),
                 &[("round", inner.round.into()), ("segment", inner.segment)],
             ),
+            Task::Steps(inner) => (
+                "steps",
+                Some(inner.context.job),
+                &[("round", inner.round.into()), ("attempt", inner.attempt.into())],
+            ),
+            Task::Check(inner) => ("check", Some(inner.job), &[("round", inner.round.into())]),
+            Task::Deliver(inner) => ("deliver", Some(inner.job), &[]),
             Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
             Task::Array(inner) => (
                 "tasks",

@@ -99,6 +99,9 @@ impl Tenants {
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),
+            Task::Steps(task) => training(task.context.job),
+            Task::Check(task) => training(task.job),
+            Task::Deliver(task) => training(task.job),
             Task::PublishArtifacts(task) => training(task.job),
             Task::Drill(_)
             | Task::Block(_)

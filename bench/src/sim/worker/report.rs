@@ -193,6 +193,9 @@ impl Secrets {
             Task::Reveal(_)
             | Task::Open(_)
             | Task::PublishArtifacts(_)
+            | Task::Steps(_)
+            | Task::Check(_)
+            | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
             | Task::BeginRental(_) => Vec::new(),
@@ -232,6 +235,9 @@ impl Secrets {
             }
             Task::Drill(_)
             | Task::PublishArtifacts(_)
+            | Task::Steps(_)
+            | Task::Check(_)
+            | Task::Deliver(_)
             | Task::Block(_)
             | Task::RowChallenge(_)
             | Task::Train(_)

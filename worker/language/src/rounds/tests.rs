@@ -24,7 +24,7 @@ use matrixai_training::Context;
 
 /// Builds 30 examples of 6 to 9 tokens that count upwards from their own index. Six of them form
 /// the validation set.
-fn tokens() -> TokenDataset {
+pub(crate) fn tokens() -> TokenDataset {
     let rows: Vec<(Vec<u32>, Vec<bool>)> = (0..30)
         .map(|first| (0..6 + first % 4).map(|at| ((first + at) % 32, at > 0)).unzip())
         .collect();
@@ -37,7 +37,7 @@ fn tokens() -> TokenDataset {
 }
 
 /// Builds a job with three virtual workers, three rounds of ten steps and 82,496 parameters.
-fn context(tokens: &TokenDataset) -> Context {
+pub(crate) fn context(tokens: &TokenDataset) -> Context {
     let decoder = Decoder {
         family: Family::Llama,
         vocabulary: 36,

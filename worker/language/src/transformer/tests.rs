@@ -3,6 +3,7 @@
 
 mod gradients;
 mod operators;
+mod rounding;
 mod support;
 mod training;
 mod weights;

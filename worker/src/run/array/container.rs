@@ -95,6 +95,7 @@ impl ContainerHost {
         let features = v1::Features {
             arch: architecture().to_owned(),
             limits: workspace.limits().are_enforced(),
+            step_sync: true,
             ..v1::Features::default()
         };
         let host = Arc::new(Self {

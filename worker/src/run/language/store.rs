@@ -2,6 +2,7 @@
 //! and every checkpoint and delta in one directory per job. Unlike the artifact cache it never
 //! evicts, since no other machine may have the data.
 
+use super::steps::{board::Board, files::CHECKPOINTS};
 use crate::{
     artifacts::blocking,
     config::Models,
@@ -38,7 +39,7 @@ pub(super) struct LoadedModel {
     pub(super) context: Arc<Context>,
     pub(super) tokens: TokenDataset,
     /// The model's initial weights, which form checkpoint 0.
-    pub(super) initial_weights: Vec<f32>,
+    pub(super) initial_weights: Arc<[f32]>,
     pub(super) model: Mutex<Transformer>,
 }
 
@@ -52,6 +53,8 @@ pub(crate) struct TrainingStore {
     loaded: Mutex<Option<Arc<LoadedModel>>>,
     /// The lock that is held while a checkpoint is being uploaded.
     pub(super) upload_lock: tokio::sync::Mutex<()>,
+    /// The board of the running lease of a step-synchronous job, if there is one.
+    pub(super) board: tokio::sync::watch::Sender<Option<Arc<Board>>>,
 }
 
 impl TrainingStore {
@@ -70,6 +73,7 @@ impl TrainingStore {
             hub_bytes_max,
             loaded: Mutex::default(),
             upload_lock: tokio::sync::Mutex::default(),
+            board: tokio::sync::watch::Sender::new(None),
         }))
     }
 
@@ -110,9 +114,12 @@ impl TrainingStore {
 
     /// Returns a stored artifact of a training job, if it exists and matches its hash.
     pub(super) async fn read(&self, job: [u8; 20], hash: Hash) -> Option<Arc<[u8]>> {
-        let path = self.dir(job).join(hex::encode(hash));
+        let dir = self.dir(job);
         blocking(move || {
-            fs::read(path).ok().filter(|bytes| sha256(&[bytes]) == hash).map(Arc::from)
+            let checkpoints = fs::read_dir(dir.join(CHECKPOINTS)).into_iter().flatten().flatten();
+            let dirs = std::iter::once(dir).chain(checkpoints.map(|checkpoint| checkpoint.path()));
+            let mut found = dirs.filter_map(|dir| fs::read(dir.join(hex::encode(hash))).ok());
+            found.find(|bytes| sha256(&[bytes]) == hash).map(Arc::from)
         })
         .await
     }
@@ -132,7 +139,7 @@ impl TrainingStore {
         .await
     }
 
-    fn dir(&self, job: [u8; 20]) -> PathBuf {
+    pub(super) fn dir(&self, job: [u8; 20]) -> PathBuf {
         self.root.join(hex::encode(job))
     }
 

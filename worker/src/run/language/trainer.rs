@@ -52,6 +52,10 @@ impl<'a> ModelHandle<'a> {
         TrainingRun::new(&self.context, &self.loaded.tokens)
     }
 
+    pub(super) fn initial_weights(&self) -> Arc<[f32]> {
+        Arc::clone(&self.loaded.initial_weights)
+    }
+
     pub(super) fn initial_checkpoint(&self) -> LanguageCheckpoint {
         LanguageCheckpoint::first(&self.loaded.initial_weights)
     }
@@ -75,6 +79,19 @@ impl<'a> ModelHandle<'a> {
         // measured one.
         self.cpu_us.fetch_add(micros(cpu_time * cores.concurrency()), Ordering::Relaxed);
         Ok(result)
+    }
+
+    /// Runs `work`, which has a model of its own, at the same time as [`ModelHandle::compute`].
+    pub(super) async fn compute_alongside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&TrainingRun<'_>, &mut Pacer<'_>) -> Option<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (context, loaded) = (Arc::clone(&self.context), Arc::clone(&self.loaded));
+        let working =
+            self.job.env.compute.alongside_exclusive().run(&self.job.cancel, move |pacer| {
+                work(&TrainingRun::new(&context, &loaded.tokens), pacer)
+            });
+        Ok(working.await?.0)
     }
 
     /// Returns and resets the accumulated CPU time in microseconds.
@@ -159,7 +176,7 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
         Ok(LoadedModel {
             context,
             tokens,
-            initial_weights: model.trained().to_vec(),
+            initial_weights: model.trained().into(),
             model: Mutex::new(model),
         })
     };

@@ -24,13 +24,13 @@ use std::{
     sync::Arc,
 };
 
-const RATE: f32 = 0.01;
+pub(super) const RATE: f32 = 0.01;
 const STEPS: usize = 2;
 
 /// The losses, and the digests of the weights and of both moments.
 type Outcome = (Vec<f64>, [String; 3]);
 
-fn config(decoder: &Decoder) -> Config {
+pub(super) fn config(decoder: &Decoder) -> Config {
     Config {
         family: decoder.family,
         layers: decoder.layers as usize,
@@ -48,9 +48,12 @@ fn config(decoder: &Decoder) -> Config {
     }
 }
 
-/// Trains with the reference implementation, starting from the weights of `start`.
-fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> Outcome {
-    let (mut names, mut trained): (Vec<_>, Tensors) = start
+/// Returns the names of all tensors, the trainable tensors of `start`, and the frozen tensors.
+pub(super) fn reference_model(
+    spec: &LanguageSpec,
+    start: &Transformer,
+) -> (Vec<String>, Tensors, Tensors) {
+    let (mut names, trained): (Vec<_>, Tensors) = start
         .layout()
         .iter()
         .map(|place| (place.name.clone(), start.trained()[place.range.clone()].to_vec()))
@@ -60,21 +63,26 @@ fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<
         names.push(tensor.name);
         frozen.push(tensor.bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect());
     }
-    let sequence = |Example { ids, loss_mask: counted }: &Example<'_>| Sequence {
+    (names, trained, frozen)
+}
+
+pub(super) fn sequence(Example { ids, loss_mask: counted }: &Example<'_>) -> Sequence {
+    Sequence {
         inputs: ids[..ids.len() - 1].iter().map(|&id| id as usize).collect(),
         targets: (1..ids.len()).map(|i| counted[i].then_some(ids[i] as usize)).collect(),
-    };
-    let batch: Vec<_> = batch.iter().map(sequence).collect();
+    }
+}
+
+pub(super) fn settings(spec: &LanguageSpec) -> Settings {
     let clip = (spec.optimiser.clip_norm_e12 > 0).then_some(0.1);
-    let settings = Settings {
-        rate: RATE.into(),
-        beta_1: 0.9,
-        beta_2: 0.999,
-        epsilon: 1e-8,
-        decay: 0.01,
-        clip,
-    };
-    let (mut optimiser, mut losses) = (AdamW::new(settings, &trained), Vec::new());
+    Settings { rate: RATE.into(), beta_1: 0.9, beta_2: 0.999, epsilon: 1e-8, decay: 0.01, clip }
+}
+
+/// Trains with the reference implementation, starting from the weights of `start`.
+fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> Outcome {
+    let (names, mut trained, frozen) = reference_model(spec, start);
+    let batch: Vec<_> = batch.iter().map(sequence).collect();
+    let (mut optimiser, mut losses) = (AdamW::new(settings(spec), &trained), Vec::new());
     for _ in 0..STEPS {
         let all = [&trained[..], &frozen].concat();
         let (loss, mut gradients) =
@@ -96,17 +104,17 @@ fn train(model: &mut Transformer, batch: &[Example<'_>]) -> Outcome {
     (losses, [model.trained(), model.moments()[0], model.moments()[1]].map(digest))
 }
 
-fn model(spec: &LanguageSpec, thread_pool: ThreadPool) -> Transformer {
+pub(super) fn model(spec: &LanguageSpec, thread_pool: ThreadPool) -> Transformer {
     let base = spec.base.as_ref().map(|_| file(&tensors(&spec.decoder)));
     Transformer::with_thread_pool(spec, base.as_deref().as_slice(), None, &SEED, thread_pool)
         .unwrap()
 }
 
-fn usual(spec: &LanguageSpec) -> Transformer {
+pub(super) fn usual(spec: &LanguageSpec) -> Transformer {
     model(spec, ThreadPool::new(InstructionSet::fastest(), 2))
 }
 
-fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
+pub(super) fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
     spec.optimiser.clip_norm_e12 = E12 / 10;
     spec
 }

@@ -1,0 +1,127 @@
+#!/usr/bin/env python3
+"""Benchmarks step-synchronous training over links of 50 Mbit/s with a delay of 20 ms in each direction.
+
+    python3 bench/steps.py BINARY CASE... -- TRAIN_OPTION...
+
+Every case runs the same training, with `--sync step --seed 1` and the given options.
+
+    here          `train --here` on one thread. Its CPU time is what a machine without any overhead would need.
+    0.8,0.5,0.25  A cluster whose workers have these CPU limits, all of which are rented.
+    0.5,0.5,0.5+0.5
+                  The same, but the first worker is killed during the third step, and the one after the + is on the market.
+
+A cluster's time runs from the start of the first step until the verified model has been downloaded. Each case prints one JSON object.
+If `here` comes first, the later cases also give their speed-up over one machine of half a core, and the part of their machines' summed
+speed that went into the training itself. The exit status is 1 if the cases' weights differ.
+"""
+
+import hashlib
+import json
+import os
+import pathlib
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from typing import Any
+
+from language import SlowCluster
+
+DELAY_S = 0.02
+POLL_S = 2.0
+# The first steps have the finest scale, and the bits are counted without them.
+SETTLED_STEP = 4
+KILLED_STEP = 2
+
+
+def weights_hash(directory: pathlib.Path) -> str:
+    return hashlib.sha256(next(directory.glob("*model.safetensors")).read_bytes()).hexdigest()[:16]
+
+
+def here(binary: str, options: list[str], home: pathlib.Path) -> dict[str, Any]:
+    command = [binary, "train", *options, "--here", "--threads", "1", "--out", str(home / "model"), "--output", "json"]
+    began, before = time.monotonic(), os.times()
+    result = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).stdout)
+    after = os.times()
+    cpu_s = after.children_user + after.children_system - before.children_user - before.children_system
+    # `seconds` covers only the steps, without loading the model. Time that other processes took from the thread is left out.
+    steps_cpu_s = result["seconds"] * min(1.0, cpu_s / (time.monotonic() - began))
+    return {"cpu_s": round(steps_cpu_s, 1), "weights": weights_hash(home / "model")}
+
+
+def follow(cluster: SlowCluster, job: str, kills: bool) -> tuple[float, Any]:
+    """Waits until the job is closed. Returns the time at which its first step began, and its last progress."""
+    began, progress, victim = float("inf"), None, next(iter(cluster.workers.values())) if kills else None
+    while not (status := cluster.run(f"job status {job}"))["closed_ms"]:
+        if (status.get("progress") or {}).get("step_ms"):
+            progress = status["progress"]
+            if len(progress["step_ms"]) == progress["steps_done"]:
+                began = min(began, time.monotonic() - sum(progress["step_ms"]) / 1e3)
+            if victim and progress["steps_done"] >= KILLED_STEP:
+                # Most work is lost if the machine dies shortly before it would have sent its share.
+                time.sleep(max(0.0, began + (sum(progress["step_ms"]) + 0.75 * progress["step_ms"][-1]) / 1e3 - time.monotonic()))
+                victim.kill()
+                victim = None
+        time.sleep(POLL_S)
+    if progress is None:
+        sys.exit(f"the job closed before any step was seen: {status['reason']}")
+    return began, progress
+
+
+def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -> dict[str, Any]:
+    rented, _, spare = case.partition("+")
+    limits = [float(limit) for limit in rented.split(",")]
+    cluster = SlowCluster(binary, str(home), limits + ([float(spare)] if spare else []), delay_s=DELAY_S)
+    try:
+        line = f"train {' '.join(options)} --machines {len(limits)} --link 50"
+        plan = cluster.run(f"{line} --plan")
+        job = cluster.run(f"{line} --detach")["job"]
+        began, progress = follow(cluster, job, kills=bool(spare))
+        receipt = cluster.run(f"job result {job} --model model")
+        seconds = time.monotonic() - began
+    finally:
+        cluster.stop()
+    step_s = [ms / 1e3 for ms in progress["step_ms"]]
+    up, down = (statistics.mean(progress[sizes][SETTLED_STEP:]) for sizes in ("share_bytes", "total_bytes"))
+    verification = sum(float(share["paid_verification"]) for share in receipt["shares"])
+    figures = {
+        "seconds": round(seconds, 1),
+        "planned_s": plan["expected_s"],
+        "cores": sum(limits),
+        "step_s": [round(one, 1) for one in step_s[:32]],
+        "examples": [share["tasks"] for share in receipt["shares"]],
+        "bits_up": round(8 * up / len(limits) / plan["parameters"], 2),
+        "bits_down": round(8 * down / plan["parameters"], 2),
+        "verification": round(verification / (sum(float(share["paid"]) for share in receipt["shares"]) - verification), 3),
+        "validation_loss": receipt["held_back_losses"],
+        "weights": weights_hash(home / "model"),
+    }
+    if spare:
+        figures["pause_s"] = round(step_s[KILLED_STEP] - step_s[KILLED_STEP - 1], 1)
+    return figures
+
+
+def main() -> None:
+    if "--" not in sys.argv[3:]:
+        sys.exit(__doc__)
+    split = sys.argv.index("--")
+    binary, cases = os.path.abspath(sys.argv[1]), sys.argv[2:split]
+    options = [os.path.abspath(word) if os.path.exists(word) else word for word in sys.argv[split + 1:]]
+    options += ["--sync", "step", "--seed", "1"]
+    cpu_s, hashes = None, set()
+    for case in cases:
+        with tempfile.TemporaryDirectory() as directory:
+            home = pathlib.Path(directory)
+            figures = here(binary, options, home) if case == "here" else on_cluster(binary, case, options, home)
+        cpu_s = figures.get("cpu_s", cpu_s)
+        if cpu_s and case != "here":
+            figures["speedup"] = round(cpu_s / 0.5 / figures["seconds"], 2)
+            figures["speed_used"] = round(cpu_s / figures["cores"] / figures["seconds"], 3)
+        hashes.add(figures["weights"])
+        print(json.dumps({"case": case, **figures}), flush=True)
+    sys.exit(len(hashes) > 1)
+
+
+if __name__ == "__main__":
+    main()

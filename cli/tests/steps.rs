@@ -1,0 +1,102 @@
+//! Step-synchronous training on real workers gives the weights of `train --here`, whichever
+//! machines take part, fail or lie.
+#![allow(clippy::unwrap_used)]
+
+mod liar;
+
+use crate::{
+    cheating::status,
+    harness::{Cluster, machine::Machine, minor},
+    language_models::{buyer, with_buyer},
+    proofs,
+};
+use matrixai_proto::v1::Job;
+use serde_json::Value;
+use std::fs;
+use tokio::runtime::Builder;
+
+const TRAIN: &str = "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 10 \
+                     --learning-rate 0.01 --sync step --seed 5";
+
+fn weights(cluster: &Cluster, directory: &str) -> Vec<u8> {
+    fs::read(cluster.home.path().join(directory).join("model.safetensors")).unwrap()
+}
+
+fn trained_here(cluster: &Cluster, steps: u32) -> Vec<u8> {
+    buyer(cluster, &format!("{TRAIN} --steps {steps} --here --out here")).unwrap();
+    weights(cluster, "here")
+}
+
+fn share<'a>(receipt: &'a Value, machine: &str) -> &'a Value {
+    receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap()
+}
+
+#[test]
+fn one_two_and_five_unlike_machines_train_the_same_weights() {
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.4", "0.3", "0.3", "0.2", "0.2"]);
+    let expected = trained_here(&cluster, 40);
+    for machines in [1, 2, 5] {
+        let line = format!("{TRAIN} --steps 40 --machines {machines} --out on-{machines}");
+        let receipt = buyer(&cluster, &line).unwrap();
+        assert!(receipt["proof"]["verdict"] == "accepted", "{receipt}");
+        assert!(weights(&cluster, &format!("on-{machines}")) == expected, "{machines} machines");
+        // A single machine needs a second one, which computes no examples and is paid for checks.
+        let shares = receipt["shares"].as_array().unwrap();
+        assert_eq!(shares.len(), machines.max(2), "{receipt}");
+        let examples = shares.iter().map(|share| share["tasks"].as_u64().unwrap());
+        assert_eq!(examples.clone().sum::<u64>(), 400, "{receipt}");
+        assert!(machines > 1 || examples.min() == Some(0), "{receipt}");
+    }
+    cluster.assert_conserved();
+    cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
+    proofs::verifies_and_forgeries_fail(&cluster.home.path().join("on-5"));
+}
+
+#[test]
+fn the_weights_survive_the_loss_of_a_machine_and_of_the_aggregator() {
+    const STEPS: u32 = 2_500;
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"; 4]);
+    let submitted =
+        buyer(&cluster, &format!("{TRAIN} --steps {STEPS} --machines 3 --detach")).unwrap();
+    let job = submitted["job"].as_str().unwrap();
+    let id = hex::decode(job).unwrap();
+    let verified = |job: &Job| job.steps.as_ref().map_or(0, |steps| steps.verified_rounds);
+
+    let running = cluster.follow(&id, "a segment is verified", |job| verified(job) >= 1);
+    let lost = hex::encode(&running.shares[0].machine);
+    cluster.workers.iter_mut().find(|worker| worker.text("machine") == lost).unwrap().kill();
+    let replaced = cluster.follow(&id, "the replacement has computed examples", |job| {
+        job.shares.get(3).is_some_and(|share| share.tasks > 0)
+    });
+
+    let aggregator = replaced.steps.unwrap().aggregator;
+    cluster.coordinators[usize::try_from(aggregator).unwrap() - 1].kill();
+    let closed = cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(closed.state, "settled", "{}", closed.reason);
+    assert_ne!(closed.steps.unwrap().aggregator, aggregator);
+
+    let receipt = buyer(&cluster, &format!("job result {job} --model survived")).unwrap();
+    assert!(weights(&cluster, "survived") == trained_here(&cluster, STEPS));
+    assert!(minor(&share(&receipt, &lost)["paid"]) > 0, "{receipt}");
+    cluster.run(&["proof", "verify", "survived"]);
+}
+
+#[test]
+fn a_machine_that_sends_false_gradients_is_named_and_its_steps_are_redone() {
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"; 3]);
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let cheat = cluster.workers[2].text("machine");
+    let liar = liar::FalseShares::new(cluster.addresses());
+    Machine::take_over(&mut cluster, 2).serve(&runtime, liar);
+    let receipt =
+        buyer(&cluster, &format!("{TRAIN} --steps 48 --machines 3 --public --out redone")).unwrap();
+    assert!(weights(&cluster, "redone") == trained_here(&cluster, 48));
+    let cheat_share = share(&receipt, &cheat);
+    assert!(cheat_share["standing"] == "guilty" && minor(&cheat_share["paid"]) == 0, "{receipt}");
+    assert_eq!(status(&cluster, &cheat), "suspended");
+    cluster.run(&["proof", "verify", "redone", "--all"]);
+    cluster.assert_conserved();
+}
