@@ -10,6 +10,8 @@ use super::{
 
 /// The coarsest scale. It keeps the squares of all representable gradients, and their sums, finite.
 const SCALE_MAX: f32 = 1024.0;
+/// The dither is a multiple of 2⁻²⁴.
+const DITHER_UNIT: f32 = 1.0 / 16_777_216.0;
 /// The odd 32-bit integer that is closest to 2³² divided by the golden ratio.
 const GOLDEN: u32 = 0x9E37_79B9;
 
@@ -28,6 +30,8 @@ pub struct Rounding {
     pub scale: GradientScale,
     /// The largest magnitude of an integer, which must be a power of two up to 2³⁰.
     pub limit: i32,
+    /// The offset of the dither, which is the same for all of the example's values.
+    pub dither: u32,
     /// The key of the digest.
     pub key: u32,
     /// The position of the run's first value among all trainable parameters.
@@ -35,8 +39,8 @@ pub struct Rounding {
 }
 
 vectorised! {
-    /// Divides each gradient by its scale, clamps it, rounds it to the nearest even integer and
-    /// adds it to `sums`. NaN counts as 0. The gradients are reset to +0.
+    /// Divides each gradient by its scale, adds a dither between 0 and 1, clamps it, rounds it down
+    /// and adds it to `sums`. NaN counts as 0. The gradients are reset to +0.
     ///
     /// Returns a keyed digest of the unrounded gradients. The digests of several runs are combined
     /// by wrapping addition.
@@ -48,17 +52,23 @@ vectorised! {
             // Adding +0 turns −0 into +0. NaN fails every comparison, and so becomes +0 too.
             let g = at.load::<V>(gradients) + zero;
             let g = V::splat(-1.0).if_below(g.abs(), g, zero);
-            let x = g / scale::<V>(&rounding.scale, at.load(second));
+            let first = rounding.first.wrapping_add(at.start as u32);
+            let (mut positions, mut dithers) = ([0u32; LANES], [0.0; LANES]);
+            for lane in 0..LANES {
+                positions[lane] = first.wrapping_add(lane as u32).wrapping_mul(GOLDEN);
+                dithers[lane] = (positions[lane].wrapping_add(rounding.dither) >> 8).cast_signed() as f32;
+            }
+            let dither = V::from_array(dithers) * V::splat(DITHER_UNIT);
+            let x = g / scale::<V>(&rounding.scale, at.load(second)) + dither;
             let x = x.if_below(high, x, high);
             let (x, g) = (low.if_below(x, x, low).to_array(), g.to_array());
             let sums = &mut sums[at.start..][..at.length];
-            let first = rounding.first.wrapping_add(at.start as u32);
             for lane in 0..at.length {
                 // SAFETY: both comparisons above select the bound for a NaN, so the value is within
                 // ±2³⁰.
-                let integer: i32 = unsafe { x[lane].round_ties_even().to_int_unchecked() };
+                let integer: i32 = unsafe { x[lane].floor().to_int_unchecked() };
                 sums[lane] = sums[lane].wrapping_add(integer);
-                let key = first.wrapping_add(lane as u32).wrapping_mul(GOLDEN).wrapping_add(rounding.key);
+                let key = positions[lane].wrapping_add(rounding.key);
                 digests[lane] = digests[lane].wrapping_add(mix32(g[lane].to_bits() ^ key));
             }
             at.store(zero, gradients);

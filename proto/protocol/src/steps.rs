@@ -15,7 +15,7 @@ pub use record::{
 
 use crate::{
     Hash,
-    philox::{Draw, mix64},
+    philox::{Draw, GOLDEN, mix64},
     sha256,
 };
 use std::ops::Range;
@@ -102,8 +102,6 @@ pub fn checked_steps(rho: &Hash, segment: Range<u32>) -> Vec<u32> {
 /// probability of about 2⁻³² at most.
 #[must_use]
 pub fn fingerprint(rho: &Hash, step: u32, gradient: &[i32], loss: u64) -> u64 {
-    /// The increment of SplitMix64.
-    const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
     let seed = sha256(&[b"MatrixAI/PoT/fingerprint/v1", rho, &step.to_le_bytes()]);
     let mut counter = Draw::new(&seed, 0).next_u64();
     let values = gradient.iter().map(|&value| i64::from(value).cast_unsigned()).chain([loss]);

@@ -43,7 +43,7 @@ impl<'a> LocalTrainer<'a> {
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
         let batch = self.sampler.batch(step.into(), 0);
-        self.share.restart([0; 32]);
+        self.share.restart(step, [0; 32]);
         for position in 0..batch.len() as u32 {
             self.share.add(model, (&batch, position), &mut |_, _| {}, throttle)?;
         }

@@ -22,7 +22,8 @@ mod tests;
 pub use files::ModelLoadError;
 pub use pass::KvCache;
 pub use plan::{Initialiser, TensorInfo};
-pub use synchronous::{BadCheckpoint, BatchSize, ExampleOutcome};
+pub use rounding::ExamplePlace;
+pub use synchronous::{BadCheckpoint, ExampleOutcome};
 
 use crate::tokens::Example;
 use attention::Attention;

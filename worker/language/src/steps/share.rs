@@ -2,7 +2,7 @@
 
 use crate::{
     tokens::Example,
-    transformer::{BatchSize, ExampleOutcome, Transformer},
+    transformer::{ExampleOutcome, ExamplePlace, Transformer},
 };
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct Share {
     sums: Vec<i32>,
+    step: u32,
     salt: Hash,
     /// The outcome of each example, by its position in the batch.
     examples: BTreeMap<u32, ExampleOutcome>,
@@ -24,14 +25,14 @@ impl Share {
     /// Creates an empty share for a model with this many trainable parameters.
     #[must_use]
     pub fn new(parameters: usize) -> Self {
-        Self { sums: vec![0; parameters], salt: [0; 32], examples: BTreeMap::new() }
+        Self { sums: vec![0; parameters], step: 0, salt: [0; 32], examples: BTreeMap::new() }
     }
 
-    /// Empties the share, and sets the salt of its digests
+    /// Empties the share for a step, and sets the salt of its digests
     /// ([`matrixai_protocol::steps::digest_salt`]).
-    pub fn restart(&mut self, salt: Hash) {
+    pub fn restart(&mut self, step: u32, salt: Hash) {
         self.sums.fill(0);
-        self.salt = salt;
+        (self.step, self.salt) = (step, salt);
         self.examples.clear();
     }
 
@@ -50,7 +51,7 @@ impl Share {
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let example = (batch[position as usize], BatchSize::of(batch));
+        let example = (batch[position as usize], ExamplePlace::new(self.step, batch, position));
         let outcome = model.add_example(example, &self.salt, &mut self.sums, on_block, throttle)?;
         self.examples.insert(position, outcome);
         Ok(())

@@ -50,6 +50,7 @@ fn any_division_of_the_steps_gives_the_same_weights() {
     for step in 0..context.spec.steps() {
         let batch = run.sampler().batch(step.into(), 0);
         let mut shares: Vec<Share> = (0..=rng.below(5)).map(|_| Share::new(parameters)).collect();
+        shares.iter_mut().for_each(|share| share.restart(step, [0; 32]));
         let mut order: Vec<u32> = (0..8).collect();
         rng.shuffle(&mut order);
         for example in order {

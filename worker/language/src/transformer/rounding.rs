@@ -7,12 +7,14 @@ use super::{
     plan::{Plan, TensorInfo},
     store::ParameterStore,
 };
+use crate::tokens::Example;
 use matrixai_kernels::{
     Stopped,
     exact::{GradientScale, PIECE, PoolScope, Rounding},
 };
 use matrixai_protocol::{
     Hash, Sha256,
+    philox::mix64,
     steps::{BLOCK_VALUES, gradient_limit},
 };
 use std::{
@@ -31,6 +33,27 @@ const FLOOR_FRACTION: f32 = 1.0 / 4096.0;
 const FLOOR_MIN: f32 = f32::from_bits((127 - 100) << 23);
 /// The number of values that a thread rounds at a time.
 const RUN_VALUES: usize = 4 * PIECE;
+
+/// The place of an example in the training, on which its integer gradient depends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExamplePlace {
+    /// The step, counted from 0.
+    pub step: u32,
+    /// The example's position in the step's batch.
+    pub position: u32,
+    /// The number of examples in the batch.
+    pub examples: u32,
+    /// The number of the batch's tokens that contribute to the loss.
+    pub loss_tokens: usize,
+}
+
+impl ExamplePlace {
+    #[must_use]
+    pub fn new(step: u32, batch: &[Example<'_>], position: u32) -> Self {
+        let loss_tokens = batch.iter().map(Example::loss_tokens).sum();
+        Self { step, position, examples: batch.len() as u32, loss_tokens }
+    }
+}
 
 /// What a tensor's scales depend on, besides AdamW's second moment v.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -70,6 +93,7 @@ pub(super) struct ExampleRounding<'a> {
     rounder: &'a Rounder,
     second: &'a [f32],
     batch: u32,
+    dither: u32,
     key: u32,
     digests: Vec<AtomicU32>,
 }
@@ -106,13 +130,16 @@ impl Rounder {
     pub(super) fn begin_example<'a>(
         &'a self,
         second: &'a [f32],
-        batch: u32,
+        place: &ExamplePlace,
         salt: &Hash,
     ) -> ExampleRounding<'a> {
+        let ExamplePlace { step, position, examples: batch, .. } = *place;
+        let stratum = (u64::from(position) << 32) / u64::from(batch);
         ExampleRounding {
             rounder: self,
             second,
             batch,
+            dither: (mix64(step.into()) >> 32).wrapping_add(stratum) as u32,
             key: u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]),
             digests: self.levels.iter().map(|_| AtomicU32::new(0)).collect(),
         }
@@ -181,6 +208,7 @@ impl ExampleRounding<'_> {
                 let rounding = Rounding {
                     scale: self.rounder.levels[run.tensor].scale(self.batch),
                     limit: gradient_limit(self.batch),
+                    dither: self.dither,
                     key: self.key,
                     first: run.range.start as u32,
                 };

@@ -7,7 +7,7 @@ use super::{
     layers::Layers,
     optimiser::Optimiser,
     pass::{Activations, Pass},
-    rounding::TensorLevel,
+    rounding::{ExamplePlace, TensorLevel},
     store::UNTHROTTLED,
 };
 use crate::tokens::Example;
@@ -19,14 +19,6 @@ use matrixai_protocol::{
     Hash,
     steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS},
 };
-
-/// The size of a batch, on which the gradient of each of its examples depends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchSize {
-    pub examples: u32,
-    /// The number of the batch's tokens that contribute to the loss.
-    pub loss_tokens: usize,
-}
 
 /// The results of one example besides its gradient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +32,6 @@ pub struct ExampleOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a checkpoint does not have the length that its model requires")]
 pub struct BadCheckpoint;
-
-impl BatchSize {
-    #[must_use]
-    pub fn of(batch: &[Example<'_>]) -> Self {
-        let loss_tokens = batch.iter().map(Example::loss_tokens).sum();
-        Self { examples: batch.len() as u32, loss_tokens }
-    }
-}
 
 impl Transformer {
     /// Returns a second model that shares this one's frozen weights, and starts with a copy of its
@@ -83,7 +67,7 @@ impl Transformer {
     /// Panics if `sums` has the wrong length.
     pub fn add_example(
         &mut self,
-        (example, batch): (Example<'_>, BatchSize),
+        (example, place): (Example<'_>, ExamplePlace),
         salt: &Hash,
         sums: &mut [i32],
         on_block: &mut dyn FnMut(usize, &[i32]),
@@ -94,19 +78,19 @@ impl Transformer {
         self.optimiser.begin();
         let Self { plan, store, optimiser, rounder, attention, activations, scratch, thread_pool } =
             self;
-        let rounding = rounder.begin_example(&optimiser.moments[1], batch.examples, salt);
+        let rounding = rounder.begin_example(&optimiser.moments[1], &place, salt);
         let (scope, gradients) = (thread_pool.scope(throttle), &mut optimiser.gradients);
         let layers = Layers { scope, store, gradients, scratch };
         let loss = Pass { plan, layers, attention, buffers: activations }.loss_sum(
             &[example],
-            Some(1.0 / batch.loss_tokens as f32),
+            Some(1.0 / place.loss_tokens as f32),
             &mut |stage, Layers { scope, gradients, .. }| {
                 rounding.round_stage(stage, (gradients, sums), scope, on_block)
             },
         )?;
         let digest = rounding.digest();
         optimiser.gradients_consumed();
-        let units = loss / batch.loss_tokens as f64 * LOSS_UNITS as f64;
+        let units = loss / place.loss_tokens as f64 * LOSS_UNITS as f64;
         // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
         Ok(ExampleOutcome { loss: units.min(EXAMPLE_LOSS_MAX as f64).round() as u64, digest })
     }

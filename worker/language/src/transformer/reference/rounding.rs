@@ -6,6 +6,7 @@
 //! [`Scales::after`].
 
 use super::{layers::Tensors, sums::sum};
+use matrixai_protocol::philox::mix64;
 
 /// The size of one integer step for each trainable parameter.
 pub(crate) struct Scales(Tensors);
@@ -35,13 +36,25 @@ impl Scales {
         Self(gradient.iter().zip(second).map(tensor).collect())
     }
 
-    /// Rounds one example's gradient to integers, concatenated in the order of the tensors.
-    pub(crate) fn round(&self, gradient: &Tensors, batch: usize) -> Vec<i32> {
+    /// Rounds the gradient of the example at a position of a step's batch to integers, concatenated
+    /// in the order of the tensors.
+    ///
+    /// Rounding to the nearest integer would lose a component that is small in every example, but
+    /// that all examples share. A dither makes the rounding unbiased. The dithers of a batch are
+    /// evenly spaced, so that such a component is summed almost exactly.
+    pub(crate) fn round(
+        &self,
+        gradient: &Tensors,
+        (step, position): (u64, u64),
+        batch: usize,
+    ) -> Vec<i32> {
         let limit = power_of_two(30) / batch.next_power_of_two() as f32;
-        let round = |(g, scale): (&f32, &f32)| {
-            (canonical(*g) / scale).clamp(-limit, limit).round_ties_even() as i32
+        let offset = (mix64(step) >> 32) + (position << 32) / batch as u64;
+        let round = |(index, (g, scale)): (u64, (&f32, &f32))| {
+            let dither = ((index * 0x9E37_79B9 + offset) as u32 >> 8) as f32 * power_of_two(-24);
+            (canonical(*g) / scale + dither).clamp(-limit, limit).floor() as i32
         };
-        gradient.iter().flatten().zip(self.0.iter().flatten()).map(round).collect()
+        (0..).zip(gradient.iter().flatten().zip(self.0.iter().flatten())).map(round).collect()
     }
 
     /// Returns the gradient that a total of integers stands for.

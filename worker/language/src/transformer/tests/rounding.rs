@@ -8,7 +8,7 @@ use super::{
 use crate::{
     tokens::Example,
     transformer::{
-        BatchSize, ExampleOutcome, Transformer,
+        ExampleOutcome, ExamplePlace, Transformer,
         reference::{
             model::Model,
             optimiser::AdamW,
@@ -30,7 +30,7 @@ use matrixai_protocol::{
 const SALT: Hash = [5; 32];
 /// With LoRA, the matrices A get their first gradient in the second step, and their first adaptive
 /// scale in the third.
-const STEPS: usize = 3;
+const STEPS: u32 = 3;
 
 /// The outcome of every example in every step, and the digests of the weights and of both moments.
 type Outcome = (Vec<ExampleOutcome>, [String; 3]);
@@ -39,17 +39,17 @@ fn reference_outcome(spec: &LanguageSpec, batch: &[Example<'_>]) -> Outcome {
     let (names, mut trained, frozen) = reference_model(spec, &usual(spec));
     let mut optimiser = AdamW::new(settings(spec), &trained);
     let (mut scales, mut outcomes) = (Scales::initial(&trained), Vec::new());
-    for _ in 0..STEPS {
+    for step in 0..STEPS {
         let all = [&trained[..], &frozen].concat();
         let model = Model::new(config(&spec.decoder), &names, &all).unwrap();
         let mut total = vec![0; spec.trainable_parameters() as usize];
-        for example in batch {
-            let counted = BatchSize::of(batch).loss_tokens;
+        for (position, example) in (0..).zip(batch) {
+            let counted = batch.iter().map(Example::loss_tokens).sum();
             let (loss, mut gradient) = model.partial_gradients(&all, &[sequence(example)], counted);
             gradient.truncate(trained.len());
             total
                 .iter_mut()
-                .zip(scales.round(&gradient, batch.len()))
+                .zip(scales.round(&gradient, (step.into(), position), batch.len()))
                 .for_each(|(sum, q)| *sum += q);
             let digests = digests(&gradient, 0x0505_0505).into_iter().flat_map(u32::to_le_bytes);
             outcomes.push(ExampleOutcome {
@@ -70,21 +70,21 @@ fn reference_outcome(spec: &LanguageSpec, batch: &[Example<'_>]) -> Outcome {
 /// Trains with the examples in reverse order, and checks that each block is handed out once per
 /// example, with its final sums.
 fn train(model: &mut Transformer, batch: &[Example<'_>]) -> Outcome {
-    let (size, mut outcomes) = (BatchSize::of(batch), Vec::new());
+    let (size, mut outcomes) = (batch.len() as u32, Vec::new());
     let mut total = vec![0; model.trained().len()];
-    for _ in 0..STEPS {
+    for step in 0..STEPS {
         let first = outcomes.len();
-        for example in batch.iter().rev() {
+        for position in (0..size).rev() {
+            let example = (batch[position as usize], ExamplePlace::new(step, batch, position));
             let mut blocks = vec![None; total.len().div_ceil(BLOCK_VALUES)];
             let on_block = &mut |index: usize, sums: &[i32]| {
                 assert!(blocks[index].replace(sums.to_vec()).is_none());
             };
-            let outcome =
-                model.add_example((*example, size), &SALT, &mut total, on_block, &mut Unthrottled);
+            let outcome = model.add_example(example, &SALT, &mut total, on_block, &mut Unthrottled);
             outcomes.insert(first, outcome.unwrap());
             assert!(blocks.into_iter().flatten().flatten().eq(total.iter().copied()));
         }
-        assert!(model.apply_total((&mut total, size.examples), RATE, &mut Unthrottled).unwrap());
+        assert!(model.apply_total((&mut total, size), RATE, &mut Unthrottled).unwrap());
         assert!(total.iter().all(|sum| *sum == 0));
     }
     (outcomes, [model.trained(), model.moments()[0], model.moments()[1]].map(digest))
@@ -108,7 +108,7 @@ fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
 
 #[test]
 fn integer_gradients_of_llama_from_scratch() {
-    check(&spec(llama(), 0, &[]), &[33, 1, 16], "68d8ddc4c00ae34ad80779b2592603ee");
+    check(&spec(llama(), 0, &[]), &[33, 1, 16], "103d5d2a1e854dcd4b062c61b2d95e81");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn integer_gradients_of_an_adapter() {
     check(
         &spec(llama(), 1, &[Query, Value, Gate, Down]),
         &[9, 20, 5, 12],
-        "0d6bd9eacb4b112405179fa4a679ddfa",
+        "73918b7d67e605a98fb3c1a4a6322b4b",
     );
 }
 
@@ -124,24 +124,34 @@ fn integer_gradients_of_an_adapter() {
 fn integer_gradients_of_gpt2_with_clipping_and_several_blocks() {
     let decoder = Decoder { vocabulary: 4203, inner: 2101, ..gpt2() };
     assert!(decoder.parameters() > 2 * BLOCK_VALUES as u64);
-    check(&clipped(spec(decoder, 1, &[])), &[3, 5], "9c52ba3e57d95bcb496d53b16d841b7c");
+    check(&clipped(spec(decoder, 1, &[])), &[3, 5], "3bfdd2772eefff060bb22bb498694899");
+}
+
+const UNIT_SCALE: GradientScale = GradientScale { floor: 1.0, factor: 1.0, finest: 0.5 };
+
+#[test]
+fn rounding_handles_every_float() {
+    let gradients = [0.0, -0.0, 3.0, -3.0, 8.5, f32::INFINITY, -1e30, f32::NAN, -f32::NAN];
+    let rounding = Rounding { scale: UNIT_SCALE, limit: 8, dither: u32::MAX, key: 77, first: 0 };
+    for instructions in InstructionSet::available() {
+        let (mut consumed, mut sums) = (gradients, [100; 9]);
+        let digest = instructions.round_gradients(&rounding, &mut consumed, &[0.0; 9], &mut sums);
+        assert_eq!(sums.map(|sum| sum - 100), [0, 0, 3, -3, 8, 8, -8, 0, 0]);
+        assert_eq!(consumed.map(f32::to_bits), [0; 9]);
+        assert_eq!(digest, digests(&vec![gradients.into()], 77)[0]);
+    }
 }
 
 #[test]
-fn rounding_is_to_nearest_even_and_handles_every_float() {
-    let gradients =
-        [0.5, 1.5, 2.5, -2.5, -0.0, 7.6, 9.0, f32::INFINITY, -1e30, f32::NAN, -f32::NAN];
-    let scale = GradientScale { floor: 1.0, factor: 1.0, finest: 0.5 };
-    let rounding = Rounding { scale, limit: 8, key: 77, first: 0 };
-    for instructions in InstructionSet::available() {
-        let (mut consumed, mut sums) = (gradients, [100; 11]);
-        let digest = instructions.round_gradients(&rounding, &mut consumed, &[0.0; 11], &mut sums);
-        assert_eq!(sums.map(|sum| sum - 100), [0, 2, 2, -2, 0, 8, 8, 8, -8, 0, 0]);
-        assert_eq!(
-            (consumed.map(f32::to_bits), digest),
-            ([0; 11], digests(&vec![gradients.into()], 77)[0])
-        );
+fn a_small_component_that_all_examples_share_survives_the_rounding() {
+    let (batch, tiny) = (256, 0.1 * 2f32.powi(-26));
+    let gradient = vec![vec![tiny; 50]];
+    let mut total = [0; 50];
+    for position in 0..batch {
+        let integers = Scales::initial(&gradient).round(&gradient, (3, position), batch as usize);
+        total.iter_mut().zip(integers).for_each(|(sum, q)| *sum += q);
     }
+    assert!(total.iter().all(|sum| (25..=26).contains(sum)), "{total:?}");
 }
 
 /// A throttle that cancels a computation at a given tick.
@@ -157,9 +167,11 @@ impl Throttle for StopAfter {
 fn a_cancelled_example_leaves_no_trace_in_the_model() {
     let spec = spec(Decoder { vocabulary: 4203, inner: 2101, ..gpt2() }, 1, &[]);
     let texts = Texts::new(&spec.decoder, &[40, 5]);
-    let (batch, mut model) = (texts.batch(), usual(&spec));
+    // On a single thread, the number of ticks is the same in every run.
+    let (batch, mut model) =
+        (texts.batch(), model(&spec, ThreadPool::new(InstructionSet::fastest(), 1)));
     let mut sums = vec![0; model.trained().len()];
-    let example = (batch[0], BatchSize::of(&batch));
+    let example = (batch[0], ExamplePlace::new(0, &batch, 0));
     let mut add =
         |ticks| model.add_example(example, &SALT, &mut sums, &mut |_, _| {}, &mut StopAfter(ticks));
     let ticks = (0..).find(|ticks| add(*ticks).is_ok()).unwrap();

@@ -236,7 +236,7 @@ impl Background<'_> {
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
         let batch = self.sampler.batch(step.into(), 0);
-        share.restart(digest_salt(&self.board.context.job, &claimed.machine, step));
+        share.restart(step, digest_salt(&self.board.context.job, &claimed.machine, step));
         for &example in &claimed.examples {
             share.add(self.model, (&batch, example), &mut |_, _| {}, throttle)?;
             let left = &mut self.board.lock().background_tokens;

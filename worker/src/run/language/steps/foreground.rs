@@ -255,7 +255,7 @@ impl Foreground<'_> {
             Kind::Started(v1::ExampleStarted { step, generation, example, last }),
         );
         if !std::mem::replace(&mut position.has_unsent, true) {
-            share.restart(digest_salt(&board.context.job, &board.machine, step));
+            share.restart(step, digest_salt(&board.context.job, &board.machine, step));
         }
         let mut hashes = vec![[0; 32]; block_count(share.sums().len())];
         let mut on_block = |index: usize, sums: &[i32]| {
