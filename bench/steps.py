@@ -5,13 +5,14 @@
 
 Every case runs the same training, with `--sync step --seed 1` and the given options.
 
-    here          `train --here` on one thread. Its CPU time is what a machine without any overhead would need.
+    here          `train --here` on one thread, whose throughput is that of one core without any overhead.
+    rate          The same for only 8 steps, which measures the throughput sooner but gives other weights.
     0.8,0.5,0.25  A cluster whose workers have these CPU limits, all of which are rented.
     0.5,0.5,0.5+0.5
                   The same, but the first worker is killed during the third step, and the one after the + is on the market.
 
 A cluster's time runs from the start of the first step until the verified model has been downloaded. Each case prints one JSON object.
-If `here` comes first, the later cases also give their speed-up over one machine of half a core, and the part of their machines' summed
+If `here` or `rate` comes first, the later cases also give their speed-up over one machine of half a core, and the part of their machines' summed
 speed that went into the training itself. The exit status is 1 if the cases' weights differ.
 """
 
@@ -33,21 +34,32 @@ POLL_S = 2.0
 # The first steps have the finest scale, and the bits are counted without them.
 SETTLED_STEP = 4
 KILLED_STEP = 2
+RATE_STEPS = 8
+
+
+def weights_file(directory: pathlib.Path) -> bytes:
+    return next(directory.glob("*model.safetensors")).read_bytes()
 
 
 def weights_hash(directory: pathlib.Path) -> str:
-    return hashlib.sha256(next(directory.glob("*model.safetensors")).read_bytes()).hexdigest()[:16]
+    return hashlib.sha256(weights_file(directory)).hexdigest()[:16]
+
+
+def trained_parameters(directory: pathlib.Path) -> int:
+    """Returns the number of f32 values after the safetensors header."""
+    file = weights_file(directory)
+    return (len(file) - 8 - int.from_bytes(file[:8], "little")) // 4
+
+
+def with_steps(options: list[str], steps: int) -> list[str]:
+    at = options.index("--steps") if "--steps" in options else len(options)
+    return [*options[:at], "--steps", str(steps), *options[at + 2:]]
 
 
 def here(binary: str, options: list[str], home: pathlib.Path) -> dict[str, Any]:
     command = [binary, "train", *options, "--here", "--threads", "1", "--out", str(home / "model"), "--output", "json"]
-    began, before = time.monotonic(), os.times()
     result = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).stdout)
-    after = os.times()
-    cpu_s = after.children_user + after.children_system - before.children_user - before.children_system
-    # `seconds` covers only the steps, without loading the model. Time that other processes took from the thread is left out.
-    steps_cpu_s = result["seconds"] * min(1.0, cpu_s / (time.monotonic() - began))
-    return {"cpu_s": round(steps_cpu_s, 1), "weights": weights_hash(home / "model")}
+    return {"core_tokens_per_s": result["tokens_per_s"], "weights": weights_hash(home / "model")}
 
 
 def follow(cluster: SlowCluster, job: str, kills: bool) -> tuple[float, Any]:
@@ -84,15 +96,17 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         cluster.stop()
     step_s = [ms / 1e3 for ms in progress["step_ms"]]
     up, down = (statistics.mean(progress[sizes][SETTLED_STEP:]) for sizes in ("share_bytes", "total_bytes"))
+    parameters = trained_parameters(home / "model")
     verification = sum(float(share["paid_verification"]) for share in receipt["shares"])
     figures = {
         "seconds": round(seconds, 1),
         "planned_s": plan["expected_s"],
         "cores": sum(limits),
+        "tokens": receipt["steps"]["tokens"],
         "step_s": [round(one, 1) for one in step_s[:32]],
         "examples": [share["tasks"] for share in receipt["shares"]],
-        "bits_up": round(8 * up / len(limits) / plan["parameters"], 2),
-        "bits_down": round(8 * down / plan["parameters"], 2),
+        "bits_up": round(8 * up / len(limits) / parameters, 2),
+        "bits_down": round(8 * down / parameters, 2),
         "verification": round(verification / (sum(float(share["paid"]) for share in receipt["shares"]) - verification), 3),
         "validation_loss": receipt["held_back_losses"],
         "weights": weights_hash(home / "model"),
@@ -109,16 +123,21 @@ def main() -> None:
     binary, cases = os.path.abspath(sys.argv[1]), sys.argv[2:split]
     options = [os.path.abspath(word) if os.path.exists(word) else word for word in sys.argv[split + 1:]]
     options += ["--sync", "step", "--seed", "1"]
-    cpu_s, hashes = None, set()
+    core_tokens_per_s, hashes = None, set()
     for case in cases:
         with tempfile.TemporaryDirectory() as directory:
             home = pathlib.Path(directory)
-            figures = here(binary, options, home) if case == "here" else on_cluster(binary, case, options, home)
-        cpu_s = figures.get("cpu_s", cpu_s)
-        if cpu_s and case != "here":
-            figures["speedup"] = round(cpu_s / 0.5 / figures["seconds"], 2)
-            figures["speed_used"] = round(cpu_s / figures["cores"] / figures["seconds"], 3)
-        hashes.add(figures["weights"])
+            if case in ("here", "rate"):
+                figures = here(binary, options if case == "here" else with_steps(options, RATE_STEPS), home)
+                core_tokens_per_s = figures["core_tokens_per_s"]
+            else:
+                figures = on_cluster(binary, case, options, home)
+        if core_tokens_per_s and "tokens" in figures:
+            core_s = figures["tokens"] / core_tokens_per_s
+            figures["speedup"] = round(core_s / 0.5 / figures["seconds"], 2)
+            figures["speed_used"] = round(core_s / figures["cores"] / figures["seconds"], 3)
+        if case != "rate":
+            hashes.add(figures["weights"])
         print(json.dumps({"case": case, **figures}), flush=True)
     sys.exit(len(hashes) > 1)
 

@@ -126,7 +126,6 @@ fn lying_coordinators(folder: &Path) {
     };
     lie("did not accept", |job| proof(job).verdict = "rejected".into());
     lie("malformed", |job| job.spec.as_mut().unwrap().virtual_workers = 0);
-    lie("malformed", |job| proof(job).replayed[0].segment = u64::MAX);
     lie("not its last checkpoint", |job| job.model[0] ^= 1);
     lie("leaf 1", |job| job.rounds[1].deltas[0][0] ^= 1);
     lie("Merkle root does not match", |job| proof(job).root[0] ^= 1);
@@ -134,6 +133,12 @@ fn lying_coordinators(folder: &Path) {
     lie("what the escrow paid", |job| job.shares[0].paid.push('1'));
     lie("the share of machine", |job| job.shares[0].tasks += 1);
     lie("own owner", |job| job.shares.iter_mut().for_each(|share| share.account = vec![1; 20]));
+    if FolderCopy::of(folder).answer(&["show"], 0)["sync"] == "step" {
+        lie("names another round", |job| proof(job).replayed[0].segment = u64::MAX);
+        lie("has no passed check", |job| proof(job).replayed.truncate(1));
+        return;
+    }
+    lie("malformed", |job| proof(job).replayed[0].segment = u64::MAX);
     lie("a different prover", |job| {
         proof(job).replayed[0].prover = proof(job).replayed[0].verifier.clone()
     });

@@ -246,7 +246,7 @@ fn patience_divergence_and_the_end_of_the_rental_cut_a_job() {
 }
 
 #[test]
-fn job_settles_only_after_two_members_confirm_the_delivery() {
+fn job_waits_until_its_deadline_for_a_second_confirmation_of_the_delivery() {
     let mut cluster = start(2, 2, 96);
     cluster.inject("m2", Fault::DeliversNothing);
     let uploads = |cluster: &Cluster| -> Vec<_> {
@@ -266,6 +266,15 @@ fn job_settles_only_after_two_members_confirm_the_delivery() {
         panic!("{tasks:?}")
     };
     assert_eq!((artifacts.len(), &artifacts[..2]), (3, &[96, 64].map(expected_weights)[..]));
+    cluster.sim.skip(700_000);
+    assert_eq!(cluster.row().state, JobState::Settled);
+}
+
+#[test]
+fn job_whose_model_nobody_delivers_is_refunded() {
+    let mut cluster = start(2, 2, 96);
+    ["m1", "m2"].into_iter().for_each(|name| cluster.inject(name, Fault::DeliversNothing));
+    cluster.until("the job is verified", |cluster| cluster.row().state == JobState::Verifying);
     cluster.sim.skip(700_000);
     assert_eq!(cluster.row().state, JobState::Failed);
     check_refunded(&cluster.sim, cluster.job, CloseReason::Undecided);

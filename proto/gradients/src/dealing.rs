@@ -146,7 +146,7 @@ impl Dealer {
 
     /// Records that a member has the weights for a step.
     pub fn ready(&mut self, machine: Id, report: ReadyReport, now_ms: f64) {
-        let (profile, step) = (self.profile, self.step);
+        let (profile, step, limit) = (self.profile, self.step, self.limit);
         let Some(member) = self.member(machine) else { return };
         let validated = |tokens: Vec<u32>| {
             let is_valid = tokens.len() == profile.batch as usize
@@ -154,7 +154,12 @@ impl Dealer {
             is_valid.then_some(tokens)
         };
         let tokens = [report.tokens, report.next_tokens].map(validated);
-        member.set_ready(Hints { step: report.step, tokens }, report.backlog_tokens, step, now_ms);
+        member.set_ready(
+            Hints { step: report.step, tokens },
+            report.backlog_tokens,
+            step..limit,
+            now_ms,
+        );
         if member.computes {
             self.wait_until_ms.get_or_insert(now_ms + START_WAIT_MS);
         }

@@ -56,7 +56,7 @@ fn two_pieces_of_work_that_take_turns_share_one_limit() {
         first.pay(&cancel);
         let cpu = fake.cpu.get();
         first.suspended(|| {
-            let mut second = Throttle::begin(&fake, Arc::clone(&budget), 1);
+            let second = Throttle::begin(&fake, Arc::clone(&budget), 1);
             fake.compute(ms(10));
             second.end(&cancel);
         });

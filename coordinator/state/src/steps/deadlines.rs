@@ -52,14 +52,17 @@ fn transfer_ms(row: &JobRow, bytes_per_parameter: u64) -> u64 {
     row.spec.parameters().saturating_mul(bytes_per_parameter) / LINK_BYTES_PER_MS
 }
 
-/// Returns the time allowed for one checkpoint, in ms. It suffices for the slowest computing member
-/// to download everything that it needs and to compute the whole segment alone.
+/// Returns the time allowed for one checkpoint, in ms. It suffices for the second fastest computing
+/// member to download everything that it needs and to compute the whole segment alone, in case the
+/// fastest one stalls.
 fn segment_ms(row: &JobRow, steps: &StepRow) -> u64 {
     let computing = steps.active(row).filter(|(_, participant)| participant.computes);
-    let slowest = computing.map(|(member, _)| member.speed_matched).min().unwrap_or(0);
+    let mut speeds: Vec<u64> = computing.map(|(member, _)| member.speed_matched).collect();
+    speeds.sort_unstable();
+    let speed = speeds.iter().rev().take(2).min().copied().unwrap_or(0);
     let start_bytes = row.spec.language().map_or(0, |language| language.start_bytes());
     let step_bytes = u64::from(row.spec.steps_per_round).saturating_mul(STEP_BYTES);
-    leases::lease_ms(row.spec.task_ops().into(), slowest)
+    leases::lease_ms(row.spec.task_ops().into(), speed)
         .saturating_add(start_bytes.saturating_add(row.spec.dataset_bytes) / LINK_BYTES_PER_MS)
         .saturating_add(transfer_ms(row, step_bytes.saturating_add(CHECKPOINT_BYTES)))
 }

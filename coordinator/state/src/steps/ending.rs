@@ -98,9 +98,14 @@ pub(super) fn commit_if_verified(state: &mut State, ctx: &mut Context, job: JobI
 
 /// Settles a job once two members, or its only active one, have confirmed the delivery.
 pub(super) fn settle_if_delivered(state: &mut State, ctx: &mut Context, job: JobId) {
+    let active = state.jobs.get(&job).map_or(0, members::active_count);
+    settle_if_confirmed(state, ctx, job, active.clamp(1, members::ACTIVE_MIN));
+}
+
+/// Settles a job if at least `needed` members have confirmed the delivery.
+pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: JobId, needed: u32) {
     let Some((row, steps)) = state.step_rows(job) else { return };
     let confirmed = steps.participants.iter().filter(|participant| participant.delivered).count();
-    let needed = members::active_count(row).clamp(1, members::ACTIVE_MIN);
     if row.state != JobState::Verifying || confirmed < needed as usize {
         return;
     }

@@ -104,6 +104,9 @@ fn enforce_deadlines(state: &mut State, ctx: &mut Context, job: JobId) {
                 ending::cut_to_verified(state, ctx, job, undecided, text);
             }
             Overdue::Delivery => {
+                // One confirmation now suffices. Otherwise a buyer's accomplice could withhold the
+                // second one, and the buyer would have the uploaded model for free.
+                ending::settle_if_confirmed(state, ctx, job, 1);
                 ending::close(state, ctx, job, undecided, "Its model was not delivered in time.");
             }
         }

@@ -6,6 +6,7 @@ use super::{
     timing::{Delay, Timing},
 };
 use matrixai_protocol::steps::SHARES_PER_STEP_MAX;
+use std::ops::Range;
 use std::{collections::BTreeSet, mem};
 
 /// A member is overdue when its next message is late by this time, or by half of the predicted wait
@@ -23,8 +24,10 @@ const ROUND_TRIP_MS: f64 = 100.0;
 const PENALTY_POINTS: u32 = 4;
 const SUSPENSION_POINTS: u32 = 10;
 const POINTS_MAX: u32 = 128;
-/// The number of steps within which a member should finish new checks and evaluations.
-const BACKLOG_STEPS: u32 = 12;
+/// New checks and evaluations should be finished within this fraction of the steps that may still
+/// be dealt. A checkpoint's evaluation has to end before its checks can begin, and the checks
+/// before the steps run out.
+const BACKLOG_DIVISOR: u32 = 3;
 
 /// The step for which a member is ready, and the valid token counts of that step and the next.
 #[derive(Debug)]
@@ -134,9 +137,16 @@ impl Member {
         (self.hints, self.downloading_since_ms, self.has_new_deal) = (None, None, false);
     }
 
-    /// Records a report while the dealer is at `step`. A repeated report is ignored, so that it
-    /// cannot postpone the member's deadline.
-    pub(super) fn set_ready(&mut self, hints: Hints, backlog_tokens: u64, step: u32, now_ms: f64) {
+    /// Records a report while the dealer may still deal these `steps`. A repeated report is
+    /// ignored, so that it cannot postpone the member's deadline.
+    pub(super) fn set_ready(
+        &mut self,
+        hints: Hints,
+        backlog_tokens: u64,
+        steps: Range<u32>,
+        now_ms: f64,
+    ) {
+        let step = steps.start;
         if self.hints.as_ref().is_some_and(|previous| hints.step <= previous.step) {
             return;
         }
@@ -144,7 +154,7 @@ impl Member {
             self.timing.download.record(now_ms - since_ms);
         }
         if backlog_tokens > self.backlog_tokens {
-            self.backlog_due_step = step.saturating_add(BACKLOG_STEPS);
+            self.backlog_due_step = step + steps.len() as u32 / BACKLOG_DIVISOR;
         }
         self.downloading_since_ms = (hints.step < step).then_some(now_ms);
         (self.hints, self.backlog_tokens) = (Some(hints), backlog_tokens);
