@@ -12,23 +12,23 @@ use crate::{
     },
     sim::jobs::{check_chain, check_refunded, market, outcome_name},
 };
-use cluster::{Cluster, Fault, expected_weights, step_market};
+use cluster::{MemberFault, StepCluster, expected_weights, step_market};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Outcome, Task, assignments::MemberTask, closing::CloseReason, jobs::JobState, money::Money,
 };
 
 /// Starts a job of `steps` steps on `ordered` of `machines` machines, all of which are for rent.
-fn start(machines: usize, ordered: u32, steps: u32) -> Cluster {
-    Cluster::start(step_market(machines, machines), ordered, step_spec(steps, false, 0))
+fn start(machines: usize, ordered: u32, steps: u32) -> StepCluster {
+    StepCluster::start(step_market(machines, machines), ordered, step_spec(steps, false, 0))
 }
 
-fn cancel(cluster: &mut Cluster) -> &'static str {
+fn cancel(cluster: &mut StepCluster) -> &'static str {
     let cancel = Kind::CancelJob(v1::CancelJob { job: cluster.job.0.to_vec() });
     outcome_name(cluster.sim.send("buyer", cancel))
 }
 
-fn send(cluster: &mut Cluster, name: &str, report: Box<v1::CheckpointReached>) -> &'static str {
+fn send(cluster: &mut StepCluster, name: &str, report: Box<v1::CheckpointReached>) -> &'static str {
     outcome_name(cluster.sim.send(name, Kind::CheckpointReached(report)))
 }
 
@@ -79,7 +79,7 @@ fn only_workers_that_support_it_are_matched() {
 
 #[test]
 fn single_machine_waits_for_a_verifier_from_the_market() {
-    let mut cluster = Cluster::start(step_market(2, 1), 1, step_spec(64, false, 0));
+    let mut cluster = StepCluster::start(step_market(2, 1), 1, step_spec(64, false, 0));
     (0..5).for_each(|_| cluster.tick());
     assert!(cluster.row().reason.contains("two owners"));
     assert_eq!(cluster.sim.count("job.round"), 0, "one member cannot agree with itself");
@@ -160,7 +160,7 @@ fn snapshot_keeps_every_stage_of_a_job() {
 fn members_are_not_sampled_for_drilling_and_lose_no_standing() {
     let mut sim = step_market(5, 2);
     let campaign = sim.campaign(40, 3, 0);
-    let mut cluster = Cluster::start(sim, 2, step_spec(32_000, false, 0));
+    let mut cluster = StepCluster::start(sim, 2, step_spec(32_000, false, 0));
     cluster.until("the other machines have decided all units", |cluster| {
         let row = cluster.sim.world.state.campaign(campaign).unwrap();
         row.accepted + row.rejected + row.void == row.units
@@ -190,7 +190,7 @@ fn members_are_billed_for_their_tokens_but_not_beyond_the_elapsed_time() {
 
 #[test]
 fn seeded_job_earns_pay_but_no_power() {
-    let mut cluster = Cluster::start(step_market(2, 2), 2, step_spec(64, true, 0));
+    let mut cluster = StepCluster::start(step_market(2, 2), 2, step_spec(64, true, 0));
     cluster.until_closed();
     for member in &cluster.row().members {
         assert!(member.paid_training > Money::ZERO);
@@ -202,7 +202,7 @@ fn seeded_job_earns_pay_but_no_power() {
 fn job_with_a_recruit_is_cut_before_it_exceeds_its_hold() {
     let mut sim = step_market(2, 1);
     sim.offer("m2", 20);
-    let mut cluster = Cluster::start_for(sim, 1, step_spec(3_200, false, 0), 30);
+    let mut cluster = StepCluster::start_for(sim, 1, step_spec(3_200, false, 0), 30);
     cluster.until_closed();
     assert!(cluster.has_event("job.cut", "reserved funds"));
     cluster.assert_settled(cluster.row().spec.steps());
@@ -229,7 +229,7 @@ fn cancellation_pays_the_agreed_segments() {
 
 #[test]
 fn patience_divergence_and_the_end_of_the_rental_cut_a_job() {
-    let mut cluster = Cluster::start(step_market(2, 2), 2, step_spec(320, false, 2));
+    let mut cluster = StepCluster::start(step_market(2, 2), 2, step_spec(320, false, 2));
     cluster.until_closed();
     cluster.assert_settled(128);
 
@@ -239,7 +239,7 @@ fn patience_divergence_and_the_end_of_the_rental_cut_a_job() {
     assert!(cluster.has_event("job.cut", "diverged at step 71"));
     cluster.assert_settled(96);
 
-    let mut cluster = Cluster::start_for(step_market(2, 2), 2, step_spec(3_200, false, 0), 10);
+    let mut cluster = StepCluster::start_for(step_market(2, 2), 2, step_spec(3_200, false, 0), 10);
     cluster.until_closed();
     assert!(cluster.has_event("job.cut", "rent ended"));
     cluster.assert_settled(cluster.row().spec.steps());
@@ -248,8 +248,8 @@ fn patience_divergence_and_the_end_of_the_rental_cut_a_job() {
 #[test]
 fn job_waits_until_its_deadline_for_a_second_confirmation_of_the_delivery() {
     let mut cluster = start(2, 2, 96);
-    cluster.inject("m2", Fault::DeliversNothing);
-    let uploads = |cluster: &Cluster| -> Vec<_> {
+    cluster.inject("m2", MemberFault::DeliversNothing);
+    let uploads = |cluster: &StepCluster| -> Vec<_> {
         let tasks = ["m1", "m2"].into_iter().flat_map(|name| cluster.tasks(name));
         let kept =
             |task| if let Task::Show { kept, .. } = task { kept.first().copied() } else { None };
@@ -273,7 +273,7 @@ fn job_waits_until_its_deadline_for_a_second_confirmation_of_the_delivery() {
 #[test]
 fn job_whose_model_nobody_delivers_is_refunded() {
     let mut cluster = start(2, 2, 96);
-    ["m1", "m2"].into_iter().for_each(|name| cluster.inject(name, Fault::DeliversNothing));
+    ["m1", "m2"].into_iter().for_each(|name| cluster.inject(name, MemberFault::DeliversNothing));
     cluster.until("the job is verified", |cluster| cluster.row().state == JobState::Verifying);
     cluster.sim.skip(700_000);
     assert_eq!(cluster.row().state, JobState::Failed);
@@ -282,7 +282,7 @@ fn job_whose_model_nobody_delivers_is_refunded() {
 
 #[test]
 fn majority_that_reports_bad_data_fails_the_job() {
-    let report_bad_data = |cluster: &mut Cluster, name: &str| {
+    let report_bad_data = |cluster: &mut StepCluster, name: &str| {
         let failed = v1::TaskFailed {
             job: cluster.job.0.to_vec(),
             attempt: cluster.attempt(name),

@@ -16,14 +16,14 @@ use crate::{
     power,
     rows::machines::{Lease, MachineRow},
     state::State,
-    steps,
+    steps::members,
     verdicts::replay_leases,
 };
 
 /// Resumes the jobs and leases of a machine that has come online.
 pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, machine: MachineId) {
     match state.machines.rows.get(&machine).and_then(|row| row.job) {
-        Some(job) if state.steps.contains(&job) => steps::members::wake(state, ctx, job),
+        Some(job) if state.steps.contains(&job) => members::wake(state, ctx, job),
         Some(job) => failures::machine_online(state, ctx, job, machine),
         None => {}
     }
@@ -49,9 +49,7 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
         slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases).collect();
     outages::machine_lost(state, ctx, machine, may_return);
     match job {
-        Some(job) if state.steps.contains(&job) => {
-            steps::members::machine_lost(state, ctx, job, machine)
-        }
+        Some(job) if state.steps.contains(&job) => members::machine_lost(state, ctx, job, machine),
         Some(job) => failures::machine_lost(state, ctx, job, machine),
         None => {}
     }

@@ -123,7 +123,13 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
     // A member that is left alone must not be able to void the work that others have agreed on.
     if members::is_majority(row, complaints.len()) && (next == 0 || complaints.len() > 1) {
         let text = format!("Its members found the data wrong: {detail}");
-        return ending::close(state, ctx, job, (JobState::Failed, CloseReason::BadInput), &text);
+        return ending::close_job(
+            state,
+            ctx,
+            job,
+            (JobState::Failed, CloseReason::BadInput),
+            &text,
+        );
     }
     let round = next.min(row.spec.rounds);
     let has_answered = steps.active(row).all(|(member, participant)| {

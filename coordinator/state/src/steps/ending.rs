@@ -17,7 +17,7 @@ use matrixai_protocol::training::merkle_root;
 pub(super) type Unpaid = (JobState, CloseReason);
 
 /// Closes a job, and deletes the reports that only an open job needs.
-pub(super) fn close(
+pub(super) fn close_job(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
@@ -33,7 +33,7 @@ pub(super) fn close(
 pub(super) fn cut(state: &mut State, ctx: &mut Context, job: JobId, unpaid: Unpaid, text: &str) {
     let agreed = state.steps.next_checkpoint(job).saturating_sub(1);
     if agreed == 0 {
-        return close(state, ctx, job, unpaid, text);
+        return close_job(state, ctx, job, unpaid, text);
     }
     state.steps.remove_votes(job, |round, _, _| round > agreed);
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
@@ -115,5 +115,5 @@ pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: Job
     row.accuracy = Some(Accuracy { first_correct: 0, last_correct: 0, total: 0 });
     settle::pay(state, ctx, job);
     billing::credit(state, ctx, job);
-    close(state, ctx, job, (JobState::Settled, CloseReason::Completed), "");
+    close_job(state, ctx, job, (JobState::Settled, CloseReason::Completed), "");
 }

@@ -107,7 +107,13 @@ fn enforce_deadlines(state: &mut State, ctx: &mut Context, job: JobId) {
                 // One confirmation now suffices. Otherwise a buyer's accomplice could withhold the
                 // second one, and the buyer would have the uploaded model for free.
                 ending::settle_if_confirmed(state, ctx, job, 1);
-                ending::close(state, ctx, job, undecided, "Its model was not delivered in time.");
+                ending::close_job(
+                    state,
+                    ctx,
+                    job,
+                    undecided,
+                    "Its model was not delivered in time.",
+                );
             }
         }
     }
@@ -126,6 +132,6 @@ fn staff(state: &mut State, ctx: &mut Context, job: JobId) {
         |member: &Member| matches!(member.status, MemberStatus::Left | MemberStatus::Guilty);
     if state.jobs.get(&job).is_some_and(|row| row.members.iter().all(is_gone)) {
         let unpaid = (JobState::Failed, CloseReason::ProviderLost);
-        ending::close(state, ctx, job, unpaid, "None of its machines is left.");
+        ending::close_job(state, ctx, job, unpaid, "None of its machines is left.");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     cancel,
-    cluster::{Cluster, Fault, step_market},
+    cluster::{MemberFault, StepCluster, step_market},
     start,
 };
 use crate::{common::language::steps::step_spec, sim::jobs::check_refunded};
@@ -15,13 +15,13 @@ use matrixai_state::{
 };
 
 /// Returns the names of the machines that have been suspended.
-fn suspended(cluster: &Cluster) -> Vec<&str> {
+fn suspended(cluster: &StepCluster) -> Vec<&str> {
     let is_suspended = |id| cluster.sim.world.state.machine(id).unwrap().proven_wrong();
     let workers = cluster.sim.workers.iter().filter(|worker| is_suspended(worker.id));
     workers.map(|worker| worker.name.as_str()).collect()
 }
 
-fn assert_convicted(cluster: &Cluster, name: &str) {
+fn assert_convicted(cluster: &StepCluster, name: &str) {
     let member = cluster.member(name);
     assert_eq!((member.status, member.paid()), (MemberStatus::Guilty, Money::ZERO));
     assert_eq!(suspended(cluster), [name]);
@@ -32,7 +32,7 @@ fn assert_convicted(cluster: &Cluster, name: &str) {
 fn lying_prover_is_convicted_and_replaced() {
     let mut cluster = start(4, 3, 320);
     cluster.until_verified(2);
-    cluster.inject("m2", Fault::FalseShares);
+    cluster.inject("m2", MemberFault::FalseShares);
     cluster.until_closed();
     cluster.assert_settled(320);
     assert_convicted(&cluster, "m2");
@@ -44,7 +44,7 @@ fn lying_prover_is_convicted_and_replaced() {
 #[test]
 fn dispute_between_two_members_recruits_a_third() {
     let mut cluster = start(3, 2, 96);
-    cluster.inject("m1", Fault::FalseShares);
+    cluster.inject("m1", MemberFault::FalseShares);
     cluster.until_closed();
     cluster.assert_settled(96);
     assert_convicted(&cluster, "m1");
@@ -55,8 +55,8 @@ fn dispute_between_two_members_recruits_a_third() {
 fn prover_that_does_not_endorse_a_false_share_is_only_removed() {
     let mut cluster = start(3, 3, 96);
     let aggregator = cluster.summary().aggregator;
-    cluster.inject("m1", Fault::FalseShares);
-    cluster.inject("m1", Fault::Disowns);
+    cluster.inject("m1", MemberFault::FalseShares);
+    cluster.inject("m1", MemberFault::Disowns);
     cluster.until_closed();
     cluster.assert_settled(96);
     assert_eq!((cluster.member("m1").status, suspended(&cluster)), (MemberStatus::Left, vec![]));
@@ -66,7 +66,7 @@ fn prover_that_does_not_endorse_a_false_share_is_only_removed() {
 #[test]
 fn shares_that_are_not_endorsed_are_not_paid() {
     let mut cluster = start(2, 2, 64);
-    cluster.inject("m1", Fault::Disowns);
+    cluster.inject("m1", MemberFault::Disowns);
     cluster.until_closed();
     cluster.assert_settled(64);
     assert_eq!(cluster.member("m1").paid_training, Money::ZERO);
@@ -75,7 +75,7 @@ fn shares_that_are_not_endorsed_are_not_paid() {
 #[test]
 fn verifier_that_copies_the_records_is_convicted_without_a_rollback() {
     let mut cluster = start(3, 3, 160);
-    cluster.inject("m3", Fault::CopiesRecords);
+    cluster.inject("m3", MemberFault::CopiesRecords);
     cluster.until_closed();
     cluster.assert_settled(160);
     assert_convicted(&cluster, "m3");
@@ -85,8 +85,8 @@ fn verifier_that_copies_the_records_is_convicted_without_a_rollback() {
 #[test]
 fn verifiers_that_contradict_each_other_convict_nobody() {
     let mut cluster = start(3, 3, 96);
-    cluster.inject("m1", Fault::FalseShares);
-    cluster.inject("m2", Fault::CopiesRecords);
+    cluster.inject("m1", MemberFault::FalseShares);
+    cluster.inject("m2", MemberFault::CopiesRecords);
     cluster.until("a verdict", |of| of.summary().rollbacks > 0 || !suspended(of).is_empty());
     // The copying verifier may be caught on the honest third member's shares first.
     assert!(suspended(&cluster).iter().all(|name| *name == "m2"));
@@ -108,13 +108,13 @@ fn lying_aggregator_is_named_and_replaced() {
 #[test]
 fn dissenter_is_convicted_only_if_it_has_the_same_records() {
     let mut cluster = start(3, 3, 96);
-    cluster.inject("m1", Fault::FalseWeights);
+    cluster.inject("m1", MemberFault::FalseWeights);
     cluster.until_closed();
     cluster.assert_settled(96);
     assert_convicted(&cluster, "m1");
 
     let mut cluster = start(3, 3, 96);
-    cluster.inject("m1", Fault::OtherRecords);
+    cluster.inject("m1", MemberFault::OtherRecords);
     cluster.until_closed();
     cluster.assert_settled(96);
     assert_eq!((cluster.member("m1").status, suspended(&cluster)), (MemberStatus::Left, vec![]));
@@ -123,7 +123,7 @@ fn dissenter_is_convicted_only_if_it_has_the_same_records() {
 #[test]
 fn tie_is_broken_by_a_recruit() {
     let mut cluster = start(3, 2, 96);
-    cluster.inject("m1", Fault::FalseWeights);
+    cluster.inject("m1", MemberFault::FalseWeights);
     cluster.until_closed();
     cluster.assert_settled(96);
     assert_convicted(&cluster, "m1");
@@ -133,7 +133,7 @@ fn tie_is_broken_by_a_recruit() {
 #[test]
 fn job_that_keeps_rolling_back_ends_with_its_verified_segments() {
     let mut cluster = start(2, 2, 320);
-    cluster.inject("m1", Fault::FalseShares);
+    cluster.inject("m1", MemberFault::FalseShares);
     assert_eq!(cluster.until_closed(), JobState::Rejected);
     check_refunded(&cluster.sim, cluster.job, CloseReason::Undecided);
     assert_eq!(cluster.summary().rollbacks, UNDECIDED_ROLLBACKS_MAX - 1);
@@ -150,7 +150,7 @@ fn job_that_keeps_rolling_back_ends_with_its_verified_segments() {
 fn rollback_after_a_cut_repeats_nothing() {
     let mut cluster = start(3, 3, 320);
     cluster.until("two segments are agreed", |cluster| cluster.row().rounds_done() == 2);
-    cluster.inject("m1", Fault::FalseShares);
+    cluster.inject("m1", MemberFault::FalseShares);
     cluster.tick();
     assert_eq!((cancel(&mut cluster), cluster.row().spec.rounds), ("done", 3));
     cluster.until_closed();
@@ -161,13 +161,13 @@ fn rollback_after_a_cut_repeats_nothing() {
 /// Whatever fails, honest machines are not suspended, and only a correct model is paid for.
 #[test]
 fn random_faults_never_settle_a_wrong_model() {
-    use Fault::{CopiesRecords, Disowns, FalseShares, FalseWeights, OtherRecords};
+    use MemberFault::{CopiesRecords, Disowns, FalseShares, FalseWeights, OtherRecords};
     let mut settled = 0;
     for seed in 0..12u64 {
         let mut draw = Draw::new(&sha256(&[b"steps", &seed.to_le_bytes()]), 0);
         let ordered = 1 + draw.below(4) as u32;
         let mut cluster =
-            Cluster::start_for(step_market(5, 5), ordered, step_spec(256, false, 0), 120);
+            StepCluster::start_for(step_market(5, 5), ordered, step_spec(256, false, 0), 120);
         let liar = format!("m{}", 1 + draw.below(3));
         for fault in [CopiesRecords, Disowns, FalseShares, FalseWeights, OtherRecords] {
             if draw.below(3) == 0 {

@@ -32,7 +32,7 @@ const SPEED: u64 = 256_000_000;
 
 /// A way in which a member deviates from an honest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum MemberFault {
     FalseShares,
     /// The member does not endorse the shares that the records attribute to it.
     Disowns,
@@ -46,14 +46,14 @@ pub enum Fault {
     DeliversNothing,
 }
 
-pub struct Cluster {
+pub struct StepCluster {
     pub sim: Sim,
     pub job: JobId,
     /// The coordinators that add a wrong amount to every total while they are the aggregator.
     pub lying_nodes: BTreeSet<u64>,
     /// The checkpoint that reports a divergence.
     pub diverges_at: Option<u32>,
-    faults: BTreeSet<(MachineId, Fault)>,
+    faults: BTreeSet<(MachineId, MemberFault)>,
     /// The records of the segments that have been computed and not rolled back.
     segments: Vec<Vec<StepRecord>>,
     epoch: u32,
@@ -93,7 +93,7 @@ pub fn step_market(machines: usize, offered: usize) -> Sim {
     sim
 }
 
-impl Cluster {
+impl StepCluster {
     /// Submits a job for `machines` machines with a rental of an hour, and waits until it trains.
     pub fn start(sim: Sim, machines: u32, spec: v1::TrainingSpec) -> Self {
         Self::start_for(sim, machines, spec, 3_600)
@@ -115,7 +115,7 @@ impl Cluster {
         }
     }
 
-    pub fn inject(&mut self, name: &str, fault: Fault) {
+    pub fn inject(&mut self, name: &str, fault: MemberFault) {
         self.faults.insert((self.sim.world.machine(name), fault));
     }
 
@@ -123,7 +123,7 @@ impl Cluster {
         self.faults.clear();
     }
 
-    fn has(&self, machine: MachineId, fault: Fault) -> bool {
+    fn has(&self, machine: MachineId, fault: MemberFault) -> bool {
         self.faults.contains(&(machine, fault))
     }
 
@@ -212,11 +212,12 @@ impl Cluster {
             return;
         }
         let is_false = self.lying_nodes.contains(&view.aggregator)
-            || machines.iter().any(|machine| self.has(*machine, Fault::FalseShares));
+            || machines.iter().any(|machine| self.has(*machine, MemberFault::FalseShares));
         let share = |step: u32, (first, machine): (u32, &MachineId)| {
             let examples = (first..BATCH).step_by(machines.len()).collect();
             let (share, _) = true_share(machine.0, step, examples);
-            let sum = if self.has(*machine, Fault::FalseShares) { [0; 32] } else { share.sum };
+            let sum =
+                if self.has(*machine, MemberFault::FalseShares) { [0; 32] } else { share.sum };
             ShareRecord { sum, ..share }
         };
         let record = |step| StepRecord {
@@ -233,7 +234,7 @@ impl Cluster {
         let Task::Member(task) = task else { return Vec::new() };
         match *task {
             MemberTask::Train { attempt, round, .. }
-                if !self.has(machine, Fault::ReportsNoCheckpoints)
+                if !self.has(machine, MemberFault::ReportsNoCheckpoints)
                     && self.summary().rollbacks == self.epoch =>
             {
                 let last = self.segments.len() as u32;
@@ -242,12 +243,14 @@ impl Cluster {
                 rounds.map(|round| Kind::CheckpointReached(self.checkpoint(name, round))).collect()
             }
             MemberTask::Check { attempt, round, prover, rho, .. }
-                if !self.has(machine, Fault::ReportsNoChecks) =>
+                if !self.has(machine, MemberFault::ReportsNoChecks) =>
             {
                 let report = self.check(machine, round, prover, &rho);
                 vec![Kind::SharesChecked(v1::SharesChecked { job, attempt, ..report })]
             }
-            MemberTask::Deliver { attempt, .. } if !self.has(machine, Fault::DeliversNothing) => {
+            MemberTask::Deliver { attempt, .. }
+                if !self.has(machine, MemberFault::DeliversNothing) =>
+            {
                 vec![Kind::ModelDelivered(v1::ModelDelivered { job, attempt })]
             }
             MemberTask::Train { .. } | MemberTask::Check { .. } | MemberTask::Deliver { .. } => {
@@ -277,12 +280,12 @@ impl Cluster {
             job: self.job.0.to_vec(),
             attempt: self.attempt(name),
             round,
-            weights: unless(Fault::FalseWeights, weights),
+            weights: unless(MemberFault::FalseWeights, weights),
             optimiser: sha256(&[b"optimiser", &weights]).to_vec(),
             reading: Some(reading.into()),
-            record: unless(Fault::OtherRecords, steps::record_hash(records)),
+            record: unless(MemberFault::OtherRecords, steps::record_hash(records)),
             contributions: contributions.iter().map(Into::into).collect(),
-            endorses: !self.has(machine, Fault::Disowns),
+            endorses: !self.has(machine, MemberFault::Disowns),
             cpu_us: 1_000,
         })
     }
@@ -294,7 +297,7 @@ impl Cluster {
         for step in steps::checked_steps(rho, range.clone()) {
             let index = (step - range.start) as usize;
             let recompute = |share: &ShareRecord| {
-                if self.has(by, Fault::CopiesRecords) {
+                if self.has(by, MemberFault::CopiesRecords) {
                     return (share.clone(), share.seal);
                 }
                 true_share(prover.0, step, share.examples.clone())

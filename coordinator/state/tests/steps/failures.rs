@@ -2,7 +2,7 @@
 
 use super::{
     cancel,
-    cluster::{Cluster, Fault, expected_weights},
+    cluster::{MemberFault, StepCluster, expected_weights},
     start,
 };
 use crate::sim::jobs::check_refunded;
@@ -16,7 +16,7 @@ use matrixai_state::{
     steps::AGGREGATOR_GRACE_MS,
 };
 
-fn fail(cluster: &mut Cluster, name: &str, attempt: u32) {
+fn fail(cluster: &mut StepCluster, name: &str, attempt: u32) {
     let (job, reason) = (cluster.job.0.to_vec(), "internal".to_owned());
     let failed = v1::TaskFailed { job, attempt, reason, ..v1::TaskFailed::default() };
     assert_eq!(cluster.sim.send(name, Kind::TaskFailed(failed)), Outcome::DONE);
@@ -26,7 +26,7 @@ fn fail(cluster: &mut Cluster, name: &str, attempt: u32) {
 fn lost_member_is_replaced_from_the_last_verified_checkpoint() {
     let mut cluster = start(4, 3, 320);
     cluster.until_verified(2);
-    cluster.inject("m4", Fault::ReportsNoCheckpoints);
+    cluster.inject("m4", MemberFault::ReportsNoCheckpoints);
     cluster.sim.kill("m1");
     cluster.until("a machine is recruited", |cluster| cluster.row().members.len() == 4);
     let verified = cluster.summary().verified;
@@ -34,7 +34,7 @@ fn lost_member_is_replaced_from_the_last_verified_checkpoint() {
         panic!("the recruit has no lease")
     };
     assert_eq!((round, start.unwrap().0), (verified, expected_weights(32 * verified)));
-    let uploads = |cluster: &Cluster| -> Vec<bool> {
+    let uploads = |cluster: &StepCluster| -> Vec<bool> {
         let tasks = ["m2", "m3"].into_iter().flat_map(|name| cluster.tasks(name));
         let standby = tasks.filter_map(|task| match task {
             Task::Show { kept, standby, .. } if start == Some((kept[0], kept[1])) => Some(standby),
@@ -73,7 +73,7 @@ fn lost_member_gets_a_new_lease_when_it_returns() {
 
 #[test]
 fn late_member_fails_until_it_is_left_out() {
-    for fault in [Fault::ReportsNoCheckpoints, Fault::ReportsNoChecks] {
+    for fault in [MemberFault::ReportsNoCheckpoints, MemberFault::ReportsNoChecks] {
         let mut cluster = start(3, 2, 96);
         cluster.inject("m1", fault);
         while cluster.member("m1").status != MemberStatus::Left {
@@ -90,8 +90,8 @@ fn late_member_fails_until_it_is_left_out() {
 #[test]
 fn verifier_that_cannot_check_is_replaced() {
     let mut cluster = start(3, 3, 96);
-    cluster.inject("m1", Fault::ReportsNoChecks);
-    let check = |cluster: &Cluster| {
+    cluster.inject("m1", MemberFault::ReportsNoChecks);
+    let check = |cluster: &StepCluster| {
         cluster.tasks("m1").into_iter().find_map(|task| match task {
             Task::Member(MemberTask::Check { attempt, .. }) => Some(attempt),
             _ => None,
@@ -147,7 +147,7 @@ fn silent_aggregator_causes_a_rollback() {
 fn majority_replaces_a_lost_aggregator_without_a_rollback() {
     let mut cluster = start(3, 3, 96);
     let before = cluster.view();
-    let report = |cluster: &mut Cluster, name: &str| {
+    let report = |cluster: &mut StepCluster, name: &str| {
         let (job, attempt) = (cluster.job.0.to_vec(), cluster.attempt(name));
         let lost = Kind::AggregatorLost(v1::AggregatorLost { job, attempt });
         assert_eq!(cluster.sim.send(name, lost), Outcome::DONE);
