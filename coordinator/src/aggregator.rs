@@ -33,9 +33,9 @@ use matrixai_state::{ids::JobId, steps::StepJob};
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
-use storage::Storage;
+use storage::{Storage, locked};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
@@ -139,9 +139,4 @@ impl JobHandle {
     pub(crate) async fn ended(&self) {
         self.requests.closed().await;
     }
-}
-
-/// Locks a mutex. None of this module's critical sections can leave its data inconsistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,10 +2,7 @@
 //! runs on a bounded number of blocking threads, one block at a time, so that jobs take turns and
 //! the runtime's threads stay free for Raft.
 
-use super::{
-    locked,
-    storage::{SpillFile, Storage, StoredBlock},
-};
+use super::storage::{SpillFile, Storage, StoredBlock, locked};
 use crate::telemetry::Metrics;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_gradients::{

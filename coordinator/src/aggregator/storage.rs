@@ -1,13 +1,12 @@
 //! Holds coded blocks in memory while a budget allows, and otherwise in unlinked temporary files,
 //! which the operating system reclaims even after a crash.
 
-use super::locked;
 use std::{
     fs::{self, File, OpenOptions},
     io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -139,6 +138,11 @@ impl StoredBlock {
     fn place(&self) -> Arc<Place> {
         Arc::clone(&locked(&self.place))
     }
+}
+
+/// Locks a mutex. None of the aggregator's critical sections can leave its data inconsistent.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

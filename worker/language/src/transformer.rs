@@ -20,10 +20,10 @@ mod synchronous;
 mod tests;
 
 pub use files::ModelLoadError;
+pub use optimiser::BadCheckpoint;
 pub use pass::KvCache;
 pub use plan::{Initialiser, TensorInfo};
-pub use rounding::ExamplePlace;
-pub use synchronous::{BadCheckpoint, ExampleOutcome};
+pub use rounding::{ExampleOutcome, ExamplePlace};
 
 use crate::tokens::Example;
 use attention::Attention;

@@ -15,6 +15,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The number of parameters that a thread updates at a time.
 const CHUNK: usize = 1 << 16;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a checkpoint does not have the length that its model requires")]
+pub struct BadCheckpoint;
+
 /// The AdamW state. Its arrays take no physical memory until the first step writes them.
 #[derive(Debug)]
 pub(super) struct Optimiser {

@@ -47,6 +47,16 @@ pub struct ExamplePlace {
     pub loss_tokens: usize,
 }
 
+/// The results of one example besides its gradient.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExampleOutcome {
+    /// The example's part of the batch's mean loss, in [`matrixai_protocol::steps::LOSS_UNITS`] per
+    /// nat.
+    pub loss: u64,
+    /// The salted digest of the unrounded gradient.
+    pub digest: Hash,
+}
+
 impl ExamplePlace {
     #[must_use]
     pub fn new(step: u32, batch: &[Example<'_>], position: u32) -> Self {

@@ -5,9 +5,9 @@ use super::{
     Transformer,
     attention::Attention,
     layers::Layers,
-    optimiser::Optimiser,
+    optimiser::{BadCheckpoint, Optimiser},
     pass::{Activations, Pass},
-    rounding::{ExamplePlace, TensorLevel},
+    rounding::{ExampleOutcome, ExamplePlace, TensorLevel},
     store::UNTHROTTLED,
 };
 use crate::tokens::Example;
@@ -19,19 +19,6 @@ use matrixai_protocol::{
     Hash,
     steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS},
 };
-
-/// The results of one example besides its gradient.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExampleOutcome {
-    /// The example's part of the batch's mean loss, in [`LOSS_UNITS`] per nat.
-    pub loss: u64,
-    /// The salted digest of the unrounded gradient.
-    pub digest: Hash,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a checkpoint does not have the length that its model requires")]
-pub struct BadCheckpoint;
 
 impl Transformer {
     /// Returns a second model that shares this one's frozen weights, and starts with a copy of its
