@@ -137,7 +137,7 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
 /// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra
 /// decimals.
 struct Scale {
-    /// What the horizontal axis counts.
+    /// The unit of the horizontal axis.
     unit: &'static str,
     top: f64,
     format: fn(f64, usize) -> String,

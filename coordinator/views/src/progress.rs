@@ -43,7 +43,7 @@ pub struct MemberProgress {
     pub share: f64,
     /// The machine's recent speed while it computes, if the aggregator has measured it.
     pub tokens_per_s: Option<u64>,
-    /// What the machine is doing: "training", "verifying", "connecting" or "waiting". A member that
+    /// The machine's activity: "training", "verifying", "connecting" or "waiting". A member that
     /// is no longer active is "lost", "left" or "convicted".
     pub activity: String,
 }

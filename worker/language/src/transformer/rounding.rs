@@ -65,7 +65,7 @@ impl ExamplePlace {
     }
 }
 
-/// What a tensor's scales depend on, besides AdamW's second moment v.
+/// The two values from which, with AdamW's second moment v, a tensor's scales are computed.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct TensorLevel {
     /// The smallest value that v counts as.
