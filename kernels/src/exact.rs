@@ -1,6 +1,6 @@
-//! The bit-reproducible operators for training models (protocol.md §2.9). Their results depend
-//! neither on the CPU nor on the number of threads, because SIMD lanes and threads work on separate
-//! outputs and never split or reorder a sum.
+//! The bit-reproducible operators for training and inference (protocol.md §2.9, §2.11). Their
+//! results depend neither on the CPU nor on the number of threads, because SIMD lanes and threads
+//! work on separate outputs and never split or reorder a sum.
 //!
 //! Every operator is written once, for SIMD vectors of 16 floats (`lanes`). The drilling kernels'
 //! tiles are not reused here: those continue a single accumulator over packed operands with a fixed
@@ -12,9 +12,12 @@ mod helper_threads;
 mod lanes;
 mod matrix;
 mod packed;
+mod paged;
 mod product;
+mod projection;
 mod rounding;
 mod rows;
+mod stored;
 mod thread_pool;
 mod tile;
 
@@ -23,7 +26,10 @@ pub use floats::Floats;
 pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
 pub use packed::{BLOCK, Packed};
+pub use paged::{PAGE_TOKENS, PageLayout, PagedAttention};
 pub use product::{Factor, MatmulDevice, Product, ProductScratch};
+pub use projection::ProjectionScratch;
 pub use rounding::{GradientScale, Rounding};
 pub use rows::{AdamStep, PIECE};
+pub use stored::{format::WeightFormat, matrix::StoredMatrix};
 pub use thread_pool::{PoolScope, ThreadContext, ThreadPool};

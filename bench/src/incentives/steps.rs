@@ -354,6 +354,7 @@ fn spec(seeded: bool) -> TrainingSpec {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     let schedule = RateSchedule {
         peak_e12: E12 / 100,

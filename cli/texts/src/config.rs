@@ -150,6 +150,7 @@ fn gpt2(entries: &mut Entries) -> Result<Decoder> {
         rotary_base: 0,
         biased: Family::Gpt2.projections().to_vec(),
         tied: entries.flag("tie_word_embeddings")?.unwrap_or(true),
+        features: Default::default(),
     })
 }
 
@@ -192,6 +193,7 @@ fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
         rotary_base: rope_theta(entries)?,
         biased,
         tied: entries.flag("tie_word_embeddings")?.unwrap_or(false),
+        features: Default::default(),
     })
 }
 

@@ -130,6 +130,7 @@ pub fn decoder(
         rotary_base: DEFAULT_ROPE_THETA,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     decoder.validate().map_err(TextError::new)?;
     Ok(decoder)

@@ -38,6 +38,7 @@ fn spec() -> TrainingSpec {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     let schedule = RateSchedule {
         peak_e12: 1,

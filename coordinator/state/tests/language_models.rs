@@ -32,6 +32,7 @@ fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     let schedule = RateSchedule {
         peak_e12: E12 / 100,

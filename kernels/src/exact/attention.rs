@@ -25,6 +25,10 @@ pub struct AttentionHead<'a> {
     pub queries: Matrix<'a>,
     pub keys: Matrix<'a>,
     pub values: Matrix<'a>,
+    /// The number of tokens that a query sees, including its own, or 0 for all earlier tokens.
+    pub window: usize,
+    /// The factor of the scores.
+    pub scale: f32,
 }
 
 /// The gradients of an attention head's inputs. The query gradient is overwritten. The key and
@@ -37,7 +41,7 @@ pub struct HeadGradients<'a> {
 }
 
 impl AttentionHead<'_> {
-    /// Writes softmax(Q · Kᵀ / √d) · V to `out`.
+    /// Writes softmax(scale · Q · Kᵀ) · V to `out`.
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation.
@@ -89,7 +93,7 @@ impl AttentionHead<'_> {
                     start + i + 1,
                     weights.row(i),
                     mean,
-                    self.scale(),
+                    self.scale,
                 );
             }
             let [weights, score_gradients] = [weights, Matrix::new(&score_gradients, pitch)]
@@ -118,8 +122,7 @@ impl AttentionHead<'_> {
         rows: Range<usize>,
         scratch: &'r mut Floats,
     ) -> Result<Matrix<'r>, Stopped> {
-        let (positions, width, scale) =
-            (self.positions(&rows), self.queries.columns(), self.scale());
+        let (positions, width, scale) = (self.positions(&rows), self.queries.columns(), self.scale);
         let pitch = causal_scores(
             thread,
             self.queries.part(rows, 0..width),
@@ -127,6 +130,9 @@ impl AttentionHead<'_> {
             scratch,
         )?;
         for (row, position) in scratch.chunks_exact_mut(pitch).zip(positions) {
+            if self.window > 0 {
+                row[..(position + 1).saturating_sub(self.window)].fill(f32::NEG_INFINITY);
+            }
             thread.instructions.softmax(row, position + 1, scale);
             if position % LANES == 0 {
                 thread.record_ops(LANES * OPS_PER_WEIGHT * position)?;
@@ -138,10 +144,6 @@ impl AttentionHead<'_> {
     fn positions(&self, rows: &Range<usize>) -> Range<usize> {
         let past = self.keys.rows() - self.queries.rows();
         past + rows.start..past + rows.end
-    }
-
-    fn scale(&self) -> f32 {
-        1.0 / (self.queries.columns() as f32).sqrt()
     }
 }
 

@@ -10,7 +10,8 @@ use super::floats::Floats;
 use super::lanes::{InstructionSet, LANES, vectorised};
 use super::matrix::{Matrix, MatrixMut};
 use super::packed::{BLOCK, Packed, pieces};
-use super::tile::{Strip, TILE_ROWS};
+use super::stored::matrix::StoredMatrix;
+use super::tile::{Strip, SumStart, TILE_ROWS};
 use crate::throttle::Stopped;
 
 /// The number of columns packed at a time. A block takes 192 KiB, which fits in the smallest L2
@@ -27,6 +28,10 @@ pub(super) const OPS_PER_FETCH: usize = 16;
 pub enum Factor<'a> {
     Plain(Matrix<'a>),
     Packed(&'a Packed),
+    /// Weights in their file's format, which are widened while they are packed.
+    Stored(StoredMatrix<'a>),
+    /// The transpose of such weights.
+    StoredTransposed(StoredMatrix<'a>),
 }
 
 /// The part of a product that causal attention can skip. The number is the position of the first
@@ -67,6 +72,7 @@ pub trait MatmulDevice: Send + Sync {
 pub struct ProductScratch {
     panels: Floats,
     band: Floats,
+    widened: Floats,
     blocks: Vec<Range<usize>>,
 }
 
@@ -75,8 +81,47 @@ impl Factor<'_> {
         match self {
             Self::Plain(matrix) => (matrix.rows(), matrix.columns()),
             Self::Packed(packed) => (packed.rows, packed.columns),
+            Self::Stored(matrix) => (matrix.rows(), matrix.columns()),
+            Self::StoredTransposed(matrix) => (matrix.columns(), matrix.rows()),
         }
     }
+
+    /// Packs these rows and columns into panels that start `step` elements apart. Stored weights
+    /// are widened 16 rows at a time, so that they stay in L1 until they are packed.
+    fn pack(
+        &self,
+        instructions: InstructionSet,
+        (terms, columns): (Range<usize>, Range<usize>),
+        (panels, step): (&mut [f32], usize),
+        widened: &mut Floats,
+    ) {
+        let (matrix, rows, along, is_transposed) = match self {
+            Self::Plain(matrix) => {
+                return instructions.pack(matrix.part(terms, columns), panels, step);
+            }
+            Self::Packed(_) => unreachable!("a packed factor is read in place"),
+            Self::Stored(matrix) => (matrix, terms, columns, false),
+            Self::StoredTransposed(matrix) => (matrix, columns, terms, true),
+        };
+        for (index, piece) in pieces(rows, LANES).enumerate() {
+            let widened = widened.fit(piece.len() * along.len());
+            for (row, to) in piece.zip(widened.chunks_exact_mut(along.len())) {
+                instructions.widen(matrix, row, along.start, to);
+            }
+            let from = Matrix::new(widened, along.len());
+            if is_transposed {
+                instructions.pack(from.transposed(), &mut panels[index * step..], step);
+            } else {
+                instructions.pack(from, &mut panels[index * LANES * LANES..], step);
+            }
+        }
+    }
+}
+
+fn stored_entry(matrix: &StoredMatrix<'_>, row: usize, column: usize) -> f32 {
+    let mut entry = [0.0];
+    InstructionSet::fastest().widen(matrix, row, column, &mut entry);
+    entry[0]
 }
 
 impl<'a> Product<'a> {
@@ -165,6 +210,10 @@ impl<'a> Product<'a> {
             let entry = |place| match factor {
                 Factor::Plain(matrix) => matrix.at(place / columns, place % columns),
                 Factor::Packed(packed) => packed.at(place / columns, place % columns),
+                Factor::Stored(matrix) => stored_entry(&matrix, place / columns, place % columns),
+                Factor::StoredTransposed(matrix) => {
+                    stored_entry(&matrix, place % columns, place / columns)
+                }
             };
             (0..terms * columns).map(entry).collect()
         };
@@ -202,16 +251,13 @@ impl<'a> Product<'a> {
             for (terms, blocks) in runs(&scratch.blocks) {
                 let (panels, panel_step) = match self.right {
                     Factor::Packed(packed) => packed.panels(terms.start, column),
-                    Factor::Plain(matrix) => {
+                    right => {
                         // The stride has an extra cache line, since panels a power of two apart
                         // would conflict in the same cache sets.
                         let step = (terms.len() + 1) * LANES;
                         let panels = scratch.panels.fit(columns.len().div_ceil(LANES) * step);
-                        instructions.pack(
-                            matrix.part(terms.clone(), column..first + columns.end),
-                            panels,
-                            step,
-                        );
+                        let part = (terms.clone(), column..first + columns.end);
+                        right.pack(instructions, part, (panels, step), &mut scratch.widened);
                         (&*panels, step)
                     }
                 };
@@ -240,7 +286,11 @@ impl<'a> Product<'a> {
                                 panel_step,
                                 left: left
                                     .part(rows.start - band.start..rows.end - band.start, depth),
-                                adds: self.adds || block.start > 0,
+                                start: if self.adds || block.start > 0 {
+                                    SumStart::NewBlock
+                                } else {
+                                    SumStart::Zero
+                                },
                             };
                             let out =
                                 &mut out.part(rows.clone(), columns.start..columns.start + width);

@@ -115,6 +115,40 @@ vectorised! {
         });
     }
 
+    /// Applies GeGLU, gelu(gate) · up, where `x` holds gate followed by up.
+    pub fn geglu<V>(x: &[f32], y: &mut [f32]) {
+        let (gate, up) = x.split_at(y.len());
+        sweep!(y.len(), at => { at.store(gelu::<V>(at.load(gate)).0 * at.load(up), y) });
+    }
+
+    /// The backward pass of GeGLU, which replaces the input `x` with its gradient. `g` is the
+    /// output gradient.
+    pub fn geglu_backward<V>(x: &mut [f32], g: &[f32]) {
+        let (gate, up) = x.split_at_mut(g.len());
+        sweep!(g.len(), at => {
+            let ((value, slope), b, g): ((V, V), V, V) = (gelu(at.load(gate)), at.load(up), at.load(g));
+            at.store(g * b * slope, gate);
+            at.store(g * value, up);
+        });
+    }
+
+    /// Applies the exact form of GELU, x · Φ(x), which BERT uses. The normal distribution's tail
+    /// follows formula 7.1.26 of Abramowitz and Stegun, whose error is below 10⁻⁷.
+    #[allow(clippy::excessive_precision)] // the constants as published
+    pub fn gelu_erf<V>(x: &mut [f32]) {
+        let (zero, one) = (V::splat(0.0), V::splat(1.0));
+        sweep!(x.len(), at => {
+            let a: V = at.load(x);
+            let z = a.abs() * V::splat(std::f32::consts::FRAC_1_SQRT_2);
+            let (t, mut y) = (one / z.mul_add(V::splat(0.327_591_1), one), V::splat(1.061_405_429));
+            for term in [-1.453_152_027, 1.421_413_741, -0.284_496_736, 0.254_829_592] {
+                y = y.mul_add(t, V::splat(term));
+            }
+            let tail = y * t * exp(zero - z * z) * V::splat(0.5);
+            at.store(a * a.if_below(zero, tail, one - tail), x);
+        });
+    }
+
     /// Applies RoPE, rotating the pairs (i, i + d/2) of every head in a row. `angles` holds d/2
     /// cosines followed by d/2 sines, and `sign` is −1 in the backward pass.
     pub fn rope<V>(heads: &mut [f32], angles: &[f32], sign: f32) {

@@ -60,7 +60,7 @@ pub struct ThreadContext<'a> {
 
 #[derive(Default)]
 pub(super) struct ThreadScratch {
-    product: ProductScratch,
+    pub(super) product: ProductScratch,
     /// The attention weights and their gradients.
     pub(super) scores: [Floats; 2],
 }
@@ -208,7 +208,9 @@ impl PoolScope<'_> {
         self.thread_pool.instructions
     }
 
-    fn threads(&self) -> usize {
+    /// Returns the number of threads that may work at present.
+    #[must_use]
+    pub fn threads(&self) -> usize {
         self.throttle.threads().clamp(1, self.thread_pool.helper_scratch.len() + 1)
     }
 

@@ -19,8 +19,18 @@ pub(super) struct Strip<'a> {
     pub(super) panels: &'a [f32],
     /// The number of elements between consecutive 16-column panels of the packed matrix.
     pub(super) panel_step: usize,
-    /// Whether the sums are added to the existing output rather than to +0.
-    pub(super) adds: bool,
+    pub(super) start: SumStart,
+}
+
+/// The way in which a strip's sums are combined with the existing output.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SumStart {
+    /// The sums start from +0 and replace the output.
+    Zero,
+    /// The sums start from +0 and are added to the output.
+    NewBlock,
+    /// The sums start from the output, so that a block can be computed in several parts.
+    SameBlock,
 }
 
 vectorised! {
@@ -44,12 +54,12 @@ struct Cursor {
     out: *mut f32,
     out_step: usize,
     columns: usize,
-    adds: bool,
+    start: SumStart,
 }
 
 #[inline(always)]
 fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMut<'_>) {
-    let Strip { left, panels, panel_step, adds } = *strip;
+    let Strip { left, panels, panel_step, start } = *strip;
     let (rows, depth, columns) = (out.rows(), left.columns(), out.columns());
     let (row_step, depth_step) =
         if left.is_transposed { (1, left.stride) } else { (left.stride, 1) };
@@ -69,7 +79,7 @@ fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMu
     }));
     let (panel, (out, out_step)) = (panels.as_ptr(), out.raw());
     let cursor =
-        Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, adds };
+        Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, start };
     // SAFETY: the assertions cover all reads of the operands, and `out` has these rows and columns.
     unsafe {
         match rows {
@@ -110,7 +120,11 @@ unsafe fn tiles<V: Lanes, const FUSED: bool, const ROWS: usize>(mut at: Cursor) 
                     offset_pointer(at.out, row, at.out_step),
                     at.columns,
                 );
-                ((if at.adds { V::load_partial(out) } else { V::splat(0.0) }) + sum)
+                ((if at.start == SumStart::NewBlock {
+                    V::load_partial(out)
+                } else {
+                    V::splat(0.0)
+                }) + sum)
                     .store_partial(out);
             }
         }
@@ -134,6 +148,22 @@ unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS
         }
     }
     let mut sums = [[V::splat(0.0); PANELS]; ROWS];
+    if at.start == SumStart::SameBlock {
+        for row in 0..ROWS {
+            for panel in 0..PANELS {
+                let out = offset_pointer(at.out, row, at.out_step).wrapping_add(panel * LANES);
+                // SAFETY: the caller guarantees that the output has these columns. Only a tile of
+                // one panel can have fewer than 16.
+                sums[row][panel] = unsafe {
+                    if PANELS == 1 && at.columns < LANES {
+                        V::load_partial(std::slice::from_raw_parts(out, at.columns))
+                    } else {
+                        V::from_array(out.cast::<[f32; LANES]>().read())
+                    }
+                };
+            }
+        }
+    }
     let (mut offset, mut right) = (0_usize, at.panel);
     for _ in 0..at.depth {
         let mut b = [V::splat(0.0); PANELS];
@@ -173,7 +203,11 @@ unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(
                 offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
             // SAFETY: the caller guarantees that the cursor is valid for this row and panel.
             unsafe {
-                let total = if at.adds { V::from_array(out.read()) } else { V::splat(0.0) };
+                let total = if at.start == SumStart::NewBlock {
+                    V::from_array(out.read())
+                } else {
+                    V::splat(0.0)
+                };
                 out.write((total + sums[row][panel]).to_array());
             }
         }

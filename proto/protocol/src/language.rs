@@ -3,9 +3,11 @@
 //! messages contain no floats and millionths are too coarse for AdamW's ε.
 
 mod decoder;
+mod features;
 mod origin;
 
 pub use decoder::*;
+pub use features::*;
 pub use origin::*;
 
 use crate::Hash;
@@ -126,7 +128,7 @@ impl LanguageSpec {
             require(self.base.is_some(), "LoRA adapters need a base model")?;
             check("rank", lora.rank, 1, RANK_MAX)?;
             check("alpha_e12", lora.alpha_e12, 1, 65_536 * E12)?;
-            let fit = !lora.targets.is_empty() && decoder.family.has(&lora.targets);
+            let fit = !lora.targets.is_empty() && decoder.has(&lora.targets);
             require(fit, "targets must list projections of this model family in ascending order")?;
             lora.start.iter().try_for_each(ModelFile::validate)?;
         }
@@ -200,14 +202,32 @@ impl LanguageSpec {
     /// packed for the forward and backward passes, ten copies of the trainable weights (including
     /// gradients, moments, checkpoints, outer momentum and deltas), and the activations that one
     /// micro-batch saves for the backward pass.
+    ///
+    /// Frozen weights are multiplied straight from their files. The packed copies are counted only
+    /// for models that workers of earlier releases can train, which still make those copies.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         let Decoder { vocabulary, width, .. } = self.decoder;
-        let frozen = match self.lora {
-            Some(_) => 2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width),
-            None => 0,
+        let frozen = if self.lora.is_some() && !self.needs_current_workers() {
+            2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width)
+        } else {
+            0
         };
-        self.start_bytes() + 4 * (frozen + 10 * self.trainable_parameters() + self.activations())
+        self.local_memory_bytes() + 4 * frozen
+    }
+
+    /// Estimates the memory that this release needs to train the model, in bytes.
+    #[must_use]
+    pub fn local_memory_bytes(&self) -> u64 {
+        self.start_bytes() + 4 * (10 * self.trainable_parameters() + self.activations())
+    }
+
+    /// Whether the model has [`DecoderFeatures`] or a GGUF file, which workers of earlier releases
+    /// do not support.
+    #[must_use]
+    pub fn needs_current_workers(&self) -> bool {
+        self.decoder.features != DecoderFeatures::default()
+            || self.base.iter().flat_map(|base| &base.files).any(ModelFile::is_gguf)
     }
 
     /// Estimates the memory that a member of a step-synchronous job needs, in bytes. It trains one
@@ -224,8 +244,12 @@ impl LanguageSpec {
         let Decoder { vocabulary, width, layers, heads, key_heads, head_width, inner, .. } =
             self.decoder;
         let rank = self.lora.as_ref().map_or(0, |lora| lora.rank);
-        let block =
-            u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank);
+        let features = &self.decoder.features;
+        let normed = u32::from(features.head_norms) * (heads + key_heads) * head_width
+            + u32::from(features.output_norms) * 2 * width;
+        let block = u64::from(
+            4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank + normed,
+        );
         let activations =
             MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
                 + MICRO_BATCH_TOKENS * u64::from(vocabulary);

@@ -4,8 +4,8 @@ use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, Decoder, Family, HubModel, LanguageSpec, Lora, ModelFile, Projection,
-        RateDecay, RateSchedule,
+        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Family, HubModel, LanguageSpec,
+        Lora, ModelFile, Projection, RateDecay, RateSchedule,
     },
     reading::CheckpointReading,
 };
@@ -164,6 +164,7 @@ impl TryFrom<v1::Decoder> for Decoder {
             rotary_base: wire.rotary_base,
             biased: projections("biased", &wire.biased)?,
             tied: wire.tied,
+            features: wire.features.map(Into::into).unwrap_or_default(),
         })
     }
 }
@@ -184,6 +185,54 @@ impl From<&Decoder> for v1::Decoder {
             rotary_base: decoder.rotary_base,
             biased: projection_names(&decoder.biased),
             tied: decoder.tied,
+            features: (decoder.features != DecoderFeatures::default())
+                .then(|| decoder.features.clone().into()),
+        }
+    }
+}
+
+impl From<v1::DecoderFeatures> for DecoderFeatures {
+    fn from(wire: v1::DecoderFeatures) -> Self {
+        let kinds = wire.attention_kinds.into_iter().map(|kind| AttentionKind {
+            window: kind.window,
+            rotary_width: kind.rotary_width,
+            rotary_base: kind.rotary_base,
+            period_factors_e12: kind.period_factors_e12,
+            magnitude_e12: kind.magnitude_e12,
+        });
+        Self {
+            head_norms: wire.head_norms,
+            output_norms: wire.output_norms,
+            norm_offset: wire.norm_offset,
+            gelu_gate: wire.gelu_gate,
+            scaled_embedding: wire.scaled_embedding,
+            fused_projections: wire.fused_projections,
+            score_width: wire.score_width,
+            layer_kinds: wire.layer_kinds,
+            attention_kinds: kinds.collect(),
+        }
+    }
+}
+
+impl From<DecoderFeatures> for v1::DecoderFeatures {
+    fn from(features: DecoderFeatures) -> Self {
+        let kinds = features.attention_kinds.into_iter().map(|kind| v1::AttentionKind {
+            window: kind.window,
+            rotary_width: kind.rotary_width,
+            rotary_base: kind.rotary_base,
+            period_factors_e12: kind.period_factors_e12,
+            magnitude_e12: kind.magnitude_e12,
+        });
+        Self {
+            head_norms: features.head_norms,
+            output_norms: features.output_norms,
+            norm_offset: features.norm_offset,
+            gelu_gate: features.gelu_gate,
+            scaled_embedding: features.scaled_embedding,
+            fused_projections: features.fused_projections,
+            score_width: features.score_width,
+            layer_kinds: features.layer_kinds,
+            attention_kinds: kinds.collect(),
         }
     }
 }

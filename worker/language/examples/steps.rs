@@ -56,6 +56,7 @@ fn llama(layers: u32, width: u32, heads: u32, inner: u32, vocabulary: u32) -> De
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     }
 }
 

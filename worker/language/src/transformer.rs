@@ -6,11 +6,11 @@
 
 mod attention;
 mod files;
+mod initialisation;
 mod layers;
 mod micro_batch;
 mod optimiser;
 mod pass;
-mod plan;
 #[cfg(test)]
 mod reference;
 mod rounding;
@@ -19,10 +19,12 @@ mod synchronous;
 #[cfg(test)]
 mod tests;
 
-pub use files::ModelLoadError;
+pub use matrixai_model::{
+    ModelLoadError,
+    plan::{Initialiser, TensorInfo},
+};
 pub use optimiser::BadCheckpoint;
 pub use pass::KvCache;
-pub use plan::{Initialiser, TensorInfo};
 pub use rounding::{ExampleOutcome, ExamplePlace};
 
 use crate::tokens::Example;
@@ -32,13 +34,13 @@ use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
     exact::{Floats, InstructionSet, ThreadPool},
 };
+use matrixai_model::{WeightFile, plan::Plan};
 use matrixai_protocol::{
     Hash,
     language::{Decoder, LanguageSpec},
 };
 use optimiser::Optimiser;
 use pass::{Activations, Pass};
-use plan::Plan;
 use rounding::{Rounder, TensorLevel};
 use store::{ParameterStore, UNTHROTTLED};
 
@@ -114,8 +116,8 @@ impl Transformer {
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
         let store = ParameterStore::new(
             &plan,
-            base,
-            adapter,
+            &base.iter().map(|bytes| WeightFile::from(bytes.to_vec())).collect::<Vec<_>>(),
+            adapter.map(|bytes| WeightFile::from(bytes.to_vec())),
             seed,
             &mut thread_pool.scope(&mut Unthrottled),
         )?;
@@ -252,7 +254,12 @@ pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<
     let mut start = 0;
     for (stream, tensor) in layout.iter_mut().enumerate() {
         tensor.range = start..start + tensor.range.len();
-        tensor.initialiser.initialise(seed, stream, &mut numbers[tensor.range.clone()]);
+        initialisation::initialise(
+            tensor.initialiser,
+            seed,
+            stream,
+            &mut numbers[tensor.range.clone()],
+        );
         start = tensor.range.end;
     }
     (layout, numbers)

@@ -1,6 +1,7 @@
 //! The architecture of a decoder-only transformer, with every setting of a `config.json` that
 //! affects its arithmetic.
 
+use super::features::{AttentionKind, DecoderFeatures};
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,8 @@ pub enum Family {
     /// Learned position embeddings, LayerNorm, GELU, biases in every layer and a fused QKV
     /// projection.
     Gpt2,
-    /// Rotary position embeddings (RoPE), RMSNorm, SwiGLU and grouped-query attention. This family
-    /// includes SmolLM2 and Qwen 2.5.
+    /// Rotary position embeddings (RoPE), RMSNorm, SwiGLU and grouped-query attention. With
+    /// [`DecoderFeatures`], this family covers all supported decoders other than GPT-2.
     Llama,
 }
 
@@ -37,6 +38,7 @@ pub enum Projection {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredDecoder", into = "StoredDecoder")]
 pub struct Decoder {
     pub family: Family,
     pub vocabulary: u32,
@@ -60,6 +62,84 @@ pub struct Decoder {
     pub biased: Vec<Projection>,
     /// Whether the output head shares its weights with the token embedding.
     pub tied: bool,
+    pub features: DecoderFeatures,
+}
+
+/// The encoding of a [`Decoder`] in snapshots and hashes. The features are stored inside the
+/// family's variant, so a decoder without them has the same bytes as in formats 3 to 5.
+#[derive(Serialize, Deserialize)]
+struct StoredDecoder {
+    family: StoredFamily,
+    vocabulary: u32,
+    positions: u32,
+    width: u32,
+    layers: u32,
+    heads: u32,
+    key_heads: u32,
+    head_width: u32,
+    inner: u32,
+    norm_epsilon_e12: u64,
+    rotary_base: u64,
+    biased: Vec<Projection>,
+    tied: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+enum StoredFamily {
+    Gpt2,
+    Llama,
+    WithFeatures(Family, DecoderFeatures),
+}
+
+impl From<Decoder> for StoredDecoder {
+    fn from(decoder: Decoder) -> Self {
+        let family = match (decoder.family, decoder.features == DecoderFeatures::default()) {
+            (Family::Gpt2, true) => StoredFamily::Gpt2,
+            (Family::Llama, true) => StoredFamily::Llama,
+            (family, false) => StoredFamily::WithFeatures(family, decoder.features),
+        };
+        Self {
+            family,
+            vocabulary: decoder.vocabulary,
+            positions: decoder.positions,
+            width: decoder.width,
+            layers: decoder.layers,
+            heads: decoder.heads,
+            key_heads: decoder.key_heads,
+            head_width: decoder.head_width,
+            inner: decoder.inner,
+            norm_epsilon_e12: decoder.norm_epsilon_e12,
+            rotary_base: decoder.rotary_base,
+            biased: decoder.biased,
+            tied: decoder.tied,
+        }
+    }
+}
+
+impl From<StoredDecoder> for Decoder {
+    fn from(stored: StoredDecoder) -> Self {
+        let (family, features) = match stored.family {
+            StoredFamily::Gpt2 => (Family::Gpt2, DecoderFeatures::default()),
+            StoredFamily::Llama => (Family::Llama, DecoderFeatures::default()),
+            StoredFamily::WithFeatures(family, features) => (family, features),
+        };
+        Self {
+            family,
+            vocabulary: stored.vocabulary,
+            positions: stored.positions,
+            width: stored.width,
+            layers: stored.layers,
+            heads: stored.heads,
+            key_heads: stored.key_heads,
+            head_width: stored.head_width,
+            inner: stored.inner,
+            norm_epsilon_e12: stored.norm_epsilon_e12,
+            rotary_base: stored.rotary_base,
+            biased: stored.biased,
+            tied: stored.tied,
+            features,
+        }
+    }
 }
 
 impl Family {
@@ -72,15 +152,37 @@ impl Family {
             Self::Llama => &[Query, Key, Value, Output, Gate, Up, Down],
         }
     }
-
-    /// Returns whether the projections belong to this family and are in strictly ascending order.
-    pub(super) fn has(self, projections: &[Projection]) -> bool {
-        projections.is_sorted_by(|a, b| a < b)
-            && projections.iter().all(|one| self.projections().contains(one))
-    }
 }
 
 impl Decoder {
+    /// Returns the linear layers of a transformer block, in ascending order.
+    #[must_use]
+    pub const fn projections(&self) -> &'static [Projection] {
+        if self.features.fused_projections { Family::Gpt2 } else { self.family }.projections()
+    }
+
+    /// Returns whether the model has these projections, and they are in strictly ascending order.
+    pub(super) fn has(&self, projections: &[Projection]) -> bool {
+        projections.is_sorted_by(|a, b| a < b)
+            && projections.iter().all(|one| self.projections().contains(one))
+    }
+
+    /// Returns the model's attention configurations, of which there is at least one.
+    #[must_use]
+    pub fn attention_kinds(&self) -> Vec<AttentionKind> {
+        if !self.features.attention_kinds.is_empty() {
+            return self.features.attention_kinds.clone();
+        }
+        let rotary_width = if self.rotary_base == 0 { 0 } else { self.head_width };
+        vec![AttentionKind::full(rotary_width, self.rotary_base)]
+    }
+
+    /// Returns the index of a layer's configuration in [`Decoder::attention_kinds`].
+    #[must_use]
+    pub fn layer_kind(&self, layer: usize) -> usize {
+        self.features.layer_kinds.get(layer).map_or(0, |kind| *kind as usize)
+    }
+
     /// Validates the architecture. The other methods assume that validation has succeeded.
     ///
     /// # Errors
@@ -100,11 +202,16 @@ impl Decoder {
             "heads must be a multiple of key_heads",
         )?;
         require(
-            self.family.has(&self.biased),
+            self.has(&self.biased),
             "biased must list projections of this model family in ascending order",
         )?;
+        self.features.validate(self.layers, self.head_width)?;
         match self.family {
             Family::Gpt2 => {
+                require(
+                    self.features == DecoderFeatures::default(),
+                    "GPT-2 models support no additional features",
+                )?;
                 require(
                     self.key_heads == self.heads,
                     "GPT-2 models do not support grouped-query attention",
@@ -133,7 +240,10 @@ impl Decoder {
     #[must_use]
     pub const fn dims(&self, projection: Projection) -> (u32, u32) {
         let (queries, keys) = (self.heads * self.head_width, self.key_heads * self.head_width);
+        let is_fused = self.features.fused_projections;
         match (projection, self.family) {
+            (Projection::Query, Family::Llama) if is_fused => (self.width, queries + 2 * keys),
+            (Projection::Up, Family::Llama) if is_fused => (self.width, 2 * self.inner),
             (Projection::Query, Family::Gpt2) => (self.width, 3 * queries),
             (Projection::Query, Family::Llama) => (self.width, queries),
             (Projection::Key | Projection::Value, _) => (self.width, keys),
@@ -147,7 +257,7 @@ impl Decoder {
     /// blocks' matrices and the output head.
     #[must_use]
     pub fn multiplied(&self) -> u64 {
-        let matrices = self.family.projections().iter().map(|projection| self.dims(*projection));
+        let matrices = self.projections().iter().map(|projection| self.dims(*projection));
         let block: u64 =
             matrices.map(|(inputs, outputs)| u64::from(inputs) * u64::from(outputs)).sum();
         block * u64::from(self.layers) + u64::from(self.vocabulary) * u64::from(self.width)
@@ -164,6 +274,8 @@ impl Decoder {
             Family::Llama => (width, 0),
         };
         let embedding = if self.tied { 0 } else { u64::from(self.vocabulary) * width };
-        self.multiplied() + embedding + positions + layers * (biases + 2 * norm) + norm
+        let norms = 2 * norm * (1 + u64::from(self.features.output_norms))
+            + 2 * u64::from(self.head_width) * u64::from(self.features.head_norms);
+        self.multiplied() + embedding + positions + layers * (biases + norms) + norm
     }
 }

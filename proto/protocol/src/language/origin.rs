@@ -9,7 +9,7 @@ pub const FILES_MAX: u32 = 64;
 pub const FILE_BYTES_MAX: u64 = 64 << 30;
 const NAME_BYTES_MAX: usize = 96;
 
-/// A safetensors file.
+/// A safetensors or GGUF file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelFile {
     /// The file name, without a directory.
@@ -36,6 +36,12 @@ pub struct BaseModel {
 }
 
 impl ModelFile {
+    /// Whether the name is that of a GGUF file.
+    #[must_use]
+    pub fn is_gguf(&self) -> bool {
+        self.name.ends_with(".gguf")
+    }
+
     pub(super) fn validate(&self) -> Result<(), SpecError> {
         require(
             is_plain(&self.name),

@@ -52,6 +52,7 @@ pub(crate) fn context(tokens: &TokenDataset) -> Context {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     let schedule = RateSchedule {
         peak_e12: E12 / 200,

@@ -159,6 +159,8 @@ impl Attention {
             queries: of(queries, head),
             keys: of(keys_and_values, kv_head),
             values: of(keys_and_values, self.kv_heads + kv_head),
+            window: 0,
+            scale: 1.0 / (self.head_dim as f32).sqrt(),
         }
     }
 

@@ -1,14 +1,12 @@
 //! The forward and backward passes of linear layers, LoRA adapters and norms, over the rows of
 //! several sequences at once.
 
-use super::{
-    plan::{Linear, Norm, TensorId},
-    store::ParameterStore,
-};
+use super::store::ParameterStore;
 use matrixai_kernels::{
     Stopped,
     exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
 };
+use matrixai_model::plan::{Linear, Norm, TensorId};
 
 /// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT`
 /// applies to copies and additions, and `HEAVY` to non-linear functions.

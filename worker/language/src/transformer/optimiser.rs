@@ -2,13 +2,13 @@
 
 use super::{
     layers::{HEAVY, LIGHT},
-    plan::{TensorInfo, fraction},
     store::ParameterStore,
 };
 use matrixai_kernels::{
     Stopped,
     exact::{AdamStep, Floats, MatrixMut, PIECE, PoolScope},
 };
+use matrixai_model::plan::{TensorInfo, fraction};
 use matrixai_protocol::language::AdamW;
 use std::sync::atomic::{AtomicBool, Ordering};
 

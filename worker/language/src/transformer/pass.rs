@@ -5,13 +5,13 @@ use super::{
     attention::Attention,
     layers::{HEAVY, LIGHT, Layers, NormActivations, shaped},
     micro_batch::{MicroBatch, ROWS_MAX},
-    plan::Plan,
 };
 use crate::tokens::Example;
 use matrixai_kernels::{
     Stopped,
     exact::{Floats, Matrix, MatrixMut},
 };
+use matrixai_model::plan::Plan;
 use matrixai_protocol::language::Family;
 use matrixai_training::math::detlog;
 use std::collections::BTreeMap;

@@ -2,16 +2,13 @@
 //! under a scale that all machines share, so that a batch's sum does not depend on how the batch is
 //! divided. `reference/rounding.rs` defines the results.
 
-use super::{
-    layers::HEAVY,
-    plan::{Plan, TensorInfo},
-    store::ParameterStore,
-};
+use super::{layers::HEAVY, store::ParameterStore};
 use crate::tokens::Example;
 use matrixai_kernels::{
     Stopped,
     exact::{GradientScale, PIECE, PoolScope, Rounding},
 };
+use matrixai_model::plan::{Plan, TensorInfo};
 use matrixai_protocol::{
     Hash, Sha256,
     philox::mix64,

@@ -1,13 +1,15 @@
 //! A model's parameter storage: the trainable parameters in one array, and frozen matrices packed
 //! for matrix products.
 
-use super::{
-    files::{self, ModelLoadError, StoredTensor},
-    plan::{Initialiser, Linear, Plan, TensorId, TensorInfo},
-};
+use super::{files, initialisation::initialise};
 use matrixai_kernels::{
     Stopped,
     exact::{Factor, Floats, Matrix, MatrixMut, Packed, PoolScope, Product},
+};
+use matrixai_model::plan::{Initialiser, Linear, Plan, TensorId, TensorInfo};
+use matrixai_model::{
+    ModelLoadError, WeightFile,
+    weights::{self, StoredTensor},
 };
 use matrixai_protocol::Hash;
 use std::{ops::Range, sync::Arc};
@@ -44,29 +46,28 @@ impl ParameterStore {
     /// must be unthrottled.
     pub(super) fn new(
         plan: &Plan,
-        base: &[&[u8]],
-        adapter: Option<&[u8]>,
+        base: &[WeightFile],
+        adapter: Option<WeightFile>,
         seed: &Hash,
         scope: &mut PoolScope<'_>,
     ) -> Result<Self, ModelLoadError> {
-        let sources =
-            |wanted: Range<TensorId>,
-             files|
-             -> Result<Vec<(TensorId, Option<StoredTensor<'_>>)>, ModelLoadError> {
-                if <[_]>::is_empty(files) {
-                    return Ok(wanted.map(|id| (id, None)).collect());
-                }
-                Ok(files::find(plan, wanted, files)?
-                    .into_iter()
-                    .map(|(id, stored)| (id, Some(stored)))
-                    .collect())
-            };
+        let sources = |wanted: Range<TensorId>,
+                       files|
+         -> Result<Vec<(TensorId, Option<StoredTensor>)>, ModelLoadError> {
+            if <[_]>::is_empty(files) {
+                return Ok(wanted.map(|id| (id, None)).collect());
+            }
+            Ok(weights::find(plan, wanted, files)?
+                .into_iter()
+                .map(|(id, stored)| (id, Some(stored)))
+                .collect())
+        };
         let (frozen, trained) = if plan.base_tensors == plan.tensors.len() {
             (Vec::new(), sources(0..plan.base_tensors, base)?)
         } else {
             let mut adapters = sources(plan.base_tensors..plan.tensors.len(), adapter.as_slice())?;
             adapters.sort_unstable_by_key(|(id, _)| *id);
-            (files::find(plan, 0..plan.base_tensors, base)?, adapters)
+            (weights::find(plan, 0..plan.base_tensors, base)?, adapters)
         };
         let count = trained.iter().map(|(id, _)| plan.tensors[*id].range.len()).sum();
         // A failed allocation would abort the process, so a fallible one is tried first.
@@ -103,7 +104,7 @@ impl ParameterStore {
         &mut self,
         plan: &Plan,
         id: TensorId,
-        stored: Option<StoredTensor<'_>>,
+        stored: Option<StoredTensor>,
         seed: &Hash,
     ) -> Result<(), ModelLoadError> {
         let (mut tensor, start) =
@@ -117,7 +118,7 @@ impl ParameterStore {
                 tensor.name = stored.name;
             }
         }
-        tensor.initialiser.initialise(seed, self.layout.len(), values);
+        initialise(tensor.initialiser, seed, self.layout.len(), values);
         self.slots[id].trained = Some(tensor.range.clone());
         self.layout.push(tensor);
         self.layout_ids.push(id);

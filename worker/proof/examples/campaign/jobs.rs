@@ -174,6 +174,7 @@ fn decoder(family: Family) -> Decoder {
         rotary_base,
         biased,
         tied: true,
+        features: Default::default(),
     }
 }
 

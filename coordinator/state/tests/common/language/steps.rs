@@ -35,6 +35,7 @@ pub fn step_spec(steps: u32, seeded: bool, patience: u32) -> v1::TrainingSpec {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     };
     let schedule = RateSchedule {
         peak_e12: E12 / 100,

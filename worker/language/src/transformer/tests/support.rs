@@ -45,6 +45,7 @@ pub(super) fn llama() -> Decoder {
         rotary_base: 10_000,
         biased: Vec::new(),
         tied: true,
+        features: Default::default(),
     }
 }
 

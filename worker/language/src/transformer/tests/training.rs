@@ -175,6 +175,7 @@ fn layers_wider_than_a_block_with_biases_and_an_own_head() {
         head_width: 258,
         biased,
         tied,
+        features: Default::default(),
         ..llama()
     };
     check(&spec(decoder, 1, &[]), &[7, 4], "d9067513f3b65b64a3640f1ea3fd7224");

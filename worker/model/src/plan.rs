@@ -1,17 +1,12 @@
 //! The tensors of a decoder: their names in `transformers` and PEFT, their shapes, their
 //! initialisation, and the layers that use them.
 
-use matrixai_protocol::{
-    Hash,
-    language::{Decoder, E12, Family, Lora, Projection},
-    philox::Draw,
-};
-use matrixai_training::init::mixture;
+use matrixai_protocol::language::{Decoder, E12, Family, Lora, Projection};
 use std::ops::Range;
 
 /// The mean square of randomly initialised weights, which is GPT-2's 0.02².
 const MEAN_SQUARE: f32 = 0.0004;
-pub(super) const HEAD_NAME: &str = "lm_head.weight";
+pub const HEAD_NAME: &str = "lm_head.weight";
 
 /// The way in which a tensor is initialised before the first training step.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -39,62 +34,68 @@ pub struct TensorInfo {
 }
 
 /// An index into [`Plan::tensors`].
-pub(super) type TensorId = usize;
+pub type TensorId = usize;
 
 /// A linear layer, `y = x · W + b`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Linear {
-    pub(super) weight: TensorId,
-    pub(super) bias: Option<TensorId>,
-    pub(super) adapter: Option<Adapter>,
-    pub(super) inputs: usize,
-    pub(super) outputs: usize,
+pub struct Linear {
+    pub weight: TensorId,
+    pub bias: Option<TensorId>,
+    pub adapter: Option<Adapter>,
+    pub inputs: usize,
+    pub outputs: usize,
     /// Whether W is stored as inputs × outputs, as in GPT-2's blocks.
-    pub(super) is_input_major: bool,
+    pub is_input_major: bool,
 }
 
 /// A LoRA adapter. A is rank × inputs and B is outputs × rank, regardless of how W is stored.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Adapter {
-    pub(super) a: TensorId,
-    pub(super) b: TensorId,
-    pub(super) rank: usize,
+pub struct Adapter {
+    pub a: TensorId,
+    pub b: TensorId,
+    pub rank: usize,
     /// The LoRA adapter's scale, α / rank.
-    pub(super) scale: f32,
+    pub scale: f32,
 }
 
 /// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Norm {
-    pub(super) weight: TensorId,
-    pub(super) bias: Option<TensorId>,
-    pub(super) epsilon: f32,
+pub struct Norm {
+    pub weight: TensorId,
+    pub bias: Option<TensorId>,
+    pub epsilon: f32,
+    /// Whether the norm multiplies by 1 + w, rounded to f32, instead of its weight w.
+    pub has_offset: bool,
 }
 
 /// The attention or feed-forward sublayer of a block: a norm, the input projections that read its
 /// output, and an output projection into the residual stream.
 #[derive(Debug, Clone)]
-pub(super) struct Sublayer {
-    pub(super) norm: Norm,
-    pub(super) input_projections: Vec<Linear>,
-    pub(super) output_projection: Linear,
-    pub(super) is_attention: bool,
+pub struct Sublayer {
+    pub norm: Norm,
+    pub input_projections: Vec<Linear>,
+    /// The norms of each head's query and key, which precede RoPE.
+    pub head_norms: Option<[Norm; 2]>,
+    pub output_projection: Linear,
+    /// The norm between the output projection and the residual stream.
+    pub output_norm: Option<Norm>,
+    pub is_attention: bool,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
-    pub(super) decoder: Decoder,
+pub struct Plan {
+    pub decoder: Decoder,
     /// The base model's tensors in the order of their use, followed by the adapters' tensors. Every
     /// range starts at 0.
-    pub(super) tensors: Vec<TensorInfo>,
+    pub tensors: Vec<TensorInfo>,
     /// The number of tensors that belong to the base model.
-    pub(super) base_tensors: usize,
-    pub(super) embedding: TensorId,
-    pub(super) positions: Option<TensorId>,
+    pub base_tensors: usize,
+    pub embedding: TensorId,
+    pub positions: Option<TensorId>,
     /// The sublayers, two per transformer block.
-    pub(super) sublayers: Vec<Sublayer>,
-    pub(super) norm: Norm,
-    pub(super) head: Linear,
+    pub sublayers: Vec<Sublayer>,
+    pub norm: Norm,
+    pub head: Linear,
 }
 
 struct PlanBuilder<'a> {
@@ -103,41 +104,30 @@ struct PlanBuilder<'a> {
 }
 
 /// Converts a hyperparameter from units of 10⁻¹² to a floating-point number.
-pub(super) fn fraction(e12: u64) -> f64 {
+pub fn fraction(e12: u64) -> f64 {
     e12 as f64 / E12 as f64
 }
 
 impl Initialiser {
-    /// Initialises a tensor, using one word of the random stream per weight. `stream` is the
-    /// tensor's index among the trainable tensors.
-    pub(super) fn initialise(self, seed: &Hash, stream: usize, numbers: &mut [f32]) {
-        let mut rng = Draw::new(seed, stream as u32);
-        match self {
-            Self::Loaded => {}
-            Self::Constant(value) => numbers.fill(value),
-            Self::Mixture { deviation } => numbers.fill_with(|| mixture(&mut rng, deviation)),
-            // The values are the odd multiples of 2⁻²⁴ between −1 and 1, all of which are exact in
-            // f32.
-            Self::Uniform { bound } => numbers.fill_with(|| {
-                (((rng.next_u32() >> 7) | 1) as i32 - (1 << 24)) as f32 / 16_777_216.0 * bound
-            }),
-        }
-    }
-
     fn with_mean_square(square: f32) -> Self {
         Self::Mixture { deviation: (square / 5.0).sqrt() }
     }
 }
 
 impl Sublayer {
+    /// Iterates over all norms of the sublayer.
+    pub fn norms(&self) -> impl Iterator<Item = Norm> {
+        [self.norm].into_iter().chain(self.head_norms.into_iter().flatten()).chain(self.output_norm)
+    }
+
     /// Returns the total output width of the sublayer's input projections.
-    pub(super) fn projected_width(&self) -> usize {
+    pub fn projected_width(&self) -> usize {
         self.input_projections.iter().map(|entry| entry.outputs).sum()
     }
 }
 
 impl Plan {
-    pub(super) fn new(decoder: &Decoder, lora: Option<&Lora>) -> Self {
+    pub fn new(decoder: &Decoder, lora: Option<&Lora>) -> Self {
         let (width, vocabulary) = (decoder.width as usize, decoder.vocabulary as usize);
         let [embedding, blocks, norm] = match decoder.family {
             Family::Gpt2 => ["transformer.wte.weight", "transformer.h", "transformer.ln_f"],
@@ -158,7 +148,7 @@ impl Plan {
                     .map(|is_attention| list.sublayer(&format!("{blocks}.{block}"), is_attention)),
             );
         }
-        let norm = list.norm(norm);
+        let norm = list.norm(norm, decoder.width);
         let weight = if decoder.tied {
             embedding
         } else {
@@ -176,7 +166,7 @@ impl Plan {
         let linears = sublayers.iter_mut().flat_map(|sublayer| {
             sublayer.input_projections.iter_mut().chain([&mut sublayer.output_projection])
         });
-        for (linear, projection) in linears.zip(decoder.family.projections().iter().cycle()) {
+        for (linear, projection) in linears.zip(decoder.projections().iter().cycle()) {
             linear.adapter = lora
                 .filter(|lora| lora.targets.contains(projection))
                 .map(|lora| list.adapter(linear, lora));
@@ -193,7 +183,7 @@ impl Plan {
         }
     }
 
-    pub(super) fn linears(&self) -> impl Iterator<Item = &Linear> {
+    pub fn linears(&self) -> impl Iterator<Item = &Linear> {
         self.sublayers
             .iter()
             .flat_map(|sublayer| {
@@ -204,7 +194,7 @@ impl Plan {
 
     /// Returns for each tensor the stage of the backward pass that completes its gradient. Stage n
     /// is the n-th sublayer from the end, counted from 0, and the last stage is the embedding.
-    pub(super) fn backward_stages(&self) -> Vec<usize> {
+    pub fn backward_stages(&self) -> Vec<usize> {
         let mut stages = vec![0; self.tensors.len()];
         for (stage, sublayer) in self.sublayers.iter().rev().enumerate() {
             let linears = sublayer.input_projections.iter().chain([&sublayer.output_projection]);
@@ -212,7 +202,9 @@ impl Plan {
                 let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
                 adapter.chain([linear.weight]).chain(linear.bias)
             });
-            for id in of_linears.chain([sublayer.norm.weight]).chain(sublayer.norm.bias) {
+            let of_norms =
+                sublayer.norms().flat_map(|norm| norm.bias.into_iter().chain([norm.weight]));
+            for id in of_linears.chain(of_norms) {
                 stages[id] = stage;
             }
         }
@@ -222,8 +214,19 @@ impl Plan {
         stages
     }
 
-    pub(super) const fn width(&self) -> usize {
+    pub const fn width(&self) -> usize {
         self.decoder.width as usize
+    }
+
+    /// Returns the factor of the attention scores.
+    pub fn score_scale(&self) -> f32 {
+        let width = self.decoder.features.score_width;
+        1.0 / (if width == 0 { self.decoder.head_width } else { width } as f32).sqrt()
+    }
+
+    /// Returns the factor of the token embeddings, if the model scales them.
+    pub fn embedding_scale(&self) -> Option<f32> {
+        self.decoder.features.scaled_embedding.then(|| (self.decoder.width as f32).sqrt())
     }
 }
 
@@ -242,10 +245,12 @@ impl PlanBuilder<'_> {
         self.tensor(&format!("{layer}.bias"), &[length], Initialiser::Constant(0.0))
     }
 
-    fn norm(&mut self, name: &str) -> Norm {
-        let width = self.decoder.width as usize;
+    fn norm(&mut self, name: &str, width: u32) -> Norm {
+        let (width, has_offset) = (width as usize, self.decoder.features.norm_offset);
+        let identity = Initialiser::Constant(if has_offset { 0.0 } else { 1.0 });
         Norm {
-            weight: self.tensor(&format!("{name}.weight"), &[width], Initialiser::Constant(1.0)),
+            has_offset,
+            weight: self.tensor(&format!("{name}.weight"), &[width], identity),
             bias: (self.decoder.family == Family::Gpt2).then(|| self.bias(name, width)),
             epsilon: fraction(self.decoder.norm_epsilon_e12) as f32,
         }
@@ -253,8 +258,19 @@ impl PlanBuilder<'_> {
 
     fn sublayer(&mut self, block: &str, is_attention: bool) -> Sublayer {
         use Projection::{Down, Gate, Key, Output, Query, Up, Value};
+        let Decoder { width, head_width, ref features, .. } = *self.decoder;
         let (norm, input_projections, output_projection): (_, &[_], _) =
             match (self.decoder.family, is_attention) {
+                (Family::Llama, true) if features.fused_projections => (
+                    "input_layernorm",
+                    &[(Query, "self_attn.qkv_proj")],
+                    (Output, "self_attn.o_proj"),
+                ),
+                (Family::Llama, false) if features.fused_projections => (
+                    "post_attention_layernorm",
+                    &[(Up, "mlp.gate_up_proj")],
+                    (Down, "mlp.down_proj"),
+                ),
                 (Family::Gpt2, true) => {
                     ("ln_1", &[(Query, "attn.c_attn")], (Output, "attn.c_proj"))
                 }
@@ -274,12 +290,22 @@ impl PlanBuilder<'_> {
                     (Down, "mlp.down_proj"),
                 ),
             };
+        // With output norms, `post_attention_layernorm` names the norm of the attention's output.
+        let (norm, output_norm) = match (features.output_norms, is_attention) {
+            (false, _) => (norm, None),
+            (true, true) => (norm, Some("post_attention_layernorm")),
+            (true, false) => ("pre_feedforward_layernorm", Some("post_feedforward_layernorm")),
+        };
         Sublayer {
-            norm: self.norm(&format!("{block}.{norm}")),
+            norm: self.norm(&format!("{block}.{norm}"), width),
             input_projections: input_projections
                 .iter()
                 .map(|&entry| self.linear(block, entry, MEAN_SQUARE))
                 .collect(),
+            head_norms: (is_attention && features.head_norms).then(|| {
+                ["q_norm", "k_norm"]
+                    .map(|name| self.norm(&format!("{block}.self_attn.{name}"), head_width))
+            }),
             // With this scaling, all sublayers together add as much variance to the residual stream
             // as one would.
             output_projection: self.linear(
@@ -287,6 +313,7 @@ impl PlanBuilder<'_> {
                 output_projection,
                 MEAN_SQUARE / (2 * self.decoder.layers) as f32,
             ),
+            output_norm: output_norm.map(|name| self.norm(&format!("{block}.{name}"), width)),
             is_attention,
         }
     }

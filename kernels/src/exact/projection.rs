@@ -1,0 +1,113 @@
+//! The linear layers of inference: products of activations with stored weights, divided among
+//! threads. A token's result depends neither on the other tokens nor on the threads.
+
+use super::{
+    matrix::{Matrix, MatrixMut},
+    packed::pieces,
+    product::{Factor, Product},
+    stored::{
+        activations::ActivationGroup,
+        dispatch::{KernelInput, TOKENS_MAX, row_step},
+        format::GROUP,
+        matrix::StoredMatrix,
+    },
+    thread_pool::PoolScope,
+};
+use crate::throttle::Stopped;
+
+/// Floating-point weights are packed for more tokens than this, and read in place otherwise.
+const UNPACKED_TOKENS_MAX: usize = 3;
+/// The minimum and maximum size of a task, in multiplications of one weight with one token. Reading
+/// a weight from memory counts as `TOKENS_PER_FETCH` tokens.
+const TASK_SIZE_MIN: usize = 1 << 17;
+const TASK_SIZE_MAX: usize = 1 << 23;
+const TOKENS_PER_FETCH: usize = 4;
+
+/// The buffer for quantised activations, reused between calls.
+#[derive(Debug, Default)]
+pub struct ProjectionScratch(Vec<ActivationGroup>);
+
+/// A range of one matrix's rows, to be multiplied with some of the tokens.
+struct ProjectionTask<'a> {
+    rows: (&'a StoredMatrix<'a>, usize),
+    input: KernelInput<'a>,
+    out: MatrixMut<'a>,
+}
+
+impl PoolScope<'_> {
+    /// Writes `x · Wᵀ` for each of the matrices W to consecutive columns of `out`. `x` has one row
+    /// per token.
+    ///
+    /// Floating-point weights give the bits of [`Product`]. For quantised weights, the activations
+    /// are quantised too (protocol.md §2.11).
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the computation.
+    ///
+    /// # Panics
+    /// Panics if the shapes do not agree.
+    pub fn project(
+        &mut self,
+        x: Matrix<'_>,
+        weights: &[StoredMatrix<'_>],
+        mut out: MatrixMut<'_>,
+        scratch: &mut ProjectionScratch,
+    ) -> Result<(), Stopped> {
+        let (tokens, columns, groups) = (x.rows(), x.columns(), x.columns() / GROUP);
+        assert!(weights.iter().all(|matrix| matrix.columns() == columns), "the factors agree");
+        let outputs: usize = weights.iter().map(StoredMatrix::rows).sum();
+        assert_eq!((out.rows(), out.columns()), (tokens, outputs), "the shape of a result");
+        if tokens == 0 {
+            return Ok(());
+        }
+        let band = tokens.div_ceil(tokens.div_ceil(TOKENS_MAX));
+        if weights.iter().any(|matrix| matrix.format().is_quantised()) {
+            if scratch.0.len() < tokens * groups {
+                scratch.0.resize(tokens * groups, ActivationGroup::default());
+            }
+            let bands = scratch.0[..tokens * groups].chunks_mut(band * groups).enumerate();
+            self.each(bands, |thread, (index, to)| {
+                let rows = index * band..tokens.min((index + 1) * band);
+                thread.instructions.quantise(x.part(rows, 0..columns), to);
+                Ok(())
+            })?;
+        }
+        let row_size = columns * (band + TOKENS_PER_FETCH);
+        let task_rows = task_rows(outputs, row_size, self.threads());
+        let mut tasks = Vec::new();
+        for matrix in weights {
+            let (mut out, is_quantised) =
+                (out.take_columns(matrix.rows()), matrix.format().is_quantised());
+            let is_read_in_place =
+                tokens <= UNPACKED_TOKENS_MAX && self.instructions().has_float_kernel(matrix);
+            if !is_quantised && !is_read_in_place {
+                self.multiply(Product::new(x, Factor::StoredTransposed(*matrix)), out)?;
+                continue;
+            }
+            for band in pieces(0..tokens, band) {
+                let input = if is_quantised {
+                    KernelInput::Quantised(&scratch.0[band.start * groups..band.end * groups])
+                } else {
+                    KernelInput::Floats(x)
+                };
+                let mut out = out.take_rows(band.len());
+                for rows in pieces(0..matrix.rows(), task_rows.next_multiple_of(row_step(matrix))) {
+                    let out = out.take_columns(rows.len());
+                    tasks.push(ProjectionTask { rows: (matrix, rows.start), input, out });
+                }
+            }
+        }
+        self.each(tasks.into_iter(), |thread, ProjectionTask { rows, input, out }| {
+            let ops = out.columns() * row_size;
+            thread.instructions.multiply_stored(rows, input, out);
+            thread.record_ops(ops)
+        })
+    }
+}
+
+/// Returns the number of weight rows in a task, such that all threads get equally many tasks.
+fn task_rows(outputs: usize, row_size: usize, threads: usize) -> usize {
+    let size = outputs * row_size;
+    let tasks = size.div_ceil(TASK_SIZE_MAX).next_multiple_of(threads);
+    outputs.div_ceil(tasks.min(size.div_ceil(TASK_SIZE_MIN)).max(1))
+}

@@ -1,0 +1,16 @@
+//! Matrix products with weights that stay in their file's format (protocol.md §2.11).
+//!
+//! Training widens the weights to f32 while it packs them, and then multiplies as usual. Inference
+//! does the same for floating-point weights. With quantised weights, it also quantises the
+//! activations and multiplies integers, which is two to three times as fast.
+
+pub(super) mod activations;
+pub(super) mod dispatch;
+mod float_kernel;
+pub(super) mod format;
+mod integer_kernel;
+pub(super) mod matrix;
+mod reference;
+#[cfg(test)]
+mod tests;
+mod words;

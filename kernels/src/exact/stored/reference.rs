@@ -1,0 +1,35 @@
+//! The definition of a product with stored weights, in plain loops. It also runs on CPUs for which
+//! there is no SIMD kernel.
+
+use super::{
+    activations::ActivationGroup,
+    format::{GROUP, WeightFormat},
+};
+
+/// Returns the dot product of a row of quantised weights and a token's quantised activations.
+///
+/// Each run of weights that share a scale, which is 16 weights in Q6_K and 32 otherwise, gives an
+/// exact integer sum. The runs then extend one chain of fused multiply-adds in ascending order.
+pub(super) fn quantised_dot<'a>(
+    format: WeightFormat,
+    row: &[u8],
+    activations: impl Iterator<Item = &'a ActivationGroup>,
+) -> f32 {
+    let run = if format == WeightFormat::Q6K { GROUP / 2 } else { GROUP };
+    let mut result = 0.0;
+    for (index, x) in activations.enumerate() {
+        let weights = format.group(row, index);
+        for (part, (codes, x_codes)) in
+            weights.codes.chunks(run).zip(x.codes.chunks(run)).enumerate()
+        {
+            let sum: i32 =
+                codes.iter().zip(x_codes).map(|(w, x)| i32::from(*w) * i32::from(*x)).sum();
+            result = (weights.scales[part] * x.scale).mul_add(sum as f32, result);
+            if format != WeightFormat::Q8_0 {
+                let total = if run == GROUP { x.total } else { x.half_totals[part] };
+                result = weights.offsets[part].mul_add(total, result);
+            }
+        }
+    }
+    result
+}

@@ -1,0 +1,11 @@
+//! The parts of a model that training and inference share: the tensors of an architecture, the
+//! weight files that hold them, and the table of rotary position embeddings.
+
+mod error;
+mod file;
+pub mod plan;
+pub mod rope;
+pub mod weights;
+
+pub use error::ModelLoadError;
+pub use file::WeightFile;

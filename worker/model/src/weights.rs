@@ -1,0 +1,182 @@
+//! Finds a plan's tensors in weight files. The values stay in their files.
+
+use crate::{
+    error::ModelLoadError,
+    file::WeightFile,
+    plan::{HEAD_NAME, Plan, TensorId},
+};
+use matrixai_kernels::exact::{InstructionSet, StoredMatrix, WeightFormat};
+use safetensors::{Dtype, tensor::Metadata};
+use std::{collections::BTreeMap, ops::Range};
+
+/// The maximum header size, which is ten times that of the largest decoder that a spec allows.
+const HEADER_BYTES_MAX: usize = 8 << 20;
+/// The maximum length of text from a file that an error quotes.
+const QUOTED_CHARS_MAX: usize = 200;
+/// The name suffixes of the buffers that older files contain besides weights: causal masks, RoPE
+/// frequencies and position ids.
+const BUFFERS: [&str; 4] =
+    [".attn.bias", ".attn.masked_bias", "rotary_emb.inv_freq", "embeddings.position_ids"];
+
+/// A tensor as stored in a file.
+#[derive(Debug, Clone)]
+pub struct StoredTensor {
+    /// The name that `transformers` uses for the tensor.
+    pub name: String,
+    pub shape: Vec<usize>,
+    pub format: WeightFormat,
+    file: WeightFile,
+    range: Range<usize>,
+    /// See [`StoredMatrix::interleaved`].
+    interleaved_head: usize,
+}
+
+/// Finds the `wanted` tensors of a plan in these files, which must contain no others. The tensors
+/// are returned in file order.
+///
+/// # Errors
+/// Fails if a file is damaged, or the files do not hold exactly these tensors.
+pub fn find(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    files: &[WeightFile],
+) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
+    let mut all = Vec::new();
+    for file in files {
+        all.extend(tensors(file)?);
+    }
+    let mut ids: BTreeMap<_, _> =
+        wanted.clone().map(|id| (stem(&plan.tensors[id].name), id)).collect();
+    let position_of = |name: &str| all.iter().position(|tensor| stem(&tensor.name) == stem(name));
+    if plan.decoder.tied && wanted.contains(&plan.embedding) {
+        // A weight file may store a tied matrix under the name of the embedding, of the output
+        // head, or of both.
+        match (position_of(HEAD_NAME), position_of(&plan.tensors[plan.embedding].name)) {
+            (Some(head), Some(embedding)) if all[head].bytes() != all[embedding].bytes() => {
+                return Err(ModelLoadError::Untied);
+            }
+            (Some(head), Some(_)) => drop(all.remove(head)),
+            _ => drop(ids.insert(HEAD_NAME, plan.embedding)),
+        }
+    }
+    let (mut seen, mut found) = (vec![false; plan.tensors.len()], Vec::new());
+    for tensor in all {
+        let name = quoted(&tensor.name);
+        let Some(&id) = ids.get(stem(&tensor.name)) else {
+            return Err(ModelLoadError::Unknown(name));
+        };
+        if std::mem::replace(&mut seen[id], true) {
+            return Err(ModelLoadError::Duplicate(name));
+        }
+        if tensor.shape != plan.tensors[id].shape {
+            let found = quoted(&format!("{:?}", tensor.shape));
+            return Err(ModelLoadError::Shape {
+                name,
+                found,
+                wanted: plan.tensors[id].shape.clone(),
+            });
+        }
+        found.push((id, tensor));
+    }
+    match wanted.into_iter().find(|&id| !seen[id]) {
+        Some(id) => Err(ModelLoadError::Missing(plan.tensors[id].name.clone())),
+        None => Ok(found),
+    }
+}
+
+impl StoredTensor {
+    /// Views the tensor as a matrix whose rows run along its last dimension.
+    #[must_use]
+    pub fn matrix(&self) -> StoredMatrix<'_> {
+        let columns = self.shape.last().copied().unwrap_or(1);
+        StoredMatrix::new(self.format, self.bytes(), columns).interleaved(self.interleaved_head)
+    }
+
+    /// Converts the tensor's values to f32.
+    ///
+    /// # Errors
+    /// Fails if a value is NaN or infinite.
+    pub fn widen(&self, to: &mut [f32]) -> Result<(), ModelLoadError> {
+        let (matrix, instructions) = (self.matrix(), InstructionSet::fastest());
+        for (row, to) in to.chunks_mut(matrix.columns()).enumerate() {
+            instructions.widen(&matrix, row, 0, to);
+        }
+        // The check for finite values has no early exit, so that the compiler vectorises it.
+        let finite = to.iter().fold(true, |finite, number| finite & number.is_finite());
+        if finite { Ok(()) } else { Err(ModelLoadError::NotFinite(self.name.clone())) }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.file.bytes()[self.range.clone()]
+    }
+}
+
+/// Lists the tensors of a file in the order of their bytes, without reading their values.
+///
+/// # Errors
+/// Fails if the file is damaged or has a weight of an unsupported type.
+pub fn tensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
+    parse(file)
+}
+
+/// Parses a safetensors file. The lengths are checked here, since the library's own sum overflows
+/// on a header that claims nearly 2⁶⁴ bytes.
+fn parse(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
+    let file_error = |what: &str| ModelLoadError::File(quoted(what));
+    let (length, rest) =
+        file.bytes().split_first_chunk().ok_or_else(|| file_error("it has no header"))?;
+    let length = usize::try_from(u64::from_le_bytes(*length))
+        .ok()
+        .filter(|&length| length <= HEADER_BYTES_MAX);
+    let (header, data) = length
+        .and_then(|length| rest.split_at_checked(length))
+        .ok_or_else(|| file_error("its header is too long"))?;
+    // Deserialisation checks that the tensors are contiguous and that each has the size of its
+    // shape.
+    let header: Metadata =
+        serde_json::from_slice(header).map_err(|error| file_error(&error.to_string()))?;
+    if header.data_len() != data.len() {
+        return Err(file_error("its length is not what its header says"));
+    }
+    let mut tensors: Vec<_> = header.tensors().into_iter().collect();
+    tensors.sort_unstable_by(|a, b| (a.1.data_offsets, &a.0).cmp(&(b.1.data_offsets, &b.0)));
+    tensors.retain(|(name, _)| !BUFFERS.iter().any(|ending| name.ends_with(ending)));
+    let first = file.bytes().len() - data.len();
+    let stored = tensors.into_iter().map(|(name, info)| {
+        let format = match info.dtype {
+            Dtype::F32 => WeightFormat::F32,
+            Dtype::F16 => WeightFormat::F16,
+            Dtype::BF16 => WeightFormat::Bf16,
+            other => {
+                return Err(ModelLoadError::Dtype {
+                    name: quoted(&name),
+                    dtype: format!("{other:?}"),
+                });
+            }
+        };
+        let (start, end) = info.data_offsets;
+        Ok(StoredTensor {
+            name,
+            shape: info.shape.clone(),
+            format,
+            file: file.clone(),
+            range: first + start..first + end,
+            interleaved_head: 0,
+        })
+    });
+    stored.collect()
+}
+
+/// Strips the name prefixes that depend on which class saved the tensor.
+fn stem(name: &str) -> &str {
+    ["base_model.model.", "transformer.", "model."]
+        .iter()
+        .fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))
+}
+
+fn quoted(text: &str) -> String {
+    text.chars()
+        .take(QUOTED_CHARS_MAX)
+        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .collect()
+}
