@@ -21,6 +21,7 @@ pub mod records;
 pub mod report;
 pub mod scratch;
 pub mod stories;
+pub mod stream;
 mod template;
 #[cfg(test)]
 mod tests;
