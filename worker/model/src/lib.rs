@@ -1,6 +1,7 @@
 //! The parts of a model that training and inference share: the tensors of an architecture, the
 //! weight files that hold them, and the table of rotary position embeddings.
 
+pub mod encoder;
 mod error;
 mod file;
 pub mod plan;
