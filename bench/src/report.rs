@@ -12,6 +12,8 @@ pub fn note(text: &str) {
 
 /// Prints an intermediate JSON value for the parent process to read.
 pub fn print_json(value: &Value) {
+    let mut value = value.clone();
+    value.sort_all_objects();
     println!("{value}");
 }
 
@@ -19,7 +21,7 @@ pub fn print_json(value: &Value) {
 pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
     match result {
         Ok((value, good)) => {
-            println!("{value}");
+            print_json(&value);
             if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(reason) => {

@@ -19,10 +19,10 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Prints one JSON value on a line of its own.
+/// Prints one JSON value on a line of its own, with sorted keys.
 pub(crate) fn json(value: &Value) {
     let mut text = String::new();
-    for character in value.to_string().chars() {
+    for character in matrixai_views::sorted(value.clone()).to_string().chars() {
         // JSON escapes only the first 32 control characters. The others can occur only inside
         // strings, where escaping them is equivalent.
         if is_terminal_control(character) {

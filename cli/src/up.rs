@@ -274,7 +274,10 @@ async fn build_outcome(
         value["story"] = json!(story.trim());
     }
     export(client, &home.path).await?;
-    artifact::write(&home.path.join("receipt.json"), value.to_string().as_bytes())?;
+    artifact::write(
+        &home.path.join("receipt.json"),
+        matrixai_views::sorted(value.clone()).to_string().as_bytes(),
+    )?;
     let nearby =
         LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
     Ok(RunOutcome { value, text: page, unmet, nearby, rental_note: String::new() })

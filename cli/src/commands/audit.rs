@@ -45,7 +45,7 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
         ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?;
     write(folder, "genesis.bin", &genesis.genesis)?;
     let accounts = client.list_accounts().await?;
-    write(folder, "accounts.json", accounts_value(&accounts).to_string().as_bytes())?;
+    write_json(folder, "accounts.json", accounts_value(&accounts))?;
     let listed = ask!(
         client,
         jobs_client::JobsClient.list_jobs,
@@ -57,17 +57,17 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
         // The job list omits rounds and replays, so each job is fetched in full.
         jobs.push(client.job(&job.id).await?);
     }
-    write(
-        folder,
-        "jobs.json",
-        Value::Array(jobs.iter().map(job_value).collect()).to_string().as_bytes(),
-    )?;
+    write_json(folder, "jobs.json", jobs.iter().map(job_value).collect())?;
     let mut statements = Vec::new();
     for row in &accounts.accounts {
         statements.extend(statement(client, &row.id).await?);
     }
-    write(folder, "movements.json", Value::Array(statements).to_string().as_bytes())?;
+    write_json(folder, "movements.json", Value::Array(statements))?;
     export_log(client, folder, accounts.index).await
+}
+
+fn write_json(folder: &Path, name: &str, value: Value) -> Result<()> {
+    write(folder, name, views::sorted(value).to_string().as_bytes())
 }
 
 fn write(folder: &Path, name: &str, bytes: &[u8]) -> Result<()> {
@@ -135,7 +135,7 @@ async fn export_log(client: &Client, folder: &Path, to_index: u64) -> Result<u64
     {
         let line =
             json!({ "index": entry.index, "term": entry.term, "entry": hex::encode(&entry.entry) });
-        writeln!(file, "{line}").map_err(|error| Error::local(&action, error))?;
+        writeln!(file, "{}", views::sorted(line)).map_err(|error| Error::local(&action, error))?;
         entries += 1;
     }
     file.flush().map_err(|error| Error::local(&action, error))?;

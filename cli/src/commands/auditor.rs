@@ -174,7 +174,7 @@ async fn report_finding(
     let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
     let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));
     let written = json!({ "about": misbehaviour.explanation, "contradiction": STANDARD.encode(proof.encode_to_vec()) });
-    artifact::write(&file, format!("{written:#}\n").as_bytes())?;
+    artifact::write(&file, format!("{:#}\n", matrixai_views::sorted(written)).as_bytes())?;
     let name = |key: &Vec<u8>| match state.nodes().find(|node| node.key == key.as_slice()) {
         Some(node) => format!("coordinator {}", node.id),
         None => format!("key {}", hex::encode(key)),

@@ -63,6 +63,7 @@ impl OutputPrinter {
 
     fn write_element(&mut self, element: &Value) {
         let before = if self.elements == 0 { '[' } else { ',' };
+        let element = matrixai_views::sorted(element.clone());
         output::raw(format!("{before}{element}").as_bytes());
         self.elements += 1;
     }

@@ -119,7 +119,7 @@ impl JsonRows {
     }
 }
 
-/// Formats a value as JSON. The text is written directly, because a `Value` would sort the fields
+/// Formats a value as JSON. The text is written directly, because a `Value` may sort the fields
 /// of a record.
 fn json(field: &Field) -> String {
     match field {

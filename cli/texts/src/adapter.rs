@@ -2,7 +2,7 @@
 //! layers.
 
 use crate::{
-    entries::{Entries, unsupported},
+    entries::{Entries, file_text, unsupported},
     error::{Result, TextError, quoted},
 };
 use matrixai_protocol::language::{E12, Family, Lora, Projection};
@@ -98,7 +98,7 @@ pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&st
         "bias": "none",
         "inference_mode": true,
     });
-    format!("{config:#}\n")
+    file_text(config)
 }
 
 /// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of

@@ -2,7 +2,7 @@
 //! entries take that library's defaults.
 
 use crate::{
-    entries::{Entries, object, unsupported},
+    entries::{Entries, file_text, object, unsupported},
     error::{Result, TextError, quoted},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, Projection};
@@ -110,7 +110,7 @@ pub fn config_json(decoder: &Decoder, eos_id: Option<u32>) -> String {
     config["bos_token_id"] = json!(eos_id);
     config["eos_token_id"] = json!(eos_id);
     config["torch_dtype"] = json!("float32");
-    format!("{config:#}\n")
+    file_text(config)
 }
 
 /// Rewrites a base model's `config.json` for its fine-tuned weights. These are f32, and
@@ -126,7 +126,7 @@ pub fn with_f32_dtype(json: &str) -> Result<String> {
     // `auto_map` is removed, because it names Python files that the output directory does not
     // contain.
     config.remove("auto_map");
-    Ok(format!("{:#}\n", Value::Object(config)))
+    Ok(file_text(Value::Object(config)))
 }
 
 fn gpt2(entries: &mut Entries) -> Result<Decoder> {

@@ -4,13 +4,14 @@
 use crate::error::{Result, TextError, quoted};
 use matrixai_protocol::language::E12;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 #[derive(Debug)]
-pub(crate) struct Entries(Map<String, Value>);
+pub(crate) struct Entries(BTreeMap<String, Value>);
 
 impl Entries {
     pub(crate) fn parse(json: &str) -> Result<Self> {
-        object(json).map(Self)
+        object(json).map(|entries| Self(entries.into_iter().collect()))
     }
 
     pub(crate) fn take(&mut self, name: &str) -> Option<Value> {
@@ -90,10 +91,21 @@ impl Entries {
     }
 }
 
+/// Parses a JSON object and sorts its keys, so that their order in the file has no effect.
 pub(crate) fn object(json: &str) -> Result<Map<String, Value>> {
-    serde_json::from_str(json).map_err(|error| {
+    let mut entries: Map<String, Value> = serde_json::from_str(json).map_err(|error| {
         TextError::new(format!("not a JSON object: {}", quoted(&error.to_string())))
-    })
+    })?;
+    entries.sort_keys();
+    entries.values_mut().for_each(Value::sort_all_objects);
+    Ok(entries)
+}
+
+/// Returns the text of a model's JSON file. The keys are sorted, because the file's hash becomes
+/// part of a training job and its proof.
+pub(crate) fn file_text(mut value: Value) -> String {
+    value.sort_all_objects();
+    format!("{value:#}\n")
 }
 
 pub(crate) fn unsupported(name: &str, value: &Value) -> TextError {

@@ -1,5 +1,5 @@
 //! JSON values that keep the order of keys and the digits of numbers. Both end up in the text that
-//! a model is trained on, and `serde_json::Value` sorts the keys and rounds long numbers.
+//! a model is trained on, and `serde_json::Value` may sort the keys and rounds long numbers.
 
 use crate::error::{Result, TextError};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};

@@ -3,6 +3,7 @@
 
 use crate::{
     config::DEFAULT_ROPE_THETA,
+    entries::file_text,
     error::{Result, TextError},
     records::{Passage, TextRecord},
     tokenizer::{ModelTextFiles, TOKENIZER, TOKENIZER_CONFIG, failed, pieces},
@@ -87,7 +88,7 @@ pub fn tokenizer(records: &[TextRecord], vocabulary: Option<u32>) -> Result<(Mod
     });
     let files = [(TOKENIZER, tokenizer), (TOKENIZER_CONFIG, config)];
     Ok((
-        files.into_iter().map(|(name, json)| (name.to_owned(), format!("{json:#}\n"))).collect(),
+        files.into_iter().map(|(name, json)| (name.to_owned(), file_text(json))).collect(),
         size as u32,
     ))
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod formats;
+mod key_order;
 mod templates;
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use crate::{
     answers,
-    entries::object,
+    entries::{file_text, object},
     error::{Result, TextError, quoted},
     records::ChatMessage,
     template::ChatTemplate,
@@ -203,7 +203,7 @@ impl ModelTokenizer {
             settings.insert("eos_token_id".to_owned(), listed.into());
             // This flag allows `transformers` to replace the settings with those of `config.json`.
             settings.remove("_from_model_config");
-            files.insert(GENERATION_CONFIG.to_owned(), format!("{:#}\n", Value::Object(settings)));
+            files.insert(GENERATION_CONFIG.to_owned(), file_text(Value::Object(settings)));
         }
     }
 
@@ -281,7 +281,7 @@ pub fn pin_class(files: &mut ModelTextFiles) {
     if rebuilt && parsed(TOKENIZER)["pre_tokenizer"]["type"] == "Sequence" {
         config["tokenizer_class"] = "PreTrainedTokenizerFast".into();
         config["model_input_names"] = ["input_ids", "attention_mask"].into();
-        files.insert(TOKENIZER_CONFIG.to_owned(), format!("{config:#}\n"));
+        files.insert(TOKENIZER_CONFIG.to_owned(), file_text(config));
     }
 }
 

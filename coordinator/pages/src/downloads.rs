@@ -138,7 +138,8 @@ pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
             "No coordinator of this network knows a finished training job with this id.",
         ));
     }
-    Ok(HttpResponse::Ok().json(json!({ "genesis": hex::encode(genesis), "attestations": signed })))
+    let answer = json!({ "genesis": hex::encode(genesis), "attestations": signed });
+    Ok(HttpResponse::Ok().json(matrixai_views::sorted(answer)))
 }
 
 fn attachment(name: &str) -> HttpResponseBuilder {

@@ -46,7 +46,7 @@ pub(crate) async fn perform_action(
             ));
         }
         let draft = json!({ "payload": hex::encode(payload), "expires_ms": context.expires_ms(), "next": next });
-        return Ok(HttpResponse::Ok().json(draft));
+        return Ok(HttpResponse::Ok().json(matrixai_views::sorted(draft)));
     };
     if context.path_param("deed") == actions::OPEN_ACCOUNT {
         local_agent.create_key().map_err(PageError::bad_request)?;
@@ -98,7 +98,8 @@ pub(crate) async fn submit(context: &RequestContext, body: Payload) -> Result<Ht
         })?;
     let outcome = |of: &v1::Outcome| json!({ "code": of.code, "name": of.name, "detail": of.detail, "id": hex::encode(&of.id), "told": refusal_message(of) });
     let outcomes: Vec<_> = reply.outcomes.iter().map(outcome).collect();
-    Ok(HttpResponse::Ok().json(json!({ "index": reply.index, "outcomes": outcomes })))
+    let answer = json!({ "index": reply.index, "outcomes": outcomes });
+    Ok(HttpResponse::Ok().json(matrixai_views::sorted(answer)))
 }
 
 /// Handles `POST /key/backup` and `POST /key/restore`, which export and import the local key,

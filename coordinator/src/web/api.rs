@@ -45,7 +45,7 @@ fn respond(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpRes
         Some(mut value) => {
             value["index"] = json!(state.index());
             value["now_ms"] = json!(state.now_ms());
-            HttpResponse::Ok().json(value)
+            HttpResponse::Ok().json(views::sorted(value))
         }
         None => HttpResponse::NotFound().json(json!({ "error": "no object has this id" })),
     }
@@ -53,7 +53,7 @@ fn respond(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpRes
 
 /// Serves `GET /api/status`, which also works before a cluster exists.
 pub(super) async fn status(shared: Data<Shared>) -> HttpResponse {
-    HttpResponse::Ok().json(status_json(&cluster::status(&shared)))
+    HttpResponse::Ok().json(views::sorted(status_json(&cluster::status(&shared))))
 }
 
 /// Serves `GET /api/machines`: all machines, or 100 with `?page=N`, with the prices of those on

@@ -72,13 +72,13 @@ async fn next(
         Err(_) => Some((Bytes::from_static(b":\n\n"), events)),
         Ok(Ok(Some(logged))) => {
             let event = cluster::wire_event(&logged);
-            let message = json!({
+            let message = matrixai_views::sorted(json!({
                 "index": event.index,
                 "now_ms": event.now_ms,
                 "kind": event.kind,
                 "subject": hex::encode(event.subject),
                 "text": event.text,
-            });
+            }));
             // The JSON is on one line, and newlines in texts are escaped, so they cannot end the
             // message.
             Some((Bytes::from(format!("id: {}\ndata: {message}\n\n", event.index)), events))

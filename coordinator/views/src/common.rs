@@ -24,6 +24,15 @@ pub fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
     rows.iter().map(view).collect()
 }
 
+/// Sorts the keys of every object in a value, before the value is printed, sent or stored.
+///
+/// `serde_json` keeps keys in insertion order if any crate of a build enables its `preserve_order`
+/// feature, and sorts them otherwise. Sorting here gives the same text in both cases.
+pub fn sorted(mut value: Value) -> Value {
+    value.sort_all_objects();
+    value
+}
+
 /// Returns the JSON view of a reliability record. `share` is the completed fraction, or null
 /// without any history.
 pub(super) fn reliability(of: Option<v1::Reliability>) -> Value {

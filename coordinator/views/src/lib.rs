@@ -18,7 +18,7 @@ mod market;
 mod progress;
 
 pub use account::account;
-pub use common::{list, mai, ut};
+pub use common::{list, mai, sorted, ut};
 pub use job::{
     accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,
 };

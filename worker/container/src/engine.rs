@@ -171,6 +171,9 @@ fn header(bytes: u64) -> Header {
 }
 
 fn append_json(archive: &mut Builder<io::PipeWriter>, name: &str, value: &Value) -> io::Result<()> {
+    // The hash of an image's configuration is the image's id, so the keys have a fixed order.
+    let mut value = value.clone();
+    value.sort_all_objects();
     let text = value.to_string();
     archive.append_data(&mut header(text.len() as u64), name, text.as_bytes())
 }

@@ -76,11 +76,12 @@ fn in_settings(
         let entries = settings[table]
             .as_object()?
             .iter()
-            .map(|(key, value)| (registry_name(key) + "/", value));
+            .map(|(key, value)| (registry_name(key) + "/", key, value));
+        // If two keys name the same registry, their spelling decides, not their order in the file.
         entries
-            .filter(|(key, _)| whole.starts_with(key))
-            .max_by_key(|(key, _)| key.len())
-            .map(|(_, value)| value)
+            .filter(|(prefix, ..)| whole.starts_with(prefix))
+            .max_by_key(|(prefix, key, _)| (prefix.len(), *key))
+            .map(|(.., value)| value)
     };
     let stored = entry("auths").and_then(|auth| {
         let refresh = non_empty_str(&auth["identitytoken"])

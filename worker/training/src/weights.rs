@@ -168,8 +168,10 @@ const ABOUT_KEY: &str = "matrixai.spec";
 pub fn to_safetensors(
     spec: &TrainingSpec,
     weights: &Weights,
-    table: Option<Value>,
+    mut table: Option<Value>,
 ) -> Result<Vec<u8>, ExportError> {
+    // Proofs compare this file byte by byte, so the recipe's keys have a fixed order.
+    table.iter_mut().for_each(Value::sort_all_objects);
     let about = About { spec: spec.clone(), table };
     let json = serde_json::to_string(&about).map_err(safetensors::SafeTensorError::from)?;
     let mut tensors = Vec::new();

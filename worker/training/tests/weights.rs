@@ -69,6 +69,14 @@ fn the_model_file_holds_every_tensor_and_the_spec() {
         let file = to_safetensors(&spec, &weights, table.clone()).unwrap();
         assert_eq!(from_safetensors(&file).unwrap(), (spec.clone(), weights.clone(), table));
     }
+    let table = serde_json::json!({ "label": "quality", "columns": [{ "name": "a", "kind": 1 }] });
+    let with_table = to_safetensors(&spec, &weights, Some(table)).unwrap();
+    let (_, header) = SafeTensors::read_metadata(&with_table).unwrap();
+    assert!(
+        header.metadata().as_ref().unwrap()["matrixai.spec"]
+            .ends_with(r#""table":{"columns":[{"kind":1,"name":"a"}],"label":"quality"}}"#),
+        "the recipe's keys are sorted, as in the models of earlier releases"
+    );
     assert!(from_safetensors(&file[..file.len() - 1]).is_err() && from_safetensors(b"").is_err());
 
     // This model file is valid apart from the length of its header.

@@ -77,7 +77,7 @@ pub(super) fn of_text(path: &Path, limit: LineLimit) -> Result<String> {
 /// source text, minified.
 pub(super) fn of_json(path: &Path, limit: LineLimit) -> Result<String> {
     let json = text::read(path, ARTIFACT_BYTES_MAX)?;
-    // Raw values are used because parsing into `Value` would round numbers and sort keys.
+    // Raw values are used because parsing into `Value` would round numbers and may sort keys.
     let elements: Vec<&RawValue> = serde_json::from_str(&json)
         .map_err(|error| invalid(path, &format!("not a JSON array: {error}")))?;
     let mut text = String::new();

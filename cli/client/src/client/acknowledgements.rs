@@ -66,7 +66,7 @@ impl Client {
                 acknowledgement: STANDARD.encode(signed.encode_to_vec()),
             };
             // A single write keeps the lines of concurrent processes from interleaving.
-            let line = format!("{}\n", serde_json::json!(line));
+            let line = format!("{}\n", matrixai_views::sorted(serde_json::json!(line)));
             let file = OpenOptions::new().create(true).append(true).open(path);
             file.and_then(|mut file| {
                 file.write_all(line.as_bytes()).and_then(|()| file.sync_data())

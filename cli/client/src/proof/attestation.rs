@@ -92,8 +92,8 @@ impl SignedRecord {
     pub(super) fn write(&self, directory: &ModelDirectory) -> Result<()> {
         directory.write(GENESIS, &self.genesis)?;
         directory.write(RECORD, &self.record)?;
-        directory
-            .write(SIGNATURES, format!("{:#}\n", serde_json::json!(self.signatures)).as_bytes())
+        let signatures = matrixai_views::sorted(serde_json::json!(self.signatures));
+        directory.write(SIGNATURES, format!("{signatures:#}\n").as_bytes())
     }
 
     pub(super) fn cluster_id(&self) -> Hash {

@@ -67,6 +67,7 @@ pub async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<Sa
     });
     let (value, evaluation) =
         writing.await.map_err(|error| Error::local("write the model", error))??;
+    let value = matrixai_views::sorted(value);
     directory.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
     Ok(SavedProof { receipt: value, evaluation })
 }

@@ -87,7 +87,8 @@ pub(super) fn check(mut found: Value, mut proven: Value) -> Result<BTreeSet<Stri
     let seconds = found.get("web").map(|_| "seconds");
     let unclaimed = strip(&mut found, seconds);
     strip(&mut proven, seconds);
-    difference("", Some(&found), Some(&proven))
+    // Sorting makes the first reported difference independent of the order in the file.
+    difference("", Some(&matrixai_views::sorted(found)), Some(&matrixai_views::sorted(proven)))
         .map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
 }
 

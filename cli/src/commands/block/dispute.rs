@@ -41,7 +41,7 @@ pub(crate) fn write(genesis: &[u8], block: &v1::Block, out: &Path) -> Result<()>
         genesis: STANDARD.encode(genesis),
         block: STANDARD.encode(block.encode_to_vec()),
     };
-    artifact::write(out, format!("{:#}\n", json!(file)).as_bytes())
+    artifact::write(out, format!("{:#}\n", matrixai_views::sorted(json!(file))).as_bytes())
 }
 
 pub(crate) async fn audit(context: &CliContext, args: &AuditBlockArgs) -> Result<()> {

@@ -169,7 +169,8 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
     let value = json!({
         "report": "matrixai-gpu-1", "version": env!("CARGO_PKG_VERSION"), "mock": mock, "devices": devices,
     });
-    let text = serde_json::to_string_pretty(&value).map_err(failed)?;
+    let text =
+        serde_json::to_string_pretty(&matrixai_views::sorted(value.clone())).map_err(failed)?;
     fs::write(report, text + "\n")
         .map_err(|error| failed(format!("write {}: {error}", report.display())))?;
     output::show(format, &value, || {
