@@ -2,6 +2,9 @@
 
 use crate::plan::HEAD_NAME;
 
+/// The maximum length of text from a file that an error quotes.
+const QUOTED_CHARS_MAX: usize = 200;
+
 /// The reason why a model cannot be built from a spec and its weight files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ModelLoadError {
@@ -11,6 +14,8 @@ pub enum ModelLoadError {
     Memory(u64),
     #[error("a weights file is not a valid safetensors file: {0}")]
     File(String),
+    #[error("the GGUF file cannot be used: {0}")]
+    Gguf(String),
     #[error("tensor `{0}` is missing")]
     Missing(String),
     #[error("tensor `{0}` does not belong to this model")]
@@ -25,4 +30,12 @@ pub enum ModelLoadError {
     NotFinite(String),
     #[error("tensor `{HEAD_NAME}` differs from the embedding, although the model ties them")]
     Untied,
+}
+
+/// Shortens text from a file for an error message, and replaces its control characters.
+pub(crate) fn quoted(text: &str) -> String {
+    text.chars()
+        .take(QUOTED_CHARS_MAX)
+        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .collect()
 }

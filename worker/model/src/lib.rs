@@ -4,6 +4,7 @@
 pub mod encoder;
 mod error;
 mod file;
+pub mod gguf;
 pub mod plan;
 pub mod rope;
 pub mod weights;

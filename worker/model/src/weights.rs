@@ -1,8 +1,9 @@
-//! Finds a plan's tensors in weight files. The values stay in their files.
+//! Finds a plan's tensors in safetensors and GGUF files. The values stay in their files.
 
 use crate::{
-    error::ModelLoadError,
+    error::{ModelLoadError, quoted},
     file::WeightFile,
+    gguf::{GgufContents, is_gguf},
     plan::{HEAD_NAME, Plan, TensorId},
 };
 use matrixai_kernels::exact::{InstructionSet, StoredMatrix, WeightFormat};
@@ -11,8 +12,6 @@ use std::{collections::BTreeMap, ops::Range};
 
 /// The maximum header size, which is ten times that of the largest decoder that a spec allows.
 const HEADER_BYTES_MAX: usize = 8 << 20;
-/// The maximum length of text from a file that an error quotes.
-const QUOTED_CHARS_MAX: usize = 200;
 /// The name suffixes of the buffers that older files contain besides weights: causal masks, RoPE
 /// frequencies and position ids.
 const BUFFERS: [&str; 4] =
@@ -85,10 +84,12 @@ pub fn find(
 }
 
 impl StoredTensor {
-    /// Views the tensor as a matrix whose rows run along its last dimension.
+    /// Views the tensor as a matrix whose rows run along its last dimension. A bias whose
+    /// elements a GGUF file has reordered is viewed as one column, so that its order is restored.
     #[must_use]
     pub fn matrix(&self) -> StoredMatrix<'_> {
-        let columns = self.shape.last().copied().unwrap_or(1);
+        let is_column = self.shape.len() == 1 && self.interleaved_head > 0;
+        let columns = if is_column { 1 } else { self.shape.last().copied().unwrap_or(1) };
         StoredMatrix::new(self.format, self.bytes(), columns).interleaved(self.interleaved_head)
     }
 
@@ -116,12 +117,27 @@ impl StoredTensor {
 /// # Errors
 /// Fails if the file is damaged or has a weight of an unsupported type.
 pub fn tensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    parse(file)
+    if is_gguf(file.bytes()) { parse_gguf(file) } else { parse_safetensors(file) }
+}
+
+fn parse_gguf(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
+    let contents = GgufContents::parse(file.bytes())?;
+    let stored = contents.weights().map(|(name, tensor)| {
+        Ok(StoredTensor {
+            name,
+            shape: tensor.shape.clone(),
+            format: tensor.format,
+            file: file.clone(),
+            range: tensor.range.clone(),
+            interleaved_head: contents.interleaved_head(tensor)?,
+        })
+    });
+    stored.collect()
 }
 
 /// Parses a safetensors file. The lengths are checked here, since the library's own sum overflows
 /// on a header that claims nearly 2⁶⁴ bytes.
-fn parse(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
+fn parse_safetensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
     let file_error = |what: &str| ModelLoadError::File(quoted(what));
     let (length, rest) =
         file.bytes().split_first_chunk().ok_or_else(|| file_error("it has no header"))?;
@@ -154,6 +170,10 @@ fn parse(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
                 });
             }
         };
+        // A matrix needs at least one column, and no model has an empty tensor.
+        if info.shape.contains(&0) {
+            return Err(file_error(&format!("tensor `{name}` is empty")));
+        }
         let (start, end) = info.data_offsets;
         Ok(StoredTensor {
             name,
@@ -172,11 +192,4 @@ fn stem(name: &str) -> &str {
     ["base_model.model.", "transformer.", "model."]
         .iter()
         .fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))
-}
-
-fn quoted(text: &str) -> String {
-    text.chars()
-        .take(QUOTED_CHARS_MAX)
-        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
-        .collect()
 }

@@ -1,0 +1,142 @@
+//! GGUF models with seeded random weights and a minimal tokenizer, for tests and benchmarks.
+
+use super::{
+    architecture::{ARCHITECTURE_KEY, GgufArchitecture},
+    value::{Result, refusal},
+    writer::GgufWriter,
+};
+use crate::plan::{Initialiser, Plan, fraction};
+use matrixai_kernels::exact::WeightFormat;
+use matrixai_protocol::{language::Decoder, philox::Draw};
+
+/// The number of tokens in the tokenizer of [`random_model`]: one for each byte, whose id is its
+/// value, followed by `<|im_start|>` and `<|im_end|>`.
+pub const BYTE_TOKENIZER_TOKENS: u32 = 258;
+const CHAT_TEMPLATE: &str = "{% for message in messages %}<|im_start|>{{ message.role }}\n\
+    {{ message.content }}<|im_end|>\n{% endfor %}\
+    {% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}";
+
+/// Returns a writer that holds a model of a GGUF architecture, such as `llama`, with the
+/// dimensions, biases and sliding window of `decoder`. The architecture determines all other
+/// features, which [`decoder`](fn@super::decoder) reports.
+///
+/// Matrices have the given format, and vectors are F32. One seed gives the same values in F32, F16,
+/// BF16 and Q8_0. A vocabulary of at least [`BYTE_TOKENIZER_TOKENS`] gets a byte-level tokenizer
+/// and a ChatML template.
+///
+/// # Errors
+/// Fails if the architecture is unknown, the decoder is invalid, or its rows do not consist of
+/// whole blocks of the format.
+pub fn random_model(
+    architecture: &str,
+    decoder: &Decoder,
+    format: WeightFormat,
+    seed: u32,
+) -> Result<GgufWriter> {
+    let mut writer = GgufWriter::default().text(ARCHITECTURE_KEY, architecture);
+    let architecture = GgufArchitecture::named(architecture)?;
+    let window = decoder.attention_kinds().iter().map(|kind| kind.window).max();
+    let decoder = Decoder { features: architecture.features(), ..decoder.clone() };
+    decoder.validate().map_err(|error| refusal(error.to_string()))?;
+    for (name, value) in [
+        ("context_length", decoder.positions),
+        ("embedding_length", decoder.width),
+        ("block_count", decoder.layers),
+        ("feed_forward_length", decoder.inner),
+        ("attention.head_count", decoder.heads),
+        ("attention.head_count_kv", decoder.key_heads),
+        ("attention.key_length", decoder.head_width),
+        ("attention.value_length", decoder.head_width),
+        ("attention.sliding_window", window.unwrap_or(0)),
+    ] {
+        writer = writer.integer(&architecture.key(name), value);
+    }
+    let epsilon = fraction(decoder.norm_epsilon_e12) as f32;
+    writer = writer
+        .number(&architecture.key("attention.layer_norm_rms_epsilon"), epsilon)
+        .number(&architecture.key("rope.freq_base"), decoder.rotary_base as f32);
+    let mut draw = Draw::new(&[0; 32], seed);
+    for tensor in Plan::new(&decoder, None).tensors {
+        let name = architecture.gguf_name(&tensor.name).unwrap_or(tensor.name);
+        let format = if tensor.shape.len() == 1 { WeightFormat::F32 } else { format };
+        let columns = tensor.shape[tensor.shape.len() - 1];
+        if format.row_bytes(columns).is_none() {
+            return Err(refusal(format!("the rows of `{name}` are not whole {format:?} blocks")));
+        }
+        // Weights of up to about 1 / √columns keep the activations near unit size.
+        let shift = (columns.ilog2() / 2).clamp(1, 7);
+        let mean = if let Initialiser::Constant(mean) = tensor.initialiser { mean } else { 0.0 };
+        let mut bytes = Vec::new();
+        for _ in 0..tensor.range.len() / format.block().0 {
+            push_block(&mut bytes, format, mean, shift, &mut draw);
+        }
+        writer = writer.tensor(&name, &tensor.shape, format, &bytes);
+    }
+    Ok(with_byte_tokenizer(writer, decoder.vocabulary))
+}
+
+/// Appends one block of weights within about 2^−`shift` of `mean`, which only F32 adds.
+fn push_block(bytes: &mut Vec<u8>, format: WeightFormat, mean: f32, shift: u32, draw: &mut Draw) {
+    let start = bytes.len();
+    let mut code = || draw.next_u32() as u8;
+    let value = |code: u8| f32::from(code.cast_signed()) / (128u32 << shift) as f32;
+    // The F16 encoding of 2^−(`shift` + `more`), which is subnormal below 2⁻¹⁴.
+    let power = |more: u32| -> u16 {
+        if shift + more < 15 {
+            (15 - (shift + more) as u16) << 10
+        } else {
+            1 << (24 - shift - more)
+        }
+    };
+    let (scales_at, scales) = match format {
+        WeightFormat::F32 => return bytes.extend((mean + value(code())).to_le_bytes()),
+        WeightFormat::Bf16 => return bytes.extend(&value(code()).to_le_bytes()[2..]),
+        WeightFormat::F16 => {
+            // The value is zero or a normal half, so only its exponent needs another bias.
+            let bits = value(code()).to_bits();
+            let magnitude = ((bits & 0x7fff_ffff) >> 13).saturating_sub((127 - 15) << 10);
+            return bytes.extend((((bits >> 31 << 15) | magnitude) as u16).to_le_bytes());
+        }
+        WeightFormat::Q4_0 => (0, vec![power(3)]),
+        WeightFormat::Q5_0 => (0, vec![power(4)]),
+        WeightFormat::Q8_0 => (0, vec![power(7)]),
+        WeightFormat::Q4_1 => (0, vec![power(3), 0x8000 | power(0)]),
+        WeightFormat::Q5_1 => (0, vec![power(4), 0x8000 | power(0)]),
+        WeightFormat::Q4K => (0, vec![power(8), power(5)]),
+        WeightFormat::Q5K => (0, vec![power(9), power(5)]),
+        WeightFormat::Q6K => (208, vec![power(11)]),
+    };
+    bytes.extend((2 * scales.len()..format.block().1).map(|_| code()));
+    let at = start + scales_at;
+    bytes.splice(at..at, scales.into_iter().flat_map(u16::to_le_bytes));
+}
+
+fn with_byte_tokenizer(writer: GgufWriter, vocabulary: u32) -> GgufWriter {
+    if vocabulary < BYTE_TOKENIZER_TOKENS {
+        return writer;
+    }
+    // Byte-level BPE writes the bytes that are not visible in Latin-1 as U+0100 and onwards.
+    let mut substitutes = '\u{100}'..;
+    let mut tokens: Vec<String> = (0..=u8::MAX)
+        .filter_map(|byte| match byte {
+            33..=126 | 161..=172 | 174.. => Some(char::from(byte)),
+            _ => substitutes.next(),
+        })
+        .map(String::from)
+        .collect();
+    tokens.extend(["<|im_start|>", "<|im_end|>"].map(String::from));
+    tokens.extend((BYTE_TOKENIZER_TOKENS..vocabulary).map(|id| format!("[{id}]")));
+    // GGUF's type 1 is a normal token, and type 3 is a control token.
+    let types: Vec<i32> =
+        tokens.iter().map(|token| if token.starts_with("<|") { 3 } else { 1 }).collect();
+    writer
+        .text("tokenizer.ggml.model", "gpt2")
+        .text("tokenizer.ggml.pre", "gpt-2")
+        .texts("tokenizer.ggml.tokens", &tokens)
+        .integers("tokenizer.ggml.token_type", &types)
+        .texts("tokenizer.ggml.merges", &[""; 0])
+        .integer("tokenizer.ggml.bos_token_id", BYTE_TOKENIZER_TOKENS - 2)
+        .integer("tokenizer.ggml.eos_token_id", BYTE_TOKENIZER_TOKENS - 1)
+        .flag("tokenizer.ggml.add_bos_token", false)
+        .text("tokenizer.chat_template", CHAT_TEMPLATE)
+}

@@ -1,0 +1,195 @@
+//! The tensor table of a GGUF file, whose byte ranges are checked against the file and each other.
+
+use super::{
+    architecture::{GgufArchitecture, ROPE_TENSORS},
+    metadata::{GgufMetadata, missing},
+    value::{HeaderCursor, Result, damaged, refusal},
+};
+use crate::error::quoted;
+use matrixai_kernels::exact::WeightFormat;
+use std::{collections::BTreeSet, ops::Range};
+
+pub(super) const DEFAULT_ALIGNMENT: usize = 32;
+const ALIGNMENT_MAX: usize = 1 << 21;
+const NAME_BYTES_MAX: usize = 128;
+const DIMENSIONS_MAX: u32 = 4;
+const DIMENSION_MAX: usize = 1 << 24;
+/// The names of GGML's tensor types, indexed by their codes. A dash marks a withdrawn code.
+const TYPE_NAMES: &str = "F32 F16 Q4_0 Q4_1 - - Q5_0 Q5_1 Q8_0 Q8_1 Q2_K Q3_K Q4_K Q5_K Q6_K Q8_K \
+    IQ2_XXS IQ2_XS IQ3_XXS IQ1_S IQ4_NL IQ3_S IQ2_S IQ4_XS I8 I16 I32 I64 F64 IQ1_M BF16 - - - \
+    TQ1_0 TQ2_0 - - - MXFP4 NVFP4 Q1_0";
+
+#[derive(Debug, Clone)]
+pub(crate) struct GgufTensor<'a> {
+    pub(super) name: &'a str,
+    /// The dimensions in row-major order, which is the reverse of the file's order.
+    pub(crate) shape: Vec<usize>,
+    pub(crate) format: WeightFormat,
+    /// The tensor's position in the file. It is not empty, and consists of whole rows.
+    pub(crate) range: Range<usize>,
+}
+
+/// The checked header of a file that holds a model of a supported architecture.
+#[derive(Debug)]
+pub(crate) struct GgufContents<'a> {
+    pub(super) bytes: &'a [u8],
+    pub(super) metadata: GgufMetadata<'a>,
+    pub(super) architecture: GgufArchitecture,
+    /// The tensors in the order of their bytes.
+    tensors: Vec<GgufTensor<'a>>,
+}
+
+pub(super) const fn type_code(format: WeightFormat) -> u32 {
+    match format {
+        WeightFormat::F32 => 0,
+        WeightFormat::F16 => 1,
+        WeightFormat::Q4_0 => 2,
+        WeightFormat::Q4_1 => 3,
+        WeightFormat::Q5_0 => 6,
+        WeightFormat::Q5_1 => 7,
+        WeightFormat::Q8_0 => 8,
+        WeightFormat::Q4K => 12,
+        WeightFormat::Q5K => 13,
+        WeightFormat::Q6K => 14,
+        WeightFormat::Bf16 => 30,
+    }
+}
+
+impl<'a> GgufContents<'a> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self> {
+        let metadata = GgufMetadata::parse(bytes)?;
+        let architecture = GgufArchitecture::of(&metadata)?;
+        let alignment =
+            metadata.integer("general.alignment")?.map_or(DEFAULT_ALIGNMENT, |n| n as usize);
+        if !alignment.is_power_of_two() || alignment > ALIGNMENT_MAX {
+            return Err(refusal(format!(
+                "`general.alignment` is {alignment}, and must be a power of two up to \
+                 {ALIGNMENT_MAX}"
+            )));
+        }
+        let (mut cursor, mut tensors) = (metadata.table.clone(), Vec::new());
+        for _ in 0..metadata.tensor_count {
+            tensors.push(table_entry(&mut cursor)?);
+        }
+        tensors.sort_by_key(|tensor| tensor.range.start);
+        let data_start = cursor.position().next_multiple_of(alignment);
+        let data_bytes = bytes.len().saturating_sub(data_start);
+        let (mut names, mut previous_end) = (BTreeSet::new(), 0);
+        for GgufTensor { name, range, .. } in &mut tensors {
+            let faults = [
+                (!names.insert(*name), "occurs twice"),
+                (range.end > data_bytes, "extends beyond the end of the file"),
+                (!range.start.is_multiple_of(alignment), "is not aligned"),
+                (range.start < previous_end, "overlaps another tensor"),
+            ];
+            if let Some((_, fault)) = faults.iter().find(|(is_present, _)| *is_present) {
+                return Err(damaged(&format!("tensor `{}` {fault}", quoted(name))));
+            }
+            previous_end = range.end;
+            *range = data_start + range.start..data_start + range.end;
+        }
+        Ok(Self { bytes, metadata, architecture, tensors })
+    }
+
+    /// Iterates over the tensors that hold weights, with their names in `transformers`. A tensor
+    /// that no supported model has keeps its own name.
+    pub(crate) fn weights(&self) -> impl Iterator<Item = (String, &GgufTensor<'a>)> {
+        self.tensors.iter().filter(|tensor| !ROPE_TENSORS.contains(&tensor.name)).map(|tensor| {
+            let name = self.architecture.transformers_name(tensor.name);
+            (name.unwrap_or_else(|| tensor.name.to_owned()), tensor)
+        })
+    }
+
+    /// Returns the width of the heads whose rows the tensor interleaves, or 0 if its rows are in
+    /// their natural order.
+    pub(crate) fn interleaved_head(&self, tensor: &GgufTensor<'_>) -> Result<usize> {
+        let is_rotated = matches!(tensor.name.rsplit('.').nth(1), Some("attn_q" | "attn_k"));
+        if !is_rotated || !self.architecture.interleaves_heads() {
+            return Ok(0);
+        }
+        let width = self.head_width()? as usize;
+        let rows = match tensor.shape[..] {
+            [rows, _] => rows,
+            [rows] if !tensor.format.is_quantised() => rows,
+            _ => 0,
+        };
+        if rows > 0 && width.is_multiple_of(2) && rows.is_multiple_of(width) {
+            return Ok(width);
+        }
+        let name = quoted(tensor.name);
+        Err(damaged(&format!("tensor `{name}` does not consist of heads of width {width}")))
+    }
+
+    pub(super) fn tensor(&self, name: &str) -> Option<&GgufTensor<'a>> {
+        self.tensors.iter().find(|tensor| tensor.name == name)
+    }
+
+    pub(super) fn integer(&self, hyperparameter: &str) -> Result<Option<u32>> {
+        self.metadata.integer(&self.architecture.key(hyperparameter))
+    }
+
+    pub(super) fn required_integer(&self, hyperparameter: &str) -> Result<u32> {
+        self.integer(hyperparameter)?.ok_or_else(|| missing(&self.architecture.key(hyperparameter)))
+    }
+
+    pub(super) fn number(&self, hyperparameter: &str) -> Result<Option<f64>> {
+        self.metadata.number(&self.architecture.key(hyperparameter))
+    }
+
+    /// Fails unless a hyperparameter is absent or has the value at which it has no effect.
+    pub(super) fn require_neutral(&self, hyperparameter: &str, neutral: f64) -> Result<()> {
+        match self.number(hyperparameter)? {
+            Some(value) if value != neutral => Err(refusal(format!(
+                "`{}` is {value}, which changes the computation and is not supported",
+                self.architecture.key(hyperparameter)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn head_width(&self) -> Result<u32> {
+        if let Some(width) = self.integer("attention.key_length")? {
+            return Ok(width);
+        }
+        let heads = self.required_integer("attention.head_count")?;
+        Ok(self.required_integer("embedding_length")? / heads.max(1))
+    }
+}
+
+/// Reads one entry. Its range is relative to the start of the data, and is not yet checked.
+fn table_entry<'a>(cursor: &mut HeaderCursor<'a>) -> Result<GgufTensor<'a>> {
+    let name = cursor.name(NAME_BYTES_MAX)?;
+    let fault = |fault: &str| damaged(&format!("tensor `{}` {fault}", quoted(name)));
+    let dimensions = cursor.u32()?;
+    if !(1..=DIMENSIONS_MAX).contains(&dimensions) {
+        return Err(fault(&format!(
+            "has {dimensions} dimensions instead of 1 to {DIMENSIONS_MAX}"
+        )));
+    }
+    let mut shape = (0..dimensions)
+        .map(|_| cursor.count("a tensor's dimension", DIMENSION_MAX))
+        .collect::<Result<Vec<_>>>()?;
+    let code = cursor.u32()?;
+    let Some(format) = WeightFormat::ALL.into_iter().find(|format| type_code(*format) == code)
+    else {
+        let known = TYPE_NAMES.split(' ').nth(code as usize).filter(|known| *known != "-");
+        return Err(refusal(format!(
+            "tensor `{}` has the unsupported type {}: use the model's Q4_0, Q4_K_M, Q5_K_M, Q6_K, \
+             Q8_0, F16 or BF16 file",
+            quoted(name),
+            known.map_or_else(|| code.to_string(), str::to_owned)
+        )));
+    };
+    let start = cursor.count("a tensor's offset", usize::MAX)?;
+    let row_bytes =
+        format.row_bytes(shape[0]).ok_or_else(|| fault("has rows that are not whole blocks"))?;
+    let end = (shape[1..].iter())
+        .try_fold(row_bytes, |bytes, dimension| bytes.checked_mul(*dimension))
+        .and_then(|bytes| start.checked_add(bytes))
+        .ok_or_else(|| fault("extends beyond the end of the file"))?;
+    if end == start {
+        return Err(fault("is empty"));
+    }
+    shape.reverse();
+    Ok(GgufTensor { name, shape, format, range: start..end })
+}
