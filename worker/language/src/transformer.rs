@@ -1,5 +1,4 @@
-//! A GPT-2 or Llama decoder that trains and generates with bit-identical results on every machine
-//! (§2.9).
+//! A GPT-2 or Llama-style decoder that trains with bit-identical results on every machine (§2.9).
 //!
 //! `reference` defines those results in plain loops and is compiled only for tests. The other
 //! modules compute them with the SIMD kernels.
@@ -20,7 +19,7 @@ mod synchronous;
 mod tests;
 
 pub use matrixai_model::{
-    ModelLoadError,
+    ModelLoadError, WeightFile,
     plan::{Initialiser, TensorInfo},
 };
 pub use optimiser::BadCheckpoint;
@@ -34,7 +33,7 @@ use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
     exact::{Floats, InstructionSet, ThreadPool},
 };
-use matrixai_model::{WeightFile, plan::Plan};
+use matrixai_model::plan::Plan;
 use matrixai_protocol::{
     Hash,
     language::{Decoder, LanguageSpec},
@@ -103,6 +102,33 @@ impl Transformer {
         base: &[&[u8]],
         adapter: Option<&[u8]>,
         seed: &Hash,
+        thread_pool: ThreadPool,
+    ) -> Result<Self, ModelLoadError> {
+        let copy = |bytes: &[u8]| WeightFile::from(bytes.to_vec());
+        let base: Vec<_> = base.iter().copied().map(copy).collect();
+        Self::load(spec, &base, adapter.map(copy).as_ref(), seed, thread_pool)
+    }
+
+    /// Works like [`Transformer::new`], but does not copy the files. Frozen matrices are multiplied
+    /// straight from them, so the files must not change while the model exists.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Transformer::new`].
+    pub fn from_files(
+        spec: &LanguageSpec,
+        base: &[WeightFile],
+        adapter: Option<&WeightFile>,
+        seed: &Hash,
+        threads: usize,
+    ) -> Result<Self, ModelLoadError> {
+        Self::load(spec, base, adapter, seed, ThreadPool::new(InstructionSet::fastest(), threads))
+    }
+
+    fn load(
+        spec: &LanguageSpec,
+        base: &[WeightFile],
+        adapter: Option<&WeightFile>,
+        seed: &Hash,
         mut thread_pool: ThreadPool,
     ) -> Result<Self, ModelLoadError> {
         spec.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
@@ -116,15 +142,15 @@ impl Transformer {
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
         let store = ParameterStore::new(
             &plan,
-            &base.iter().map(|bytes| WeightFile::from(bytes.to_vec())).collect::<Vec<_>>(),
-            adapter.map(|bytes| WeightFile::from(bytes.to_vec())),
+            base,
+            adapter.cloned(),
             seed,
             &mut thread_pool.scope(&mut Unthrottled),
         )?;
         Ok(Self {
             optimiser: Optimiser::new(spec.optimiser, store.trained().len()),
             rounder: Rounder::new(&plan, &store),
-            attention: Attention::new(&spec.decoder),
+            attention: Attention::new(&plan),
             activations: Activations::default(),
             scratch: Default::default(),
             plan,
@@ -183,7 +209,6 @@ impl Transformer {
         rate: f32,
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
-        self.store.pack_for_training(&mut self.thread_pool.scope(throttle))?;
         self.optimiser.begin();
         let loss = self.pass(throttle).loss(batch, true)?;
         let finite =
@@ -220,15 +245,13 @@ impl Transformer {
             .expect(UNTHROTTLED)
     }
 
-    /// Appends `ids` to the KV cache and returns the logits of the next token.
+    /// Appends `ids` to the KV cache and returns the logits of the next token. These are the
+    /// logits of training, against which the much faster `matrixai-inference` is tested.
     ///
     /// # Panics
     /// Panics if `ids` is empty.
     pub fn logits(&mut self, kv_cache: &mut KvCache, ids: &[u32]) -> Vec<f32> {
         assert!(!ids.is_empty(), "logits follow a token");
-        self.store
-            .pack_for_generating(&self.plan, &mut self.thread_pool.scope(&mut Unthrottled))
-            .expect(UNTHROTTLED);
         self.pass(&mut Unthrottled).logits(kv_cache, ids).expect(UNTHROTTLED)
     }
 

@@ -6,7 +6,7 @@ use matrixai_kernels::{
     Stopped,
     exact::{AttentionHead, HeadGradients, Matrix, MatrixMut, PoolScope},
 };
-use matrixai_protocol::language::Decoder;
+use matrixai_model::{plan::Plan, rope::RopeTable};
 use std::ops::Range;
 
 #[derive(Debug)]
@@ -14,21 +14,42 @@ pub(super) struct Attention {
     heads: usize,
     kv_heads: usize,
     head_dim: usize,
-    /// The RoPE period base^(2i/d) for each pair of a head. It is empty if the model has learned
-    /// positions.
-    periods: Vec<f64>,
-    /// The RoPE table: for each position so far, the cosines of all pairs followed by their sines.
-    angles: Vec<f32>,
+    score_scale: f32,
+    kinds: Vec<LayerKind>,
+    /// The index into `kinds` of each transformer block.
+    layer_kinds: Vec<usize>,
+}
+
+/// The sliding window and the RoPE table that some of a model's layers share.
+#[derive(Debug)]
+struct LayerKind {
+    window: usize,
+    rope: Option<RopeTable>,
 }
 
 impl Attention {
-    pub(super) fn new(decoder: &Decoder) -> Self {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let decoder = &plan.decoder;
         let [heads, kv_heads, head_dim] =
             [decoder.heads, decoder.key_heads, decoder.head_width].map(|n| n as usize);
-        let pairs = if decoder.rotary_base == 0 { 0 } else { head_dim / 2 };
-        let periods = (0..pairs)
-            .map(|i| libm::pow(decoder.rotary_base as f64, 2.0 * i as f64 / head_dim as f64));
-        Self { heads, kv_heads, head_dim, periods: periods.collect(), angles: Vec::new() }
+        let kinds = decoder.attention_kinds().into_iter().map(|kind| LayerKind {
+            window: kind.window as usize,
+            rope: (kind.rotary_width > 0).then(|| RopeTable::new(&kind)),
+        });
+        Self {
+            heads,
+            kv_heads,
+            head_dim,
+            score_scale: plan.score_scale(),
+            kinds: kinds.collect(),
+            layer_kinds: (0..decoder.layers as usize).map(|i| decoder.layer_kind(i)).collect(),
+        }
+    }
+
+    /// Returns the columns of the queries and of the keys within an input row.
+    pub(super) const fn query_and_key_columns(&self) -> [Range<usize>; 2] {
+        let queries = self.heads * self.head_dim;
+        [0..queries, queries..queries + self.kv_heads * self.head_dim]
     }
 
     /// Applies RoPE to the queries and keys of `qkv` in place, and writes the concatenated outputs
@@ -37,12 +58,12 @@ impl Attention {
     pub(super) fn forward(
         &mut self,
         scope: &mut PoolScope<'_>,
-        micro_batch: &MicroBatch,
+        (layer, micro_batch): (usize, &MicroBatch),
         qkv: &mut [f32],
         kv_cache: Option<&mut Vec<f32>>,
         mut out: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        self.apply_rope(scope, micro_batch, qkv, 1.0)?;
+        self.apply_rope(scope, (layer, micro_batch), qkv, 1.0)?;
         let kv_cache = kv_cache.map(|kv_cache| {
             let (_, new) = self.split(qkv, 0..micro_batch.rows());
             (0..new.rows()).for_each(|row| kv_cache.extend(new.row(row)));
@@ -54,7 +75,7 @@ impl Attention {
                 (self.split(qkv, rows.clone()), out.take_rows(rows.len()));
             for head in 0..self.heads {
                 heads.push((
-                    self.inputs(queries, kv_cache.unwrap_or(own), head),
+                    self.inputs(layer, queries, kv_cache.unwrap_or(own), head),
                     out.take_columns(self.head_dim),
                 ));
             }
@@ -67,7 +88,7 @@ impl Attention {
     pub(super) fn backward(
         &mut self,
         scope: &mut PoolScope<'_>,
-        micro_batch: &MicroBatch,
+        (layer, micro_batch): (usize, &MicroBatch),
         [qkv, out, g]: [&[f32]; 3],
         to: &mut [f32],
     ) -> Result<(), Stopped> {
@@ -106,37 +127,27 @@ impl Attention {
                     let (keys, values) =
                         (keys.part(0..rows.len(), 0..width), values.part(0..rows.len(), 0..width));
                     let to = HeadGradients { queries: queries.take_columns(width), keys, values };
-                    self.inputs(inputs.0, inputs.1, head).backward(thread, out, g, to)
+                    self.inputs(layer, inputs.0, inputs.1, head).backward(thread, out, g, to)
                 })
             },
         )?;
-        self.apply_rope(scope, micro_batch, to, -1.0)
+        self.apply_rope(scope, (layer, micro_batch), to, -1.0)
     }
 
     fn apply_rope(
         &mut self,
         scope: &mut PoolScope<'_>,
-        micro_batch: &MicroBatch,
+        (layer, micro_batch): (usize, &MicroBatch),
         qkv: &mut [f32],
         sign: f32,
     ) -> Result<(), Stopped> {
-        if self.periods.is_empty() {
-            return Ok(());
-        }
-        for position in self.angles.len() / self.head_dim
-            ..=micro_batch.positions.iter().copied().max().unwrap_or(0)
-        {
-            for function in [libm::cos, libm::sin] {
-                self.angles.extend(
-                    self.periods.iter().map(|period| function(position as f64 / period) as f32),
-                );
-            }
-        }
-        let angles = Matrix::new(&self.angles, self.head_dim);
-        let rotated = MatrixMut::new(qkv, self.row_width())
-            .take_columns((self.heads + self.kv_heads) * self.head_dim);
+        let (row_width, head_dim) = (self.row_width(), self.head_dim);
+        let Some(rope) = &mut self.kinds[self.layer_kinds[layer]].rope else { return Ok(()) };
+        rope.extend_to(micro_batch.positions.iter().max().map_or(0, |last| last + 1));
+        let rotated =
+            MatrixMut::new(qkv, row_width).take_columns((self.heads + self.kv_heads) * head_dim);
         scope.rows([rotated], LIGHT, &|simd, row, [heads]| {
-            simd.rope(heads, angles.row(micro_batch.positions[row]), sign)
+            rope.rotate(simd, heads, head_dim, micro_batch.positions[row], sign)
         })
     }
 
@@ -149,6 +160,7 @@ impl Attention {
 
     fn inputs<'a>(
         &self,
+        layer: usize,
         queries: Matrix<'a>,
         keys_and_values: Matrix<'a>,
         head: usize,
@@ -159,8 +171,8 @@ impl Attention {
             queries: of(queries, head),
             keys: of(keys_and_values, kv_head),
             values: of(keys_and_values, self.kv_heads + kv_head),
-            window: 0,
-            scale: 1.0 / (self.head_dim as f32).sqrt(),
+            window: self.kinds[self.layer_kinds[layer]].window,
+            scale: self.score_scale,
         }
     }
 

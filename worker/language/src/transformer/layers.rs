@@ -7,6 +7,7 @@ use matrixai_kernels::{
     exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
 };
 use matrixai_model::plan::{Linear, Norm, TensorId};
+use std::{borrow::Cow, iter, ops::Range};
 
 /// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT`
 /// applies to copies and additions, and `HEAVY` to non-linear functions.
@@ -24,11 +25,16 @@ pub(super) struct Layers<'a> {
     pub(super) scratch: &'a mut [Floats; 2],
 }
 
-/// A norm's output, and the activations saved for its backward pass: the normalised rows before
-/// weight and bias, and their scale factors.
+/// A norm's output, and the activations saved for its backward pass.
 #[derive(Debug, Default)]
 pub(super) struct NormActivations {
     pub(super) y: Floats,
+    normalised: Normalised,
+}
+
+/// The normalised vectors before a norm's weight and bias, and their scale factors.
+#[derive(Debug, Default)]
+pub(super) struct Normalised {
     unit: Floats,
     factors: Floats,
 }
@@ -118,9 +124,10 @@ impl Layers<'_> {
         saved: &mut NormActivations,
     ) -> Result<(), Stopped> {
         let (weight, bias) =
-            (self.store.values(norm.weight), norm.bias.map(|id| self.store.values(id)));
+            (&*norm_weight(self.store, norm), norm.bias.map(|id| self.store.values(id)));
         let (x, width) = (Matrix::new(x, weight.len()), weight.len());
-        let results = [(&mut saved.y, width), (&mut saved.unit, width), (&mut saved.factors, 1)];
+        let NormActivations { y, normalised: Normalised { unit, factors } } = saved;
+        let results = [(y, width), (unit, width), (factors, 1)];
         self.scope.rows(
             results.map(|(buffer, width)| shaped(buffer, x.rows(), width)),
             2 * LIGHT,
@@ -143,7 +150,7 @@ impl Layers<'_> {
         ends: &[usize],
         dx: &mut [f32],
     ) -> Result<(), Stopped> {
-        let weight = self.store.values(norm.weight);
+        let (weight, saved) = (&*norm_weight(self.store, norm), &saved.normalised);
         let (unit, width) = (Matrix::new(&saved.unit, weight.len()), weight.len());
         self.add_column_sums(norm.weight, Matrix::new(g, width), Some(unit), ends)?;
         if let Some(bias) = norm.bias {
@@ -163,6 +170,55 @@ impl Layers<'_> {
                 simd.add(dx, g);
             },
         )
+    }
+
+    /// Applies RMSNorm in place. A row of `x` may hold several heads, which are normalised
+    /// separately with the same weight.
+    pub(super) fn norm_in_place(
+        &mut self,
+        norm: &Norm,
+        x: MatrixMut<'_>,
+        saved: &mut Normalised,
+    ) -> Result<(), Stopped> {
+        let weight = &*norm_weight(self.store, norm);
+        let (rows, columns, width) = (x.rows(), x.columns(), weight.len());
+        let buffers = [
+            x,
+            shaped(&mut self.scratch[0], rows, width),
+            shaped(&mut saved.unit, rows, columns),
+            shaped(&mut saved.factors, rows, columns / width),
+        ];
+        self.scope.rows(buffers, 2 * LIGHT, &|simd, _, [x, input, unit, factors]| {
+            for ((x, unit), factor) in x.chunks_mut(width).zip(unit.chunks_mut(width)).zip(factors)
+            {
+                input.copy_from_slice(x);
+                *factor = simd.norm(input, weight, false, norm.epsilon, unit, x);
+            }
+        })
+    }
+
+    /// Runs the backward pass of [`Layers::norm_in_place`]. It accumulates the weight's gradient
+    /// and turns the output gradient `g` into the input gradient.
+    pub(super) fn norm_in_place_backward(
+        &mut self,
+        norm: &Norm,
+        saved: &Normalised,
+        (g, row_width, columns): (&mut [f32], usize, Range<usize>),
+        ends: &[usize],
+    ) -> Result<(), Stopped> {
+        let weight = &*norm_weight(self.store, norm);
+        let (rows, width) = (0..g.len() / row_width, weight.len());
+        let unit = Matrix::new(&saved.unit, columns.len());
+        let factors = Matrix::new(&saved.factors, columns.len() / width);
+        let own = Matrix::new(g, row_width).part(rows.clone(), columns.clone());
+        self.add_column_sums(norm.weight, own, Some(unit), ends)?;
+        let mut g = MatrixMut::new(g, row_width);
+        self.scope.rows([g.part(rows, columns)], 2 * LIGHT, &|simd, row, [g]| {
+            let heads = g.chunks_mut(width).zip(unit.row(row).chunks(width));
+            for ((g, unit), factor) in heads.zip(factors.row(row)) {
+                simd.norm_backward(g, weight, false, unit, *factor);
+            }
+        })
     }
 
     pub(super) fn add(&mut self, to: &mut [f32], x: Matrix<'_>) -> Result<(), Stopped> {
@@ -186,7 +242,8 @@ impl Layers<'_> {
     }
 
     /// Adds the column sums of `g`, or of `g` · `factors`, to a vector's gradient, unless the
-    /// vector is frozen.
+    /// vector is frozen. If a row holds several heads, each of them counts as a further row of the
+    /// same block.
     fn add_column_sums(
         &mut self,
         id: TensorId,
@@ -195,13 +252,16 @@ impl Layers<'_> {
         ends: &[usize],
     ) -> Result<(), Stopped> {
         let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
+        let width = gradient.len();
         self.scope.each(
             gradient.chunks_mut(STRIP_COLUMNS).enumerate(),
             |thread, (strip, totals)| {
-                let first = strip * STRIP_COLUMNS;
+                let heads = (strip * STRIP_COLUMNS..g.columns()).step_by(width);
                 for (&start, &end) in [0].iter().chain(ends).zip(ends) {
                     let sums = &mut [0.0; STRIP_COLUMNS][..totals.len()];
-                    for row in start..end {
+                    for (row, first) in
+                        (start..end).flat_map(|row| iter::repeat(row).zip(heads.clone()))
+                    {
                         match factors {
                             Some(factors) => thread.instructions.add_products(
                                 sums,
@@ -212,12 +272,18 @@ impl Layers<'_> {
                         }
                     }
                     thread.instructions.add(totals, sums);
-                    thread.record_ops(LIGHT * (end - start) * totals.len())?;
+                    thread.record_ops(LIGHT * (end - start) * heads.len() * totals.len())?;
                 }
                 Ok(())
             },
         )
     }
+}
+
+/// Returns the factors by which a norm multiplies its normalised input.
+fn norm_weight<'a>(store: &'a ParameterStore, norm: &Norm) -> Cow<'a, [f32]> {
+    let weight = store.values(norm.weight);
+    if norm.has_offset { weight.iter().map(|w| 1.0 + w).collect() } else { weight.into() }
 }
 
 /// Resizes a buffer and views it as a matrix that is about to be written.

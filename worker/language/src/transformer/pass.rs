@@ -3,7 +3,7 @@
 
 use super::{
     attention::Attention,
-    layers::{HEAVY, LIGHT, Layers, NormActivations, shaped},
+    layers::{HEAVY, LIGHT, Layers, NormActivations, Normalised, shaped},
     micro_batch::{MicroBatch, ROWS_MAX},
 };
 use crate::tokens::Example;
@@ -53,8 +53,11 @@ struct SavedActivations {
     normed: NormActivations,
     /// The concatenated outputs of the sublayer's input projections.
     projected: Floats,
+    /// The activations of the norms of the queries and the keys.
+    head_norms: [Normalised; 2],
     /// The input of the sublayer's output projection.
     mixed: Floats,
+    output_norm: Normalised,
     /// The low-rank activations of the LoRA adapters.
     low_rank_inputs: [Floats; 3],
     low_rank_output: Floats,
@@ -160,13 +163,16 @@ impl Pass<'_> {
     ) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
         let (rows, width) = (micro_batch.rows(), plan.width());
-        let table = |id| Matrix::new(layers.store.values(id), width);
-        let (embedding, positions) = (table(plan.embedding), plan.positions.map(table));
+        let (store, embedding_scale) = (layers.store, plan.embedding_scale());
+        let positions = plan.positions.map(|id| Matrix::new(store.values(id), width));
         layers.scope.rows(
             [shaped(&mut buffers.residual, rows, width)],
             LIGHT,
             &|simd, row, [x]| {
-                x.copy_from_slice(embedding.row(micro_batch.ids[row] as usize));
+                store.copy_row(simd, plan.embedding, micro_batch.ids[row] as usize, x);
+                if let Some(scale) = embedding_scale {
+                    simd.scale(x, scale);
+                }
                 if let Some(positions) = positions {
                     simd.add(x, positions.row(micro_batch.positions[row]));
                 }
@@ -187,12 +193,17 @@ impl Pass<'_> {
                     projected.take_columns(projection.outputs),
                 )?;
             }
+            let head_norms = sublayer.head_norms.iter().flatten().zip(&mut saved.head_norms);
+            for ((norm, normalised), columns) in head_norms.zip(attention.query_and_key_columns()) {
+                let mut all = MatrixMut::new(&mut saved.projected, sublayer.projected_width());
+                layers.norm_in_place(norm, all.part(0..rows, columns), normalised)?;
+            }
             let mixed = shaped(&mut saved.mixed, rows, sublayer.output_projection.inputs);
             if sublayer.is_attention {
                 let kv_cache = kv_cache.as_mut().map(|kv_cache| &mut kv_cache.blocks[index / 2]);
                 attention.forward(
                     &mut layers.scope,
-                    micro_batch,
+                    (index / 2, micro_batch),
                     &mut saved.projected,
                     kv_cache,
                     mixed,
@@ -201,6 +212,9 @@ impl Pass<'_> {
                 let projected = Matrix::new(&saved.projected, sublayer.projected_width());
                 layers.scope.rows([mixed], HEAVY, &|simd, row, [y]| match plan.decoder.family {
                     Family::Gpt2 => simd.gelu(projected.row(row), y),
+                    Family::Llama if plan.decoder.features.gelu_gate => {
+                        simd.geglu(projected.row(row), y)
+                    }
                     Family::Llama => simd.swiglu(projected.row(row), y),
                 })?;
             }
@@ -210,6 +224,10 @@ impl Pass<'_> {
                 &mut saved.low_rank_output,
                 shaped(&mut buffers.side, rows, width),
             )?;
+            if let Some(norm) = &sublayer.output_norm {
+                let output = MatrixMut::new(&mut buffers.side, width);
+                layers.norm_in_place(norm, output, &mut saved.output_norm)?;
+            }
             layers.add(&mut buffers.residual, Matrix::new(&buffers.side, width))?;
         }
         layers.norm(&plan.norm, &buffers.residual, &mut buffers.final_norm)
@@ -303,7 +321,7 @@ impl Pass<'_> {
         on_stage: &mut OnStage<'_>,
     ) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
-        let (rows, ends) = (micro_batch.rows(), &micro_batch.ends);
+        let (rows, width, ends) = (micro_batch.rows(), plan.width(), &micro_batch.ends);
         // −0 is the additive identity that preserves every bit, including the sign of a zero.
         buffers.residual.fill(-0.0);
         layers.norm_backward(
@@ -313,12 +331,17 @@ impl Pass<'_> {
             ends,
             &mut buffers.residual,
         )?;
-        let sublayers = plan.sublayers.iter().zip(&mut buffers.saved);
-        for (stage, (sublayer, saved)) in sublayers.rev().enumerate() {
-            let (g, mixed) = (
-                Matrix::new(&buffers.residual, plan.width()),
-                buffers.mixed.fit(saved.mixed.len()),
-            );
+        let sublayers = plan.sublayers.iter().zip(&mut buffers.saved).enumerate();
+        for (stage, (index, (sublayer, saved))) in sublayers.rev().enumerate() {
+            let g = if let Some(norm) = &sublayer.output_norm {
+                buffers.side.copy_from_slice(&buffers.residual);
+                let g = (&mut *buffers.side, width, 0..width);
+                layers.norm_in_place_backward(norm, &saved.output_norm, g, ends)?;
+                &buffers.side
+            } else {
+                &buffers.residual
+            };
+            let (g, mixed) = (Matrix::new(g, width), buffers.mixed.fit(saved.mixed.len()));
             layers.linear_backward(
                 &sublayer.output_projection,
                 (&saved.mixed, &saved.low_rank_output),
@@ -329,10 +352,17 @@ impl Pass<'_> {
             let projected = if sublayer.is_attention {
                 attention.backward(
                     &mut layers.scope,
-                    micro_batch,
+                    (index / 2, micro_batch),
                     [&saved.projected, &saved.mixed, mixed],
                     buffers.projected.fit(saved.projected.len()),
                 )?;
+                let head_norms = sublayer.head_norms.iter().flatten().zip(&saved.head_norms);
+                for ((norm, normalised), columns) in
+                    head_norms.zip(attention.query_and_key_columns())
+                {
+                    let g = (&mut *buffers.projected, sublayer.projected_width(), columns);
+                    layers.norm_in_place_backward(norm, normalised, g, ends)?;
+                }
                 &buffers.projected
             } else {
                 let (projected, g) = (
@@ -344,6 +374,9 @@ impl Pass<'_> {
                     HEAVY,
                     &|simd, row, [x]| match plan.decoder.family {
                         Family::Gpt2 => simd.gelu_backward(x, g.row(row)),
+                        Family::Llama if plan.decoder.features.gelu_gate => {
+                            simd.geglu_backward(x, g.row(row))
+                        }
                         Family::Llama => simd.swiglu_backward(x, g.row(row)),
                     },
                 )?;
@@ -386,6 +419,9 @@ impl Pass<'_> {
             return;
         }
         let (simd, width) = (scope.instructions(), self.plan.width());
+        if let Some(scale) = self.plan.embedding_scale() {
+            simd.scale(&mut self.buffers.residual, scale);
+        }
         for (row, g) in self.buffers.residual.chunks_exact(width).enumerate() {
             simd.add(embedded.entry(micro_batch.ids[row]).or_insert_with(|| vec![0.0; width]), g);
             if let Some(gradient) = self.plan.positions.and_then(|id| store.gradient(id, gradients))

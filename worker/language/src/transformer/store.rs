@@ -1,10 +1,10 @@
-//! A model's parameter storage: the trainable parameters in one array, and frozen matrices packed
-//! for matrix products.
+//! A model's parameter storage: the trainable parameters in one array, and frozen matrices that
+//! stay in their files.
 
 use super::{files, initialisation::initialise};
 use matrixai_kernels::{
     Stopped,
-    exact::{Factor, Floats, Matrix, MatrixMut, Packed, PoolScope, Product},
+    exact::{Factor, Floats, InstructionSet, Matrix, MatrixMut, PoolScope, Product},
 };
 use matrixai_model::plan::{Initialiser, Linear, Plan, TensorId, TensorInfo};
 use matrixai_model::{
@@ -29,16 +29,14 @@ pub(super) struct ParameterStore {
 }
 
 /// The storage of one tensor. Forked models share everything but the trainable parameters.
-#[derive(Debug, Clone, Default)]
-struct Slot {
-    trained: Option<Range<usize>>,
-    /// A frozen tensor in its stored layout. It is empty if only matrix products read the tensor.
-    plain: Arc<[f32]>,
-    /// W packed as inputs × outputs. Frozen layers always have it, and trainable layers have it
-    /// during generation.
-    forward: Option<Arc<Packed>>,
-    /// The packed transpose of W, which frozen layers have from the first training step on.
-    backward: Option<Arc<Packed>>,
+#[derive(Debug, Clone)]
+enum Slot {
+    /// A range of the trainable parameters.
+    Trained(Range<usize>),
+    /// A small frozen tensor, converted to f32: a norm, a bias or GPT-2's position embedding.
+    Widened(Arc<[f32]>),
+    /// A frozen linear layer or token embedding, in its file's format.
+    Stored(StoredTensor),
 }
 
 impl ParameterStore {
@@ -74,7 +72,7 @@ impl ParameterStore {
         Vec::<f32>::new()
             .try_reserve_exact(count)
             .map_err(|_| ModelLoadError::Memory(count as u64))?;
-        let slots = plan.tensors.iter().map(|_| Slot::default()).collect();
+        let slots = vec![Slot::Trained(0..0); plan.tensors.len()];
         let mut store = Self {
             layout: Vec::new(),
             layout_ids: Vec::new(),
@@ -85,17 +83,16 @@ impl ParameterStore {
         for (id, stored) in trained {
             store.add_trained(plan, id, stored, seed)?;
         }
-        let mut scratch = Floats::default();
+        check_finite(&frozen, scope)?;
         for (id, stored) in frozen {
-            let (slot, values) = (&mut store.slots[id], scratch.fit(plan.tensors[id].range.len()));
-            stored.widen(values)?;
-            let linear = plan.linears().find(|linear| linear.weight == id);
-            slot.forward = linear
-                .map(|linear| Arc::new(scope.pack(by_inputs(linear, values)).expect(UNTHROTTLED)));
-            if linear.is_none() || id == plan.embedding {
-                slot.plain = Arc::from(&*values);
-            }
-            store.frozen.push((id, TensorInfo { name: stored.name, ..plan.tensors[id].clone() }));
+            let tensor = TensorInfo { name: stored.name.clone(), ..plan.tensors[id].clone() };
+            let is_matrix = id == plan.embedding || plan.linears().any(|one| one.weight == id);
+            store.slots[id] = if is_matrix {
+                Slot::Stored(stored)
+            } else {
+                Slot::Widened(widened(&stored).into())
+            };
+            store.frozen.push((id, tensor));
         }
         Ok(store)
     }
@@ -119,7 +116,7 @@ impl ParameterStore {
             }
         }
         initialise(tensor.initialiser, seed, self.layout.len(), values);
-        self.slots[id].trained = Some(tensor.range.clone());
+        self.slots[id] = Slot::Trained(tensor.range.clone());
         self.layout.push(tensor);
         self.layout_ids.push(id);
         Ok(())
@@ -142,19 +139,25 @@ impl ParameterStore {
         &self.trained
     }
 
-    /// Returns the trainable parameters for writing, and drops their packed copies, which would
-    /// become stale.
     pub(super) fn trained_mut(&mut self) -> &mut [f32] {
-        self.slots
-            .iter_mut()
-            .filter(|slot| slot.trained.is_some())
-            .for_each(|slot| slot.forward = None);
         &mut self.trained
     }
 
-    /// Returns the values of any tensor except a frozen layer's matrix.
+    /// Returns the values of any tensor except a frozen linear layer or token embedding.
     pub(super) fn values(&self, id: TensorId) -> &[f32] {
-        self.slots[id].trained.clone().map_or(&self.slots[id].plain, |range| &self.trained[range])
+        match &self.slots[id] {
+            Slot::Trained(range) => &self.trained[range.clone()],
+            Slot::Widened(values) => values,
+            Slot::Stored(stored) => unreachable!("{} is not kept as f32", stored.name),
+        }
+    }
+
+    /// Copies one row of a matrix, which has as many columns as `to` has elements.
+    pub(super) fn copy_row(&self, simd: InstructionSet, id: TensorId, row: usize, to: &mut [f32]) {
+        match &self.slots[id] {
+            Slot::Stored(stored) => simd.widen(&stored.matrix(), row, 0, to),
+            _ => to.copy_from_slice(&self.values(id)[row * to.len()..][..to.len()]),
+        }
     }
 
     /// Returns a tensor's slice of the gradients, or `None` if the tensor is frozen.
@@ -163,44 +166,32 @@ impl ParameterStore {
         id: TensorId,
         gradients: &'g mut [f32],
     ) -> Option<&'g mut [f32]> {
-        self.slots[id].trained.clone().map(|range| &mut gradients[range])
+        match &self.slots[id] {
+            Slot::Trained(range) => Some(&mut gradients[range.clone()]),
+            Slot::Widened(_) | Slot::Stored(_) => None,
+        }
     }
 
     /// Returns a linear layer's weight matrix W as inputs × outputs, for the forward pass.
     pub(super) fn forward(&self, linear: &Linear) -> Factor<'_> {
-        let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)));
-        self.slots[linear.weight].forward.as_deref().map_or_else(plain, Factor::Packed)
+        self.factor(linear, !linear.is_input_major)
     }
 
-    /// Returns W as outputs × inputs, for the backward pass. [`ParameterStore::pack_for_training`]
-    /// must have been called.
+    /// Returns W as outputs × inputs, for the backward pass.
     pub(super) fn backward(&self, linear: &Linear) -> Factor<'_> {
-        let plain = || Factor::Plain(by_inputs(linear, self.values(linear.weight)).transposed());
-        self.slots[linear.weight].backward.as_deref().map_or_else(plain, Factor::Packed)
+        self.factor(linear, linear.is_input_major)
     }
 
-    pub(super) fn pack_for_training(&mut self, scope: &mut PoolScope<'_>) -> Result<(), Stopped> {
-        for slot in &mut self.slots {
-            if let Slot { trained: None, forward: Some(forward), backward: None, .. } = slot {
-                slot.backward = Some(Arc::new(scope.transpose(forward)?));
+    /// Returns W in its stored layout, or the transpose of that.
+    fn factor(&self, linear: &Linear, is_transposed: bool) -> Factor<'_> {
+        match &self.slots[linear.weight] {
+            Slot::Stored(stored) if is_transposed => Factor::StoredTransposed(stored.matrix()),
+            Slot::Stored(stored) => Factor::Stored(stored.matrix()),
+            _ => {
+                let matrix = Matrix::new(self.values(linear.weight), stored_columns(linear));
+                Factor::Plain(if is_transposed { matrix.transposed() } else { matrix })
             }
         }
-        Ok(())
-    }
-
-    /// Packs all weight matrices in advance, because for a single token packing takes longer than
-    /// the multiplication.
-    pub(super) fn pack_for_generating(
-        &mut self,
-        plan: &Plan,
-        scope: &mut PoolScope<'_>,
-    ) -> Result<(), Stopped> {
-        for linear in plan.linears() {
-            if let Factor::Plain(matrix) = self.forward(linear) {
-                self.slots[linear.weight].forward = Some(Arc::new(scope.pack(matrix)?));
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn to_safetensors(&self) -> Vec<u8> {
@@ -220,56 +211,74 @@ impl ParameterStore {
         let mut file =
             files::header(&self.frozen.iter().map(|(_, tensor)| tensor).collect::<Vec<_>>());
         for &(id, _) in &self.frozen {
-            match plan
-                .linears()
-                .find(|linear| linear.weight == id)
-                .zip(self.slots[id].forward.as_ref())
-            {
-                Some((linear, packed)) if id != plan.embedding => {
-                    files::append(&mut file, &self.merged(linear, packed, scope)?)
-                }
-                _ => files::append(&mut file, self.values(id)),
+            let Slot::Stored(stored) = &self.slots[id] else {
+                files::append(&mut file, self.values(id));
+                continue;
+            };
+            let mut weights = widened(stored);
+            if let Some(linear) = plan.linears().find(|linear| linear.weight == id) {
+                self.merge(linear, &mut weights, scope)?;
             }
+            files::append(&mut file, &weights);
         }
         Ok(file)
     }
 
     /// Merges a LoRA adapter into its layer as fma(α / rank, B · A, W), in W's stored layout.
-    fn merged(
+    fn merge(
         &self,
         linear: &Linear,
-        packed: &Packed,
+        weights: &mut [f32],
         scope: &mut PoolScope<'_>,
-    ) -> Result<Vec<f32>, Stopped> {
-        let columns = if linear.is_input_major { linear.outputs } else { linear.inputs };
-        let mut weights = vec![0.0; linear.inputs * linear.outputs];
-        for (i, row) in weights.chunks_exact_mut(columns).enumerate() {
-            for (j, weight) in row.iter_mut().enumerate() {
-                *weight = if linear.is_input_major { packed.at(i, j) } else { packed.at(j, i) };
-            }
-        }
-        if let Some(adapter) = linear.adapter {
-            let (a, b) = (
-                Matrix::new(self.values(adapter.a), linear.inputs),
-                Matrix::new(self.values(adapter.b), adapter.rank),
-            );
-            let product = if linear.is_input_major {
-                Product::of(a.transposed(), b.transposed())
-            } else {
-                Product::of(b, a)
-            };
-            let mut change = vec![0.0; weights.len()];
-            scope.multiply(product, MatrixMut::new(&mut change, columns))?;
-            scope.instructions().add_scaled(&mut weights, adapter.scale, &change);
-        }
-        Ok(weights)
+    ) -> Result<(), Stopped> {
+        let Some(adapter) = linear.adapter else { return Ok(()) };
+        let (a, b) = (
+            Matrix::new(self.values(adapter.a), linear.inputs),
+            Matrix::new(self.values(adapter.b), adapter.rank),
+        );
+        let product = if linear.is_input_major {
+            Product::of(a.transposed(), b.transposed())
+        } else {
+            Product::of(b, a)
+        };
+        let mut change = vec![0.0; weights.len()];
+        scope.multiply(product, MatrixMut::new(&mut change, stored_columns(linear)))?;
+        scope.instructions().add_scaled(weights, adapter.scale, &change);
+        Ok(())
     }
 }
 
-fn by_inputs<'a>(linear: &Linear, stored: &'a [f32]) -> Matrix<'a> {
-    if linear.is_input_major {
-        Matrix::new(stored, linear.outputs)
-    } else {
-        Matrix::new(stored, linear.inputs).transposed()
+const fn stored_columns(linear: &Linear) -> usize {
+    if linear.is_input_major { linear.outputs } else { linear.inputs }
+}
+
+/// Converts a tensor that has passed [`check_finite`] to f32.
+fn widened(stored: &StoredTensor) -> Vec<f32> {
+    let mut values = vec![0.0; stored.shape.iter().product()];
+    stored.widen(&mut values).expect("frozen weights are finite");
+    values
+}
+
+/// Refuses the first tensor that has a NaN or an infinity. Each thread converts only one row at a
+/// time, so the check's memory use does not grow with the model.
+fn check_finite(
+    tensors: &[(TensorId, StoredTensor)],
+    scope: &mut PoolScope<'_>,
+) -> Result<(), ModelLoadError> {
+    let mut finite = vec![true; tensors.len()];
+    let scanned = scope.each(tensors.iter().zip(&mut finite), |thread, ((_, stored), finite)| {
+        let matrix = stored.matrix();
+        let mut values = vec![0.0; matrix.columns()];
+        *finite = (0..matrix.rows()).all(|row| {
+            thread.instructions.widen(&matrix, row, 0, &mut values);
+            // The fold has no early exit, so that the compiler vectorises it.
+            values.iter().fold(true, |finite, value| finite & value.is_finite())
+        });
+        Ok(())
+    });
+    scanned.expect(UNTHROTTLED);
+    match finite.iter().position(|finite| !finite) {
+        Some(index) => Err(ModelLoadError::NotFinite(tensors[index].1.name.clone())),
+        None => Ok(()),
     }
 }

@@ -8,11 +8,10 @@ use super::{
     optimiser::{BadCheckpoint, Optimiser},
     pass::{Activations, Pass},
     rounding::{ExampleOutcome, ExamplePlace, TensorLevel},
-    store::UNTHROTTLED,
 };
 use crate::tokens::Example;
 use matrixai_kernels::{
-    Stopped, Throttle, Unthrottled,
+    Stopped, Throttle,
     exact::{InstructionSet, ThreadPool},
 };
 use matrixai_protocol::{
@@ -25,9 +24,6 @@ impl Transformer {
     /// trainable weights and a new optimiser.
     #[must_use]
     pub fn fork(&mut self, threads: usize) -> Self {
-        self.store
-            .pack_for_training(&mut self.thread_pool.scope(&mut Unthrottled))
-            .expect(UNTHROTTLED);
         let mut rounder = self.rounder.clone();
         rounder.levels.fill(TensorLevel::default());
         Self {
@@ -35,7 +31,7 @@ impl Transformer {
             store: self.store.fork(),
             optimiser: Optimiser::new(self.optimiser.settings, self.trained().len()),
             rounder,
-            attention: Attention::new(&self.plan.decoder),
+            attention: Attention::new(&self.plan),
             activations: Activations::default(),
             scratch: Default::default(),
             thread_pool: ThreadPool::new(InstructionSet::fastest(), threads),
@@ -61,7 +57,6 @@ impl Transformer {
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
         assert_eq!(sums.len(), self.trained().len(), "there is one sum per trainable parameter");
-        self.store.pack_for_training(&mut self.thread_pool.scope(throttle))?;
         self.optimiser.begin();
         let Self { plan, store, optimiser, rounder, attention, activations, scratch, thread_pool } =
             self;

@@ -1,6 +1,7 @@
 //! Tests of the reference implementation, and of the SIMD implementation against it.
 #![allow(clippy::unwrap_used)]
 
+mod features;
 mod gradients;
 mod operators;
 mod rounding;

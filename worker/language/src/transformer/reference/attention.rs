@@ -4,16 +4,19 @@ use super::{
     layers::columns,
     sums::{Matrix, add_product, dot, softmax},
 };
+use matrixai_protocol::language::AttentionKind;
 
 /// Causal grouped-query attention, in which `heads / kv_heads` heads share their keys and values.
 /// Each input row holds queries, keys and values.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct Attention {
     pub(crate) heads: usize,
     pub(crate) kv_heads: usize,
     pub(crate) head_dim: usize,
-    /// The RoPE base frequency, if the model uses RoPE.
-    pub(crate) rope_theta: Option<f64>,
+    /// The scores are divided by the square root of this number.
+    pub(crate) score_width: usize,
+    /// The layer's sliding window and RoPE.
+    pub(crate) kind: AttentionKind,
 }
 
 impl Attention {
@@ -29,15 +32,20 @@ impl Attention {
     }
 
     /// Applies RoPE to the queries and keys, rotating each pair (i, i + d/2) by the angle position
-    /// · base^(−2i/d), where d is the head dimension.
+    /// / (base^(2i/d) · factor i), where d is the rotary width.
     pub(crate) fn apply_rope(&self, qkv: &mut [f32], backwards: bool) {
-        let Some(base) = self.rope_theta else { return };
-        let (width, half) = (self.width(), self.head_dim / 2);
+        let AttentionKind {
+            rotary_width, rotary_base, ref period_factors_e12, magnitude_e12, ..
+        } = self.kind;
+        let (width, half) = (self.width(), rotary_width as usize / 2);
         for (position, row) in qkv.chunks_exact_mut(width).enumerate() {
             for i in 0..half {
-                let angle =
-                    position as f64 / libm::pow(base, 2.0 * i as f64 / self.head_dim as f64);
-                let (sin, cos) = (libm::sin(angle) as f32, libm::cos(angle) as f32);
+                let factor = period_factors_e12.get(i).map_or(1.0, |&e12| e12 as f64 / 1e12);
+                let period =
+                    libm::pow(rotary_base as f64, 2.0 * i as f64 / f64::from(rotary_width));
+                let angle = position as f64 / (period * factor);
+                let [sin, cos] = [libm::sin(angle), libm::cos(angle)]
+                    .map(|x| (x * (magnitude_e12 as f64 / 1e12)) as f32);
                 let sin = if backwards { -sin } else { sin };
                 for head in 0..self.heads + self.kv_heads {
                     let (a, b) = (head * self.head_dim + i, head * self.head_dim + i + half);
@@ -51,7 +59,7 @@ impl Attention {
     /// position).
     pub(crate) fn forward(&self, qkv: &[f32]) -> (Vec<f32>, Vec<Vec<f32>>) {
         let length = qkv.len() / self.width();
-        let scale = 1.0 / (self.head_dim as f32).sqrt();
+        let scale = 1.0 / (self.score_width as f32).sqrt();
         let mut out = vec![0.0; length * self.heads * self.head_dim];
         let mut weights = Vec::new();
         for head in 0..self.heads {
@@ -67,6 +75,12 @@ impl Attention {
                 // same bits.
                 let (seen, later) = row.split_at_mut(position + 1);
                 seen.iter_mut().for_each(|x| *x *= scale);
+                // Keys before the window keep their places in the softmax's lanes and in the
+                // blocks of the sum over keys.
+                if self.kind.window > 0 {
+                    seen[..(position + 1).saturating_sub(self.kind.window as usize)]
+                        .fill(f32::NEG_INFINITY);
+                }
                 softmax(seen);
                 later.fill(0.0);
             }
@@ -86,7 +100,7 @@ impl Attention {
         g: &[f32],
     ) -> Vec<f32> {
         let length = qkv.len() / self.width();
-        let scale = 1.0 / (self.head_dim as f32).sqrt();
+        let scale = 1.0 / (self.score_width as f32).sqrt();
         let mut d_qkv = vec![0.0; qkv.len()];
         let (mut dk, mut dv) = (Vec::new(), Vec::new());
         for (head, p) in weights.iter().enumerate() {
@@ -125,6 +139,21 @@ impl Attention {
             }
         }
         d_qkv
+    }
+
+    /// Replaces the queries (`part` 0) or the keys (`part` 1) of every row with a function of them.
+    pub(crate) fn replace(
+        &self,
+        qkv: &mut [f32],
+        part: usize,
+        function: impl FnOnce(&[f32]) -> Vec<f32>,
+    ) {
+        let (first, count) =
+            (part * self.heads * self.head_dim, [self.heads, self.kv_heads][part] * self.head_dim);
+        let result = function(&columns(qkv, self.width(), first, count));
+        for (from, to) in result.chunks_exact(count).zip(qkv.chunks_exact_mut(self.width())) {
+            to[first..first + count].copy_from_slice(from);
+        }
     }
 
     fn put(&self, from: &[f32], part: usize, width: usize, to: &mut [f32]) {

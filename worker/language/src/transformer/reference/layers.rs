@@ -167,6 +167,10 @@ pub(crate) struct Norm {
     pub(crate) bias: Option<usize>,
     pub(crate) centred: bool,
     pub(crate) epsilon: f32,
+    /// Whether the norm multiplies by 1 + w instead of its weight w.
+    pub(crate) has_offset: bool,
+    /// The number of vectors per position, which is 1 unless the norm applies to attention heads.
+    pub(crate) heads: usize,
 }
 
 /// The activations that a norm saves for the backward pass: the normalised rows before weight and
@@ -177,8 +181,12 @@ pub(crate) struct NormActivations {
 }
 
 impl Norm {
+    fn factors(&self, weights: &Tensors) -> Vec<f32> {
+        weights[self.weight].iter().map(|&w| if self.has_offset { 1.0 + w } else { w }).collect()
+    }
+
     pub(crate) fn forward(&self, weights: &Tensors, x: &[f32]) -> (Vec<f32>, NormActivations) {
-        let weight = &weights[self.weight];
+        let weight = &self.factors(weights);
         let n = weight.len() as f32;
         let (mut unit, mut factors) = (x.to_vec(), Vec::new());
         for row in unit.chunks_exact_mut(weight.len()) {
@@ -207,11 +215,11 @@ impl Norm {
         saved: &NormActivations,
         g: &[f32],
     ) -> Vec<f32> {
-        let weight = &weights[self.weight];
+        let weight = &self.factors(weights);
         let n = weight.len() as f32;
-        add_column_products(g, &saved.unit, &mut gradients[self.weight]);
+        add_column_products(g, &saved.unit, self.heads, &mut gradients[self.weight]);
         if let Some(bias) = self.bias {
-            add_column_products(g, &vec![1.0; g.len()], &mut gradients[bias]);
+            add_column_products(g, &vec![1.0; g.len()], self.heads, &mut gradients[bias]);
         }
         let mut dx = g.to_vec();
         let rows = dx.chunks_exact_mut(weight.len()).zip(saved.unit.chunks_exact(weight.len()));
@@ -231,15 +239,19 @@ pub(crate) enum Activation {
     Gelu,
     /// SwiGLU, silu(gate) · up, where each row holds gate followed by up.
     SwiGlu,
+    /// GeGLU, gelu(gate) · up, with the same layout.
+    GeGlu,
 }
 
 impl Activation {
     pub(crate) fn forward(self, x: &[f32], hidden: usize) -> Vec<f32> {
         match self {
             Activation::Gelu => x.iter().map(|&x| gelu(x).0).collect(),
-            Activation::SwiGlu => {
+            Activation::SwiGlu | Activation::GeGlu => {
+                let active =
+                    |a: f32| if self == Activation::GeGlu { gelu(a).0 } else { a * sigmoid(a) };
                 let both = x.chunks_exact(2 * hidden).map(|row| row.split_at(hidden));
-                both.flat_map(|(gate, up)| gate.iter().zip(up).map(|(&a, b)| a * sigmoid(a) * b))
+                both.flat_map(|(gate, up)| gate.iter().zip(up).map(|(&a, b)| active(a) * b))
                     .collect()
             }
         }
@@ -254,8 +266,11 @@ impl Activation {
         for ((x, dx), g) in rows.zip(g.chunks_exact(hidden)) {
             for i in 0..hidden {
                 let (a, b, s) = (x[i], x[hidden + i], sigmoid(x[i]));
-                dx[i] = g[i] * b * s * (1.0 + a * (1.0 - s));
-                dx[hidden + i] = g[i] * (a * s);
+                (dx[i], dx[hidden + i]) = if self == Activation::GeGlu {
+                    (g[i] * b * gelu(a).1, g[i] * gelu(a).0)
+                } else {
+                    (g[i] * b * s * (1.0 + a * (1.0 - s)), g[i] * (a * s))
+                };
             }
         }
         dx

@@ -8,7 +8,7 @@ use super::{
     },
     sums::add,
 };
-use matrixai_protocol::language::Family;
+use matrixai_protocol::language::{AttentionKind, DecoderFeatures, Family};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
@@ -27,7 +27,8 @@ pub(crate) struct Config {
     /// with RoPE.
     pub(crate) positions: usize,
     pub(crate) epsilon: f64,
-    pub(crate) rotary_base: f64,
+    pub(crate) rotary_base: u64,
+    pub(crate) features: DecoderFeatures,
     /// Whether the output layer shares the embedding's weights.
     pub(crate) tied: bool,
     /// The LoRA rank and α. Adapters, like biases, are detected by their tensor names.
@@ -37,10 +38,15 @@ pub(crate) struct Config {
 struct Layer {
     norm_1: Norm,
     qkv: Vec<Linear>,
+    /// The norms of the queries and the keys. The list is empty if the model has none.
+    head_norms: Vec<Norm>,
+    attention: Attention,
     attention_output: Linear,
     norm_2: Norm,
     up: Vec<Linear>,
     down: Linear,
+    /// The norms of the attention's output and of the feed-forward network's output.
+    output_norms: [Option<Norm>; 2],
 }
 
 /// The activations that a layer saves for the backward pass.
@@ -54,6 +60,8 @@ struct SavedActivations {
     mlp_input: Vec<f32>,
     pre_activation: Vec<f32>,
     active: Vec<f32>,
+    head_norms: Vec<NormActivations>,
+    output_norms: [Option<NormActivations>; 2],
 }
 
 /// The assignment of a weight file's tensors to the model's layers.
@@ -64,7 +72,6 @@ pub(crate) struct Model {
     layers: Vec<Layer>,
     norm: Norm,
     head: Linear,
-    attention: Attention,
     activation: Activation,
 }
 
@@ -106,12 +113,30 @@ impl Finder<'_> {
     }
 
     fn norm(&mut self, name: &str) -> Result<Norm, String> {
+        self.norm_of_heads(name, 1, self.config.width)
+    }
+
+    fn norm_of_heads(&mut self, name: &str, heads: usize, width: usize) -> Result<Norm, String> {
         Ok(Norm {
-            weight: self.find(&format!("{name}.weight"), self.config.width)?,
-            bias: self.bias(name, self.config.width)?,
+            weight: self.find(&format!("{name}.weight"), width)?,
+            bias: self.bias(name, width)?,
             centred: self.config.family == Family::Gpt2,
             epsilon: self.config.epsilon as f32,
+            has_offset: self.config.features.norm_offset,
+            heads,
         })
+    }
+
+    fn attention(&self, layer: usize) -> Attention {
+        let Config { heads, kv_heads, head_dim, rotary_base, ref features, .. } = *self.config;
+        let rotary_width = if self.config.family == Family::Gpt2 { 0 } else { head_dim as u32 };
+        let kind = match features.layer_kinds.get(layer) {
+            Some(&kind) => features.attention_kinds[kind as usize].clone(),
+            None => AttentionKind::full(rotary_width, rotary_base),
+        };
+        let score_width =
+            if features.score_width == 0 { head_dim } else { features.score_width as usize };
+        Attention { heads, kv_heads, head_dim, score_width, kind }
     }
 
     fn linear(&mut self, name: &str, inputs: usize, outputs: usize) -> Result<Linear, String> {
@@ -142,6 +167,9 @@ impl Finder<'_> {
         Ok(Layer {
             norm_1: self.norm(&format!("h.{i}.ln_1"))?,
             qkv: vec![self.linear(&format!("h.{i}.attn.c_attn"), width, 3 * width)?],
+            head_norms: Vec::new(),
+            attention: self.attention(i),
+            output_norms: [None; 2],
             attention_output: self.linear(&format!("h.{i}.attn.c_proj"), width, width)?,
             norm_2: self.norm(&format!("h.{i}.ln_2"))?,
             up: vec![self.linear(&format!("h.{i}.mlp.c_fc"), width, hidden)?],
@@ -150,27 +178,49 @@ impl Finder<'_> {
     }
 
     fn llama_layer(&mut self, i: usize) -> Result<Layer, String> {
-        let (width, hidden) = (self.config.width, self.config.hidden);
-        let (queries, keys) =
-            (self.config.head_dim * self.config.heads, self.config.head_dim * self.config.kv_heads);
+        let Config { width, hidden, heads, kv_heads, head_dim, ref features, .. } = *self.config;
+        let (queries, keys) = (head_dim * heads, head_dim * kv_heads);
+        let name = |name: &str| format!("layers.{i}.{name}");
+        let mut linears = |layers: &[(&str, usize)]| -> Result<Vec<Linear>, String> {
+            layers.iter().map(|(end, outputs)| self.linear(&name(end), width, *outputs)).collect()
+        };
+        let (qkv, up) = if features.fused_projections {
+            (
+                linears(&[("self_attn.qkv_proj", queries + 2 * keys)])?,
+                linears(&[("mlp.gate_up_proj", 2 * hidden)])?,
+            )
+        } else {
+            (
+                linears(&[
+                    ("self_attn.q_proj", queries),
+                    ("self_attn.k_proj", keys),
+                    ("self_attn.v_proj", keys),
+                ])?,
+                linears(&[("mlp.gate_proj", hidden), ("mlp.up_proj", hidden)])?,
+            )
+        };
+        let mut head_norms = Vec::new();
+        if features.head_norms {
+            head_norms.push(self.norm_of_heads(&name("self_attn.q_norm"), heads, head_dim)?);
+            head_norms.push(self.norm_of_heads(&name("self_attn.k_norm"), kv_heads, head_dim)?);
+        }
+        let after_attention = self.norm(&name("post_attention_layernorm"))?;
+        let (norm_2, output_norms) = if features.output_norms {
+            let after_mlp = self.norm(&name("post_feedforward_layernorm"))?;
+            (self.norm(&name("pre_feedforward_layernorm"))?, [after_attention, after_mlp].map(Some))
+        } else {
+            (after_attention, [None; 2])
+        };
         Ok(Layer {
-            norm_1: self.norm(&format!("layers.{i}.input_layernorm"))?,
-            qkv: vec![
-                self.linear(&format!("layers.{i}.self_attn.q_proj"), width, queries)?,
-                self.linear(&format!("layers.{i}.self_attn.k_proj"), width, keys)?,
-                self.linear(&format!("layers.{i}.self_attn.v_proj"), width, keys)?,
-            ],
-            attention_output: self.linear(
-                &format!("layers.{i}.self_attn.o_proj"),
-                queries,
-                width,
-            )?,
-            norm_2: self.norm(&format!("layers.{i}.post_attention_layernorm"))?,
-            up: vec![
-                self.linear(&format!("layers.{i}.mlp.gate_proj"), width, hidden)?,
-                self.linear(&format!("layers.{i}.mlp.up_proj"), width, hidden)?,
-            ],
-            down: self.linear(&format!("layers.{i}.mlp.down_proj"), hidden, width)?,
+            norm_1: self.norm(&name("input_layernorm"))?,
+            qkv,
+            head_norms,
+            attention: self.attention(i),
+            attention_output: self.linear(&name("self_attn.o_proj"), queries, width)?,
+            norm_2,
+            up,
+            down: self.linear(&name("mlp.down_proj"), hidden, width)?,
+            output_norms,
         })
     }
 }
@@ -211,13 +261,11 @@ impl Model {
                 is_input_major: false,
                 adapter: None,
             },
-            attention: Attention {
-                heads: config.heads,
-                kv_heads: config.kv_heads,
-                head_dim: config.head_dim,
-                rope_theta: (!gpt2).then_some(config.rotary_base),
+            activation: match (gpt2, config.features.gelu_gate) {
+                (true, _) => Activation::Gelu,
+                (false, true) => Activation::GeGlu,
+                (false, false) => Activation::SwiGlu,
             },
-            activation: if gpt2 { Activation::Gelu } else { Activation::SwiGlu },
             config,
         })
     }
@@ -265,6 +313,7 @@ impl Model {
         for token in tokens {
             x.extend_from_slice(&weights[self.embedding][token * width..][..width]);
         }
+        self.scale_embeddings(&mut x);
         if let Some(positions) = self.positions {
             assert!(
                 x.len() <= weights[positions].len(),
@@ -292,6 +341,7 @@ impl Model {
         for (layer, saved) in self.layers.iter().zip(&saved).rev() {
             self.layer_backward(layer, weights, gradients, saved, &mut g);
         }
+        self.scale_embeddings(&mut g);
         for (token, g) in tokens.iter().zip(g.chunks_exact(width)) {
             add(&mut embedded[token * width..][..width], g);
         }
@@ -301,17 +351,39 @@ impl Model {
         loss
     }
 
+    /// Multiplies embeddings, or their gradients, by √width if the model scales them.
+    fn scale_embeddings(&self, x: &mut [f32]) {
+        if self.config.features.scaled_embedding {
+            x.iter_mut().for_each(|x| *x *= (self.config.width as f32).sqrt());
+        }
+    }
+
     fn layer_forward(&self, layer: &Layer, weights: &Tensors, x: &mut [f32]) -> SavedActivations {
         let rows = x.len() / self.config.width;
         let (attention_input, norm_1) = layer.norm_1.forward(weights, x);
         let mut qkv = forward_all(&layer.qkv, weights, &attention_input, rows);
-        self.attention.apply_rope(&mut qkv, false);
-        let (mixed, attention) = self.attention.forward(&qkv);
-        add(x, &layer.attention_output.forward(weights, &mixed));
+        let mut head_norms = Vec::new();
+        for (part, norm) in layer.head_norms.iter().enumerate() {
+            layer.attention.replace(&mut qkv, part, |heads| {
+                let (y, saved) = norm.forward(weights, heads);
+                head_norms.push(saved);
+                y
+            });
+        }
+        layer.attention.apply_rope(&mut qkv, false);
+        let (mixed, attention) = layer.attention.forward(&qkv);
+        let mut output_norms = [None, None];
+        let mut normed = |sublayer: usize, output: Vec<f32>| {
+            let Some(norm) = layer.output_norms[sublayer] else { return output };
+            let (y, saved) = norm.forward(weights, &output);
+            output_norms[sublayer] = Some(saved);
+            y
+        };
+        add(x, &normed(0, layer.attention_output.forward(weights, &mixed)));
         let (mlp_input, norm_2) = layer.norm_2.forward(weights, x);
         let pre_activation = forward_all(&layer.up, weights, &mlp_input, rows);
         let active = self.activation.forward(&pre_activation, self.config.hidden);
-        add(x, &layer.down.forward(weights, &active));
+        add(x, &normed(1, layer.down.forward(weights, &active)));
         SavedActivations {
             norm_1,
             attention_input,
@@ -322,6 +394,8 @@ impl Model {
             mlp_input,
             pre_activation,
             active,
+            head_norms,
+            output_norms,
         }
     }
 
@@ -334,13 +408,25 @@ impl Model {
         saved: &SavedActivations,
         g: &mut [f32],
     ) {
-        let d = layer.down.backward(weights, gradients, &saved.active, g);
+        let before_norm = |sublayer: usize, gradients: &mut Tensors, g: &[f32]| match layer
+            .output_norms[sublayer]
+            .zip(saved.output_norms[sublayer].as_ref())
+        {
+            Some((norm, saved)) => norm.backward(weights, gradients, saved, g),
+            None => g.to_vec(),
+        };
+        let d = before_norm(1, gradients, g);
+        let d = layer.down.backward(weights, gradients, &saved.active, &d);
         let d = self.activation.backward(&saved.pre_activation, &d, self.config.hidden);
         let d = backward_all(&layer.up, weights, gradients, &saved.mlp_input, &d);
         add(g, &layer.norm_2.backward(weights, gradients, &saved.norm_2, &d));
-        let d = layer.attention_output.backward(weights, gradients, &saved.mixed, g);
-        let mut d = self.attention.backward(&saved.qkv, &saved.mixed, &saved.attention, &d);
-        self.attention.apply_rope(&mut d, true);
+        let d = before_norm(0, gradients, g);
+        let d = layer.attention_output.backward(weights, gradients, &saved.mixed, &d);
+        let mut d = layer.attention.backward(&saved.qkv, &saved.mixed, &saved.attention, &d);
+        layer.attention.apply_rope(&mut d, true);
+        for (part, (norm, saved)) in layer.head_norms.iter().zip(&saved.head_norms).enumerate() {
+            layer.attention.replace(&mut d, part, |d| norm.backward(weights, gradients, saved, d));
+        }
         let d = backward_all(&layer.qkv, weights, gradients, &saved.attention_input, &d);
         add(g, &layer.norm_1.backward(weights, gradients, &saved.norm_1, &d));
     }

@@ -54,10 +54,10 @@ pub(crate) fn add_product(a: Matrix<'_>, b: Matrix<'_>, out: &mut [f32]) {
 }
 
 /// Computes `out[j] += Σ a[i][j] · b[i][j]` over the rows of one sequence, in the same blocks as a
-/// matrix product.
-pub(crate) fn add_column_products(a: &[f32], b: &[f32], out: &mut [f32]) {
-    let width = out.len();
-    for (a, b) in a.chunks(BLOCK * width).zip(b.chunks(BLOCK * width)) {
+/// matrix product. Each position has `heads` consecutive rows, and a block counts positions.
+pub(crate) fn add_column_products(a: &[f32], b: &[f32], heads: usize, out: &mut [f32]) {
+    let (width, block) = (out.len(), BLOCK * heads);
+    for (a, b) in a.chunks(block * width).zip(b.chunks(block * width)) {
         let mut sums = vec![0.0_f32; width];
         for (a, b) in a.chunks_exact(width).zip(b.chunks_exact(width)) {
             for ((sum, a), b) in sums.iter_mut().zip(a).zip(b) {

@@ -1,11 +1,11 @@
 //! Tests the reference implementation: every gradient against finite differences in f64, and the
 //! scalar functions against known answers.
 
-use super::support::{digest, noise};
+use super::support::{digest, noise, scaled_kind};
 use crate::transformer::reference::{
     attention::*, functions::*, layers::*, model::*, optimiser::*, sums::BLOCK,
 };
-use matrixai_protocol::language::Family;
+use matrixai_protocol::language::{AttentionKind, Family};
 
 fn to_f64(x: &[f32]) -> Vec<f64> {
     x.iter().map(|&x| f64::from(x)).collect()
@@ -75,12 +75,14 @@ fn rotated(x: &[f64], shape: &Attention) -> Vec<f64> {
         for pair in
             row[..(shape.heads + shape.kv_heads) * shape.head_dim].chunks_mut(shape.head_dim)
         {
-            for i in 0..shape.head_dim / 2 {
-                let power = -2.0 * i as f64 / shape.head_dim as f64;
-                let (sin, cos) =
-                    (position as f64 * shape.rope_theta.unwrap().powf(power)).sin_cos();
-                let (a, b) = (pair[i], pair[i + shape.head_dim / 2]);
-                (pair[i], pair[i + shape.head_dim / 2]) = (a * cos - b * sin, a * sin + b * cos);
+            let (kind, half) = (&shape.kind, shape.kind.rotary_width as usize / 2);
+            for i in 0..half {
+                let factor = kind.period_factors_e12.get(i).map_or(1.0, |&e12| e12 as f64 / 1e12);
+                let frequency = (kind.rotary_base as f64).powf(-(i as f64) / half as f64) / factor;
+                let (sin, cos) = (position as f64 * frequency).sin_cos();
+                let [a, b] =
+                    [pair[i], pair[i + half]].map(|x| x * kind.magnitude_e12 as f64 / 1e12);
+                (pair[i], pair[i + half]) = (a * cos - b * sin, a * sin + b * cos);
             }
         }
     }
@@ -97,9 +99,11 @@ fn attention(x: &[f64], shape: &Attention) -> Vec<f64> {
             let part = |row: usize, part: usize| &rows[row][part * size..(part + 1) * size];
             let score = |key: usize| -> f64 {
                 part(t, head).iter().zip(part(key, heads + group)).map(|(q, k)| q * k).sum::<f64>()
-                    / (size as f64).sqrt()
+                    / (shape.score_width as f64).sqrt()
             };
-            let weights: Vec<f64> = (0..=t).map(|key| score(key).exp()).collect();
+            let is_seen = |key| shape.kind.window == 0 || t - key < shape.kind.window as usize;
+            let weights: Vec<f64> =
+                (0..=t).map(|key| if is_seen(key) { score(key).exp() } else { 0.0 }).collect();
             let total: f64 = weights.iter().sum();
             y.extend((0..size).map(|i| {
                 (0..=t).map(|key| weights[key] * part(key, heads + groups + group)[i]).sum::<f64>()
@@ -175,7 +179,8 @@ fn norms() {
     let weights = vec![noise(3, width), noise(4, width)];
     let [w, b] = [to_f64(&weights[0]), to_f64(&weights[1])];
     for (name, centred) in [("layer norm", true), ("RMS norm", false)] {
-        let layer = Norm { weight: 0, bias: Some(1), centred, epsilon: 1e-5 };
+        let layer =
+            Norm { weight: 0, bias: Some(1), centred, epsilon: 1e-5, has_offset: false, heads: 1 };
         let mut gradients = vec![vec![0.0; width]; 2];
         let (_, saved) = layer.forward(&weights, &x);
         let dx = layer.backward(&weights, &mut gradients, &saved, &g);
@@ -190,6 +195,21 @@ fn norms() {
 }
 
 #[test]
+fn norms_of_heads_with_an_offset() {
+    let (width, heads, rows) = (6, 3, 4);
+    let (x, g) = (noise(1, rows * heads * width), noise(2, rows * heads * width));
+    let (weights, mut gradients) = (vec![noise(3, width)], vec![vec![0.0; width]]);
+    let layer =
+        Norm { weight: 0, bias: None, centred: false, epsilon: 1e-5, has_offset: true, heads };
+    let normed = |x: &[f64], w: &[f64]| {
+        norm(x, &w.iter().map(|w| 1.0 + w).collect::<Vec<_>>(), &[0.0; 6], false)
+    };
+    let dx = layer.backward(&weights, &mut gradients, &layer.forward(&weights, &x).1, &g);
+    compare("head norm, input", &x, &g, &dx, |x| normed(x, &to_f64(&weights[0])));
+    compare("head norm, weights", &weights[0], &g, &gradients[0], |w| normed(&to_f64(&x), w));
+}
+
+#[test]
 fn activations() {
     let x: Vec<f32> = noise(1, 60).iter().map(|x| x * 5.0).collect();
     let g = noise(2, 60);
@@ -197,11 +217,24 @@ fn activations() {
     compare("SwiGLU", &x, &g[..30], &Activation::SwiGlu.backward(&x, &g[..30], 10), |x| {
         swiglu(x, 10)
     });
+    compare("GeGLU", &x, &g[..30], &Activation::GeGlu.backward(&x, &g[..30], 10), |x| {
+        let rows = x.chunks(20).map(|row| gelu_64(&row[..10]).into_iter().zip(&row[10..]));
+        rows.flatten().map(|(gate, up)| gate * up).collect()
+    });
 }
 
 #[test]
 fn grouped_query_attention_with_rope() {
-    let shape = Attention { heads: 4, kv_heads: 2, head_dim: 6, rope_theta: Some(100.0) };
+    check_attention(6, AttentionKind::full(6, 100));
+}
+
+#[test]
+fn sliding_window_attention_with_scaled_partial_rope() {
+    check_attention(11, scaled_kind());
+}
+
+fn check_attention(score_width: usize, kind: AttentionKind) {
+    let shape = Attention { heads: 4, kv_heads: 2, head_dim: 6, score_width, kind };
     let qkv: Vec<f32> = noise(1, 7 * 8 * 6).iter().map(|x| x * 3.0).collect();
     let g = noise(2, 7 * 4 * 6);
     let (out, weights) = shape.forward(&qkv);
@@ -229,7 +262,8 @@ fn embeddings_head_and_loss() {
         vocabulary,
         positions: length,
         epsilon: 1e-5,
-        rotary_base: 0.0,
+        rotary_base: 0,
+        features: Default::default(),
         tied: true,
         head_dim: width,
         lora: (0, 0.0),
@@ -291,7 +325,13 @@ fn clipping_shortens_only_long_gradients() {
 #[test]
 fn masked_keys_change_no_bits() {
     let (length, size) = (600, 4);
-    let shape = Attention { heads: 1, kv_heads: 1, head_dim: size, rope_theta: None };
+    let shape = Attention {
+        heads: 1,
+        kv_heads: 1,
+        head_dim: size,
+        score_width: size,
+        kind: AttentionKind::full(0, 0),
+    };
     let qkv: Vec<f32> = noise(1, length * 3 * size).iter().map(|x| x * 9.0).collect();
     let g = noise(2, length * size);
     let (out, weights) = shape.forward(&qkv);

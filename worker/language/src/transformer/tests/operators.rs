@@ -5,7 +5,7 @@ use super::support::{digest, noise};
 use crate::transformer::reference::{functions, layers::Activation, sums};
 use matrixai_kernels::{
     Unthrottled,
-    exact::{Factor, InstructionSet, Matrix, MatrixMut, Product, ThreadPool},
+    exact::{InstructionSet, Matrix, MatrixMut, Product, ThreadPool},
 };
 
 #[test]
@@ -36,24 +36,15 @@ fn products_match_the_reference_for_all_operand_layouts() {
             for instructions in InstructionSet::available() {
                 let (mut thread_pool, mut throttle) =
                     (ThreadPool::new(instructions, 1 + layout), Unthrottled);
-                let mut scope = thread_pool.scope(&mut throttle);
-                let transposed = scope.pack(b.1.transposed()).unwrap();
-                for right in
-                    [Factor::Plain(b.1), Factor::Packed(&scope.transpose(&transposed).unwrap())]
-                {
-                    let mut fast = start.clone();
-                    scope
-                        .multiply(
-                            Product::new(a.1, right).accumulating(),
-                            MatrixMut::new(&mut fast, columns),
-                        )
-                        .unwrap();
-                    assert_eq!(
-                        digest(&fast),
-                        digest(&expected),
-                        "{rows} × {depth} × {columns}, {layout}, {instructions:?}"
-                    );
-                }
+                let mut fast = start.clone();
+                let (product, out) =
+                    (Product::of(a.1, b.1).accumulating(), MatrixMut::new(&mut fast, columns));
+                thread_pool.scope(&mut throttle).multiply(product, out).unwrap();
+                assert_eq!(
+                    digest(&fast),
+                    digest(&expected),
+                    "{rows} × {depth} × {columns}, {layout}, {instructions:?}"
+                );
             }
         }
     }
@@ -70,6 +61,11 @@ fn functions_match_the_reference_over_their_whole_range() {
         assert_eq!(digest(&y), digest(&Activation::Gelu.forward(&x, count)));
         simd.gelu_backward(&mut slopes, &g);
         assert_eq!(digest(&slopes), digest(&Activation::Gelu.backward(&x, &g, count)));
+        simd.geglu(&pair, &mut y);
+        assert_eq!(digest(&y), digest(&Activation::GeGlu.forward(&pair, count)));
+        let mut both = pair.clone();
+        simd.geglu_backward(&mut both, &g);
+        assert_eq!(digest(&both), digest(&Activation::GeGlu.backward(&pair, &g, count)));
         simd.swiglu(&pair, &mut y);
         assert_eq!(digest(&y), digest(&Activation::SwiGlu.forward(&pair, count)));
         let expected = Activation::SwiGlu.backward(&pair, &g, count);

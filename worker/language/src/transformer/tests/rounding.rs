@@ -127,6 +127,16 @@ fn integer_gradients_of_gpt2_with_clipping_and_several_blocks() {
     check(&clipped(spec(decoder, 1, &[])), &[3, 5], "3bfdd2772eefff060bb22bb498694899");
 }
 
+#[test]
+fn integer_gradients_of_gemma() {
+    check(&spec(gemma(), 1, &[]), &[9, 20], "6ffa8330a54c4edf9fc9dd3f216c48d2");
+}
+
+#[test]
+fn integer_gradients_of_an_adapter_on_fused_projections() {
+    check(&spec(phi(), 1, &[Query, Down]), &[9, 20], "cbd6f8ffb4a3429bf97cdf168b75e142");
+}
+
 const UNIT_SCALE: GradientScale = GradientScale { floor: 1.0, factor: 1.0, finest: 0.5 };
 
 #[test]

@@ -63,6 +63,46 @@ pub(super) fn gpt2() -> Decoder {
     }
 }
 
+/// Returns a decoder with Gemma 3's features, whose first layer has a sliding window.
+pub(super) fn gemma() -> Decoder {
+    let features = DecoderFeatures {
+        head_norms: true,
+        output_norms: true,
+        norm_offset: true,
+        gelu_gate: true,
+        scaled_embedding: true,
+        fused_projections: false,
+        score_width: 11,
+        attention_kinds: vec![
+            AttentionKind { window: 5, ..AttentionKind::full(6, 100) },
+            AttentionKind::full(6, 10_000),
+        ],
+        layer_kinds: vec![0, 1],
+    };
+    Decoder { features, ..llama() }
+}
+
+/// Returns a window and a scaled RoPE that rotates four elements of each head.
+pub(super) fn scaled_kind() -> AttentionKind {
+    AttentionKind {
+        window: 3,
+        period_factors_e12: vec![E12 / 10 * 11, 7 * E12],
+        magnitude_e12: E12 / 100 * 119,
+        ..AttentionKind::full(4, 100)
+    }
+}
+
+/// Returns a decoder with Phi-3's features, whose second layer has no RoPE, as in SmolLM3.
+pub(super) fn phi() -> Decoder {
+    let features = DecoderFeatures {
+        fused_projections: true,
+        attention_kinds: vec![scaled_kind(), AttentionKind::full(0, 100)],
+        layer_kinds: vec![0, 1],
+        ..DecoderFeatures::default()
+    };
+    Decoder { features, tied: false, ..llama() }
+}
+
 /// Builds a spec with `files` base model files and rank-3 LoRA adapters on `targets`.
 pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> LanguageSpec {
     let file = ModelFile { name: "model.safetensors".into(), sha256: [0; 32], bytes: 1 };

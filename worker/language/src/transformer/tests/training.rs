@@ -42,7 +42,8 @@ pub(super) fn config(decoder: &Decoder) -> Config {
         vocabulary: decoder.vocabulary as usize,
         positions: decoder.positions as usize,
         epsilon: 1e-5,
-        rotary_base: decoder.rotary_base as f64,
+        rotary_base: decoder.rotary_base,
+        features: decoder.features.clone(),
         tied: decoder.tied,
         lora: (3, 7.0),
     }
@@ -121,7 +122,7 @@ pub(super) fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
 
 /// Compares all implementations with the reference. `known` is a prefix of the weights' digest and
 /// must never change, because stored proofs depend on these bits.
-fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
+pub(super) fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     let texts = Texts::new(&spec.decoder, lengths);
     let reference_outcome = reference_outcome(spec, &usual(spec), &texts.batch());
     for instructions in InstructionSet::available() {
@@ -276,12 +277,11 @@ fn restart_clears_a_cancellation_at_any_tick_and_a_divergence() {
 
 #[test]
 fn generation_with_a_kv_cache_matches_the_training_logits() {
-    for spec in [spec(gpt2(), 1, &[]), spec(llama(), 1, &[Key, Down])] {
+    for spec in [spec(gpt2(), 1, &[]), spec(llama(), 1, &[Key, Down]), spec(gemma(), 1, &[])] {
         let (mut model, texts) = (usual(&spec), Texts::new(&spec.decoder, &[530]));
         let (ids, counted) =
             (texts.batch()[0].ids, (0..=530).map(|i| i == 530).collect::<Vec<_>>());
-        // A training step follows each pass, which must invalidate the weights that were packed for
-        // generation.
+        // A training step follows each pass, and the next pass must see the new weights.
         for at_once in [530, 1, 77] {
             let (mut kv_cache, mut logits) = (KvCache::default(), Vec::new());
             let mut fresh = usual(&spec);

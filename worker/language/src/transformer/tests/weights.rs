@@ -2,6 +2,7 @@
 
 use super::support::*;
 use crate::transformer::{Initialiser, KvCache, ModelLoadError, Transformer, initial_weights};
+use matrixai_kernels::Unthrottled;
 use matrixai_protocol::{
     language::{Decoder, Projection},
     philox::Draw,
@@ -103,8 +104,46 @@ fn half_precision_is_converted_exactly() {
 }
 
 #[test]
+fn frozen_half_precision_weights_train_like_their_f32_values() {
+    for decoder in [gpt2(), gemma(), phi()] {
+        let (mut narrow, mut wide) = (tensors(&decoder), tensors(&decoder));
+        for (narrow, wide) in narrow.iter_mut().zip(&mut wide) {
+            narrow.dtype = Dtype::BF16;
+            narrow.bytes = wide.bytes.chunks(4).flat_map(|word| [word[2], word[3]]).collect();
+            wide.bytes.chunks_mut(4).for_each(|word| word[..2].fill(0));
+        }
+        let (spec, texts) =
+            (spec(decoder.clone(), 1, &[Projection::Up]), Texts::new(&decoder, &[9, 20]));
+        let [narrow, wide] = [narrow, wide].map(|all| {
+            let mut model =
+                Transformer::from_files(&spec, &[file(&all).into()], None, &SEED, 2).unwrap();
+            for _ in 0..2 {
+                model.step(&texts.batch(), 0.01, &mut Unthrottled).unwrap();
+            }
+            model.to_merged_safetensors()
+        });
+        assert!(narrow == wide);
+    }
+}
+
+#[test]
+fn a_frozen_weight_that_is_not_finite_is_refused() {
+    let (spec, clean) = (spec(phi(), 1, &[Projection::Up]), tensors(&phi()));
+    for (index, value) in (0..clean.len()).zip([f32::NAN, f32::INFINITY].into_iter().cycle()) {
+        let mut all = clean.clone();
+        *all[index].bytes.last_chunk_mut().unwrap() = value.to_le_bytes();
+        assert_eq!(
+            open(&spec, &[&file(&all)]).unwrap_err(),
+            ModelLoadError::NotFinite(all[index].name.clone())
+        );
+    }
+}
+
+#[test]
 fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
-    for decoder in [Decoder { inner: 300, ..gpt2() }, Decoder { tied: false, ..llama() }] {
+    for decoder in
+        [Decoder { inner: 300, ..gpt2() }, Decoder { tied: false, ..llama() }, gemma(), phi()]
+    {
         let whole = spec(decoder.clone(), 1, &[]);
         let scratch = open(&spec(decoder.clone(), 0, &[]), &[]).unwrap();
         let base = scratch.to_safetensors();
@@ -114,7 +153,7 @@ fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
         );
         assert!(open(&whole, &[&base]).unwrap().trained() == scratch.trained());
 
-        let spec = spec(decoder.clone(), 1, decoder.family.projections());
+        let spec = spec(decoder.clone(), 1, decoder.projections());
         let mut adapted = open(&spec, &[&base]).unwrap();
         assert!(adapted.to_merged_safetensors() == base, "a new adapter changes nothing");
         adapted.restart(
