@@ -1,1 +1,40 @@
-//! The inference engine.
+//! The inference engine for decoders, and the BERT encoder for embeddings.
+//!
+//! A request's logits and tokens depend only on the model and the request. The CPU, the number of
+//! threads, the other requests in a batch, the size of prefill chunks, prefix reuse and preemption
+//! change no bit. The crate has no clock, no tokenizer and no I/O, and it computes only on the
+//! caller's thread pool.
+//!
+//! 1. [`Model::load`] finds a decoder's weights in memory-mapped files.
+//! 2. [`Engine::new`] adds a thread pool and a paged KV cache.
+//! 3. [`Engine::submit`] queues a [`GenerationRequest`].
+//! 4. [`Engine::step`] runs one forward pass for a batch of requests and returns their events. The
+//!    caller repeats it until [`Engine::is_idle`], and may submit or cancel between steps.
+//!
+//! [`Model::forward`] is the level below the engine. It runs a range of layers on a [`Backend`].
+
+pub mod backend;
+mod cpu;
+mod cpu_attention;
+mod encoder;
+mod engine;
+mod error;
+mod layers;
+mod logits;
+mod model;
+mod page_pool;
+mod request;
+mod sampling;
+mod scheduler;
+mod sequence;
+
+pub use backend::{AdapterId, Backend, SequenceChunk};
+pub use cpu::{CpuBackend, kv_cache_bytes};
+pub use encoder::Encoder;
+pub use engine::Engine;
+pub use error::InferenceError;
+pub use logits::ScoredToken;
+pub use model::Model;
+pub use request::{EngineEvent, FinishReason, GenerationRequest, RequestId};
+pub use sampling::{Sampling, TokenConstraint};
+pub use scheduler::EngineLimits;

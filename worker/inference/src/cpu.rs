@@ -1,0 +1,288 @@
+//! The CPU back end. Weight matrices stay in their memory-mapped files.
+
+use crate::{
+    backend::{
+        ActivationFunction, AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights,
+        LoraWeights, NormWeights, SequenceChunk,
+    },
+    cpu_attention::CpuKvPages,
+};
+use matrixai_kernels::{
+    Stopped,
+    exact::{
+        Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope, Product,
+        ProjectionScratch,
+    },
+};
+use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
+use matrixai_protocol::language::{AttentionKind, Decoder};
+use std::ops::Range;
+
+/// The cost per element in matrix product operations, from which the thread pool decides whether a
+/// row operation is worth dividing. `LIGHT` applies to additions, and `HEAVY` to non-linear
+/// functions.
+const LIGHT: usize = 24;
+pub(crate) const HEAVY: usize = 80;
+/// The number of elements that one task normalises, which takes a few microseconds.
+const NORM_TASK_ELEMENTS: usize = 1 << 14;
+
+/// The back end that computes on the thread pool of each operation's scope.
+#[derive(Debug, Default)]
+pub struct CpuBackend {
+    projection: ProjectionScratch,
+    /// The products A · x and B · A · x of a LoRA adapter.
+    lora: [CpuBuffer; 2],
+    /// One row for each task of a norm, or one position embedding.
+    row_scratch: Floats,
+}
+
+/// A matrix of activations, which keeps its allocation from step to step.
+#[derive(Debug, Default)]
+pub struct CpuBuffer {
+    values: Floats,
+    columns: usize,
+}
+
+/// Returns the memory that the CPU's KV cache needs for one sequence of this many tokens.
+#[must_use]
+pub fn kv_cache_bytes(decoder: &Decoder, tokens: usize) -> u64 {
+    let page = CpuBackend::default().page_bytes(KvShape::new(decoder, decoder.layers as usize));
+    page.saturating_mul(tokens.div_ceil(PAGE_TOKENS) as u64)
+}
+
+impl CpuBuffer {
+    pub(crate) fn matrix(&self) -> Matrix<'_> {
+        Matrix::new(&self.values, self.columns)
+    }
+
+    pub(crate) fn matrix_mut(&mut self) -> MatrixMut<'_> {
+        MatrixMut::new(&mut self.values, self.columns)
+    }
+
+    /// Changes the buffer's shape, after which its contents are arbitrary.
+    pub(crate) fn reshape(&mut self, rows: usize, columns: usize) -> MatrixMut<'_> {
+        self.columns = columns;
+        MatrixMut::new(self.values.fit(rows * columns), columns)
+    }
+}
+
+impl Backend for CpuBackend {
+    type Matrix = StoredTensor;
+    type Vector = Vec<f32>;
+    type Buffer = CpuBuffer;
+    type Rope = RopeTable;
+    type KvPages = CpuKvPages;
+
+    fn load_matrix(&mut self, tensor: &StoredTensor) -> Result<StoredTensor, ModelLoadError> {
+        Ok(tensor.clone())
+    }
+
+    fn load_vector(&mut self, values: &[f32]) -> Result<Vec<f32>, ModelLoadError> {
+        Ok(values.to_vec())
+    }
+
+    fn new_rope(&self, kind: &AttentionKind) -> RopeTable {
+        RopeTable::new(kind)
+    }
+
+    fn new_kv_pages(&self, shape: KvShape) -> CpuKvPages {
+        CpuKvPages::new(shape)
+    }
+
+    fn page_bytes(&self, shape: KvShape) -> u64 {
+        (CpuKvPages::page_floats(shape) * size_of::<f32>()) as u64
+    }
+
+    fn write(&mut self, values: &[f32], columns: usize, out: &mut CpuBuffer) {
+        out.reshape(values.len() / columns, columns);
+        out.values.copy_from_slice(values);
+    }
+
+    fn read<'a>(&'a mut self, buffer: &'a CpuBuffer) -> &'a [f32] {
+        &buffer.values
+    }
+
+    fn gather(&mut self, x: &CpuBuffer, rows: &[usize], out: &mut CpuBuffer) {
+        let (x, mut out) = (x.matrix(), out.reshape(rows.len(), x.columns));
+        for (to, from) in rows.iter().enumerate() {
+            out.row(to).copy_from_slice(x.row(*from));
+        }
+    }
+
+    fn embed(
+        &mut self,
+        weights: &EmbeddingWeights<Self>,
+        batch: &[SequenceChunk<'_>],
+        out: &mut CpuBuffer,
+    ) {
+        let (simd, table) = (InstructionSet::fastest(), weights.tokens.matrix());
+        let rows = batch.iter().map(|chunk| chunk.tokens.len()).sum();
+        let mut out = out.reshape(rows, table.columns());
+        let tokens = batch.iter().flat_map(|chunk| chunk.tokens.iter().zip(chunk.position..));
+        for (row, (id, position)) in tokens.enumerate() {
+            let out = out.row(row);
+            simd.widen(&table, *id as usize, 0, out);
+            if let Some(scale) = weights.scale {
+                simd.scale(out, scale);
+            }
+            if let Some(positions) = &weights.positions {
+                let widened = self.row_scratch.fit(out.len());
+                simd.widen(&positions.matrix(), position, 0, widened);
+                simd.add(out, widened);
+            }
+        }
+    }
+
+    fn norm(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let (rows, width) = (x.matrix().rows(), x.columns);
+        let height = NORM_TASK_ELEMENTS.div_ceil(width);
+        out.reshape(rows, width);
+        let bands = x.values.chunks(height * width).zip(out.values.chunks_mut(height * width));
+        let scratch = self.row_scratch.fit(bands.len() * width).chunks_mut(width);
+        scope.each(bands.zip(scratch), |thread, ((x, out), scratch)| {
+            for (x, out) in x.chunks_exact(width).zip(out.chunks_exact_mut(width)) {
+                normalise(thread.instructions, weights, x, scratch, out);
+            }
+            thread.record_ops(2 * LIGHT * x.len())
+        })
+    }
+
+    fn linear(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &LinearWeights<Self>,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        let matrices: Vec<_> = weights.matrices.iter().map(StoredTensor::matrix).collect();
+        if weights.is_input_major {
+            let mut out = out.reshape(x.rows(), matrices.iter().map(|one| one.columns()).sum());
+            for matrix in matrices {
+                let product = Product::new(x, Factor::Stored(matrix));
+                scope.multiply(product, out.take_columns(matrix.columns()))?;
+            }
+        } else {
+            let out = out.reshape(x.rows(), matrices.iter().map(|one| one.rows()).sum());
+            scope.project(x, &matrices, out, &mut self.projection)?;
+        }
+        if weights.biases.is_empty() {
+            return Ok(());
+        }
+        scope.rows([out.matrix_mut()], LIGHT, &|simd, _, [out]| {
+            for (first, bias) in &weights.biases {
+                simd.add(&mut out[*first..][..bias.len()], bias);
+            }
+        })
+    }
+
+    fn add_lora(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        weights: &LoraWeights<Self>,
+        rows: Range<usize>,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let Self { projection, lora: [low_rank, change], .. } = self;
+        let (a, b) = (weights.a.matrix(), weights.b.matrix());
+        let x = x.matrix().part(rows.clone(), 0..x.columns);
+        scope.project(x, &[a], low_rank.reshape(x.rows(), a.rows()), projection)?;
+        scope.project(low_rank.matrix(), &[b], change.reshape(x.rows(), b.rows()), projection)?;
+        let (change, first) = (change.matrix(), weights.first_column);
+        scope.rows(
+            [out.matrix_mut().part(rows, first..first + b.rows())],
+            LIGHT,
+            &|simd, row, [out]| simd.add_scaled(out, weights.scale, change.row(row)),
+        )
+    }
+
+    fn activate(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        function: ActivationFunction,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        let width = x.columns() / if function == ActivationFunction::Gelu { 1 } else { 2 };
+        scope.rows([out.reshape(x.rows(), width)], HEAVY, &|simd, row, [out]| match function {
+            ActivationFunction::Gelu => simd.gelu(x.row(row), out),
+            ActivationFunction::SwiGlu => simd.swiglu(x.row(row), out),
+            ActivationFunction::GeGlu => simd.geglu(x.row(row), out),
+        })
+    }
+
+    fn add(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        scope.rows([out.matrix_mut()], LIGHT, &|simd, row, [out]| simd.add(out, x.row(row)))
+    }
+
+    fn append_kv(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        (layer, rope): (&AttentionLayer<Self>, &mut RopeTable),
+        batch: &[SequenceChunk<'_>],
+        qkv: &mut CpuBuffer,
+        cache: &mut CpuKvPages,
+    ) -> Result<(), Stopped> {
+        rope.extend_to(batch.iter().map(SequenceChunk::end).max().unwrap_or(0));
+        let width = cache.shape().head_width;
+        cache.append(scope, layer.cache_layer, batch, qkv.matrix_mut(), |simd, position, parts| {
+            for (index, heads) in parts.into_iter().enumerate() {
+                if let Some(norms) = &layer.head_norms {
+                    normalise_heads(simd, &norms[index], heads);
+                }
+                rope.rotate(simd, heads, width, position, 1.0);
+            }
+        })
+    }
+
+    fn attend(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        (layer, cache): (&AttentionLayer<Self>, &CpuKvPages),
+        batch: &[SequenceChunk<'_>],
+        qkv: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let (qkv, shape) = (qkv.matrix(), cache.shape());
+        let (rows, columns) = (qkv.rows(), qkv.columns() - 2 * shape.key_heads * shape.head_width);
+        cache.attend(scope, layer, batch, qkv.part(0..rows, 0..columns), out.reshape(rows, columns))
+    }
+}
+
+fn normalise(
+    simd: InstructionSet,
+    weights: &NormWeights<CpuBackend>,
+    x: &[f32],
+    scratch: &mut [f32],
+    out: &mut [f32],
+) {
+    simd.norm(x, &weights.weight, weights.bias.is_some(), weights.epsilon, scratch, out);
+    if let Some(bias) = &weights.bias {
+        simd.add(out, bias);
+    }
+}
+
+/// Normalises each of the consecutive heads in place.
+fn normalise_heads(simd: InstructionSet, weights: &NormWeights<CpuBackend>, heads: &mut [f32]) {
+    let width = weights.weight.len();
+    let mut scratch = vec![0.0; 2 * width];
+    let (input, scratch) = scratch.split_at_mut(width);
+    for head in heads.chunks_exact_mut(width) {
+        input.copy_from_slice(head);
+        normalise(simd, weights, input, scratch, head);
+    }
+}
