@@ -147,7 +147,7 @@ impl Answer<'_> {
 /// Refuses a chat of which the template omits a message, a tool call or the tools. Searching the
 /// rendering for the real contents would be wrong in both directions, because templates escape text
 /// and because messages repeat each other.
-fn check_complete(
+pub(crate) fn check_complete(
     messages: &[ChatMessage],
     tools: &[Json],
     template: &ChatTemplate,

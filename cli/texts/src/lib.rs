@@ -8,6 +8,7 @@
 pub mod adapter;
 mod answers;
 pub mod config;
+pub mod conversation;
 pub mod datafile;
 mod entries;
 mod error;
@@ -26,6 +27,8 @@ mod template;
 #[cfg(test)]
 mod tests;
 pub mod tokenizer;
+pub mod tool_calls;
+mod vocabulary;
 
 pub use error::{ExamplePosition, TextError};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};

@@ -2,6 +2,7 @@
 //! compares the results with `transformers` itself.
 #![allow(clippy::unwrap_used)]
 
+mod conversations;
 mod formats;
 mod key_order;
 mod templates;

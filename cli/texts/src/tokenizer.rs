@@ -22,7 +22,7 @@ pub const TEMPLATE: &str = "chat_template.jinja";
 
 /// The maximum number of bytes tokenized at once. Each byte temporarily takes a few hundred bytes
 /// of memory.
-const PIECE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PIECE_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of words in the token cache. Words longer than `WORD_BYTES_MAX` are not
 /// cached.
 const WORDS_MAX: usize = 1 << 19;
@@ -36,11 +36,11 @@ pub(crate) type TokenWithOffset = (u32, usize);
 
 #[derive(Debug)]
 pub struct ModelTokenizer {
-    tokenizer: Tokenizer,
+    pub(crate) tokenizer: Tokenizer,
     /// The tokens, such as BOS, that the tokenizer puts before a plain text.
-    prefix_ids: Vec<u32>,
+    pub(crate) prefix_ids: Vec<u32>,
     /// The special tokens by name, such as `eos_token`, with their texts.
-    special_tokens: Vec<(&'static str, String)>,
+    pub(crate) special_tokens: Vec<(&'static str, String)>,
     /// The EOS tokens at which generation stops. Training examples end with the first one.
     eos_ids: Vec<u32>,
     template: Option<String>,
@@ -208,7 +208,7 @@ impl ModelTokenizer {
     }
 
     /// Adds the first special token that the template writes after an answer to the EOS tokens.
-    fn add_answer_eos(&mut self, template: &ChatTemplate) {
+    pub(crate) fn add_answer_eos(&mut self, template: &ChatTemplate) {
         let behind = answers::answer_suffix(template)
             .and_then(|suffix| self.encode_with_offsets(&suffix).ok());
         let special =

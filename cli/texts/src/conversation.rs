@@ -1,0 +1,197 @@
+//! Renders a conversation with tools as a prompt, for any chat model.
+//!
+//! The model's chat template is used as it is if it prints every message, tool and call. Otherwise
+//! the conversation is rewritten into one that the template can print.
+
+use crate::{
+    answers,
+    error::Result,
+    json::{Json, Style},
+    records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
+    template::ChatTemplate,
+    tokenizer::ModelTokenizer,
+    tool_calls::{CallFormat, ToolCall},
+};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+const TOOLS_INTRODUCTION: &str = "You can call the functions that these JSON schemas describe:";
+const TOOLS_INSTRUCTION: &str = "To call a function, answer in this form:\n<tool_call>\n{\"name\": \
+                                 \"function_name\", \"arguments\": {\"argument\": \
+                                 \"value\"}}\n</tool_call>\nThe result will be given to you in \
+                                 <tool_response> tags. If you need no function, answer in plain \
+                                 text.";
+
+/// A message of a conversation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConversationTurn {
+    /// The role of the author: [`SYSTEM`], [`USER`], [`ASSISTANT`] or [`TOOL`].
+    pub role: &'static str,
+    pub content: String,
+    /// The name of the author.
+    pub name: Option<String>,
+    /// The calls that an assistant made, each with its id.
+    pub calls: Vec<(String, ToolCall)>,
+    /// The id of the call whose result a tool's message holds.
+    pub call_id: Option<String>,
+}
+
+/// The text after which a model writes its answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RenderedPrompt {
+    pub text: String,
+    /// The format in which the prompt asks for tool calls.
+    pub call_format: CallFormat,
+}
+
+/// A model's chat template, with what is known about its support for tools.
+#[derive(Debug)]
+pub struct ConversationRenderer {
+    template: ChatTemplate,
+    /// The format in which the template prints calls, if it prints them in a known one.
+    call_format: Option<CallFormat>,
+}
+
+impl ConversationRenderer {
+    /// Compiles the tokenizer's chat template. This also adds the token with which the template
+    /// ends answers to the tokenizer's EOS tokens.
+    ///
+    /// # Errors
+    /// Fails if the template is not valid in the supported Jinja dialect.
+    pub fn new(tokenizer: &mut ModelTokenizer) -> Result<Self> {
+        let template = tokenizer.template()?;
+        tokenizer.add_answer_eos(&template);
+        let call = ToolCall { name: "probe".to_owned(), arguments: "{\"a\": 1}".to_owned() };
+        let answer = ChatMessage {
+            tool_calls: vec![call_json(&call, &call_number(0))],
+            ..ChatMessage::new(ASSISTANT, "")
+        };
+        let rendered = template.render(&[ChatMessage::new(USER, "?"), answer], &[], false);
+        let call_format = rendered.ok().and_then(|text| CallFormat::detect(&text, &call.name));
+        Ok(Self { template, call_format })
+    }
+
+    /// Renders the prompt for the next answer. `tools` are definitions in the format of the OpenAI
+    /// API.
+    ///
+    /// # Errors
+    /// Fails if the template rejects even the rewritten conversation, or if a tool's definition is
+    /// nested too deeply.
+    pub fn render(&self, turns: &[ConversationTurn], tools: &[Value]) -> Result<RenderedPrompt> {
+        let tools: Vec<Json> =
+            tools.iter().map(|tool| Json::parse(&tool.to_string())).collect::<Result<_>>()?;
+        let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
+        if self.call_format.is_some() || !uses_tools {
+            let call_format = self.call_format.unwrap_or(CallFormat::HERMES);
+            if let Ok(text) = self.render_completely(&native_messages(turns), &tools) {
+                return Ok(RenderedPrompt { text, call_format });
+            }
+        }
+        let mut messages = plain_messages(turns, &tools);
+        let text = self.render_completely(&messages, &[]).or_else(|_| {
+            // Some templates have no system role, or allow it only at the start.
+            messages.iter_mut().filter(|one| one.role == SYSTEM).for_each(|one| one.role = USER);
+            self.render_completely(&merge_repeated_roles(messages), &[])
+        })?;
+        Ok(RenderedPrompt { text, call_format: CallFormat::HERMES })
+    }
+
+    fn render_completely(&self, messages: &[ChatMessage], tools: &[Json]) -> Result<String> {
+        let text = self.template.render(messages, tools, true)?;
+        answers::check_complete(messages, tools, &self.template, true).map(|()| text)
+    }
+}
+
+/// Converts the turns into the messages that `transformers` documents for chat templates.
+fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
+    // The calls are renumbered, so that an answer does not depend on their random ids.
+    let (mut known, mut count) = (BTreeMap::new(), 0);
+    let mut messages = Vec::new();
+    for turn in turns {
+        let mut message = ChatMessage::new(turn.role, &attributed_content(turn));
+        for (id, call) in &turn.calls {
+            message.tool_calls.push(call_json(call, &call_number(count)));
+            known.insert(id, (count, &call.name));
+            count += 1;
+        }
+        let answered = turn.call_id.as_ref().and_then(|id| known.get(id));
+        let name = turn.name.as_ref().or(answered.map(|(_, name)| *name));
+        message.tool_reference.extend(name.map(|name| ("name", name.clone())));
+        message.tool_reference.extend(answered.map(|(n, _)| ("tool_call_id", call_number(*n))));
+        messages.push(message);
+    }
+    messages
+}
+
+/// Converts the turns into messages that hold only text, with the tools described in the system
+/// message.
+fn plain_messages(turns: &[ConversationTurn], tools: &[Json]) -> Vec<ChatMessage> {
+    let format = CallFormat::HERMES;
+    let mut messages = Vec::new();
+    for turn in turns {
+        let mut content = attributed_content(turn);
+        for (_, call) in &turn.calls {
+            let gap = if content.is_empty() { "" } else { "\n" };
+            let arguments = arguments_json(call).to_text(&Style::default());
+            let head = format.head(&call.name);
+            content.extend([gap, format.start, &head, " ", &arguments, "}", format.close]);
+        }
+        messages.push(match turn.role {
+            TOOL => {
+                ChatMessage::new(USER, &format!("<tool_response>\n{content}\n</tool_response>"))
+            }
+            role => ChatMessage::new(role, &content),
+        });
+    }
+    if !tools.is_empty() {
+        let schemas: Vec<String> = tools
+            .iter()
+            .map(|tool| tool.get("function").unwrap_or(tool).to_text(&Style::default()))
+            .collect();
+        let text = format!("{TOOLS_INTRODUCTION}\n{}\n\n{TOOLS_INSTRUCTION}", schemas.join("\n"));
+        let position = messages.iter().take_while(|message| message.role == SYSTEM).count();
+        messages.insert(position, ChatMessage::new(SYSTEM, &text));
+    }
+    merge_repeated_roles(messages)
+}
+
+/// Joins consecutive messages with the same role, because many templates demand alternating roles.
+fn merge_repeated_roles(mut messages: Vec<ChatMessage>) -> Vec<ChatMessage> {
+    messages.dedup_by(|next, previous| {
+        let is_repeated = next.role == previous.role;
+        if is_repeated {
+            previous.content.extend(["\n\n", &next.content]);
+        }
+        is_repeated
+    });
+    messages
+}
+
+/// Puts a user's name before the text, because hardly any template prints names. An assistant's
+/// name is left to the template, because the model would imitate the prefix in its answer.
+fn attributed_content(turn: &ConversationTurn) -> String {
+    match &turn.name {
+        Some(name) if turn.role == USER => format!("{name}: {}", turn.content),
+        _ => turn.content.clone(),
+    }
+}
+
+/// Returns the id of a call. Mistral's templates demand exactly nine letters or digits.
+fn call_number(number: usize) -> String {
+    format!("call{number:05}")
+}
+
+fn call_json(call: &ToolCall, id: &str) -> Json {
+    let name = Json::String(call.name.clone());
+    Json::object([
+        ("type", Json::String("function".to_owned())),
+        ("function", Json::object([("name", name), ("arguments", arguments_json(call))])),
+        ("id", Json::String(id.to_owned())),
+    ])
+}
+
+/// Parses a call's arguments. Invalid JSON stays a string, because clients send failed calls back
+/// for the model to correct.
+fn arguments_json(call: &ToolCall) -> Json {
+    Json::parse(&call.arguments).unwrap_or_else(|_| Json::String(call.arguments.clone()))
+}

@@ -1,0 +1,201 @@
+//! The formats in which models write tool calls, and a parser that separates the calls from the
+//! rest of an answer while it is generated.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+const HERMES_OPEN: &str = "<tool_call>";
+const HERMES_CLOSE: &str = "</tool_call>";
+const MISTRAL_OPEN: &str = "[TOOL_CALLS]";
+const MISTRAL_ARGUMENTS: &str = "[ARGS]";
+const OPENERS: [&str; 2] = [HERMES_OPEN, MISTRAL_OPEN];
+
+/// The markers of tool calls. Some tokenizers declare them as special tokens, which decoding skips,
+/// but [`ToolCallParser`] must see them.
+pub const CALL_MARKERS: [&str; 4] = [HERMES_OPEN, HERMES_CLOSE, MISTRAL_OPEN, MISTRAL_ARGUMENTS];
+
+/// The text around the calls of an answer. Each call is a JSON object with the function's name and
+/// its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallFormat {
+    /// The shortest text that shows that the model has begun a call.
+    pub trigger: &'static str,
+    /// The text before the first call.
+    pub start: &'static str,
+    /// The key of the arguments in a call.
+    pub arguments_key: &'static str,
+    /// The text after each call.
+    pub close: &'static str,
+    /// The text before each further call, if the format allows several.
+    pub separator: Option<&'static str>,
+    /// The text after all calls.
+    pub end: &'static str,
+}
+
+impl CallFormat {
+    /// The format of Hermes and Qwen. Models without a format of their own are asked to use it.
+    pub const HERMES: Self = Self {
+        trigger: HERMES_OPEN,
+        start: "<tool_call>\n",
+        arguments_key: "arguments",
+        close: "\n</tool_call>",
+        separator: Some("\n<tool_call>\n"),
+        end: "",
+    };
+    /// The format of Llama 3, in which the whole answer is one JSON object.
+    pub const LLAMA: Self = Self {
+        trigger: "{\"name\":",
+        start: "",
+        arguments_key: "parameters",
+        close: "",
+        separator: None,
+        end: "",
+    };
+    /// The format of Mistral, in which a JSON list follows a marker.
+    pub const MISTRAL: Self = Self {
+        trigger: MISTRAL_OPEN,
+        start: "[TOOL_CALLS][",
+        arguments_key: "arguments",
+        close: "",
+        separator: Some(", "),
+        end: "]",
+    };
+
+    /// Recognises the format of a rendered call to the function `name`.
+    pub(crate) fn detect(rendered: &str, name: &str) -> Option<Self> {
+        let writes = |format: &Self| rendered.contains(&format.head(name));
+        if rendered.contains(MISTRAL_OPEN) {
+            Some(Self::MISTRAL)
+        } else if rendered.contains(HERMES_OPEN) && writes(&Self::HERMES) {
+            Some(Self::HERMES)
+        } else {
+            Some(Self::LLAMA).filter(writes)
+        }
+    }
+
+    /// Returns the text of a call up to the colon before its arguments.
+    #[must_use]
+    pub fn head(&self, name: &str) -> String {
+        format!("{{\"name\": {}, \"{}\":", serde_json::Value::from(name), self.arguments_key)
+    }
+}
+
+/// A call of a function.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ToolCall {
+    pub name: String,
+    /// The arguments as JSON text.
+    pub arguments: String,
+}
+
+/// Splits an answer into content and tool calls, in any of the formats of [`CallFormat`].
+///
+/// Text that may belong to a call is withheld until the answer ends. If it then turns out not to be
+/// a complete call of a known function, it becomes content.
+#[derive(Clone, Debug)]
+pub struct ToolCallParser {
+    names: Vec<String>,
+    pending: String,
+    has_content: bool,
+    is_in_calls: bool,
+}
+
+impl ToolCallParser {
+    /// Creates a parser for calls of the functions with these names.
+    #[must_use]
+    pub const fn new(names: Vec<String>) -> Self {
+        Self { names, pending: String::new(), has_content: false, is_in_calls: false }
+    }
+
+    /// Appends text, and returns the text that is now known to be content.
+    pub fn push(&mut self, text: &str) -> String {
+        self.pending.push_str(text);
+        self.is_in_calls |= !self.has_content && self.pending.trim_start().starts_with(['{', '[']);
+        if self.is_in_calls {
+            return String::new();
+        }
+        let opener = find_opener(&self.pending);
+        self.is_in_calls = opener.is_some();
+        let end = opener.unwrap_or_else(|| {
+            let partial = OPENERS.iter().map(|opener| overlap(&self.pending, opener)).max();
+            self.pending.len() - partial.unwrap_or(0)
+        });
+        // White space before a call is not content.
+        let end = self.pending[..end].trim_end().len();
+        self.has_content |= end > 0;
+        self.pending.drain(..end).collect()
+    }
+
+    /// Ends the answer, and returns the remaining content and the calls.
+    #[must_use]
+    pub fn finish(self) -> (String, Vec<ToolCall>) {
+        let (mut content, mut calls) = (String::new(), Vec::new());
+        let mut rest = if self.is_in_calls { self.pending.as_str() } else { "" };
+        while let Some(first) = rest.chars().next() {
+            if let Some((call, after)) = self.read_call(rest) {
+                calls.push(call);
+                rest = skip(after, &[HERMES_CLOSE, "]", ",", ";"]);
+            } else {
+                let from = first.len_utf8();
+                let end = find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);
+                content.push_str(&rest[..end]);
+                rest = &rest[end..];
+            }
+        }
+        if calls.is_empty() { (self.pending, calls) } else { (content.trim_end().into(), calls) }
+    }
+
+    /// Reads the call at the start of `text`, and returns it with the text after it.
+    fn read_call<'a>(&self, text: &'a str) -> Option<(ToolCall, &'a str)> {
+        #[derive(Deserialize)]
+        struct Written<'a> {
+            name: String,
+            #[serde(borrow, alias = "parameters")]
+            arguments: Option<&'a RawValue>,
+        }
+        let is_marked = find_opener(text.trim_start()) == Some(0);
+        let text = skip(text, &[HERMES_OPEN, MISTRAL_OPEN, "["]);
+        let (name, arguments, rest) = if text.starts_with('{') {
+            let (call, rest) = read_json::<Written<'_>>(text)?;
+            // Without a marker, an object with only a name is more likely to be an ordinary answer.
+            let arguments = call.arguments.map(RawValue::get).or(is_marked.then_some("{}"))?;
+            (call.name, arguments, rest)
+        } else {
+            // Recent Mistral models write `name[ARGS]{...}`.
+            let (name, text) = text.split_once(MISTRAL_ARGUMENTS)?;
+            let (arguments, rest) = read_json::<&RawValue>(text)?;
+            (name.to_owned(), arguments.get(), rest)
+        };
+        // Some models write the arguments as a string that holds JSON, as the OpenAI API does.
+        let arguments = serde_json::from_str(arguments).unwrap_or_else(|_| arguments.to_owned());
+        let is_object = serde_json::from_str::<&RawValue>(&arguments)
+            .is_ok_and(|value| value.get().starts_with('{'));
+        (is_object && self.names.contains(&name)).then_some((ToolCall { name, arguments }, rest))
+    }
+}
+
+/// Returns the length in bytes of the longest proper prefix of `pattern` with which `text` ends.
+#[must_use]
+pub fn overlap(text: &str, pattern: &str) -> usize {
+    let mut lengths = pattern.char_indices().rev().map(|(length, _)| length);
+    lengths.find(|length| text.ends_with(&pattern[..*length])).unwrap_or(0)
+}
+
+fn find_opener(text: &str) -> Option<usize> {
+    let mut candidates = text.match_indices(['<', '[']).map(|(offset, _)| offset);
+    candidates.find(|offset| OPENERS.iter().any(|opener| text[*offset..].starts_with(opener)))
+}
+
+/// Skips white space and any of `marks` at the start of `text`.
+fn skip<'a>(mut text: &'a str, marks: &[&str]) -> &'a str {
+    while let Some(rest) = marks.iter().find_map(|mark| text.trim_start().strip_prefix(mark)) {
+        text = rest;
+    }
+    text.trim_start()
+}
+
+fn read_json<'a, T: Deserialize<'a>>(text: &'a str) -> Option<(T, &'a str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    let value = values.next()?.ok()?;
+    Some((value, &text[values.byte_offset()..]))
+}
