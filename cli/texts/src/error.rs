@@ -1,6 +1,7 @@
 //! The error type for problems in a data file or a model's config, worded for the user who can fix
 //! them.
 
+use matrixai_model::ModelLoadError;
 use std::fmt;
 
 /// The maximum length of a quotation from the input in an error message, in characters.
@@ -54,6 +55,12 @@ impl fmt::Display for TextError {
 }
 
 impl std::error::Error for TextError {}
+
+impl From<ModelLoadError> for TextError {
+    fn from(error: ModelLoadError) -> Self {
+        Self::new(error)
+    }
+}
 
 /// Truncates text from a file for use in a message, and replaces terminal control characters and
 /// bidirectional overrides.

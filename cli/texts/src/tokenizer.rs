@@ -11,7 +11,10 @@ use crate::{
 use chrono::NaiveDateTime;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
-use tokenizers::{PostProcessorWrapper, PreTokenizerWrapper, Tokenizer};
+use tokenizers::{
+    DecoderWrapper, NormalizerWrapper, PostProcessorWrapper, PreTokenizerWrapper, Tokenizer,
+    TokenizerImpl, models::bpe::BPE,
+};
 
 pub const CONFIG: &str = "config.json";
 pub const GENERATION_CONFIG: &str = "generation_config.json";
@@ -57,14 +60,7 @@ impl ModelTokenizer {
     /// # Errors
     /// Names the file that is missing or damaged.
     pub fn new(files: &ModelTextFiles) -> Result<Self> {
-        let json = files.get(TOKENIZER).ok_or_else(|| {
-            TextError::new(
-                "it has no tokenizer.json: \
-                 `AutoTokenizer.from_pretrained(NAME).save_pretrained(FOLDER)` writes one",
-            )
-        })?;
-        let mut tokenizer: Tokenizer = json.parse().map_err(failed)?;
-        tokenizer.with_padding(None).with_truncation(None).map_err(failed)?;
+        let mut tokenizer = parse_tokenizer(files)?;
         let framed = tokenizer.encode("a", true).map_err(failed)?;
         let prefix_ids =
             framed.get_special_tokens_mask().iter().take_while(|special| **special == 1).count();
@@ -266,6 +262,31 @@ impl ModelTokenizer {
         }
         Ok(all)
     }
+}
+
+/// Parses `tokenizer.json`, and turns off its padding and truncation.
+pub(crate) fn parse_tokenizer(files: &ModelTextFiles) -> Result<Tokenizer> {
+    type BpeTokenizer = TokenizerImpl<
+        BPE,
+        NormalizerWrapper,
+        PreTokenizerWrapper,
+        PostProcessorWrapper,
+        DecoderWrapper,
+    >;
+    let json = files.get(TOKENIZER).ok_or_else(|| {
+        TextError::new(
+            "it has no tokenizer.json: \
+                 `AutoTokenizer.from_pretrained(NAME).save_pretrained(FOLDER)` writes one",
+        )
+    })?;
+    // The general parser copies the vocabulary into several JSON trees to find the model's type.
+    // Nearly all decoders use BPE, so that type is tried directly first.
+    let mut tokenizer: Tokenizer = match serde_json::from_str::<BpeTokenizer>(json) {
+        Ok(tokenizer) => tokenizer.into(),
+        Err(_) => json.parse().map_err(failed)?,
+    };
+    tokenizer.with_padding(None).with_truncation(None).map_err(failed)?;
+    Ok(tokenizer)
 }
 
 /// Changes the tokenizer class so that `transformers` uses `tokenizer.json` unchanged, as this
