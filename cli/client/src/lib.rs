@@ -34,6 +34,7 @@ mod cache;
 mod client;
 pub mod convert;
 pub mod duration;
+pub mod embedding;
 mod error;
 mod follow;
 pub mod format;

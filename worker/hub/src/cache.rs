@@ -14,7 +14,7 @@ const MODEL_PREFIX: &str = "models--";
 const BLOBS: &str = "blobs";
 
 /// The cache directory of one model. All names passed to it must already be validated as plain
-/// names.
+/// names, or as a plain name in a plain subdirectory.
 #[derive(Debug, Clone)]
 pub(crate) struct ModelCache(PathBuf);
 
@@ -45,12 +45,13 @@ impl ModelCache {
         hex::decode(target.file_name()?.as_encoded_bytes()).ok()?.try_into().ok()
     }
 
-    /// Whether a cached snapshot of the model has a safetensors file.
+    /// Whether a cached snapshot of the model has a safetensors or GGUF file.
     pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
         let files = entries(&self.file(snapshot, "")).unwrap_or_default();
-        files
-            .iter()
-            .any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
+        files.iter().any(|path| {
+            path.extension().is_some_and(|end| end == "safetensors" || end == "gguf")
+                && path.is_file()
+        })
     }
 
     /// Returns the cached snapshot that a revision of the model last resolved to.
@@ -67,7 +68,8 @@ impl ModelCache {
     }
 
     pub(crate) fn link(&self, snapshot: &str, name: &str, blob: &str) -> io::Result<()> {
-        let target = Path::new("../..").join(BLOBS).join(blob);
+        let model_directory = "../".repeat(2 + name.matches('/').count());
+        let target = Path::new(&model_directory).join(BLOBS).join(blob);
         replace(&self.file(snapshot, name), &|path| {
             // Some file systems do not support symbolic links.
             std::os::unix::fs::symlink(&target, path)

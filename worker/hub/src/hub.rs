@@ -20,6 +20,10 @@ use std::{
     time::SystemTime,
 };
 
+/// The name of the configuration file that every `transformers` model has.
+const CONFIG: &str = "config.json";
+const MODEL_INFO_BYTES_MAX: u64 = 4 << 20;
+
 #[derive(Debug, Clone)]
 pub struct Hub {
     pub(crate) remote: Remote,
@@ -57,7 +61,41 @@ impl Hub {
     /// # Errors
     /// Fails if neither the Hub nor the cache has the model's `config.json`.
     pub fn revision(&self, model: &HubModel) -> Result<HubRevision, HubError> {
-        HubRevision::open(self.remote.clone(), ModelCache::new(&self.cache, &model.name), model)
+        self.revision_with_file(model, CONFIG)
+    }
+
+    /// Resolves the revision of a repository that has this file, and need not have a `config.json`.
+    ///
+    /// # Errors
+    /// Fails if neither the Hub nor the cache has the file.
+    pub fn revision_with_file(
+        &self,
+        model: &HubModel,
+        file: &str,
+    ) -> Result<HubRevision, HubError> {
+        let model_cache = ModelCache::new(&self.cache, &model.name);
+        HubRevision::open(self.remote.clone(), model_cache, model, file)
+    }
+
+    /// Returns the path of a model's cached `config.json`, without using the network.
+    #[must_use]
+    pub fn cached_config(&self, model: &HubModel) -> Option<PathBuf> {
+        check_names(model, CONFIG).ok()?;
+        let model_cache = ModelCache::new(&self.cache, &model.name);
+        Some(model_cache.file(&model_cache.snapshot(&model.revision), CONFIG))
+            .filter(|path| path.is_file())
+    }
+
+    /// Returns the Hub's JSON description of a model, whose `siblings` are its files. The request
+    /// is not retried, and many mirrors do not answer it.
+    #[must_use]
+    pub fn model_info(&self, model: &HubModel) -> Option<String> {
+        model.validate().ok()?;
+        let endpoint = self.remote.endpoint.trim_end_matches('/');
+        let url = format!("{endpoint}/api/models/{}/revision/{}", model.name, model.revision);
+        let remote = Remote { retries: 0, ..self.remote.clone() };
+        let body = remote.tail(&url, 0, &mut || true).ok()?.body;
+        io::read_to_string(body.take(MODEL_INFO_BYTES_MAX)).ok()
     }
 
     /// Returns the contents of a file from the cache or the Hub, after verifying its SHA-256. At

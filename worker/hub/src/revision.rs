@@ -13,9 +13,6 @@ use matrixai_protocol::{
 };
 use std::path::PathBuf;
 
-/// The name of the configuration file that every Hugging Face model has.
-const CONFIG: &str = "config.json";
-
 #[derive(Debug, Clone)]
 pub struct HubRevision {
     remote: Remote,
@@ -28,36 +25,37 @@ pub struct HubRevision {
 }
 
 impl HubRevision {
+    /// Resolves the revision by asking for a file that the model must have.
     pub(crate) fn open(
         remote: Remote,
         model_cache: ModelCache,
         model: &HubModel,
+        required_file: &str,
     ) -> Result<Self, HubError> {
-        check_names(model, CONFIG)?;
+        check_names(model, required_file)?;
         let at =
             |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
         // If the model is cached, skip retries so that it is used immediately while the Hub is
         // overloaded.
-        let retries = if model_cache.has_weights(&model_cache.snapshot(&model.revision)) {
-            0
-        } else {
-            remote.retries
-        };
-        match (Remote { retries, ..remote.clone() }).describe(model, CONFIG) {
+        let cached = model_cache.snapshot(&model.revision);
+        let is_cached =
+            model_cache.has_weights(&cached) && model_cache.file(&cached, required_file).is_file();
+        let retries = if is_cached { 0 } else { remote.retries };
+        match (Remote { retries, ..remote.clone() }).describe(model, required_file) {
             Ok(description) => {
                 let snapshot = description.commit.unwrap_or_else(|| model.revision.clone());
                 model_cache
                     .record_ref(&model.revision, &snapshot)
                     .map_err(|error| HubError::disk(model_cache.directory(), error))?;
                 // Some mirrors report the commit but serve files only under the branch name.
-                let served =
-                    snapshot == model.revision || remote.describe(&at(&snapshot), CONFIG).is_ok();
+                let served = snapshot == model.revision
+                    || remote.describe(&at(&snapshot), required_file).is_ok();
                 let model = if served { at(&snapshot) } else { model.clone() };
                 Ok(Self { remote, model_cache, model, snapshot, withdrawn: false })
             }
             Err(error) => {
                 let snapshot = model_cache.snapshot(&model.revision);
-                if !model_cache.file(&snapshot, CONFIG).is_file() {
+                if !model_cache.file(&snapshot, required_file).is_file() {
                     return Err(error);
                 }
                 let remote = Remote { offline: true, ..remote };
@@ -106,7 +104,7 @@ impl HubRevision {
 
     /// Returns a file's path in the cache, downloading it if necessary. Returns `None` if the model
     /// has no such file or, when offline, if the file is not cached. `progress` receives the
-    /// downloaded and total bytes.
+    /// downloaded and total bytes. The file may be in a direct subdirectory.
     ///
     /// # Errors
     /// Fails if the file exceeds `bytes_max`, cannot be downloaded, or does not match the Hub's
@@ -117,7 +115,7 @@ impl HubRevision {
         bytes_max: u64,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Option<PathBuf>, HubError> {
-        check_names(&self.model, name)?;
+        name.splitn(2, '/').try_for_each(|part| check_names(&self.model, part))?;
         let path = self.model_cache.file(&self.snapshot, name);
         if self.is_offline() || (is_commit(&self.snapshot) && path.is_file()) {
             return Ok(path.is_file().then_some(path));

@@ -20,7 +20,7 @@ mod rental;
 mod requirements;
 mod rounds;
 mod selection;
-mod source;
+pub(crate) mod source;
 mod steps;
 mod submission;
 mod summary;

@@ -24,6 +24,10 @@ const MANIFEST: &str = ".matrixai";
 const RECEIPT: &str = "receipt.json";
 const PAID_FOR: &str =
     "holds a model that was paid for, with its receipt, and will not be overwritten";
+/// The refusal to save a whole model without a `config.json`, which only GGUF models lack.
+const GGUF_IS_FROZEN: &str = "the weights of a GGUF file cannot be trained or merged with an \
+    adapter: train a LoRA adapter and keep it separate, or name the model's safetensors files \
+    with --model";
 
 /// All files of an output directory except the weights. They describe a LoRA adapter if they
 /// include an adapter config, and a full model otherwise.
@@ -38,7 +42,7 @@ impl ModelMetadata {
         adapter: Option<(&Pretrained, &Lora)>,
     ) -> Result<Self> {
         pin_class(&mut texts);
-        let json = texts.remove(CONFIG).unwrap_or_default();
+        let json = texts.remove(CONFIG);
         let (name, json) = match adapter {
             Some((Pretrained { base, decoder, .. }, lora)) => (
                 ADAPTER_CONFIG,
@@ -46,7 +50,7 @@ impl ModelMetadata {
             ),
             None => (
                 CONFIG,
-                config::with_f32_dtype(&json)
+                config::with_f32_dtype(&json.ok_or_else(|| Error::usage(GGUF_IS_FROZEN))?)
                     .map_err(|error| Error::usage(format!("{CONFIG}: {error}")))?,
             ),
         };

@@ -1,30 +1,45 @@
 //! A pretrained model, optionally with a LoRA adapter. Opening it reads only its config and
 //! tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
+//! A GGUF file holds all of these together, so opening one downloads it.
 
 use super::{
     hyperparameters,
     metadata::ModelMetadata,
     options::LanguageOptions,
-    source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource},
+    source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource, deferred_fingerprint, map_weights},
 };
 use crate::{Error, Result, training::InputReader};
-use matrixai_protocol::language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX};
+use matrixai_inference::{AdapterId, Model};
+use matrixai_model::{
+    gguf::{self, GgufMetadata},
+    plan::Plan,
+    weights,
+};
+use matrixai_protocol::{
+    Hash,
+    language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX},
+};
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config::ModelConfig,
+    gguf::text_files,
     tokenizer::{
         CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE,
         TOKENIZER, TOKENIZER_CONFIG,
     },
 };
-use std::path::{Path, PathBuf};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 /// The names of the tokenizer files. MatrixAI does not read the last two, but some `transformers`
 /// classes require them.
 pub(super) const TOKENIZER_FILES: [&str; 6] =
     [TOKENIZER, TOKENIZER_CONFIG, SPECIAL_TOKENS, TEMPLATE, "vocab.json", "merges.txt"];
 
-/// A saved model, in a local directory or on the Hugging Face Hub, optionally with a LoRA adapter.
+/// A saved model, in a local directory, a GGUF file or on the Hugging Face Hub, optionally with a
+/// LoRA adapter.
 #[derive(Debug)]
 pub struct Pretrained {
     pub(super) base: ModelSource,
@@ -45,7 +60,8 @@ pub(super) struct InitialWeightFiles {
 
 impl Pretrained {
     /// Opens a model. `model` may be an adapter's directory, and may be omitted if `adapter` is
-    /// given, because an adapter names its base model.
+    /// given, because an adapter names its base model. A GGUF file is named by its path, or on the
+    /// Hub as `owner/repository/FILE.gguf`.
     ///
     /// # Errors
     /// Fails if the model cannot be found, or if its config describes an unsupported model.
@@ -74,25 +90,20 @@ impl Pretrained {
                 ));
             }
         };
-        if revision.is_some() && base.revision().is_none() {
-            return Err(Error::usage(format!(
-                "--revision applies only to models on the Hugging Face Hub, but {base} is a local \
-                 directory"
-            )));
-        }
-        let json = base.text(CONFIG)?.ok_or_else(|| {
-            base.file_error(CONFIG, "the file is missing, so this is not a model directory")
-        })?;
-        let ModelConfig { decoder, mut dropout } =
-            ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
-
-        let mut texts = ModelTextFiles::from([(CONFIG.to_owned(), json)]);
+        base.check_revision(revision)?;
+        let (ModelConfig { decoder, mut dropout }, mut texts) = match base {
+            ModelSource::Gguf(..) => gguf_config(&base)?,
+            _ => saved_config(&base)?,
+        };
         // An adapter was trained with the tokenizer and chat template in its own directory, so
         // those take precedence.
         let tokenizer_source = match &adapter {
             Some((source, _)) if source.text(TOKENIZER)?.is_some() => source,
             _ => &base,
         };
+        if !std::ptr::eq(tokenizer_source, &base) {
+            texts.retain(|name, _| !TOKENIZER_FILES.contains(&name.as_str()));
+        }
         let settings = if tokenizer_source.text(GENERATION_CONFIG)?.is_some() {
             tokenizer_source
         } else {
@@ -105,14 +116,12 @@ impl Pretrained {
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
-        let adapter = adapter.map(|(source, config)| -> Result<_> {
+        if !texts.contains_key(TOKENIZER) {
+            base.check_not_only_gguf()?;
+        }
+        let adapter = adapter.map(|(source, config)| {
             dropout |= config.dropout;
-            let targets = adapter::targets(decoder.family, &config.targets)
-                .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
-            Ok((
-                source,
-                Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None },
-            ))
+            lora_of(&source, &config, &decoder).map(|lora| (source, lora))
         });
         Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
     }
@@ -133,7 +142,8 @@ impl Pretrained {
         &self.decoder
     }
 
-    /// Returns the base model's Hugging Face name, or the absolute path of its directory.
+    /// Returns the base model's Hugging Face name, or the absolute path of its directory or GGUF
+    /// file.
     pub fn name(&self) -> String {
         self.base.to_string()
     }
@@ -155,13 +165,57 @@ impl Pretrained {
     /// Returns the metadata for saving the model with its adapter merged into the weights.
     ///
     /// # Errors
-    /// Fails if the config or the tokenizer files are invalid.
+    /// Fails if the config or the tokenizer files are invalid, or if the model is a GGUF file.
     pub fn merged_metadata(&self) -> Result<ModelMetadata> {
         let mut texts = self.texts.clone();
         if texts.contains_key(TOKENIZER) {
             self.tokenizer()?.save_eos_ids(&mut texts);
         }
         ModelMetadata::new(texts, None)
+    }
+
+    /// Downloads the weights if necessary, and maps the model and its adapter into memory for
+    /// inference. The files are not hashed, so a cached model opens at once.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be fetched or does not match the model's config.
+    pub fn open_model(&self) -> Result<(Model, Option<AdapterId>)> {
+        let mut model = Model::load(&self.decoder, &self.base.mapped_weights()?)
+            .map_err(|error| unusable(&self.base, error))?;
+        let adapter = self.adapter.as_ref();
+        let adapter = adapter.map(|(source, lora)| add_adapter(&mut model, source, lora));
+        Ok((model, adapter.transpose()?))
+    }
+
+    /// Adds the adapter in `directory` to the model that [`open_model`](Self::open_model) returned.
+    /// The tokenizer and the chat template in that directory are not read.
+    ///
+    /// # Errors
+    /// Fails if the directory does not hold a LoRA adapter with this model's dimensions.
+    pub fn add_adapter_to(
+        &self,
+        model: &mut Model,
+        directory: &Path,
+        reader: &InputReader,
+    ) -> Result<AdapterId> {
+        let (source, config) = saved_adapter(directory, reader)?;
+        add_adapter(model, &source, &lora_of(&source, &config, &self.decoder)?)
+    }
+
+    /// Returns a function that hashes the weights, adapter, config, tokenizer and chat template.
+    /// The hash does not depend on where the files are. The function reads the whole model, so it
+    /// should run in the background.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be fetched or opened.
+    pub fn fingerprint(&self) -> Result<impl FnOnce() -> io::Result<Hash> + Send + use<>> {
+        let (mut weights, mut texts) = (self.base.weight_paths()?, self.texts.clone());
+        if let Some((source, lora)) = &self.adapter {
+            weights.push(source.weight_path(ADAPTER_WEIGHTS)?);
+            // The adapter's config names a path. Alpha is its only setting that the weights lack.
+            texts.insert(ADAPTER_CONFIG.to_owned(), lora.alpha_e12.to_string());
+        }
+        deferred_fingerprint(weights, texts)
     }
 
     /// Downloads and hashes the weight files, and records them in `spec`.
@@ -178,6 +232,45 @@ impl Pretrained {
         spec.validate().map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(InitialWeightFiles { base, adapter })
     }
+}
+
+/// Reads the `config.json` of a model directory, and returns it also as the first text file.
+fn saved_config(base: &ModelSource) -> Result<(ModelConfig, ModelTextFiles)> {
+    let Some(json) = base.text(CONFIG)? else {
+        base.check_not_only_gguf()?;
+        return Err(
+            base.file_error(CONFIG, "the file is missing, so this is not a model directory")
+        );
+    };
+    let config = ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
+    Ok((config, ModelTextFiles::from([(CONFIG.to_owned(), json)])))
+}
+
+/// Reads the architecture and the tokenizer from the header of a GGUF file.
+fn gguf_config(base: &ModelSource) -> Result<(ModelConfig, ModelTextFiles)> {
+    let (files, invalid) = (base.mapped_weights()?, |error| unusable(base, error));
+    let decoder = gguf::decoder(&files[0]).map_err(invalid)?;
+    // The tensors are checked here, so that a job is not submitted with a file that workers refuse.
+    let plan = Plan::new(&decoder, None);
+    weights::find(&plan, 0..plan.base_tensors, &files).map_err(invalid)?;
+    let metadata = GgufMetadata::parse(files[0].bytes()).map_err(invalid)?;
+    let texts = text_files(&metadata, decoder.vocabulary).map_err(|error| unusable(base, error))?;
+    Ok((ModelConfig { decoder, dropout: false }, texts))
+}
+
+fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
+    Error::usage(format!("{source}: {reason}"))
+}
+
+fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
+    let targets = adapter::targets(decoder.family, &config.targets)
+        .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
+    Ok(Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None })
+}
+
+fn add_adapter(model: &mut Model, source: &ModelSource, lora: &Lora) -> Result<AdapterId> {
+    let file = map_weights(&source.weight_path(ADAPTER_WEIGHTS)?)?;
+    model.add_adapter(lora, &file).map_err(|error| source.file_error(ADAPTER_WEIGHTS, error))
 }
 
 fn saved_adapter(directory: &Path, reader: &InputReader) -> Result<(ModelSource, AdapterConfig)> {

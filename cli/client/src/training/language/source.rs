@@ -1,15 +1,21 @@
-//! Locates a model's files in a local directory or on the Hugging Face Hub.
+//! Locates a model's files in a local directory, in a GGUF file or on the Hugging Face Hub.
 
 use crate::{
     Error, ErrorKind, Notice, Observer, Result, text, training::InputReader,
     transfer::saving::hash_file,
 };
 use matrixai_hub::{Hub, HubError, HubRevision};
-use matrixai_protocol::language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain};
+use matrixai_model::{WeightFile, gguf::is_gguf};
+use matrixai_protocol::{
+    Hash, Sha256,
+    language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
+    sha256,
+};
+use matrixai_texts::tokenizer::ModelTextFiles;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
-    fmt, fs,
+    fmt, fs, io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -19,18 +25,25 @@ pub(super) const WEIGHTS: &str = "model.safetensors";
 pub(super) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(super) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
+const GGUF_SUFFIX: &str = ".gguf";
+/// The name that a job gives to a local GGUF file whose own name is not valid in a job.
+const GGUF_WEIGHTS: &str = "model.gguf";
+/// The maximum number of GGUF files that an error lists.
+const LISTED_FILES_MAX: usize = 32;
 /// The first bytes of a file that Git LFS has not downloaded.
 const LFS_POINTER: &[u8] = b"version https://git-lfs";
 
 #[derive(Debug)]
-pub(super) enum ModelSource {
+pub(crate) enum ModelSource {
     /// The model is in a local directory, given by its canonical path.
     Directory(PathBuf),
     /// A model on the Hub, and the observer of its downloads.
     Hub(HubRevision, Arc<dyn Observer>),
+    /// The model is the GGUF file of this name, in a directory or in a repository on the Hub.
+    Gguf(Box<Self>, String),
 }
 
-/// A safetensors file and its local path.
+/// A weight file and its local path.
 #[derive(Debug, Clone)]
 pub(super) struct LocalFile {
     pub(super) file: ModelFile,
@@ -38,22 +51,75 @@ pub(super) struct LocalFile {
 }
 
 impl ModelSource {
-    /// Opens the local directory `name` if it exists, and otherwise the Hub model of that name.
-    pub(super) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
-        let model = HubModel { name: name.to_owned(), revision: "main".to_owned() };
-        if reader.resolve(name).exists() || model.validate().is_err() {
-            return Self::directory(Path::new(name), reader);
+    /// Opens the local directory or GGUF file `name` if it exists, and otherwise the Hub model of
+    /// that name. A GGUF file on the Hub is named `owner/repository/FILE.gguf`.
+    pub(crate) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
+        if Self::names_gguf(name, reader) {
+            return Self::gguf(name, revision, reader);
         }
-        let model = HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model };
-        let observer = Arc::clone(&reader.observer);
+        match hub_model(name, revision).filter(|_| !reader.resolve(name).exists()) {
+            Some(model) => Self::on_hub(&model, None, reader),
+            None => Self::directory(Path::new(name), reader),
+        }
+    }
+
+    /// Whether `name` stands for a GGUF file. A local file is also recognised by its contents,
+    /// because some programs store models under their hashes.
+    pub(crate) fn names_gguf(name: &str, reader: &InputReader) -> bool {
+        let (path, mut magic) = (reader.resolve(name), [0; 4]);
+        let read = |file: fs::File| file.read_exact_at(&mut magic, 0);
+        (name.ends_with(GGUF_SUFFIX) && !path.is_dir())
+            || (path.is_file() && fs::File::open(&path).and_then(read).is_ok() && is_gguf(&magic))
+    }
+
+    /// Returns the `config.json` of a Hub model if it is in the cache, without using the network.
+    pub(crate) fn cached_config(
+        name: &str,
+        revision: Option<&str>,
+        reader: &InputReader,
+    ) -> Option<String> {
+        let model = hub_model(name, revision).filter(|_| !reader.resolve(name).exists())?;
+        text::read(&Hub::from_environment().cached_config(&model)?, text::TEXT_FILE_BYTES_MAX).ok()
+    }
+
+    fn gguf(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
+        let (parent, file) = name.rsplit_once('/').unwrap_or((".", name));
+        let location = if reader.resolve(name).is_file() {
+            // Only the directory is canonicalised, because Hugging Face's cache links each file
+            // name to a hash.
+            Self::directory(&Path::new(name).with_file_name("."), reader)?
+        } else if let Some(model) = hub_model(parent, revision).filter(|_| parent.contains('/')) {
+            Self::on_hub(&model, Some(file), reader)?
+        } else {
+            return Err(Error::usage(format!(
+                "{name} is not a file: name a local GGUF file, or one on the Hugging Face Hub as \
+                 OWNER/REPOSITORY/FILE.gguf"
+            )));
+        };
+        Ok(Self::Gguf(Box::new(location), file.to_owned()))
+    }
+
+    fn on_hub(model: &HubModel, gguf_file: Option<&str>, reader: &InputReader) -> Result<Self> {
+        let (name, observer) = (&model.name, Arc::clone(&reader.observer));
         let notify =
             move |reason: &str| observer.notice(Notice::HubRetrying { reason: reason.to_owned() });
-        let revision = Hub::from_environment()
-            .with_retry_notifier(notify)
-            .revision(&model)
-            .map_err(|error| hub_error(&format!("{name} is not a local directory, and"), &error))?;
+        let hub = Hub::from_environment().with_retry_notifier(notify);
+        let (revision, subject) = match gguf_file {
+            Some(file) => (
+                hub.revision_with_file(model, file),
+                format!("{name}/{file} is not a local file, and"),
+            ),
+            None => (hub.revision(model), format!("{name} is not a local directory, and")),
+        };
+        if matches!(revision, Err(HubError::Missing)) {
+            let files = hub_files(model);
+            if !gguf_file.is_some_and(|wanted| files.iter().any(|file| file == wanted)) {
+                refuse_only_gguf(name, files)?;
+            }
+        }
+        let revision = revision.map_err(|error| hub_error(&subject, &error))?;
         if revision.is_offline() {
-            reader.observer.notice(Notice::HubOffline { model: name.to_owned() });
+            reader.observer.notice(Notice::HubOffline { model: name.clone() });
         }
         Ok(Self::Hub(revision, Arc::clone(&reader.observer)))
     }
@@ -76,7 +142,34 @@ impl ModelSource {
         match self {
             Self::Directory(_) => None,
             Self::Hub(revision, _) => Some(&revision.model().revision),
+            Self::Gguf(location, _) => location.revision(),
         }
+    }
+
+    /// Rejects a revision that was requested for a local model.
+    pub(crate) fn check_revision(&self, requested: Option<&str>) -> Result<()> {
+        if requested.is_none() || self.revision().is_some() {
+            return Ok(());
+        }
+        let kind = if matches!(self, Self::Gguf(..)) { "file" } else { "directory" };
+        Err(Error::usage(format!(
+            "--revision applies only to models on the Hugging Face Hub, but {self} is a local \
+             {kind}"
+        )))
+    }
+
+    /// Fails with a list of files to choose from if all weights here are in GGUF files. The check
+    /// may use the network, so it is meant for a model that has turned out to lack a file.
+    pub(super) fn check_not_only_gguf(&self) -> Result<()> {
+        let files = match self {
+            Self::Directory(directory) => {
+                let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+                entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+            }
+            Self::Hub(revision, _) => hub_files(revision.model()),
+            Self::Gguf(..) => Vec::new(),
+        };
+        refuse_only_gguf(self, files)
     }
 
     /// Returns the Hub model from which anyone can download this file without an access token, if
@@ -86,22 +179,49 @@ impl ModelSource {
             Self::Hub(revision, _) if revision.is_public(&file.name) => {
                 Some(revision.model().clone())
             }
+            Self::Gguf(location, _) => location.public(file),
             _ => None,
         }
     }
 
-    pub(super) fn text(&self, name: &str) -> Result<Option<String>> {
+    pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
         self.path(name, text::TEXT_FILE_BYTES_MAX)?
             .map(|path| text::read(&path, text::TEXT_FILE_BYTES_MAX))
             .transpose()
     }
 
-    /// Returns the model's weight files: a single file, or the shards listed in the index, sorted
-    /// by name.
+    /// Downloads and hashes the model's weight files.
     pub(super) fn weights(&self) -> Result<Vec<LocalFile>> {
+        if let Self::Gguf(location, name) = self {
+            let mut local = location.tensors(name)?;
+            if !is_plain(name) || !local.file.is_gguf() {
+                GGUF_WEIGHTS.clone_into(&mut local.file.name);
+            }
+            return Ok(vec![local]);
+        }
+        self.weight_names()?.iter().map(|name| self.tensors(name)).collect()
+    }
+
+    /// Downloads the model's weight files if necessary, and returns their paths without reading
+    /// them.
+    pub(crate) fn weight_paths(&self) -> Result<Vec<PathBuf>> {
+        if let Self::Gguf(location, name) = self {
+            return Ok(vec![location.weight_path(name)?]);
+        }
+        self.weight_names()?.iter().map(|name| self.weight_path(name)).collect()
+    }
+
+    /// Downloads the model's weight files if necessary, and maps them into memory.
+    pub(crate) fn mapped_weights(&self) -> Result<Vec<WeightFile>> {
+        self.weight_paths()?.iter().map(|path| map_weights(path)).collect()
+    }
+
+    /// Returns the names of the safetensors files: a single file, or the shards listed in the
+    /// index, sorted by name.
+    fn weight_names(&self) -> Result<Vec<String>> {
         let index =
             if self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some() { None } else { self.text(INDEX)? };
-        let Some(index) = index else { return Ok(vec![self.tensors(WEIGHTS)?]) };
+        let Some(index) = index else { return Ok(vec![WEIGHTS.to_owned()]) };
         let index: Value = index.parse().map_err(|error| self.file_error(INDEX, error))?;
         let shards = index["weight_map"].as_object().into_iter().flatten();
         let shards: BTreeSet<&str> =
@@ -114,20 +234,21 @@ impl ModelSource {
                 format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory"),
             ));
         }
-        shards.into_iter().map(|shard| self.tensors(shard)).collect()
+        Ok(shards.into_iter().map(str::to_owned).collect())
     }
 
-    pub(super) fn tensors(&self, name: &str) -> Result<LocalFile> {
-        let absent = || {
-            self.file_error(
+    /// Returns the path of a weight file, after the checks that need not read it.
+    pub(super) fn weight_path(&self, name: &str) -> Result<PathBuf> {
+        let Some(path) = self.path(name, FILE_BYTES_MAX)? else {
+            self.check_not_only_gguf()?;
+            return Err(self.file_error(
                 name,
                 "the file is missing; weights are read only from safetensors files, as \
-                 `save_pretrained` writes them",
-            )
+                 `save_pretrained` writes them, and from GGUF files",
+            ));
         };
-        let path = self.path(name, FILE_BYTES_MAX)?.ok_or_else(absent)?;
-        let failed = |error| Error::local(&format!("read {}", path.display()), error);
-        let mut opened = fs::File::open(&path).map_err(failed)?;
+        let failed = |error| read_error(&path, error);
+        let opened = fs::File::open(&path).map_err(failed)?;
         if opened.metadata().map_err(failed)?.len() > FILE_BYTES_MAX {
             let gib = FILE_BYTES_MAX >> 30;
             return Err(self.file_error(name, format!("the file is larger than {gib} GiB")));
@@ -139,7 +260,15 @@ impl ModelSource {
                 "the file is only a Git LFS pointer: download the weights with `git lfs pull`",
             ));
         }
-        let (hasher, bytes) = hash_file(&mut opened).map_err(failed)?;
+        Ok(path)
+    }
+
+    /// Downloads and hashes one weight file.
+    pub(super) fn tensors(&self, name: &str) -> Result<LocalFile> {
+        let path = self.weight_path(name)?;
+        let (hasher, bytes) = fs::File::open(&path)
+            .and_then(|mut opened| hash_file(&mut opened))
+            .map_err(|error| read_error(&path, error))?;
         let file = ModelFile { name: name.to_owned(), sha256: hasher.finish(), bytes };
         if matches!(self, Self::Hub(revision, _) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
         {
@@ -163,6 +292,8 @@ impl ModelSource {
                 return Ok(Some(directory.join(name)).filter(|path| path.exists()));
             }
             Self::Hub(revision, observer) => (revision, observer),
+            // The files beside a GGUF file do not belong to its model.
+            Self::Gguf(..) => return Ok(None),
         };
         let mut download = None;
         let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
@@ -183,8 +314,72 @@ impl fmt::Display for ModelSource {
         match self {
             Self::Directory(directory) => directory.display().fmt(f),
             Self::Hub(revision, _) => revision.model().name.fmt(f),
+            Self::Gguf(location, name) => write!(f, "{location}/{name}"),
         }
     }
+}
+
+pub(super) fn map_weights(path: &Path) -> Result<WeightFile> {
+    WeightFile::map(path).map_err(|error| read_error(path, error))
+}
+
+/// Returns a function that hashes a model's weight files and text files. The weight files are
+/// opened at once, so that replacing them later does not change the hash of a model that is in use.
+pub(crate) fn deferred_fingerprint(
+    weights: Vec<PathBuf>,
+    texts: ModelTextFiles,
+) -> Result<impl FnOnce() -> io::Result<Hash> + Send> {
+    let open = |path: PathBuf| fs::File::open(&path).map_err(|error| read_error(&path, error));
+    let files = weights.into_iter().map(open).collect::<Result<Vec<_>>>()?;
+    Ok(move || {
+        let mut hasher = Sha256::with_prefix(&(files.len() as u64).to_le_bytes());
+        for mut file in files {
+            hasher.update(&hash_file(&mut file)?.0.finish());
+        }
+        for part in texts.iter().flat_map(|(name, text)| [name, text]) {
+            hasher.update(&sha256(&[part.as_bytes()]));
+        }
+        Ok(hasher.finish())
+    })
+}
+
+fn read_error(path: &Path, error: io::Error) -> Error {
+    Error::local(&format!("read {}", path.display()), error)
+}
+
+/// Returns the Hub model of this name, if the Hub allows such a name.
+fn hub_model(name: &str, revision: Option<&str>) -> Option<HubModel> {
+    let model = HubModel { name: name.to_owned(), revision: "main".to_owned() };
+    model.validate().ok()?;
+    Some(HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model })
+}
+
+/// Lists the top-level files of a repository. The list is empty if the Hub does not provide one.
+fn hub_files(model: &HubModel) -> Vec<String> {
+    let info = Hub::from_environment().model_info(model);
+    let info: Value = info.and_then(|json| json.parse().ok()).unwrap_or_default();
+    let files = info["siblings"].as_array().into_iter().flatten();
+    let names = files.filter_map(|file| file["rfilename"].as_str());
+    names.filter(|name| is_plain(name)).map(str::to_owned).collect()
+}
+
+/// Fails if `files` has GGUF files and no safetensors files, and says how to name one of them.
+fn refuse_only_gguf(location: impl fmt::Display, mut files: Vec<String>) -> Result<()> {
+    let has_safetensors = files.iter().any(|file| file.ends_with(".safetensors"));
+    files.retain(|file| file.ends_with(GGUF_SUFFIX));
+    if has_safetensors || files.is_empty() {
+        return Ok(());
+    }
+    files.sort_unstable();
+    // Many repositories start with types that are not supported, so the example is chosen by type.
+    let common =
+        |file: &&String| ["Q8_0", "Q4_K_M"].iter().any(|kind| file.to_uppercase().contains(kind));
+    let example = files.iter().find(common).unwrap_or(&files[0]);
+    Err(Error::usage(format!(
+        "{location} has only GGUF files: name one of them, as in {location}/{example}. Its files \
+         include {}",
+        files[..files.len().min(LISTED_FILES_MAX)].join(", ")
+    )))
 }
 
 fn hub_error(subject: &str, error: &HubError) -> Error {

@@ -1,0 +1,97 @@
+//! Opens a pretrained BERT embedding model, such as `sentence-transformers/all-MiniLM-L6-v2`.
+
+use crate::{
+    Error, Result,
+    training::{
+        InputReader,
+        language::source::{ModelSource, deferred_fingerprint},
+    },
+};
+use matrixai_inference::Encoder;
+use matrixai_model::encoder::EncoderConfig;
+use matrixai_protocol::Hash;
+use matrixai_texts::{
+    encoder::{self, EncoderTokenizer, MODULES, SENTENCE_CONFIG},
+    tokenizer::{CONFIG, ModelTextFiles, TOKENIZER, TOKENIZER_CONFIG},
+};
+use std::{fmt, io};
+
+/// An embedding model in a local directory or on the Hugging Face Hub. Opening it reads only its
+/// config and tokenizer files.
+#[derive(Debug)]
+pub struct PretrainedEncoder {
+    source: ModelSource,
+    config: EncoderConfig,
+    texts: ModelTextFiles,
+}
+
+impl PretrainedEncoder {
+    /// Opens a model, or returns `None` if it is not a BERT encoder. The network is not used for a
+    /// GGUF file, or for a model whose cached config shows that it is not an encoder.
+    ///
+    /// # Errors
+    /// Fails if the model cannot be found, or if it is an encoder with unsupported settings.
+    pub fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Option<Self>> {
+        if ModelSource::names_gguf(name, reader)
+            || ModelSource::cached_config(name, revision, reader)
+                .is_some_and(|config| !encoder::is_encoder(&config))
+        {
+            return Ok(None);
+        }
+        let source = ModelSource::open(name, revision, reader)?;
+        let Some(json) = source.text(CONFIG)?.filter(|json| encoder::is_encoder(json)) else {
+            return Ok(None);
+        };
+        source.check_revision(revision)?;
+        let mut texts = ModelTextFiles::from([(CONFIG.to_owned(), json)]);
+        for name in [TOKENIZER, TOKENIZER_CONFIG, MODULES, SENTENCE_CONFIG] {
+            texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
+        }
+        let invalid = |error| unusable(&source, error);
+        if let Some(name) = encoder::pooling_file(&texts).map_err(invalid)? {
+            texts.extend(source.text(&name)?.map(|text| (name, text)));
+        }
+        let config = encoder::encoder_config(&texts).map_err(invalid)?;
+        Ok(Some(Self { source, config, texts }))
+    }
+
+    /// Returns the model's Hugging Face name, or the absolute path of its directory.
+    pub fn name(&self) -> String {
+        self.source.to_string()
+    }
+
+    /// Returns the model's dimensions and pooling.
+    pub const fn config(&self) -> &EncoderConfig {
+        &self.config
+    }
+
+    /// Downloads the weights if necessary, and maps them into memory.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be fetched or does not match the model's config.
+    pub fn load(&self) -> Result<Encoder> {
+        Encoder::load(&self.config, &self.source.mapped_weights()?)
+            .map_err(|error| unusable(&self.source, error))
+    }
+
+    /// Builds the tokenizer.
+    ///
+    /// # Errors
+    /// Fails if the tokenizer files are missing or unsupported.
+    pub fn tokenizer(&self) -> Result<EncoderTokenizer> {
+        EncoderTokenizer::new(&self.texts).map_err(|error| unusable(&self.source, error))
+    }
+
+    /// Returns a function that hashes the weights, the config files and the tokenizer. That
+    /// function reads the whole model, so it should run in the background.
+    ///
+    /// # Errors
+    /// Fails if a weight file cannot be fetched or opened.
+    pub fn fingerprint(&self) -> Result<impl FnOnce() -> io::Result<Hash> + Send + use<>> {
+        deferred_fingerprint(self.source.weight_paths()?, self.texts.clone())
+    }
+}
+
+fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
+    Error::usage(format!("{source}: {reason}"))
+}
