@@ -6,6 +6,7 @@ mod auth;
 mod background;
 mod evaluation;
 mod gateway;
+mod generation;
 mod key_holder;
 mod training;
 

@@ -17,6 +17,7 @@ mod library;
 mod monitoring;
 mod neighbours;
 mod newcomer;
+mod open;
 mod outages;
 mod piping;
 mod privacy;

@@ -4,12 +4,14 @@
 use super::{
     arrays,
     background::{Background, Connector},
+    generation::ModelCache,
     training,
 };
 use crate::{commands::CliContext, keys};
 use matrixai_client::{Client, Error, Result, transfer::random};
 use matrixai_pages::{
-    AgentError, ArrayRequest, CheckpointFit, JobPlan, LocalAgent, PredictedTable, TrainingRequest,
+    AgentError, AnswerEvent, AnswerSummary, ArrayRequest, CheckpointFit, JobPlan, LocalAgent,
+    PredictedTable, PredictionRequest, PromptRequest, TrainingRequest,
 };
 use matrixai_proto::{envelope::Signer, v1};
 use std::{
@@ -18,6 +20,7 @@ use std::{
     path::{Path, PathBuf, absolute},
     sync::{Arc, OnceLock},
 };
+use tokio::sync::{Mutex, mpsc::UnboundedSender};
 
 pub(super) const NO_KEY: &str = "there is no key yet";
 
@@ -50,6 +53,7 @@ pub(super) struct LocalKeyHolder {
     scratch: PathBuf,
     background: Background,
     connector: Connector,
+    models: Arc<Mutex<ModelCache>>,
 }
 
 impl LocalKeyHolder {
@@ -63,6 +67,7 @@ impl LocalKeyHolder {
         Ok(Self {
             key_file,
             signer,
+            models: Arc::new(Mutex::new(ModelCache::new(scratch.join("models")))),
             scratch,
             background: Background::new(),
             connector: Connector::new(context),
@@ -178,11 +183,20 @@ impl LocalAgent for LocalKeyHolder {
     async fn predict(
         &self,
         job: v1::Job,
-        directory: PathBuf,
-        table: PathBuf,
+        request: PredictionRequest,
     ) -> Result<PredictedTable, AgentError> {
+        self.with_reader(async move |client| training::predict(client, &job, request).await).await
+    }
+
+    async fn generate(
+        &self,
+        job: v1::Job,
+        request: PromptRequest,
+        events: UnboundedSender<AnswerEvent>,
+    ) -> Result<AnswerSummary, AgentError> {
+        let models = Arc::clone(&self.models);
         self.with_reader(async move |client| {
-            training::predict(client, &job, directory, &table).await
+            models.lock().await.answer(client, &job, &request, &events).await
         })
         .await
     }

@@ -10,11 +10,11 @@ use matrixai_client::{
     training::{
         InputReader, RentalOptions,
         language::{LanguageJob, LanguageOptions, RentalPlan},
-        table::{MarketSnapshot, PredictOptions, TableJob, TableJobOptions, TableModel},
+        table::{DateOrder, MarketSnapshot, PredictOptions, TableJob, TableJobOptions, TableModel},
     },
     v1,
 };
-use matrixai_pages::{JobPlan, PredictedTable, RequestedModel, TrainingRequest};
+use matrixai_pages::{JobPlan, PredictedTable, PredictionRequest, RequestedModel, TrainingRequest};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -71,20 +71,32 @@ pub(super) async fn save_model(client: &Client, job: &v1::Job, directory: &Path)
         .map_err(|error| Error::local(&format!("write {}", path.display()), error))
 }
 
-/// Applies a job's newest model to a table, whose path is relative to `directory`.
+/// Applies a job's newest model to a table.
 pub(super) async fn predict(
     client: &Client,
     job: &v1::Job,
-    directory: PathBuf,
-    table: &Path,
+    request: PredictionRequest,
 ) -> Result<PredictedTable> {
+    let PredictionRequest {
+        directory,
+        table,
+        decimal,
+        is_month_first,
+        missing,
+        with_probabilities,
+    } = request;
+    let dates = is_month_first.map(|is_month_first| match is_month_first {
+        true => DateOrder::MonthFirst,
+        false => DateOrder::DayFirst,
+    });
+    let options = PredictOptions { decimal, dates, missing };
     let model = TableModel::from_safetensors(&download_safetensors(client, job).await?)?;
-    let predictions =
-        model.predict(table, &PredictOptions::default(), false, &reader(directory))?;
+    let predictions = model.predict(&table, &options, with_probabilities, &reader(directory))?;
+    let added_columns = 1 + if with_probabilities { model.classes().len() } else { 0 };
     let rows = predictions.values.len() as u64;
     let (csv, warnings) = predictions.into_csv();
     let warnings = warnings.into_iter().map(|warning| warning.text).collect();
-    Ok(PredictedTable { csv, rows, warnings })
+    Ok(PredictedTable { csv, added_columns, rows, warnings })
 }
 
 /// Reads a job's data and plans the job. A table can be planned without a key.

@@ -7,10 +7,11 @@ macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../static/", $name)))),*] };
 }
 
-const FILES: [(&str, &str); 11] = files![
+const FILES: [(&str, &str); 12] = files![
     "style.css",
     "site.js",
     "forms.js",
+    "answer.js",
     "wire.js",
     "ed25519.js",
     "vault.js",

@@ -54,15 +54,15 @@ pub(crate) fn note(text: &dyn Render) -> Html {
 }
 
 /// A table column's title, and whether the column is numeric.
-type Column = (&'static str, bool);
+type Column<'a> = (&'a str, bool);
 
 /// Renders a table whose rows become cards on a narrow screen, or `empty_text` if there are no
 /// rows. `name` labels it for screen readers.
-pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, empty_text: &str) -> Html {
+pub(crate) fn table(name: &str, columns: &[Column<'_>], rows: &Html, empty_text: &str) -> Html {
     if rows.is_empty() {
         return html("<p class=\"empty\">{}</p>", &[&empty_text]);
     }
-    let head = |(title, number): &Column| {
+    let head = |(title, number): &Column<'_>| {
         html("<th scope=\"col\"{}>{}</th>", &[&number.then(|| html(" class=\"num\"", &[])), title])
     };
     let titles: Vec<&str> = columns.iter().map(|(title, _)| *title).collect();

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
     task::{Context, Poll},
 };
+use tokio::sync::mpsc::UnboundedSender;
 use tonic::{
     Status,
     body::Body,
@@ -72,14 +73,21 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Writes a training job's model into a directory, with its proof if the job has settled.
     async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
 
-    /// Applies the newest model of a table's training job to a table, whose path is relative to
-    /// `directory`.
+    /// Applies the newest model of a table's training job to a table.
     async fn predict(
         &self,
         job: v1::Job,
-        directory: PathBuf,
-        table: PathBuf,
+        request: PredictionRequest,
     ) -> Result<PredictedTable, AgentError>;
+
+    /// Answers a prompt with the language model of a settled job, and reports its progress to
+    /// `events`. The generation stops early if the receiver is dropped.
+    async fn generate(
+        &self,
+        job: v1::Job,
+        request: PromptRequest,
+        events: UnboundedSender<AnswerEvent>,
+    ) -> Result<AnswerSummary, AgentError>;
 
     /// Evaluates checkpoints of a tabular model, each given as a round and its weights, on the data
     /// set. Returns `None` if they do not match the specification. This call blocks while it
@@ -167,11 +175,70 @@ pub enum RequestedModel {
     },
 }
 
+/// A prompt for a language model, with the settings of `matrixai generate`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PromptRequest {
+    /// The prompt. If it is empty, the model begins a text of its own.
+    pub prompt: String,
+    /// The sampling temperature. At 0, the model always picks the most likely token.
+    pub temperature: f64,
+    /// The cumulative probability of the most likely tokens, from which each token is sampled.
+    pub top_p: f64,
+    /// The maximum number of tokens to generate.
+    pub tokens_max: u32,
+    /// The seed of the sampler's random numbers.
+    pub seed: u64,
+}
+
+/// The progress of a language model's answer to a [`PromptRequest`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AnswerEvent {
+    /// The model is being downloaded and verified, which happens only at its first use.
+    Downloading,
+    /// The model is being loaded into memory.
+    Loading,
+    /// The prompt was accepted, and the model is processing it.
+    Started {
+        /// Whether the model continues the prompt as plain text, instead of replying to it.
+        continues_prompt: bool,
+    },
+    /// The model has generated this further text.
+    Text(String),
+}
+
+/// The outcome of a [`PromptRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AnswerSummary {
+    /// The number of generated tokens.
+    pub tokens: u64,
+    /// Whether the model ended its answer with an end-of-sequence token.
+    pub reached_eos: bool,
+}
+
+/// A table to predict, with the options of `matrixai predict`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PredictionRequest {
+    /// The directory against which a relative path is resolved.
+    pub directory: PathBuf,
+    /// The path of the table.
+    pub table: PathBuf,
+    /// The decimal separator. It is detected if absent.
+    pub decimal: Option<char>,
+    /// Whether the month precedes the day in dates. The default is the training table's order.
+    pub is_month_first: Option<bool>,
+    /// Additional strings that denote a missing value.
+    pub missing: Vec<String>,
+    /// Whether to add a column with the probability of each class.
+    pub with_probabilities: bool,
+}
+
 /// A table with a model's predictions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PredictedTable {
-    /// The table as CSV, with the predictions in an additional column.
+    /// The table as CSV, with the predictions in additional columns at the end.
     pub csv: String,
+    /// The number of additional columns: the prediction, followed by any probabilities.
+    pub added_columns: usize,
     /// The number of predicted rows.
     pub rows: u64,
     /// The descriptions of values that the model could not use.

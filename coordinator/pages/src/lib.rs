@@ -18,6 +18,7 @@ mod drafts;
 mod evaluation;
 pub mod flow;
 mod form;
+mod generation;
 mod host;
 mod html;
 mod job_form;
@@ -35,13 +36,15 @@ mod signing;
 mod site;
 mod submitted;
 pub mod termination;
+mod trained_model;
 mod training_form;
 mod units;
 mod widgets;
 
 pub use host::{
-    AgentError, ArrayRequest, CheckpointFit, FitMetrics, Gateway, JobPlan, LocalAgent,
-    PredictedTable, RequestedModel, ServiceChannel, TrainingRequest,
+    AgentError, AnswerEvent, AnswerSummary, ArrayRequest, CheckpointFit, FitMetrics, Gateway,
+    JobPlan, LocalAgent, PredictedTable, PredictionRequest, PromptRequest, RequestedModel,
+    ServiceChannel, TrainingRequest,
 };
 pub use pages::owner_controls::WORKER_REPORTS;
 pub use response::{error_response, security_middleware};

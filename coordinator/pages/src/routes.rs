@@ -1,8 +1,8 @@
 //! The site's routing table.
 
 use crate::{
-    changes, confirm, downloads, drafts, layout::Page, pages, predictions, problem::Result,
-    request_context::RequestContext, response, signing, site::Site,
+    changes, confirm, downloads, drafts, generation, layout::Page, pages, predictions,
+    problem::Result, request_context::RequestContext, response, signing, site::Site,
 };
 use actix_web::{
     HttpRequest, HttpResponse, Resource, Route, guard,
@@ -41,6 +41,7 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         web::post(), "/jobs/start" => drafts::start,
         web::post(), "/jobs/{id}/retry" => drafts::retry,
         web::post(), "/jobs/{id}/predict" => predictions::predict,
+        web::post(), "/jobs/{id}/generate" => generation::generate,
         web::post(), "/confirm/{deed}" => confirm::page,
         web::put(), "/drafts/{draft}" => drafts::upload,
     }

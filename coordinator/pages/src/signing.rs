@@ -86,7 +86,7 @@ pub(crate) async fn perform_action(
 /// Handles `POST /api/submit`, which takes an encoded envelope and returns its outcomes. The
 /// envelope's signature is the only authorisation needed.
 pub(crate) async fn submit(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
-    let envelope = v1::Envelope::decode(read_body(body).await?);
+    let envelope = v1::Envelope::decode(read_body(body, BODY_BYTES_MAX).await?);
     let envelope = envelope.map_err(|_| {
         PageError::bad_request("The request body must be a protobuf-encoded Envelope.")
     })?;
@@ -160,16 +160,24 @@ pub(crate) fn local_agent(context: &RequestContext) -> Result<&dyn LocalAgent> {
 /// # Errors
 /// Fails if the body is too large or does not arrive in time.
 pub(crate) async fn form(body: Payload) -> Result<Form> {
-    Ok(Form::parse(&String::from_utf8_lossy(&read_body(body).await?)))
+    form_within(body, BODY_BYTES_MAX).await
 }
 
-async fn read_body(body: Payload) -> Result<Bytes> {
+/// Reads a form whose body may have up to `bytes_max` bytes.
+///
+/// # Errors
+/// Fails like [`form`].
+pub(crate) async fn form_within(body: Payload, bytes_max: usize) -> Result<Form> {
+    Ok(Form::parse(&String::from_utf8_lossy(&read_body(body, bytes_max).await?)))
+}
+
+async fn read_body(body: Payload, bytes_max: usize) -> Result<Bytes> {
     let refused = |status, sentence: String| Err(PageError { status, message: sentence });
-    match tokio::time::timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await {
+    match tokio::time::timeout(BODY_TIMEOUT, body.to_bytes_limited(bytes_max)).await {
         Ok(Ok(Ok(read_body))) => Ok(read_body),
         Ok(Err(_)) => refused(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("The request body exceeds the limit of {BODY_BYTES_MAX} bytes."),
+            format!("The request body exceeds the limit of {bytes_max} bytes."),
         ),
         Ok(Ok(Err(_))) | Err(_) => refused(
             StatusCode::REQUEST_TIMEOUT,

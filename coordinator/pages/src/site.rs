@@ -60,6 +60,8 @@ pub struct Site {
     pub(crate) evaluations: Mutex<RecentCache<Evaluation>>,
     /// Allows only one data set and its checkpoints in memory at a time.
     pub(crate) evaluators: Semaphore,
+    /// Allows only one generation or prediction at a time, because each can use every core.
+    pub(crate) model_runs: Arc<Semaphore>,
 }
 
 /// The status that is broadcast to open web pages, so that they know when to refresh.
@@ -108,6 +110,7 @@ impl Site {
             submitted: Mutex::new(RecentCache(VecDeque::new())),
             evaluations: Mutex::new(RecentCache(VecDeque::new())),
             evaluators: Semaphore::new(1),
+            model_runs: Arc::new(Semaphore::new(1)),
         }
     }
 

@@ -84,6 +84,15 @@ pub(crate) fn input(label: &str, (name, value): (&str, &str), attributes: &'stat
     )
 }
 
+/// Renders a labelled input for several lines of text.
+pub(crate) fn textarea(label: &str, (name, value): (&str, &str), rows: u32) -> Html {
+    // HTML parsers drop the first line break, which would otherwise be one of the value's own.
+    html(
+        "<label>{}<textarea name=\"{}\" rows=\"{}\">\n{}</textarea></label>",
+        &[&label, &name, &rows, &value],
+    )
+}
+
 /// Renders a required input for an amount of MAI.
 pub(crate) fn amount(label: &str, field: (&str, &str)) -> Html {
     input(label, field, "inputmode=\"decimal\" size=\"8\" required")

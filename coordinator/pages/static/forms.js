@@ -26,6 +26,7 @@ async function act(form) {
   if (action.startsWith("/do/") && document.body.dataset.signer === "browser") {
     return (await import("./wallet.js")).act(action, Object.fromEntries(new FormData(form)));
   }
+  if (action.endsWith("/generate")) return (await import("./answer.js")).show(form);
   await uploadFiles(form);
   if (action.startsWith("/jobs/")) showMessage(form, "One moment…");
   const response = await post(action, new URLSearchParams(new FormData(form)));
@@ -88,6 +89,9 @@ async function uploadFiles(form) {
   if (small) form.elements[small.dataset.into].value = await small.files[0].slice(0, 4096).text();
   const chosen = [...(form.querySelector("[data-upload]")?.files ?? [])];
   const files = chosen.filter((file) => !file.webkitRelativePath.split("/").includes(".git"));
+  // The server enforces this limit too, but only after the whole file has been copied.
+  const bytesMax = Number(form.querySelector("[data-bytes-max]")?.dataset.bytesMax ?? Infinity);
+  if (files.some((file) => file.size > bytesMax)) throw new Error(`The file is larger than the limit of ${bytesMax / 2 ** 30} GiB. Split it into smaller files.`);
   for (const [at, file] of files.entries()) {
     showMessage(form, `Reading file ${at + 1} of ${files.length}…`);
     const query = new URLSearchParams({ path: file.webkitRelativePath || file.name, first: at ? "" : "yes" });

@@ -49,6 +49,8 @@ function morph(old, fresh) {
   left.forEach((node) => node.remove());
   let place = old.firstChild;
   for (const [kept, node] of wanted) {
+    // An element that a script has added keeps its position among the server's elements.
+    while (kept && place?.hasAttribute?.("data-added")) place = place.nextSibling;
     if (kept && kept === place) place = place.nextSibling;
     else old.insertBefore(kept ?? document.importNode(node, true), place);
     if (kept?.nodeType === Node.ELEMENT_NODE) morph(kept, node);

@@ -20,6 +20,7 @@ use crate::{
     request_context::RequestContext,
     site::ask,
     submitted::Submitted,
+    trained_model::{self, is_unproven},
     units,
     widgets::{self, ButtonStyle},
 };
@@ -32,9 +33,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         v1::GetJobRequest { job: context.id("job").await? }
     )?;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
-    let can_read = !job.private
-        || context.is_own(&job.owner)
-        || job.readers.iter().any(|reader| context.is_own(reader));
+    let can_read = trained_model::can_read(context, &job);
     let agreements = agreements(context, &job).await?;
     let rented = !jobs::rentals_of(&job, &agreements).is_empty();
     let submitted = Submitted::fetch(context, &job).await;
@@ -45,7 +44,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 .await?
         }
         None => {
-            let has_model = job.state == "settled" || is_unproven(&job);
+            let has_model = trained_model::exists(&job);
             let evaluation =
                 if can_read { evaluation::get_or_start(context, &job).await } else { None };
             changes |= matches!(evaluation, Some(Evaluation::Running));
@@ -104,16 +103,6 @@ async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::A
         v1::ListOrdersRequest { account: job.owner.clone(), all: true }
     )?;
     Ok(all.agreements)
-}
-
-/// Whether a tabular training job has produced its final model but is still unverified.
-/// Verification needs a machine with a different owner, which may never become available.
-fn is_unproven(job: &v1::Job) -> bool {
-    let trained = job
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.language.is_none() && job.rounds_done == spec.rounds);
-    trained && !job.model.is_empty() && !matches!(job.state.as_str(), "settled" | "rejected")
 }
 
 /// Describes the job's status in one sentence.
