@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod conversations;
+mod encoders;
 mod formats;
+mod gguf;
 mod key_order;
 mod templates;
 

@@ -290,6 +290,30 @@ fn a_revision_is_pinned_and_serves_offline() {
 }
 
 #[test]
+fn a_repository_without_a_config_serves_its_files_and_subdirectories() {
+    let server = Server::new(|request| match request {
+        _ if request.contains("/api/models/some/model/revision/main ") => answer(200, "", "{}"),
+        _ if request.contains("/a.gguf") || request.contains("/pooling/") => described(GIT_HASH),
+        _ => answer(404, "", ""),
+    });
+    let mut hub = server.hub();
+    assert!(matches!(hub.revision(&model()), Err(HubError::Missing)));
+    assert_eq!(hub.model_info(&model()).as_deref(), Some("{}"));
+    for offline in [false, true] {
+        hub.remote.offline = offline;
+        let revision = hub.revision_with_file(&model(), "a.gguf").unwrap();
+        for name in ["a.gguf", "pooling/config.json"] {
+            let path = revision.file(name, 12, &mut |_, _| ()).unwrap().unwrap();
+            assert_eq!(fs::read_to_string(path).unwrap(), TEXT);
+        }
+        for name in ["pooling/../a.gguf", "/a.gguf", "pooling/pooling/config.json"] {
+            assert!(matches!(revision.file(name, 12, &mut |_, _| ()), Err(HubError::Name(_))));
+        }
+    }
+    assert_eq!(hub.cached_config(&model()), None);
+}
+
+#[test]
 fn eviction_keeps_recently_used_files_and_running_downloads() {
     let server = Server::new(|_| answer(404, "", ""));
     let texts = ["busy", "used", "idle", "last"];

@@ -289,3 +289,6 @@ fn saved_adapter(directory: &Path, reader: &InputReader) -> Result<(ModelSource,
     }
     Ok((source, config))
 }
+
+#[cfg(test)]
+mod tests;

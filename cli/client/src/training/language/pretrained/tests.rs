@@ -1,0 +1,101 @@
+//! Opens GGUF files in a temporary directory, and uses them as the base of an adapter.
+#![allow(clippy::unwrap_used)]
+
+use crate::{
+    Result,
+    training::{
+        InputReader,
+        language::{
+            options::{LanguageOptions, TuningMethod},
+            preparation::LanguageJob,
+            pretrained::Pretrained,
+        },
+    },
+};
+use matrixai_kernels::exact::WeightFormat;
+use matrixai_model::gguf;
+use matrixai_protocol::language::{Decoder, DecoderFeatures, Family};
+use std::{fs, path::Path};
+use tempfile::TempDir;
+
+fn write_model(path: &Path, seed: u32) {
+    let decoder = Decoder {
+        family: Family::Llama,
+        vocabulary: gguf::BYTE_TOKENIZER_TOKENS,
+        positions: 64,
+        width: 32,
+        layers: 1,
+        heads: 2,
+        key_heads: 1,
+        head_width: 16,
+        inner: 32,
+        norm_epsilon_e12: 10_000_000,
+        rotary_base: 10_000,
+        biased: Vec::new(),
+        tied: true,
+        features: DecoderFeatures::default(),
+    };
+    let model = gguf::random_model("llama", &decoder, WeightFormat::Q8_0, seed).unwrap();
+    fs::write(path, model.finish()).unwrap();
+}
+
+fn open(directory: &TempDir, name: &str) -> Result<Pretrained> {
+    Pretrained::open(Some(name), None, None, &InputReader::new(directory.path()))
+}
+
+#[test]
+fn an_adapter_names_its_gguf_base_and_opens_again() {
+    let directory = TempDir::new().unwrap();
+    write_model(&directory.path().join("my model.gguf"), 1);
+    let lines: Vec<String> = (0..40).map(|n| format!(r#"{{"text":"Example {n}."}}"#)).collect();
+    fs::write(directory.path().join("texts.jsonl"), lines.join("\n")).unwrap();
+    let reader = InputReader::new(directory.path());
+    let options = LanguageOptions {
+        model: Some("my model.gguf".into()),
+        data: Some("texts.jsonl".into()),
+        ..LanguageOptions::default()
+    };
+    let job = LanguageJob::prepare(&options, &reader).unwrap();
+    let base = job.spec().language().unwrap().base.as_ref().unwrap();
+    assert_eq!((base.files[0].name.as_str(), &base.hub), ("model.gguf", &None));
+    let trained = job.load_model(&[0; 32], Some(1)).unwrap();
+    job.metadata().write(&trained, &directory.path().join("adapter")).unwrap();
+
+    let saved = open(&directory, "adapter").unwrap();
+    assert!(saved.name().ends_with("/my model.gguf"));
+    assert_eq!(saved.tokenizer().unwrap().encode_text("a<|im_end|>").unwrap(), [97, 257]);
+    let (mut model, adapter) = saved.open_model().unwrap();
+    let further = saved.add_adapter_to(&mut model, Path::new("adapter"), &reader).unwrap();
+    assert_ne!(adapter.unwrap(), further);
+
+    let full = LanguageOptions { method: Some(TuningMethod::Full), ..options };
+    for error in [LanguageJob::prepare(&full, &reader).err(), saved.merged_metadata().err()] {
+        assert!(error.unwrap().to_string().contains("cannot be trained or merged"));
+    }
+}
+
+#[test]
+fn a_fingerprint_depends_on_the_contents_and_not_on_the_name() {
+    let directory = TempDir::new().unwrap();
+    let [first, copy, other] = [("a.gguf", 1), ("blob", 1), ("b.gguf", 2)].map(|(name, seed)| {
+        write_model(&directory.path().join(name), seed);
+        open(&directory, name).unwrap().fingerprint().unwrap()().unwrap()
+    });
+    assert!(first == copy && first != other);
+}
+
+#[test]
+fn errors_say_which_file_to_name() {
+    let directory = TempDir::new().unwrap();
+    for name in ["m-IQ1_S.gguf", "m-Q8_0.gguf"] {
+        fs::write(directory.path().join(name), "GGUF").unwrap();
+    }
+    for (name, reason) in [
+        (".", "/m-Q8_0.gguf. Its files include m-IQ1_S.gguf, m-Q8_0.gguf"),
+        ("absent.gguf", "OWNER/REPOSITORY/FILE.gguf"),
+        ("m-Q8_0.gguf", "damaged or incomplete"),
+    ] {
+        let error = open(&directory, name).unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+}
