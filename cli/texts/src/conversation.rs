@@ -16,11 +16,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 const TOOLS_INTRODUCTION: &str = "You can call the functions that these JSON schemas describe:";
-const TOOLS_INSTRUCTION: &str = "To call a function, answer in this form:\n<tool_call>\n{\"name\": \
+const TOOLS_INSTRUCTION: &str = "If you need no function, answer in plain text. To call a \
+                                 function, answer in this form:\n<tool_call>\n{\"name\": \
                                  \"function_name\", \"arguments\": {\"argument\": \
-                                 \"value\"}}\n</tool_call>\nThe result will be given to you in \
-                                 <tool_response> tags. If you need no function, answer in plain \
-                                 text.";
+                                 \"value\"}}\n</tool_call>";
 
 /// A message of a conversation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +81,7 @@ impl ConversationRenderer {
             tools.iter().map(|tool| Json::parse(&tool.to_string())).collect::<Result<_>>()?;
         let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
         if self.call_format.is_some() || !uses_tools {
-            let call_format = self.call_format.unwrap_or(CallFormat::HERMES);
+            let call_format = self.call_format.unwrap_or(CallFormat::FALLBACK);
             if let Ok(text) = self.render_completely(&native_messages(turns), &tools) {
                 return Ok(RenderedPrompt { text, call_format });
             }
@@ -93,7 +92,7 @@ impl ConversationRenderer {
             messages.iter_mut().filter(|one| one.role == SYSTEM).for_each(|one| one.role = USER);
             self.render_completely(&merge_repeated_roles(messages), &[])
         })?;
-        Ok(RenderedPrompt { text, call_format: CallFormat::HERMES })
+        Ok(RenderedPrompt { text, call_format: CallFormat::FALLBACK })
     }
 
     fn render_completely(&self, messages: &[ChatMessage], tools: &[Json]) -> Result<String> {
@@ -126,7 +125,7 @@ fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
 /// Converts the turns into messages that hold only text, with the tools described in the system
 /// message.
 fn plain_messages(turns: &[ConversationTurn], tools: &[Json]) -> Vec<ChatMessage> {
-    let format = CallFormat::HERMES;
+    let format = CallFormat::FALLBACK;
     let mut messages = Vec::new();
     for turn in turns {
         let mut content = attributed_content(turn);

@@ -33,7 +33,7 @@ pub struct CallFormat {
 }
 
 impl CallFormat {
-    /// The format of Hermes and Qwen. Models without a format of their own are asked to use it.
+    /// The format of Hermes and Qwen.
     pub const HERMES: Self = Self {
         trigger: HERMES_OPEN,
         start: "<tool_call>\n",
@@ -42,6 +42,9 @@ impl CallFormat {
         separator: Some("\n<tool_call>\n"),
         end: "",
     };
+    /// The format that a model is asked to use if its template has none. It has a single call,
+    /// because such a model would repeat its call rather than end the answer.
+    pub const FALLBACK: Self = Self { separator: None, ..Self::HERMES };
     /// The format of Llama 3, in which the whole answer is one JSON object.
     pub const LLAMA: Self = Self {
         trigger: "{\"name\":",
@@ -135,6 +138,8 @@ impl ToolCallParser {
             if let Some((call, after)) = self.read_call(rest) {
                 calls.push(call);
                 rest = skip(after, &[HERMES_CLOSE, "]", ",", ";"]);
+                // The token limit may have cut off the closing tag.
+                rest = if HERMES_CLOSE.starts_with(rest) { "" } else { rest };
             } else {
                 let from = first.len_utf8();
                 let end = find_opener(&rest[from..]).map_or(rest.len(), |offset| from + offset);

@@ -80,6 +80,7 @@ fn calls_are_separated_from_content_wherever_the_text_is_split() {
     for (text, content, calls) in [
         (format!("Wait.\n<tool_call>\n{call}\n</tool_call>\n<tool_call>{call}"), Some("Wait."), 2),
         (format!("<tool_call>[{call}, {call}]</tool_call>Done."), Some("Done."), 2),
+        (format!("<tool_call>{call}\n</tool"), Some(""), 1),
         (format!(" {llama}"), Some(""), 1),
         (format!("[TOOL_CALLS] [{call}, {call}]"), Some(""), 2),
         (r#"[TOOL_CALLS]f[ARGS]{"a": "é]"}"#.to_owned(), Some(""), 1),
