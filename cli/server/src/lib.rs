@@ -1,1 +1,28 @@
-//! The OpenAI-compatible HTTP API.
+//! The OpenAI-compatible HTTP API over the inference engine. `docs/reference/openai-api.md`
+//! describes its behaviour.
+//!
+//! A request passes through these modules:
+//!
+//! 1. `request` parses and validates the body, without knowing the model.
+//! 2. `generation::frontend` renders the chat template, tokenizes, and compiles the grammar.
+//! 3. `generation::driver` runs the engine on the model's own thread, where `generation::choice`
+//!    turns its tokens into text and tool calls.
+//! 4. `generation::response` writes the chunks of a stream, or the whole response.
+//!
+//! `embedding` does the same for encoders. Only `http` knows actix-web, the clock and the source of
+//! random numbers, so the other modules can answer requests that arrive in any other way.
+#![forbid(unsafe_code)]
+
+mod embedding;
+mod error;
+mod generation;
+mod http;
+mod limits;
+mod request;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use error::ServerError;
+pub use http::server::serve;
+pub use settings::{Fingerprint, ServedModel, ServerSettings};

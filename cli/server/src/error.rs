@@ -1,0 +1,83 @@
+//! The errors of requests, in the shape of the OpenAI API, and the errors of starting a server.
+
+use serde_json::{Value, json};
+use std::{fmt::Display, io};
+
+/// The maximum length of a quotation from a request or a library in an error, in characters.
+const EXCERPT_CHARS_MAX: usize = 300;
+
+/// The reason why a server cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    #[error("an API key is required to listen on an address other than loopback")]
+    KeyRequired,
+    #[error("the API key must consist of visible ASCII characters, and must not be empty")]
+    InvalidKey,
+    #[error("two models have the name {0}")]
+    DuplicateModel(String),
+    #[error("cannot start the server: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// A refused or failed request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct ApiError {
+    /// The HTTP status code.
+    pub(crate) status: u16,
+    pub(crate) code: &'static str,
+    pub(crate) message: String,
+    /// The path of the parameter at fault, such as `messages[0].role`.
+    pub(crate) param: Option<String>,
+}
+
+pub(crate) type ApiResult<T> = Result<T, ApiError>;
+
+impl ApiError {
+    pub(crate) fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
+        Self { status, code, message: message.into(), param: None }
+    }
+
+    /// Creates a refusal with status 400 that names a parameter.
+    pub(crate) fn of_param(code: &'static str, param: &str, message: impl Into<String>) -> Self {
+        Self { param: Some(param.to_owned()), ..Self::new(400, code, message) }
+    }
+
+    /// Refuses a parameter's value. `problem` continues a sentence whose subject is the parameter.
+    pub(crate) fn invalid(param: &str, problem: impl Display) -> Self {
+        Self::of_param("invalid_value", param, format!("`{param}` {problem}."))
+    }
+
+    pub(crate) fn context_exceeded(param: &str, context: usize, excess: impl Display) -> Self {
+        let message = format!("This model's maximum context length is {context} tokens, {excess}.");
+        Self::of_param("context_length_exceeded", param, message)
+    }
+
+    pub(crate) fn internal(cause: impl Display) -> Self {
+        Self::new(500, "server_error", format!("The request failed: {}.", excerpt(cause)))
+    }
+
+    pub(crate) fn model_stopped() -> Self {
+        Self::new(503, "model_unavailable", "A model's thread has ended. Restart the server.")
+    }
+
+    /// Returns the body of the error response.
+    pub(crate) fn to_json(&self) -> Value {
+        let kind = match self.status {
+            429 => "rate_limit_error",
+            500.. => "server_error",
+            _ => "invalid_request_error",
+        };
+        let Self { message, param, code, .. } = self;
+        json!({ "error": { "message": message, "type": kind, "param": param, "code": code } })
+    }
+}
+
+/// Shortens a text of unknown length for use in an error.
+pub(crate) fn excerpt(text: impl Display) -> String {
+    let text = text.to_string();
+    match text.char_indices().nth(EXCERPT_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}

@@ -1,0 +1,8 @@
+//! Text generation, from a validated request to its response.
+
+pub(crate) mod choice;
+pub(crate) mod driver;
+pub(crate) mod frontend;
+mod grammar;
+pub(crate) mod response;
+mod stop;

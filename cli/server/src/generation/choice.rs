@@ -1,0 +1,196 @@
+//! Turns the tokens of one choice into text, log probabilities and tool calls.
+//!
+//! A stream and a whole response are built from the same deltas, so they always agree.
+
+use crate::{
+    error::{ApiError, ApiResult},
+    generation::stop::StopScanner,
+};
+use matrixai_inference::{ScoredToken, TokenConstraint};
+use matrixai_texts::{
+    stream::TextStream,
+    tokenizer::ModelTokenizer,
+    tool_calls::{CALL_MARKERS, ToolCall, ToolCallParser},
+};
+use std::{mem, sync::Arc};
+
+/// The number of prompt tokens that are decoded together with the first generated token. They cover
+/// the prompt's last character, even if each of its bytes is a token.
+const CONTEXT_TOKENS: usize = 8;
+
+/// The part of a choice that has become final since the previous delta.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ChoiceDelta {
+    /// The index of the choice in the response.
+    pub(crate) index: usize,
+    pub(crate) text: String,
+    /// The scored tokens, each with its offset in the choice's text, in characters.
+    pub(crate) logprobs: Vec<(ScoredToken, usize)>,
+    pub(crate) calls: Vec<ToolCall>,
+    pub(crate) end: Option<ChoiceEnd>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChoiceEnd {
+    /// The `finish_reason` of the OpenAI API.
+    pub(crate) reason: &'static str,
+    /// The number of generated tokens, including an EOS token.
+    pub(crate) completion_tokens: usize,
+    /// The number of prompt tokens that came from the prefix cache.
+    pub(crate) cached_tokens: usize,
+}
+
+/// The rules by which all choices of a request are decoded.
+#[derive(Debug, Default)]
+pub(super) struct ChoiceRules {
+    pub(super) is_chat: bool,
+    pub(super) has_logprobs: bool,
+    pub(super) stops: Arc<[String]>,
+    /// The parser for tool calls, which has already received the prefilled start of the answer.
+    pub(super) parser: Option<ToolCallParser>,
+    pub(super) is_parallel: bool,
+}
+
+/// A prompt that its choices repeat.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Echo {
+    pub(super) text: String,
+    /// The offset of each prompt token in `text`, in characters, if the prompt is scored.
+    pub(super) offsets: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ChoiceDecoder {
+    rules: Arc<ChoiceRules>,
+    stream: TextStream,
+    scanner: StopScanner,
+    parser: Option<ToolCallParser>,
+    prompt_offsets: Vec<usize>,
+    /// The scored tokens whose text may still turn out to belong to a stop sequence.
+    withheld: Vec<(ScoredToken, usize)>,
+    /// The number of characters that have entered and left the stop scanner, counting the echo.
+    decoded_chars: usize,
+    released_chars: usize,
+    tokens: usize,
+    delta: ChoiceDelta,
+}
+
+impl ChoiceDelta {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.text.is_empty() && self.logprobs.is_empty() && self.end.is_none()
+    }
+
+    /// Appends the next delta of the same choice.
+    pub(crate) fn append(&mut self, next: Self) {
+        self.text.push_str(&next.text);
+        self.logprobs.extend(next.logprobs);
+        self.calls.extend(next.calls);
+        (self.index, self.end) = (next.index, next.end);
+    }
+}
+
+impl ChoiceDecoder {
+    pub(super) fn new(index: usize, rules: Arc<ChoiceRules>, prompt: &[u32], echo: Echo) -> Self {
+        let echoed_chars = echo.text.chars().count();
+        Self {
+            stream: TextStream::new(&prompt[prompt.len().saturating_sub(CONTEXT_TOKENS)..]),
+            scanner: StopScanner::new(rules.stops.clone()),
+            parser: rules.parser.clone(),
+            prompt_offsets: echo.offsets,
+            withheld: Vec::new(),
+            decoded_chars: echoed_chars,
+            released_chars: echoed_chars,
+            tokens: 0,
+            delta: ChoiceDelta { index, text: echo.text, ..ChoiceDelta::default() },
+            rules,
+        }
+    }
+
+    /// Returns the constraint of the choice's request, which also ends it at a stop sequence.
+    pub(super) fn constraint(
+        &self,
+        grammar: Option<Box<dyn TokenConstraint>>,
+    ) -> Option<Box<dyn TokenConstraint>> {
+        self.scanner.constrain(grammar)
+    }
+
+    pub(super) fn push_prompt(&mut self, tokens: Vec<ScoredToken>) {
+        self.delta.logprobs.extend(tokens.into_iter().zip(mem::take(&mut self.prompt_offsets)));
+    }
+
+    pub(super) fn push(&mut self, tokenizer: &ModelTokenizer, token: ScoredToken) -> ApiResult<()> {
+        let (id, is_eos) = (token.id, tokenizer.eos_ids().contains(&token.id));
+        self.tokens += 1;
+        // A text completion lists its EOS token, because lm-evaluation-harness always drops the
+        // last entry as the generated one.
+        if self.rules.has_logprobs && !(is_eos && self.rules.is_chat) {
+            self.withheld.push((token, self.decoded_chars));
+        }
+        if is_eos {
+            return Ok(());
+        }
+        let mut text = self.stream.push(tokenizer, id).map_err(ApiError::internal)?;
+        let is_marker = |text: &&str| self.rules.is_chat && CALL_MARKERS.contains(text);
+        text.extend(tokenizer.skipped_text(id).filter(is_marker));
+        self.scan(&text);
+        Ok(())
+    }
+
+    /// Whether the text has reached a stop sequence, so that generation must end.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.scanner.has_matched()
+    }
+
+    pub(super) fn take_delta(&mut self) -> ChoiceDelta {
+        let empty = ChoiceDelta { index: self.delta.index, ..ChoiceDelta::default() };
+        mem::replace(&mut self.delta, empty)
+    }
+
+    /// Ends the choice and returns its last delta. `is_cut` tells whether the token limit ended it.
+    pub(super) fn finish(
+        mut self,
+        tokenizer: &ModelTokenizer,
+        is_cut: bool,
+        cached_tokens: usize,
+    ) -> ApiResult<ChoiceDelta> {
+        let text = self.stream.finish(tokenizer).map_err(ApiError::internal)?;
+        self.scan(&text);
+        if !self.is_stopped() {
+            let text = self.scanner.flush();
+            self.release(&text);
+            self.delta.logprobs.append(&mut self.withheld);
+        }
+        if let Some((content, mut calls)) = self.parser.take().map(ToolCallParser::finish) {
+            calls.truncate(if self.rules.is_parallel { usize::MAX } else { 1 });
+            self.delta.text.push_str(&content);
+            self.delta.calls = calls;
+        }
+        let reason = match self.delta.calls.is_empty() {
+            _ if is_cut && !self.is_stopped() => "length",
+            true => "stop",
+            false => "tool_calls",
+        };
+        self.delta.end = Some(ChoiceEnd { reason, completion_tokens: self.tokens, cached_tokens });
+        Ok(self.delta)
+    }
+
+    fn scan(&mut self, text: &str) {
+        // The space between a template's role and the answer belongs to the answer's first token.
+        let is_first = self.rules.is_chat && self.decoded_chars == 0;
+        let text = if is_first { text.trim_start_matches(' ') } else { text };
+        self.decoded_chars += text.chars().count();
+        let released = self.scanner.push(text);
+        self.release(&released);
+    }
+
+    /// Adds text that precedes any stop sequence to the delta, with the tokens that begin in it.
+    fn release(&mut self, text: &str) {
+        self.released_chars += text.chars().count();
+        let count = self.withheld.partition_point(|(_, offset)| *offset < self.released_chars);
+        self.delta.logprobs.extend(self.withheld.drain(..count));
+        match &mut self.parser {
+            Some(parser) => self.delta.text.push_str(&parser.push(text)),
+            None => self.delta.text.push_str(text),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Constrained decoding with llguidance: the grammars of JSON answers and tool calls, and the token
+//! masks that enforce them.
+
+use crate::{
+    error::{ApiError, ApiResult, excerpt},
+    request::{schema::Schema, tools::ToolUse},
+};
+use llguidance::{
+    Matcher, ParserFactory,
+    api::{ParserLimits, TopLevelGrammar},
+    toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie},
+};
+use matrixai_inference::TokenConstraint;
+use matrixai_texts::{
+    tokenizer::ModelTokenizer,
+    tool_calls::{CALL_MARKERS, CallFormat},
+};
+use serde_json::Value;
+use std::{sync::Arc, thread};
+
+/// The stack of the thread that compiles a grammar. The compiler recurses once for each reference
+/// and each optional property of a schema. Only the pages that it touches take memory.
+const COMPILER_STACK_BYTES: usize = 256 << 20;
+/// Longer tokens are never generated under a grammar, because the depth of the trie is limited.
+const TOKEN_BYTES_MAX: usize = 255;
+/// The maximum number of calls in a constrained answer. Small models would repeat a call forever.
+const CALLS_MAX: usize = 16;
+
+/// The cost limits of a grammar. They count operations rather than time, so a grammar fails or
+/// succeeds alike on every machine. The limits of a step bound the delay of the whole batch.
+const LIMITS: ParserLimits = ParserLimits {
+    max_items_in_row: 2000,
+    initial_lexer_fuel: 1_000_000,
+    step_lexer_fuel: 200_000,
+    step_max_items: 50_000,
+    max_lexer_states: 50_000,
+    max_grammar_size: 500_000,
+    precompute_large_lexemes: true,
+    verbose_errors: false,
+};
+
+/// The grammar of an answer, before compilation.
+pub(super) struct GrammarSource {
+    lark: String,
+    /// The parameter that a compilation error names.
+    param: &'static str,
+    /// The start of a required call, which is appended to the prompt. The model then need not
+    /// generate it, and sees it in its usual tokenization.
+    pub(super) prefill: String,
+    /// The text from which the grammar applies, if the model may write free text before it.
+    trigger: Option<&'static str>,
+}
+
+impl GrammarSource {
+    /// Returns the grammar that a chat request needs, if it needs one.
+    pub(super) fn new(
+        answer: Option<&Schema>,
+        tools: &ToolUse,
+        format: CallFormat,
+    ) -> ApiResult<Option<Self>> {
+        let answer = answer.filter(|_| !tools.is_required);
+        let answer = answer.map(|schema| schema.to_lark(false)).transpose()?;
+        let has_strict = tools.callable.iter().any(|function| function.is_strict);
+        let (mut prefill, mut trigger, mut param) = (String::new(), None, "tools");
+        let lark = match (answer, tools.callable.as_slice()) {
+            (Some(answer), []) => {
+                param = "response_format";
+                format!("start: {answer}\n")
+            }
+            (Some(answer), _) => {
+                format!("start: answer | calls\nanswer: {answer}\n{}", call_rules(tools, format)?)
+            }
+            (None, functions) if tools.is_required || has_strict => {
+                match functions {
+                    _ if !tools.is_required => trigger = Some(format.trigger),
+                    [only] => prefill = format!("{}{}", format.start, format.head(&only.name)),
+                    _ => prefill = format!("{}{{\"name\":", format.start),
+                }
+                format!("start: calls\n{}", call_rules(tools, format)?)
+            }
+            (None, _) => return Ok(None),
+        };
+        Ok(Some(Self { lark, param, prefill, trigger }))
+    }
+}
+
+/// Returns the Lark rules that define `calls`.
+fn call_rules(tools: &ToolUse, format: CallFormat) -> ApiResult<String> {
+    let literal = |text: &str| Value::from(text).to_string();
+    let (start, close, end) = (literal(format.start), literal(format.close), literal(format.end));
+    let mut rules = match format.separator.filter(|_| tools.is_parallel).map(literal) {
+        Some(separator) => {
+            let further = CALLS_MAX - 1;
+            format!("calls: {start} call {close} ({separator} call {close}){{0,{further}}} {end}\n")
+        }
+        // The parser does not need the closing text, so the model is spared its tokens.
+        None => format!("calls: {start} call\n"),
+    };
+    let mut calls = Vec::new();
+    for (index, function) in tools.callable.iter().enumerate() {
+        let head = literal(&format!("{} ", format.head(&function.name)));
+        calls.push(format!("{head} arguments_{index} \"}}\""));
+        let schema = function.parameters.to_lark(!function.is_strict)?;
+        rules.push_str(&format!("arguments_{index}: {schema}\n"));
+    }
+    Ok(format!("{rules}call: {}\n", calls.join(" | ")))
+}
+
+/// Compiles grammars for one vocabulary.
+pub(super) struct GrammarCompiler(ParserFactory);
+
+impl GrammarCompiler {
+    /// Indexes the vocabulary, which takes a noticeable time for a large one.
+    pub(super) fn new(tokenizer: &ModelTokenizer, vocabulary: u32, eos: &[u32]) -> ApiResult<Self> {
+        let Some(first_eos) = eos.first() else {
+            let message = "This model has no EOS token, so its output cannot be constrained.";
+            return Err(ApiError::of_param("unsupported_model", "model", message));
+        };
+        let word = |id: u32| {
+            let bytes = tokenizer.token_bytes(id);
+            let is_hidden =
+                tokenizer.skipped_text(id).is_some_and(|text| !CALL_MARKERS.contains(&text));
+            match bytes.len() {
+                TOKEN_BYTES_MAX.. => Vec::new(),
+                _ if is_hidden || eos.contains(&id) => {
+                    [&[TokTrie::SPECIAL_TOKEN_MARKER], bytes.as_slice()].concat()
+                }
+                _ => bytes,
+            }
+        };
+        let words: Vec<Vec<u8>> = (0..vocabulary).map(word).collect();
+        let trie = TokTrie::from(&TokRxInfo::new(vocabulary, *first_eos), &words);
+        let tokens: TokEnv = Arc::new(ApproximateTokEnv::new(trie.with_eos_tokens(eos)));
+        let mut factory = ParserFactory::new_simple(&tokens).map_err(ApiError::internal)?;
+        *factory.quiet().limits_mut() = LIMITS;
+        Ok(Self(factory))
+    }
+
+    pub(super) fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
+        let compile = || {
+            let parser = self.0.create_parser(TopLevelGrammar::from_lark(source.lark.clone()));
+            let mut grammar = Grammar {
+                matcher: Matcher::new(Ok(parser.map_err(|error| error.to_string())?)),
+                tokens: self.0.tok_env().clone(),
+                trigger: source.trigger,
+                free_text: Vec::new(),
+            };
+            consume(&mut grammar.matcher, &grammar.tokens, source.prefill.as_bytes())?;
+            // A grammar that is too costly often fails on its first mask, and can still be refused.
+            grammar.matcher.compute_mask_or_eos().map_err(|error| error.to_string())?;
+            Ok::<_, String>(grammar)
+        };
+        let compiled = thread::scope(|scope| {
+            let builder = thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
+            let thread = builder.spawn_scoped(scope, compile).map_err(ApiError::internal)?;
+            thread.join().map_err(|_| ApiError::internal("the grammar compiler panicked"))
+        })?;
+        compiled.map_err(|error| {
+            // The lines after the first quote the generated grammar, which the client never saw.
+            let reason = excerpt(error.lines().next().unwrap_or_default());
+            let message = format!("A schema in `{}` cannot be enforced: {reason}", source.param);
+            ApiError::of_param("invalid_json_schema", source.param, message)
+        })
+    }
+}
+
+/// A compiled grammar, and the position of one choice in it.
+pub(super) struct Grammar {
+    matcher: Matcher,
+    tokens: TokEnv,
+    /// The text that activates the grammar. It is `None` once the grammar is active.
+    trigger: Option<&'static str>,
+    /// The end of the text that has been generated while the grammar is inactive.
+    free_text: Vec<u8>,
+}
+
+impl Grammar {
+    /// Returns a copy for another choice. The copy shares no cache, because the state of the caches
+    /// counts towards the cost limits, and choices must not affect each other.
+    pub(super) fn fork(&self) -> Box<dyn TokenConstraint> {
+        Box::new(Self {
+            matcher: self.matcher.deep_clone(),
+            tokens: self.tokens.clone(),
+            trigger: self.trigger,
+            free_text: self.free_text.clone(),
+        })
+    }
+
+    /// Activates the grammar if the free text now contains the trigger.
+    fn watch(&mut self, trigger: &[u8], id: u32) {
+        self.free_text.extend(self.tokens.tok_trie().token(id));
+        if let Some(start) = self.free_text.windows(trigger.len()).position(|text| text == trigger)
+        {
+            // The token may continue after the trigger in a way that the grammar does not allow.
+            let mut matcher = self.matcher.deep_clone();
+            if consume(&mut matcher, &self.tokens, &self.free_text[start..]).is_ok() {
+                (self.matcher, self.trigger) = (matcher, None);
+            }
+        }
+        self.free_text.drain(..self.free_text.len().saturating_sub(trigger.len() - 1));
+    }
+}
+
+impl TokenConstraint for Grammar {
+    fn mask(&mut self, logits: &mut [f32]) -> Result<(), String> {
+        if self.trigger.is_none() {
+            let allowed = self.matcher.compute_mask_or_eos().map_err(|error| error.to_string())?;
+            for (id, logit) in (0..).zip(logits) {
+                if !allowed.is_allowed(id) {
+                    *logit = f32::NEG_INFINITY;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, id: u32) -> Result<(), String> {
+        match self.trigger {
+            Some(trigger) => self.watch(trigger.as_bytes(), id),
+            None => self.matcher.consume_token(id).map_err(|error| error.to_string())?,
+        }
+        Ok(())
+    }
+}
+
+/// Advances a matcher over text. The tokenization does not matter, because grammars match bytes.
+fn consume(matcher: &mut Matcher, tokens: &TokEnv, text: &[u8]) -> Result<(), String> {
+    if text.is_empty() {
+        return Ok(());
+    }
+    matcher.consume_tokens(&tokens.tokenize_bytes(text)).map_err(|error| error.to_string())
+}

@@ -1,0 +1,9 @@
+//! The HTTP layer: access control, routes, and the threads of the models.
+
+mod access;
+mod fingerprint;
+mod generate;
+mod registry;
+mod routes;
+pub(crate) mod server;
+mod transport;

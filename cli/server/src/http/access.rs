@@ -1,0 +1,138 @@
+//! Decides which requests may use the server, from their `Host`, `Origin` and `Authorization`
+//! headers.
+
+use crate::{
+    error::{ApiError, ApiResult, ServerError},
+    settings::ServerSettings,
+};
+use actix_web::http::header::HeaderMap;
+use matrixai_protocol::{Hash, sha256};
+use std::net::{IpAddr, SocketAddr};
+
+pub(super) struct AccessPolicy {
+    address: SocketAddr,
+    /// The hash of the API key. The key itself is not kept.
+    key_hash: Option<Hash>,
+    allowed_hosts: Vec<String>,
+}
+
+impl AccessPolicy {
+    pub(super) fn new(address: SocketAddr, settings: &ServerSettings) -> Result<Self, ServerError> {
+        let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+        let key_hash = match &settings.api_key {
+            None if address.ip().is_loopback() => None,
+            None => return Err(ServerError::KeyRequired),
+            Some(key) if key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                return Err(ServerError::InvalidKey);
+            }
+            Some(key) => Some(sha256(&[key.as_bytes()])),
+        };
+        Ok(Self { address, key_hash, allowed_hosts: settings.allowed_hosts.clone() })
+    }
+
+    /// Refuses requests that a website could send from the user's browser, either directly or under
+    /// its own host name through DNS rebinding.
+    pub(super) fn check_site(&self, headers: &HeaderMap) -> ApiResult<()> {
+        let Some(host) = text(headers, "host").filter(|host| self.is_own(host)) else {
+            let message = "This server does not answer under the name in the `Host` header. Use \
+                           the address that it printed, or allow the name when starting it.";
+            return Err(ApiError::new(403, "host_not_allowed", message));
+        };
+        let is_same = |origin: &str| {
+            ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
+        };
+        if !text(headers, "origin").is_none_or(is_same) {
+            let message = "Pages from another origin may not use this server.";
+            return Err(ApiError::new(403, "origin_not_allowed", message));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_key(&self, headers: &HeaderMap) -> ApiResult<()> {
+        let Some(expected) = self.key_hash else { return Ok(()) };
+        let credentials = text(headers, "authorization").and_then(|value| value.split_once(' '));
+        let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        // The hashes have a fixed length, and all their bytes are compared, so the time of the
+        // comparison does not depend on the key.
+        let given = sha256(&[key.map_or("", |(_, key)| key.trim()).as_bytes()]);
+        if given.iter().zip(expected).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0 {
+            return Ok(());
+        }
+        let message =
+            "The API key is missing or incorrect. Send it as `Authorization: Bearer KEY`.";
+        Err(ApiError::new(401, "invalid_api_key", message))
+    }
+
+    fn is_own(&self, host: &str) -> bool {
+        let (name, port) = match host.rsplit_once(':') {
+            Some((name, port)) if !host.ends_with(']') => (name, port.parse().ok()),
+            _ => (host, Some(80)),
+        };
+        let Some(port): Option<u16> = port else { return false };
+        let is_listed = |allowed: &String| {
+            allowed.eq_ignore_ascii_case(name) || allowed.eq_ignore_ascii_case(host)
+        };
+        let ip = name.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let is_localhost = name.eq_ignore_ascii_case("localhost");
+        let is_direct = if self.address.ip().is_loopback() {
+            port == self.address.port() && (is_localhost || ip == Some(self.address.ip()))
+        } else {
+            // Routers and containers translate addresses and ports, so the server cannot know its
+            // own. DNS rebinding needs a name, so any IP address is safe.
+            is_localhost || ip.is_some()
+        };
+        is_direct || self.allowed_hosts.iter().any(is_listed)
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::AccessPolicy;
+    use crate::{error::ServerError, settings::ServerSettings};
+
+    fn policy(address: &str, key: Option<&str>) -> Result<AccessPolicy, ServerError> {
+        let settings = ServerSettings {
+            api_key: key.map(str::to_owned),
+            queue_max: 1,
+            allowed_hosts: vec!["models.example".to_owned()],
+        };
+        assert!(!format!("{settings:?}").contains("secret"));
+        AccessPolicy::new(address.parse().unwrap(), &settings)
+    }
+
+    #[test]
+    fn only_a_loopback_address_may_go_without_a_key() {
+        assert!(policy("127.0.0.1:80", None).is_ok() && policy("[::1]:80", None).is_ok());
+        for address in ["0.0.0.0:80", "[::]:80", "192.0.2.1:80"] {
+            assert!(matches!(policy(address, None), Err(ServerError::KeyRequired)));
+            assert!(matches!(policy(address, Some("")), Err(ServerError::InvalidKey)));
+        }
+    }
+
+    #[test]
+    fn the_accepted_hosts_depend_on_the_address() {
+        let [local, public] =
+            ["127.0.0.1:8000", "0.0.0.0:8000"].map(|at| policy(at, Some("secret")).unwrap());
+        for (host, expected) in [
+            ("127.0.0.1:8000", [true, true]),
+            ("LOCALHOST:8000", [true, true]),
+            ("models.example", [true, true]),
+            ("models.example:8443", [true, true]),
+            ("localhost:9000", [false, true]),
+            ("192.0.2.1:8000", [false, true]),
+            ("[2001:db8::1]", [false, true]),
+            ("other.example:8000", [false, false]),
+            ("127.0.0.1.other.example:8000", [false, false]),
+            ("localhost:8000@other.example", [false, false]),
+            ("", [false, false]),
+        ] {
+            assert_eq!([local.is_own(host), public.is_own(host)], expected, "{host}");
+        }
+    }
+}

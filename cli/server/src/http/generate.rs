@@ -1,0 +1,142 @@
+//! The handlers of chat completions and text completions, with and without streaming.
+
+use crate::{
+    error::{ApiError, ApiResult},
+    generation::{
+        choice::ChoiceDelta, driver::GenerationJob, frontend::PreparedGeneration,
+        response::ResponseWriter,
+    },
+    http::{
+        fingerprint::PendingFingerprint,
+        registry::{DecoderHandle, Registry},
+        transport::{offload, receive, respond},
+    },
+    limits::UNREAD_CHUNKS_MAX,
+    request::{chat::ChatRequest, completion::CompletionRequest, fields::Fields},
+};
+use actix_web::{
+    HttpResponse,
+    http::header,
+    web::{Bytes, Data, Payload},
+};
+use futures::{StreamExt, stream};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde_json::Value;
+use std::convert::Infallible;
+use tokio::sync::{Semaphore, mpsc};
+
+/// Parses and prepares the request of one route, with a seed for the case that it has none.
+type Prepare = fn(&Registry, Fields, u64) -> ApiResult<(DecoderHandle, PreparedGeneration)>;
+
+/// A request that the engine has accepted. Dropping it cancels the request, which is how a client
+/// that disconnects frees its slot.
+struct Running {
+    deltas: mpsc::Receiver<ApiResult<ChoiceDelta>>,
+    writer: ResponseWriter,
+    fingerprint: PendingFingerprint,
+}
+
+pub(super) async fn chat(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
+    let prepare: Prepare = |registry, fields, seed| {
+        let request = ChatRequest::read(fields, seed)?;
+        let model = registry.decoder(&request.options.model)?;
+        Ok((model.clone(), model.frontend.prepare_chat(request, model.adapter)?))
+    };
+    generate(registry, payload, prepare).await
+}
+
+pub(super) async fn complete(
+    registry: Data<Registry>,
+    payload: Payload,
+) -> ApiResult<HttpResponse> {
+    let prepare: Prepare = |registry, fields, seed| {
+        let request = CompletionRequest::read(fields, seed)?;
+        let model = registry.decoder(&request.options.model)?;
+        Ok((model.clone(), model.frontend.prepare_completion(request, model.adapter)?))
+    };
+    generate(registry, payload, prepare).await
+}
+
+async fn generate(
+    registry: Data<Registry>,
+    payload: Payload,
+    prepare: Prepare,
+) -> ApiResult<HttpResponse> {
+    let (slot, body) = receive(&registry, payload).await?;
+    let (seed, nonce) = (u64::from_le_bytes(random()?), hex::encode(random::<12>()?));
+    // The slot travels with the work, which continues even if the client disconnects meanwhile.
+    let (slot, (model, PreparedGeneration { choices, summary })) =
+        offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await?;
+
+    let (streams, count) = (summary.options.streams, summary.choices);
+    // Without streaming, the handler itself takes each delta at once, whatever the client does.
+    let capacity = if streams { UNREAD_CHUNKS_MAX } else { Semaphore::MAX_PERMITS };
+    let (sender, deltas) = mpsc::channel(capacity);
+    let job = GenerationJob { choices, deltas: sender, slot };
+    model.jobs.send(job).map_err(|_| ApiError::model_stopped())?;
+    let (tokenizer, created) = (model.frontend.tokenizer.clone(), chrono::Utc::now().timestamp());
+    let writer = ResponseWriter::new(summary, tokenizer, nonce, created);
+    let mut running = Running { deltas, writer, fingerprint: model.fingerprint };
+    // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
+    // error.
+    running.next_delta().await?;
+    if streams { Ok(running.stream()) } else { running.collect(count).await }
+}
+
+impl Running {
+    async fn next_delta(&mut self) -> ApiResult<ChoiceDelta> {
+        self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()))
+    }
+
+    async fn collect(mut self, count: usize) -> ApiResult<HttpResponse> {
+        let (mut choices, mut unfinished) = (vec![ChoiceDelta::default(); count], count);
+        while unfinished > 0 {
+            let delta = self.next_delta().await?;
+            unfinished -= usize::from(delta.end.is_some());
+            choices[delta.index].append(delta);
+        }
+        self.writer.fingerprint = self.fingerprint.wait().await;
+        respond(move || Ok(self.writer.whole(&choices))).await
+    }
+
+    /// Returns a response of server-sent events.
+    fn stream(mut self) -> HttpResponse {
+        self.writer.fingerprint = self.fingerprint.get();
+        // An empty piece would end the body, and a text completion has no opening chunks.
+        let first = Some(events(&self.writer.first_chunks())).filter(|text| !text.is_empty());
+        let rest = stream::unfold(Some(self), |running| async {
+            let mut running = running?;
+            Some(match running.next_chunks().await {
+                Ok(chunks) if running.writer.is_complete() => {
+                    (events(&chunks) + "data: [DONE]\n\n", None)
+                }
+                Ok(chunks) => (events(&chunks), Some(running)),
+                Err(error) => (events(&[error.to_json()]), None),
+            })
+        });
+        let body = stream::iter(first).chain(rest);
+        HttpResponse::Ok()
+            .content_type("text/event-stream")
+            .insert_header((header::CACHE_CONTROL, "no-cache"))
+            .streaming(body.map(|text| Ok::<_, Infallible>(Bytes::from(text))))
+    }
+
+    async fn next_chunks(&mut self) -> ApiResult<Vec<Value>> {
+        let delta = self.next_delta().await?;
+        self.writer.fingerprint = match delta.end {
+            Some(_) => self.fingerprint.wait().await,
+            None => self.fingerprint.get(),
+        };
+        Ok(self.writer.chunks(&delta))
+    }
+}
+
+fn events(chunks: &[Value]) -> String {
+    chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
+}
+
+fn random<const N: usize>() -> ApiResult<[u8; N]> {
+    let mut bytes = [0; N];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map(|()| bytes).map_err(|_| ApiError::internal("the system gave no random numbers"))
+}

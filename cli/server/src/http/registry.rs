@@ -1,0 +1,187 @@
+//! The models of a running server by name, their threads, and the queue that they share.
+
+use crate::{
+    embedding::{self, EmbeddingJob, EncoderFrontend},
+    error::{ApiError, ApiResult, ServerError, excerpt},
+    generation::{
+        driver::{Driver, GenerationJob},
+        frontend::Frontend,
+    },
+    http::fingerprint::PendingFingerprint,
+    settings::ServedModel,
+};
+use matrixai_inference::AdapterId;
+use serde_json::{Value, json};
+use std::{
+    sync::{Arc, mpsc},
+    thread::{self, JoinHandle},
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+pub(super) struct Registry {
+    models: Vec<(String, Backend)>,
+    /// The threads of the models. Each ends after the registry has been dropped.
+    threads: Vec<JoinHandle<()>>,
+    /// The free slots of the queue. Every job holds a slot, which bounds the channels of jobs.
+    slots: Arc<Semaphore>,
+    queue_max: usize,
+    /// The time at which the server started, in seconds since 1970.
+    started: i64,
+}
+
+enum Backend {
+    Decoder(DecoderHandle),
+    Encoder(Box<EncoderHandle>),
+}
+
+#[derive(Clone)]
+pub(super) struct DecoderHandle {
+    pub(super) frontend: Arc<Frontend>,
+    pub(super) adapter: Option<AdapterId>,
+    pub(super) jobs: mpsc::Sender<GenerationJob>,
+    pub(super) fingerprint: PendingFingerprint,
+}
+
+pub(super) struct EncoderHandle {
+    pub(super) frontend: EncoderFrontend,
+    pub(super) jobs: mpsc::Sender<EmbeddingJob>,
+}
+
+impl Registry {
+    pub(super) fn start(models: Vec<ServedModel>, queue_max: usize) -> Result<Self, ServerError> {
+        let queue_max = queue_max.min(Semaphore::MAX_PERMITS);
+        let mut registry = Self {
+            models: Vec::new(),
+            threads: Vec::new(),
+            slots: Arc::new(Semaphore::new(queue_max)),
+            queue_max,
+            started: chrono::Utc::now().timestamp(),
+        };
+        models.into_iter().try_for_each(|model| registry.start_model(model))?;
+        Ok(registry)
+    }
+
+    fn start_model(&mut self, model: ServedModel) -> Result<(), ServerError> {
+        let thread = thread::Builder::new().name("model".to_owned());
+        match model {
+            ServedModel::Decoder {
+                name,
+                engine,
+                tokenizer,
+                default_adapter,
+                adapters,
+                fingerprint,
+            } => {
+                let vocabulary = engine.model().decoder().vocabulary;
+                let frontend = Frontend::new(tokenizer, vocabulary, engine.limits().context);
+                let driver = Driver::new(engine, frontend.tokenizer.clone());
+                let (jobs, receiver) = mpsc::channel();
+                self.threads.push(thread.spawn(move || driver.run(&receiver))?);
+                let base = DecoderHandle {
+                    frontend: Arc::new(frontend),
+                    adapter: None,
+                    jobs,
+                    fingerprint: PendingFingerprint::start(fingerprint)?,
+                };
+                for (name, adapter) in [(name, default_adapter)].into_iter().chain(adapters) {
+                    self.insert(name, Backend::Decoder(DecoderHandle { adapter, ..base.clone() }))?;
+                }
+                Ok(())
+            }
+            // The OpenAI API has no fingerprint in the response for embeddings.
+            ServedModel::Encoder { name, encoder, thread_pool, tokenizer, fingerprint: _ } => {
+                let frontend = EncoderFrontend::new(tokenizer, &encoder);
+                let (jobs, receiver) = mpsc::channel();
+                let run = move || embedding::run(encoder, thread_pool, &receiver);
+                self.threads.push(thread.spawn(run)?);
+                self.insert(name, Backend::Encoder(Box::new(EncoderHandle { frontend, jobs })))
+            }
+        }
+    }
+
+    fn insert(&mut self, name: String, backend: Backend) -> Result<(), ServerError> {
+        if self.find(&name).is_ok() {
+            return Err(ServerError::DuplicateModel(name));
+        }
+        self.models.push((name, backend));
+        Ok(())
+    }
+
+    /// Takes a slot in the queue, or refuses at once if there is none.
+    pub(super) fn admit(&self) -> ApiResult<OwnedSemaphorePermit> {
+        self.slots.clone().try_acquire_owned().map_err(|_| {
+            let limit = self.queue_max;
+            let message = format!("The queue is full, with {limit} requests. Try again later.");
+            ApiError::new(429, "queue_full", message)
+        })
+    }
+
+    pub(super) fn health(&self) -> ApiResult<Value> {
+        if self.threads.iter().any(JoinHandle::is_finished) {
+            return Err(ApiError::model_stopped());
+        }
+        Ok(json!({ "status": "ok", "requests": self.queue_max - self.slots.available_permits() }))
+    }
+
+    /// Returns the `model` objects of the OpenAI API.
+    pub(super) fn describe_all(&self) -> Vec<Value> {
+        self.models.iter().filter_map(|(name, _)| self.describe(name).ok()).collect()
+    }
+
+    pub(super) fn describe(&self, name: &str) -> ApiResult<Value> {
+        let context = match self.find(name)? {
+            Backend::Decoder(decoder) => decoder.frontend.context,
+            Backend::Encoder(encoder) => encoder.frontend.context,
+        };
+        Ok(json!({
+            "id": name,
+            "object": "model",
+            "created": self.started,
+            "owned_by": "matrixai",
+            "max_model_len": context,
+        }))
+    }
+
+    pub(super) fn decoder(&self, name: &str) -> ApiResult<&DecoderHandle> {
+        match self.find(name)? {
+            Backend::Decoder(decoder) => Ok(decoder),
+            Backend::Encoder(_) => Err(wrong_kind(name, "computes only embeddings")),
+        }
+    }
+
+    /// Returns the decoder with this name, or else the first model that is a decoder.
+    pub(super) fn decoder_or_first(&self, name: Option<&str>) -> ApiResult<&DecoderHandle> {
+        let first = || self.models.iter().find_map(|(name, _)| self.decoder(name).ok());
+        match name {
+            Some(name) => self.decoder(name),
+            None => first().ok_or_else(|| {
+                ApiError::new(
+                    404,
+                    "model_not_found",
+                    "This server has no model that generates text.",
+                )
+            }),
+        }
+    }
+
+    pub(super) fn encoder(&self, name: &str) -> ApiResult<&EncoderHandle> {
+        match self.find(name)? {
+            Backend::Encoder(encoder) => Ok(encoder),
+            Backend::Decoder(_) => Err(wrong_kind(name, "generates text and has no embeddings")),
+        }
+    }
+
+    fn find(&self, name: &str) -> ApiResult<&Backend> {
+        let found = self.models.iter().find(|(served, _)| served == name);
+        found.map(|(_, backend)| backend).ok_or_else(|| {
+            let names: Vec<&str> = self.models.iter().map(|(name, _)| name.as_str()).collect();
+            let (name, names) = (excerpt(name), names.join(", "));
+            let message = format!("The model `{name}` does not exist. This server has: {names}.");
+            ApiError { status: 404, ..ApiError::of_param("model_not_found", "model", message) }
+        })
+    }
+}
+
+fn wrong_kind(name: &str, ability: &str) -> ApiError {
+    ApiError::of_param("unsupported_model", "model", format!("The model `{name}` {ability}."))
+}

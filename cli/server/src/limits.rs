@@ -1,0 +1,35 @@
+//! The limits on requests. `docs/reference/openai-api.md` lists them for users.
+
+use std::time::Duration;
+
+pub(crate) const BODY_BYTES_MAX: usize = 8 << 20;
+/// The time within which a client must send a request's body.
+pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(60);
+/// The maximum length of a prompt's text for each token of the model's context. Natural text has
+/// about four bytes per token, so a longer text is refused without the cost of tokenizing it.
+pub(crate) const PROMPT_BYTES_PER_TOKEN_MAX: usize = 64;
+/// The maximum value of `n`.
+pub(crate) const CHOICES_PER_PROMPT_MAX: u32 = 128;
+/// The maximum number of prompts times `n`.
+pub(crate) const CHOICES_MAX: usize = 256;
+/// The maximum number of prompt tokens over all choices, each of which has a copy of its prompt.
+pub(crate) const PROMPT_TOKENS_MAX: usize = 1 << 21;
+/// The maximum number of log probabilities of echoed prompts, including the alternatives.
+pub(crate) const ECHOED_LOGPROBS_MAX: usize = 1 << 19;
+pub(crate) const TOP_LOGPROBS_MAX: u32 = 20;
+pub(crate) const STOPS_MAX: usize = 32;
+pub(crate) const STOP_BYTES_MAX: usize = 1024;
+pub(crate) const LOGIT_BIASES_MAX: usize = 4096;
+pub(crate) const MESSAGES_MAX: usize = 2048;
+pub(crate) const CONTENT_PARTS_MAX: usize = 1024;
+/// The maximum number of tools in a request, and of tool calls in a message.
+pub(crate) const TOOLS_MAX: usize = 128;
+pub(crate) const TOOL_NAME_BYTES_MAX: usize = 64;
+/// The maximum size of one JSON schema, without white space.
+pub(crate) const SCHEMA_BYTES_MAX: usize = 128 << 10;
+/// The maximum nesting depth of lists and objects in a JSON schema.
+pub(crate) const SCHEMA_DEPTH_MAX: usize = 30;
+pub(crate) const EMBEDDING_INPUTS_MAX: usize = 2048;
+/// The number of chunks by which the client of a stream may fall behind before its request is
+/// cancelled.
+pub(crate) const UNREAD_CHUNKS_MAX: usize = 8192;

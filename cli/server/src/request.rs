@@ -1,0 +1,11 @@
+//! Parsing and validation of request bodies. A parameter that the server does not implement is
+//! refused by name.
+
+pub(crate) mod chat;
+pub(crate) mod completion;
+pub(crate) mod embedding;
+pub(crate) mod fields;
+mod messages;
+pub(crate) mod options;
+pub(crate) mod schema;
+pub(crate) mod tools;

@@ -1,0 +1,176 @@
+//! The JSON schemas of a request, and the checks that precede their compilation.
+//!
+//! llguidance catches its own panics, but a release build aborts on a panic. A schema is therefore
+//! checked here for the values on which llguidance's compiler overflows or fails to format an
+//! error.
+
+use crate::{
+    error::{ApiError, ApiResult, excerpt},
+    limits::{SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX},
+    request::fields::Param,
+};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The largest magnitude of a number in a schema. llguidance computes with bounds as `i64`.
+const MAGNITUDE_MAX: f64 = 1e18;
+/// The largest bound on the length of a string, list or object.
+const COUNT_MAX: u64 = i32::MAX as u64;
+/// The largest common multiple of a schema's `multipleOf` values, in units of their last decimal
+/// place. llguidance multiplies two such numbers as `u32`.
+const COMMON_MULTIPLE_MAX: u64 = u16::MAX as u64;
+const MULTIPLE_DECIMALS_MAX: i32 = 8;
+/// The keywords with which other schemas can add properties to an object.
+const COMPOSING: [&str; 5] = ["allOf", "anyOf", "oneOf", "$ref", "patternProperties"];
+
+/// A JSON schema of limited size and depth.
+#[derive(Clone, Debug)]
+pub(crate) struct Schema {
+    /// The path of the parameter that holds the schema.
+    path: String,
+    root: Value,
+}
+
+impl Schema {
+    pub(crate) fn any_object() -> Self {
+        Self { path: "response_format".to_owned(), root: json!({ "type": "object" }) }
+    }
+
+    pub(super) fn read(param: Param) -> ApiResult<Self> {
+        if !param.value.is_object() {
+            return Err(param.mistyped("a JSON schema, written as an object"));
+        }
+        if param.value.to_string().len() > SCHEMA_BYTES_MAX {
+            return Err(param.invalid(format!("is larger than {SCHEMA_BYTES_MAX} bytes")));
+        }
+        if depth(&param.value) > SCHEMA_DEPTH_MAX {
+            return Err(
+                param.invalid(format!("is nested more than {SCHEMA_DEPTH_MAX} levels deep"))
+            );
+        }
+        Ok(Self { path: param.path, root: param.value })
+    }
+
+    /// Reads the schema of a function's arguments, which are always an object. A function takes
+    /// only the arguments that it lists, unless its schema says otherwise.
+    pub(super) fn read_arguments(param: Param) -> ApiResult<Self> {
+        let Self { path, mut root } = Self::read(param)?;
+        if root.get("type").is_some_and(|kind| kind != "object") {
+            return Err(ApiError::invalid(&path, "must have the type `object`"));
+        }
+        root["type"] = json!("object");
+        let is_listed = |name: &Value| name.as_str().and_then(|name| root["properties"].get(name));
+        let mut required = root["required"].as_array().into_iter().flatten();
+        let lists_all = root["properties"].is_object()
+            && required.all(|name| is_listed(name).is_some())
+            && COMPOSING.iter().all(|keyword| root.get(keyword).is_none());
+        if lists_all && root.get("additionalProperties").is_none() {
+            root["additionalProperties"] = json!(false);
+        }
+        Ok(Self { path, root })
+    }
+
+    /// Returns the schema as a Lark expression for llguidance. A lenient schema skips the keywords
+    /// that cannot be enforced, instead of failing to compile.
+    pub(crate) fn to_lark(&self, is_lenient: bool) -> ApiResult<String> {
+        check(&self.root).map_err(|problem| ApiError {
+            code: "invalid_json_schema",
+            ..ApiError::invalid(&self.path, format!("is not a supported schema: {problem}"))
+        })?;
+        let mut root = self.root.clone();
+        // Small models fill their token limit with white space if they may, so the only white space
+        // is an optional space after a comma or a colon.
+        root["x-guidance"] = json!({
+            "whitespace_flexible": false,
+            "item_separator": ", ?",
+            "key_separator": ": ?",
+            "lenient": is_lenient,
+        });
+        Ok(format!("%json {root}"))
+    }
+}
+
+/// Checks the keywords of a schema, of its subschemas and of the targets of its references.
+fn check(root: &Value) -> Result<(), String> {
+    let (mut pending, mut references, mut multiples) = (vec![root], BTreeSet::new(), Vec::new());
+    let mut has_inner_id = false;
+    while let Some(schema) = pending.pop() {
+        for (keyword, value) in schema.as_object().into_iter().flatten() {
+            if !is_well_formed(keyword, value) {
+                return Err(format!("`{keyword}` cannot be {}", excerpt(value)));
+            }
+            match (keyword.as_str(), value) {
+                ("properties" | "patternProperties", Value::Object(map)) => {
+                    pending.extend(map.values());
+                }
+                ("allOf" | "anyOf" | "oneOf" | "prefixItems" | "items", Value::Array(list)) => {
+                    pending.extend(list);
+                }
+                ("items" | "additionalItems" | "additionalProperties", _) => pending.push(value),
+                ("multipleOf", _) => multiples.extend(value.as_f64()),
+                ("$id" | "id", _) => has_inner_id |= !std::ptr::eq(schema, root),
+                ("$ref", Value::String(reference)) if references.insert(reference) => {
+                    let pointer = reference.strip_prefix('#').filter(|rest| !rest.contains('%'));
+                    pending.push(pointer.and_then(|rest| root.pointer(rest)).ok_or_else(|| {
+                        format!("`$ref` must point into the schema, unlike {}", excerpt(value))
+                    })?);
+                }
+                _ => {}
+            }
+        }
+    }
+    if has_inner_id && !references.is_empty() {
+        return Err("`$ref` cannot be combined with an `$id` in a subschema".to_owned());
+    }
+    match common_multiple(&multiples) {
+        Some(_) => Ok(()),
+        None => Err("the values of `multipleOf` have too many digits".to_owned()),
+    }
+}
+
+fn is_well_formed(keyword: &str, value: &Value) -> bool {
+    match keyword {
+        "minimum" | "maximum" => value.is_number() && has_small_numbers(value),
+        "exclusiveMinimum" | "exclusiveMaximum" => {
+            value.is_boolean() || (value.is_number() && has_small_numbers(value))
+        }
+        "multipleOf" => value.as_f64().is_some_and(|number| number > 0.0),
+        "minLength" | "maxLength" | "minItems" | "maxItems" | "minProperties" | "maxProperties" => {
+            value.as_u64().is_some_and(|count| count <= COUNT_MAX)
+        }
+        "pattern" | "format" | "$ref" => value.is_string(),
+        "properties" | "patternProperties" => value.is_object(),
+        "allOf" | "anyOf" | "oneOf" | "prefixItems" => value.is_array(),
+        "required" => value.as_array().is_some_and(|names| names.iter().all(Value::is_string)),
+        "enum" => value.is_array() && has_small_numbers(value),
+        "const" => has_small_numbers(value),
+        _ => true,
+    }
+}
+
+/// Returns the least common multiple of decimal numbers in units of their last decimal place, or
+/// `None` if it exceeds the limit.
+fn common_multiple(numbers: &[f64]) -> Option<u64> {
+    let scale = (0..=MULTIPLE_DECIMALS_MAX)
+        .map(|decimals| 10_f64.powi(decimals))
+        .find(|scale| numbers.iter().all(|number| (number * scale).round() / scale == *number))?;
+    numbers.iter().try_fold(1, |common: u64, number| {
+        let units = (number * scale).round() as u64;
+        let mut multiples = (1..=COMMON_MULTIPLE_MAX / units.max(1)).map(|factor| factor * units);
+        multiples.find(|multiple| multiple.is_multiple_of(common))
+    })
+}
+
+fn has_small_numbers(value: &Value) -> bool {
+    value.as_f64().is_none_or(|number| number.abs() <= MAGNITUDE_MAX)
+        && children(value).all(has_small_numbers)
+}
+
+fn depth(value: &Value) -> usize {
+    children(value).map(|child| 1 + depth(child)).max().unwrap_or(0)
+}
+
+fn children(value: &Value) -> impl Iterator<Item = &Value> {
+    let members = value.as_object().into_iter().flat_map(|map| map.values());
+    value.as_array().into_iter().flatten().chain(members)
+}

@@ -1,0 +1,64 @@
+//! The models and settings with which a server starts.
+
+use matrixai_inference::{AdapterId, Encoder, Engine};
+use matrixai_kernels::exact::ThreadPool;
+use matrixai_protocol::Hash;
+use matrixai_texts::{encoder::EncoderTokenizer, tokenizer::ModelTokenizer};
+use std::{fmt, io};
+
+/// Computes the hash of a model's files. The server calls it once, on a background thread.
+pub type Fingerprint = Box<dyn FnOnce() -> io::Result<Hash> + Send>;
+
+/// A loaded model, with the name under which clients request it.
+// A server has only a few of these values, and moves each of them once.
+#[allow(clippy::large_enum_variant)]
+pub enum ServedModel {
+    /// A model that generates text.
+    Decoder {
+        name: String,
+        engine: Engine,
+        tokenizer: ModelTokenizer,
+        /// The adapter that answers requests for `name`.
+        default_adapter: Option<AdapterId>,
+        /// Further model names, each with its adapter, or with `None` for the base model.
+        adapters: Vec<(String, Option<AdapterId>)>,
+        fingerprint: Fingerprint,
+    },
+    /// A model that computes embeddings.
+    Encoder {
+        name: String,
+        encoder: Encoder,
+        thread_pool: ThreadPool,
+        tokenizer: EncoderTokenizer,
+        fingerprint: Fingerprint,
+    },
+}
+
+/// The rules by which a server admits requests.
+#[derive(Clone)]
+pub struct ServerSettings {
+    /// The bearer token that clients must send. It is mandatory unless the server listens on a
+    /// loopback address.
+    pub api_key: Option<String>,
+    /// The maximum number of requests that are running or waiting, over all models.
+    pub queue_max: usize,
+    /// Further host names that clients may send in the `Host` header, with any port.
+    pub allowed_hosts: Vec<String>,
+}
+
+impl fmt::Debug for ServedModel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Decoder { name, .. } | Self::Encoder { name, .. }) = self;
+        f.debug_struct("ServedModel").field("name", name).finish_non_exhaustive()
+    }
+}
+
+/// The key is omitted, so that it cannot reach a log.
+impl fmt::Debug for ServerSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerSettings")
+            .field("queue_max", &self.queue_max)
+            .field("allowed_hosts", &self.allowed_hosts)
+            .finish_non_exhaustive()
+    }
+}
