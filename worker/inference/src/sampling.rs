@@ -296,3 +296,6 @@ fn reaching(
     });
     (found.expect("a bin's weight is that of its members").id, cumulative)
 }
+
+#[cfg(test)]
+mod tests;

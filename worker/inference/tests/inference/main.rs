@@ -1,0 +1,8 @@
+//! Tests of the inference crate through its public interface.
+#![allow(clippy::unwrap_used)]
+
+mod agreement;
+mod encoder;
+mod invariance;
+mod scheduling;
+mod support;
