@@ -5,7 +5,7 @@ use crate::{
     entries::{Entries, file_text, unsupported},
     error::{Result, TextError, quoted},
 };
-use matrixai_protocol::language::{E12, Family, Lora, Projection};
+use matrixai_protocol::language::{Decoder, E12, Family, Lora, Projection};
 use serde_json::{Value, json};
 
 const ALL: &str = "all-linear";
@@ -36,6 +36,31 @@ pub struct AdapterConfig {
     pub targets: Vec<String>,
     /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
+}
+
+/// The way in which a model divides and names the linear layers of a block. A [`Family`] converts
+/// to its usual layout, and a [`Decoder`] to its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ModuleLayout {
+    Gpt2,
+    Llama,
+    /// Llama's layout with `qkv_proj` and `gate_up_proj`, as in Phi-3.
+    Fused,
+}
+
+impl From<Family> for ModuleLayout {
+    fn from(family: Family) -> Self {
+        match family {
+            Family::Gpt2 => Self::Gpt2,
+            Family::Llama => Self::Llama,
+        }
+    }
+}
+
+impl From<&Decoder> for ModuleLayout {
+    fn from(decoder: &Decoder) -> Self {
+        if decoder.features.fused_projections { Self::Fused } else { decoder.family.into() }
+    }
 }
 
 impl AdapterConfig {
@@ -83,8 +108,13 @@ impl AdapterConfig {
 /// Returns the `adapter_config.json` of a LoRA adapter, using only entries that old PEFT versions
 /// also know.
 #[must_use]
-pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&str>) -> String {
-    let whole = lora.alpha_e12.is_multiple_of(E12);
+pub fn config_json(
+    lora: &Lora,
+    layout: impl Into<ModuleLayout>,
+    base: &str,
+    revision: Option<&str>,
+) -> String {
+    let (layout, whole) = (layout.into(), lora.alpha_e12.is_multiple_of(E12));
     let config = json!({
         "peft_type": "LORA",
         "task_type": "CAUSAL_LM",
@@ -93,8 +123,8 @@ pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&st
         "r": lora.rank,
         "lora_alpha": if whole { json!(lora.alpha_e12 / E12) } else { json!(lora.alpha_e12 as f64 / E12 as f64) },
         "lora_dropout": 0.0,
-        "target_modules": names(family, &lora.targets),
-        "fan_in_fan_out": family == Family::Gpt2,
+        "target_modules": names(layout, &lora.targets),
+        "fan_in_fan_out": layout == ModuleLayout::Gpt2,
         "bias": "none",
         "inference_mode": true,
     });
@@ -106,18 +136,22 @@ pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&st
 ///
 /// # Errors
 /// Fails if a name matches no projection.
-pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
+pub fn targets(layout: impl Into<ModuleLayout>, wanted: &[String]) -> Result<Vec<Projection>> {
+    let layout = layout.into();
     let ends = |path: &str, end: &str| format!(".{path}").ends_with(&format!(".{end}"));
     let matches_projection = |name: &str, projection: Projection| {
-        let path = path(family, projection);
+        let path = path(layout, projection);
         name == ALL || ends(path, name) || ends(name, path)
     };
-    let all = family.projections();
+    let all = match layout {
+        ModuleLayout::Llama => Family::Llama.projections(),
+        ModuleLayout::Gpt2 | ModuleLayout::Fused => Family::Gpt2.projections(),
+    };
     if let Some(name) = wanted
         .iter()
         .find(|name| !all.iter().any(|projection| matches_projection(name, *projection)))
     {
-        let known = names(family, all).join(", ");
+        let known = names(layout, all).join(", ");
         return Err(TextError::new(format!(
             "{:?} is not a LoRA target in this model, which has {known}",
             quoted(name)
@@ -132,25 +166,29 @@ pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
 
 /// Returns the shortest PEFT module names that match exactly these projections (linear layers).
 #[must_use]
-pub fn names(family: Family, projections: &[Projection]) -> Vec<&'static str> {
-    let paths = projections.iter().map(|projection| path(family, *projection));
+pub fn names(layout: impl Into<ModuleLayout>, projections: &[Projection]) -> Vec<&'static str> {
+    let layout = layout.into();
+    let paths = projections.iter().map(|projection| path(layout, *projection));
     paths
         .map(|path| path.rsplit('.').next().filter(|last| *last != "c_proj").unwrap_or(path))
         .collect()
 }
 
-const fn path(family: Family, projection: Projection) -> &'static str {
-    match (family, projection) {
-        (Family::Gpt2, Projection::Query | Projection::Key | Projection::Value) => "attn.c_attn",
-        (Family::Gpt2, Projection::Output) => "attn.c_proj",
-        (Family::Gpt2, Projection::Gate | Projection::Up) => "mlp.c_fc",
-        (Family::Gpt2, Projection::Down) => "mlp.c_proj",
-        (Family::Llama, Projection::Query) => "self_attn.q_proj",
-        (Family::Llama, Projection::Key) => "self_attn.k_proj",
-        (Family::Llama, Projection::Value) => "self_attn.v_proj",
-        (Family::Llama, Projection::Output) => "self_attn.o_proj",
-        (Family::Llama, Projection::Gate) => "mlp.gate_proj",
-        (Family::Llama, Projection::Up) => "mlp.up_proj",
-        (Family::Llama, Projection::Down) => "mlp.down_proj",
+const fn path(layout: ModuleLayout, projection: Projection) -> &'static str {
+    use ModuleLayout::{Fused, Gpt2, Llama};
+    match (layout, projection) {
+        (Gpt2, Projection::Query | Projection::Key | Projection::Value) => "attn.c_attn",
+        (Gpt2, Projection::Output) => "attn.c_proj",
+        (Gpt2, Projection::Gate | Projection::Up) => "mlp.c_fc",
+        (Gpt2, Projection::Down) => "mlp.c_proj",
+        (Fused, Projection::Query | Projection::Key | Projection::Value) => "self_attn.qkv_proj",
+        (Fused, Projection::Gate | Projection::Up) => "mlp.gate_up_proj",
+        (Llama, Projection::Query) => "self_attn.q_proj",
+        (Llama, Projection::Key) => "self_attn.k_proj",
+        (Llama, Projection::Value) => "self_attn.v_proj",
+        (Llama | Fused, Projection::Output) => "self_attn.o_proj",
+        (Llama, Projection::Gate) => "mlp.gate_proj",
+        (Llama, Projection::Up) => "mlp.up_proj",
+        (Llama | Fused, Projection::Down) => "mlp.down_proj",
     }
 }

@@ -1,11 +1,19 @@
 //! Reads and writes a model's `config.json` in the formats of `transformers` 4 and 5. Absent
 //! entries take that library's defaults.
 
+mod llama;
+mod model_types;
+mod rope;
+mod writing;
+
+pub(crate) use model_types::DEFAULT_ROPE_THETA;
+
 use crate::{
-    entries::{Entries, file_text, object, unsupported},
+    entries::{Entries, file_text, object},
     error::{Result, TextError, quoted},
 };
-use matrixai_protocol::language::{Decoder, E12, Family, Projection};
+use matrixai_protocol::language::{Decoder, E12, Family};
+use model_types::MODEL_TYPES;
 use serde_json::{Value, json};
 
 /// The ignored entries, which concern storage, initialisation, other model heads or generation. The
@@ -21,21 +29,28 @@ const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_token
      repetition_penalty return_dict return_dict_in_generate suppress_tokens task_specific_params \
      temperature tf_legacy_loss tie_encoder_decoder tokenizer_class top_k top_p torch_dtype \
      torchscript transformers.js_config typical_p use_bfloat16 use_cache attn_implementation \
-     cache_implementation";
+     cache_implementation full_attn_mod interpolate_factor";
 const IGNORED_PREFIXES: [&str; 3] = ["_", "summary_", "unsloth_"];
 const IGNORED_SUFFIXES: [&str; 3] = ["_token_id", "_token_ids", "_version"];
 /// The flags in a model's `config.json` that must be false, because enabling them changes the
 /// computation.
-const MUST_BE_FALSE: [&str; 6] = [
+const MUST_BE_FALSE: [&str; 8] = [
     "add_cross_attention",
     "is_encoder_decoder",
+    "lm_head_bias",
     "rope_interleaved",
     "scale_attn_by_inverse_layer_idx",
+    "use_bidirectional_attention",
     "use_mrope",
     "use_sliding_window",
 ];
 const DROPOUTS: [&str; 4] = ["attention_dropout", "attn_pdrop", "embd_pdrop", "resid_pdrop"];
-pub(crate) const DEFAULT_ROPE_THETA: u64 = 10_000;
+/// The kinds of models that are not supported, each with the entries that reveal it.
+const UNSUPPORTED: [(&str, &[&str]); 3] = [
+    ("multimodal models", &["vision_config", "audio_config", "audio_processor", "text_config"]),
+    ("mixture-of-experts models", &["num_local_experts", "num_experts", "n_routed_experts"]),
+    ("models with soft-capping", &["attn_logit_softcapping", "final_logit_softcapping"]),
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelConfig {
@@ -53,14 +68,22 @@ impl ModelConfig {
     /// unsupported way.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
-        let decoder = match entries.text("model_type")?.unwrap_or_default().as_str() {
-            "gpt2" => gpt2(&mut entries)?,
-            "llama" => llama(&mut entries, false)?,
-            "qwen2" => llama(&mut entries, true)?,
-            other => {
+        for (models, names) in UNSUPPORTED {
+            if let Some(name) = names.iter().find(|name| entries.take(name).is_some()) {
                 return Err(TextError::new(format!(
-                    "`model_type` is {:?}; gpt2, llama and qwen2 are supported",
-                    quoted(other)
+                    "`{name}` is set, but {models} are not supported"
+                )));
+            }
+        }
+        let name = entries.text("model_type")?.unwrap_or_default();
+        let decoder = match MODEL_TYPES.iter().find(|model_type| model_type.name == name) {
+            Some(model_type) => llama::read(&mut entries, model_type)?,
+            None if name == "gpt2" => gpt2(&mut entries)?,
+            None => {
+                let known = MODEL_TYPES.each_ref().map(|model_type| model_type.name).join(", ");
+                return Err(TextError::new(format!(
+                    "`model_type` is {:?}; the supported types are gpt2, {known}",
+                    quoted(&name)
                 )));
             }
         };
@@ -86,25 +109,14 @@ impl ModelConfig {
 #[must_use]
 pub fn config_json(decoder: &Decoder, eos_id: Option<u32>) -> String {
     let epsilon = decoder.norm_epsilon_e12 as f64 / E12 as f64;
-    let biased = |projection| decoder.biased.contains(&projection);
     let mut config = match decoder.family {
         Family::Gpt2 => json!({
             "model_type": "gpt2", "architectures": ["GPT2LMHeadModel"], "activation_function": "gelu_new",
             "n_positions": decoder.positions, "n_embd": decoder.width, "n_layer": decoder.layers, "n_head": decoder.heads,
             "n_inner": decoder.inner, "layer_norm_epsilon": epsilon, "attn_pdrop": 0.0, "embd_pdrop": 0.0, "resid_pdrop": 0.0,
         }),
-        Family::Llama => json!({
-            "model_type": "llama", "architectures": ["LlamaForCausalLM"], "hidden_act": "silu",
-            "max_position_embeddings": decoder.positions, "hidden_size": decoder.width, "num_hidden_layers": decoder.layers,
-            "num_attention_heads": decoder.heads, "num_key_value_heads": decoder.key_heads, "head_dim": decoder.head_width,
-            "intermediate_size": decoder.inner, "rms_norm_eps": epsilon, "rope_theta": decoder.rotary_base as f64,
-            "attention_bias": biased(Projection::Query), "mlp_bias": biased(Projection::Up),
-        }),
+        Family::Llama => writing::entries(decoder),
     };
-    if biased(Projection::Query) && !biased(Projection::Output) {
-        config["model_type"] = json!("qwen2");
-        config["architectures"] = json!(["Qwen2ForCausalLM"]);
-    }
     config["vocab_size"] = json!(decoder.vocabulary);
     config["tie_word_embeddings"] = json!(decoder.tied);
     config["bos_token_id"] = json!(eos_id);
@@ -152,71 +164,4 @@ fn gpt2(entries: &mut Entries) -> Result<Decoder> {
         tied: entries.flag("tie_word_embeddings")?.unwrap_or(true),
         features: Default::default(),
     })
-}
-
-fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
-    use Projection::{Down, Gate, Key, Output, Query, Up};
-    entries.require_one_of("hidden_act", &[json!("silu"), json!("swish")])?;
-    let mut biased = Vec::new();
-    if qwen {
-        entries.require_one_of("attention_bias", &[json!(true)])?;
-        entries.require_one_of("mlp_bias", &[json!(false)])?;
-        // `sliding_window` has no effect unless `use_sliding_window` is set.
-        entries.take("sliding_window");
-        biased.extend([Query, Key, Projection::Value]);
-    }
-    if entries.flag("attention_bias")? == Some(true) {
-        biased.extend([Query, Key, Projection::Value, Output]);
-    }
-    if entries.flag("mlp_bias")? == Some(true) {
-        biased.extend([Gate, Up, Down]);
-    }
-    let (width, heads) = (
-        entries.required_integer("hidden_size")?,
-        entries.required_integer("num_attention_heads")?,
-    );
-    Ok(Decoder {
-        family: Family::Llama,
-        vocabulary: entries.required_integer("vocab_size")?,
-        positions: entries.integer("max_position_embeddings")?.unwrap_or(if qwen {
-            32_768
-        } else {
-            2048
-        }),
-        width,
-        layers: entries.required_integer("num_hidden_layers")?,
-        heads,
-        key_heads: entries.integer("num_key_value_heads")?.unwrap_or(heads),
-        head_width: entries.integer("head_dim")?.unwrap_or(width / heads.max(1)),
-        inner: entries.required_integer("intermediate_size")?,
-        norm_epsilon_e12: entries.e12("rms_norm_eps")?.unwrap_or(E12 / 1_000_000),
-        rotary_base: rope_theta(entries)?,
-        biased,
-        tied: entries.flag("tie_word_embeddings")?.unwrap_or(false),
-        features: Default::default(),
-    })
-}
-
-/// Reads the RoPE base frequency. `transformers` 4 has `rope_theta` next to `rope_scaling`, and
-/// version 5 has both in `rope_parameters`.
-fn rope_theta(entries: &mut Entries) -> Result<u64> {
-    entries.require_one_of("partial_rotary_factor", &[json!(1)])?;
-    let mut theta = entries.take("rope_theta");
-    for name in ["rope_scaling", "rope_parameters"] {
-        let Some(group) = entries.take(name) else { continue };
-        for (key, value) in group.as_object().ok_or_else(|| unsupported(name, &group))? {
-            match key.as_str() {
-                "rope_theta" => theta = Some(value.clone()),
-                "rope_type" | "type" if value == "default" => {}
-                "partial_rotary_factor" if value.as_f64() == Some(1.0) => {}
-                _ => return Err(unsupported(name, &group)),
-            }
-        }
-    }
-    let Some(theta) = theta else { return Ok(DEFAULT_ROPE_THETA) };
-    theta
-        .as_f64()
-        .filter(|base| base.fract() == 0.0)
-        .map(|base| base as u64)
-        .ok_or_else(|| unsupported("rope_theta", &theta))
 }

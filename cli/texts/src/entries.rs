@@ -9,9 +9,15 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub(crate) struct Entries(BTreeMap<String, Value>);
 
+impl From<Map<String, Value>> for Entries {
+    fn from(entries: Map<String, Value>) -> Self {
+        Self(entries.into_iter().collect())
+    }
+}
+
 impl Entries {
     pub(crate) fn parse(json: &str) -> Result<Self> {
-        object(json).map(|entries| Self(entries.into_iter().collect()))
+        object(json).map(Self::from)
     }
 
     pub(crate) fn take(&mut self, name: &str) -> Option<Value> {
@@ -24,6 +30,29 @@ impl Entries {
 
     pub(crate) fn required_integer(&mut self, name: &str) -> Result<u32> {
         self.integer(name)?.ok_or_else(|| TextError::new(format!("`{name}` is missing")))
+    }
+
+    /// Consumes an entry for which null has a meaning of its own. `default` applies only if the
+    /// entry is absent.
+    pub(crate) fn nullable_integer(
+        &mut self,
+        name: &str,
+        default: Option<u32>,
+    ) -> Result<Option<u32>> {
+        if self.0.contains_key(name) { self.integer(name) } else { Ok(default) }
+    }
+
+    pub(crate) fn positive(&mut self, name: &str) -> Result<Option<f64>> {
+        self.typed(name, "a positive number", |value| value.as_f64().filter(|number| *number > 0.0))
+    }
+
+    pub(crate) fn required_positive(&mut self, name: &str) -> Result<f64> {
+        self.positive(name)?.ok_or_else(|| TextError::new(format!("`{name}` is missing")))
+    }
+
+    /// Consumes a nested object, which is empty if the entry is absent.
+    pub(crate) fn group(&mut self, name: &str) -> Result<Map<String, Value>> {
+        Ok(self.typed(name, "an object", |value| value.as_object().cloned())?.unwrap_or_default())
     }
 
     /// Consumes a numeric entry of the JSON config and returns it in units of 10⁻¹².

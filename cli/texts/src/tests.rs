@@ -4,6 +4,7 @@
 
 mod conversations;
 mod encoders;
+mod families;
 mod formats;
 mod gguf;
 mod key_order;

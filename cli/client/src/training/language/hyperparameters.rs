@@ -5,8 +5,7 @@ use super::options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 use crate::{Error, Result};
 use matrixai_protocol::{
     language::{
-        AdamW, Decoder, E12, Family, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX,
-        VOCABULARY_MAX,
+        AdamW, Decoder, E12, Lora, RANK_MAX, RateDecay, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX,
     },
     spec::BATCH_MAX,
 };
@@ -154,11 +153,11 @@ pub(super) fn validation_size(options: &LanguageOptions, examples: usize) -> Res
     Ok(validation_size)
 }
 
-/// Returns the LoRA configuration for a base model of this family, or `None` for full fine-tuning.
+/// Returns the LoRA configuration for this base model, or `None` for full fine-tuning.
 /// `saved` is the configuration of an existing adapter.
 pub(super) fn lora(
     options: &LanguageOptions,
-    family: Family,
+    decoder: &Decoder,
     saved: Option<&Lora>,
 ) -> Result<Option<Lora>> {
     match (options.method, saved) {
@@ -174,14 +173,14 @@ pub(super) fn lora(
     let fresh = || Lora {
         rank: DEFAULT_RANK,
         alpha_e12: e12(DEFAULT_ALPHA),
-        targets: family.projections().to_vec(),
+        targets: decoder.projections().to_vec(),
         start: None,
     };
     let mut lora = saved.cloned().unwrap_or_else(fresh);
     lora.rank = options.rank.unwrap_or(lora.rank);
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);
     if let Some(names) = &options.targets {
-        lora.targets = adapter::targets(family, names)
+        lora.targets = adapter::targets(decoder, names)
             .map_err(|error| Error::usage(format!("--targets is invalid: {error}")))?;
     }
     if saved.is_some_and(|saved| *saved != lora) {

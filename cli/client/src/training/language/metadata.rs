@@ -46,7 +46,7 @@ impl ModelMetadata {
         let (name, json) = match adapter {
             Some((Pretrained { base, decoder, .. }, lora)) => (
                 ADAPTER_CONFIG,
-                adapter::config_json(lora, decoder.family, &base.to_string(), base.revision()),
+                adapter::config_json(lora, decoder, &base.to_string(), base.revision()),
             ),
             None => (
                 CONFIG,

@@ -107,11 +107,7 @@ impl LanguageJob {
         let (decoder, lora) = match model {
             Some(Pretrained { decoder, adapter, .. }) => (
                 decoder.clone(),
-                hyperparameters::lora(
-                    options,
-                    decoder.family,
-                    adapter.as_ref().map(|(_, saved)| saved),
-                )?,
+                hyperparameters::lora(options, decoder, adapter.as_ref().map(|(_, saved)| saved))?,
             ),
             None => {
                 let size = ModelSizeOptions {

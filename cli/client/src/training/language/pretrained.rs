@@ -159,7 +159,7 @@ impl Pretrained {
     /// Fails if the method, rank, alpha or targets contradict the adapter.
     pub fn check_adapter(&self, options: &LanguageOptions) -> Result<()> {
         let saved = self.adapter.as_ref().map(|(_, lora)| lora);
-        hyperparameters::lora(options, self.decoder.family, saved).map(drop)
+        hyperparameters::lora(options, &self.decoder, saved).map(drop)
     }
 
     /// Returns the metadata for saving the model with its adapter merged into the weights.
@@ -263,7 +263,7 @@ fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
 }
 
 fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
-    let targets = adapter::targets(decoder.family, &config.targets)
+    let targets = adapter::targets(decoder, &config.targets)
         .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
     Ok(Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None })
 }

@@ -25,11 +25,11 @@ pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -
     let method = language.lora.as_ref().map_or_else(
         || "all weights are trained".to_owned(),
         |lora| {
-            let all = lora.targets == decoder.family.projections();
+            let all = lora.targets == decoder.projections();
             let targets = if all {
                 "all linear layers".to_owned()
             } else {
-                adapter::names(decoder.family, &lora.targets).join(", ")
+                adapter::names(decoder, &lora.targets).join(", ")
             };
             let alpha = lora.alpha_e12 as f64 / E12 as f64;
             format!(
