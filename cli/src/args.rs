@@ -12,6 +12,7 @@ mod market;
 mod power;
 mod predict;
 mod proof;
+mod serve;
 mod shape;
 mod share;
 mod table;
@@ -31,6 +32,7 @@ pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderC
 pub(crate) use power::{PowerCommand, PowerPolicyArgs};
 pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
+pub(crate) use serve::ServeArgs;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
 pub(crate) use table::{TableArgs, date_order};
@@ -89,6 +91,11 @@ pub(crate) enum Subcommands {
     Train(Box<TrainArgs>),
     /// Generate text from a prompt with a language model, on this machine.
     Generate(GenerateArgs),
+    /// Serve a language model with the OpenAI API, on this machine.
+    ///
+    /// The server prints its base URL and the names of its models, and runs until Ctrl-C. It offers
+    /// chat completions, text completions and embeddings.
+    Serve(Box<ServeArgs>),
     /// Run a program on the cluster, stream its output and exit with its status.
     Run(Box<ForegroundArgs>),
     /// List your running and waiting jobs.

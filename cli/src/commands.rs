@@ -38,6 +38,7 @@ mod records;
 pub(crate) mod retry;
 mod revoke;
 mod run_options;
+pub(crate) mod serve;
 pub(crate) mod snapshot;
 pub(crate) mod spot_check;
 pub(crate) mod top;

@@ -1,17 +1,26 @@
-//! The command line's language model commands: training locally or on a cluster, merging adapters
-//! and generating text.
+//! The command line's language model commands: training locally or on a cluster, merging adapters,
+//! generating text and loading models to serve.
 
 pub(crate) mod cluster;
+pub(crate) mod conversation;
 pub(crate) mod generator;
 mod interrupt;
 pub(crate) mod local;
 mod memory;
 pub(crate) mod merge;
-pub(crate) mod sampling;
+mod resources;
+pub(crate) mod served;
 
 pub(crate) use generator::generate_sample;
 
 /// Formats a line of a report, aligned like the summary of a training job.
-fn line(label: &str, text: &str) -> String {
+pub(crate) fn line(label: &str, text: &str) -> String {
     format!("{label:<10}{text}")
+}
+
+/// Formats the lines of a report that suggest how to use the model in `directory`.
+fn next_steps(directory: &str) -> String {
+    let generate = line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""));
+    let serve = line("", &format!("matrixai serve --here --model {directory:?}"));
+    format!("{generate}\n{serve}")
 }

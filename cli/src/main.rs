@@ -94,6 +94,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
         Subcommands::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
         Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
+        Subcommands::Serve(args) => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
         Subcommands::Completion { shell } => {
             let mut script = Vec::new();
@@ -178,6 +179,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Coordinator(_)
         | Subcommands::Worker(_)
         | Subcommands::Share(_)
+        | Subcommands::Serve(_)
         | Subcommands::Open { .. }
         | Subcommands::Certs(_)
         | Subcommands::Completion { .. }

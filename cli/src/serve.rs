@@ -1,4 +1,4 @@
-//! The two long-running subcommands: `coordinator` and `worker`.
+//! The subcommands that run a network's processes: `coordinator` and `worker`.
 
 mod block_check;
 mod control;

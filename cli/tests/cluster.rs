@@ -24,6 +24,7 @@ mod privacy;
 mod programs;
 mod proofs;
 mod renting;
+mod serving;
 mod sharing;
 mod snapshots;
 mod steps;

@@ -25,9 +25,10 @@ const ALIASES: [(&str, &[&str]); 8] = [
 ];
 /// The subcommands that do not contact a cluster, each with the global options that still apply to
 /// it.
-const OFFLINE_COMMANDS: [(&str, &[&str]); 26] = [
+const OFFLINE_COMMANDS: [(&str, &[&str]); 27] = [
     ("up", &["output"]),
     ("generate", &["output"]),
+    ("serve", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
     ("coordinator settings", &[]),
     ("coordinator key", &["output"]),

@@ -168,23 +168,27 @@ pub(crate) struct TrainOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct GenerateArgs {
-    /// Directory of a model or a LoRA adapter, or a Hugging Face model name.
+    /// Directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face model name.
     #[arg(value_name = "DIR_OR_NAME")]
     pub(crate) model: String,
-    /// Prompt text; `-` reads standard input. A model with a chat template answers it, and any
+    /// Prompt text; `-` reads up to 4 MiB from standard input. A model with a chat template answers it, and any
     /// other model continues it. Without a prompt or piped input, the model generates text from
     /// scratch.
     pub(crate) prompt: Option<String>,
+    /// Hold a conversation: answer each line of standard input, until Ctrl-D or the end of the
+    /// input. A prompt argument is the first message.
+    #[arg(long, conflicts_with = "raw")]
+    pub(crate) chat: bool,
     /// Branch, tag or commit of the Hugging Face model [default: main].
     #[arg(long)]
     pub(crate) revision: Option<String>,
     /// System message to place before the prompt.
-    #[arg(long, value_name = "TEXT", requires = "prompt")]
+    #[arg(long, value_name = "TEXT")]
     pub(crate) system: Option<String>,
     /// Continue the prompt as plain text, without applying the chat template.
     #[arg(long, conflicts_with = "system")]
     pub(crate) raw: bool,
-    /// Maximum number of tokens to generate.
+    /// Maximum number of tokens to generate; with --chat, for each answer.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u32).range(1..=1 << 16))]
     pub(crate) max_tokens: u32,
     /// Sampling temperature; 0 always picks the most likely token.

@@ -1,5 +1,6 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
+use super::{line, next_steps};
 use crate::{
     args::TrainArgs,
     commands::{CliContext, progress},
@@ -144,10 +145,10 @@ pub(crate) async fn save_results(
         Error::refused(text).named("diverged")
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
-        true => format!("generate {directory:?} \"PROMPT\""),
-        false => format!("predict {:?} FILE.csv", directory.join("model.safetensors")),
+        true => next_steps(&directory.display().to_string()),
+        false => line("Next", &format!("matrixai predict {:?} FILE.csv", directory.join("model.safetensors"))),
     };
     context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {
-        format!("{}\nNext      matrixai {next}", proven.text)
+        format!("{}\n{next}", proven.text)
     })
 }

@@ -1,31 +1,34 @@
-//! Generates text from a saved model, one token at a time.
+//! Generates text from a saved model with the inference engine, for one prompt at a time.
 
-use super::{memory, sampling::Sampler};
+use super::{memory, resources};
 use crate::inputs;
 use matrixai_client::{Error, Result, training::language::Pretrained};
-use matrixai_language::transformer::{KvCache, Transformer};
-use matrixai_protocol::language::SEQUENCE_MAX;
+use matrixai_inference::{
+    AdapterId, Engine, EngineEvent, EngineLimits, FinishReason, GenerationRequest, Sampling,
+    kv_cache_bytes,
+};
+use matrixai_kernels::Unthrottled;
+use matrixai_protocol::language::{Decoder, SEQUENCE_MAX};
 use matrixai_texts::{
-    TextError,
     records::{ChatMessage, SYSTEM, USER},
+    stream::TextStream,
     tokenizer::ModelTokenizer,
 };
-use std::path::Path;
+use std::{ops::ControlFlow, path::Path};
 
 /// The sampling temperature that [`generate_sample`] uses.
 const SAMPLE_TEMPERATURE: f64 = 0.3;
 const SAMPLE_TOKENS_MAX: u32 = 128;
-/// The number of prompt tokens in one prefill chunk. Activation memory grows with this number.
-const PREFILL_CHUNK_TOKENS: usize = 256;
-/// The maximum number of tokens buffered while a multi-byte character is incomplete.
-const PENDING_TOKENS_MAX: usize = 16;
 
 pub(crate) struct Generator {
-    model: Transformer,
+    engine: Engine,
+    adapter: Option<AdapterId>,
     tokenizer: ModelTokenizer,
-    vocabulary: u32,
+    decoder: Decoder,
     /// The model's context length in tokens.
     context: usize,
+    /// The size up to which the KV cache is known to fit into memory, in bytes.
+    checked_kv_cache_bytes: u64,
 }
 
 pub(crate) struct Prompt {
@@ -43,6 +46,16 @@ pub(crate) struct Generation {
     pub(crate) reached_eos: bool,
 }
 
+/// Returns the sampling settings for the options `--temperature`, `--top-p` and `--seed`.
+pub(crate) fn sampling(temperature: f64, top_p: f64, seed: u64) -> Result<Sampling> {
+    for (option, value, max) in [("temperature", temperature, 100.0), ("top-p", top_p, 1.0)] {
+        if !(0.0..=max).contains(&value) {
+            return Err(Error::usage(format!("--{option} is {value}, and must be 0 to {max}")));
+        }
+    }
+    Ok(Sampling { temperature, top_p, seed, ..Sampling::default() })
+}
+
 /// Generates a deterministic, low-temperature sample from the model in `directory`. An empty prompt
 /// starts a new text.
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
@@ -51,9 +64,9 @@ pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> 
     let encoded = generator.prompt(None, prompt, false)?;
     let generation = generator.generate(
         &encoded,
-        &mut Sampler::new(SAMPLE_TEMPERATURE, 1.0, 0)?,
+        &sampling(SAMPLE_TEMPERATURE, 1.0, 0)?,
         SAMPLE_TOKENS_MAX,
-        &mut |_| (),
+        &mut |_| ControlFlow::Continue(()),
     )?;
     Ok(if encoded.is_chat { generation.text } else { format!("{prompt}{}", generation.text) })
 }
@@ -62,33 +75,57 @@ impl Generator {
     pub(crate) fn open(name: &str, revision: Option<&str>, threads: Option<u16>) -> Result<Self> {
         let saved = Pretrained::open(Some(name), revision, None, &inputs::reader())?;
         let tokenizer = saved.tokenizer()?;
-        // Memory is needed for the f32 weights, their packed copy for matrix products, and the
-        // half-precision file.
-        memory::check_memory(10 * saved.decoder().parameters(), "use a smaller model")?;
-        let (model, context) =
-            (saved.load(threads)?, saved.decoder().positions.min(SEQUENCE_MAX) as usize);
-        Ok(Self { model, tokenizer, vocabulary: saved.decoder().vocabulary, context })
+        resources::check_weights_fit(&saved)?;
+        let (model, adapter) = saved.open_model()?;
+        let decoder = saved.decoder().clone();
+        let context = decoder.positions.min(SEQUENCE_MAX) as usize;
+        let limits = EngineLimits {
+            context,
+            kv_cache_bytes: kv_cache_bytes(&decoder, context),
+            batch_sequences: 1,
+            batch_tokens: resources::BATCH_TOKENS,
+            reuses_prefixes: true,
+        };
+        let engine =
+            Engine::new(model, resources::thread_pool(threads), limits).map_err(usage_error)?;
+        Ok(Self { engine, adapter, tokenizer, decoder, context, checked_kv_cache_bytes: 0 })
+    }
+
+    /// Returns the model's context length in tokens.
+    pub(crate) const fn context(&self) -> usize {
+        self.context
+    }
+
+    pub(crate) const fn has_template(&self) -> bool {
+        self.tokenizer.has_template()
     }
 
     /// Tokenizes a prompt with the model's chat template. The text is treated as plain text to
     /// continue if `raw` is set, the text is empty or the model has no template.
     pub(crate) fn prompt(&mut self, system: Option<&str>, text: &str, raw: bool) -> Result<Prompt> {
-        let is_chat = self.tokenizer.has_template() && !raw && !text.is_empty();
-        let chat: Vec<_> = system
-            .map(|system| ChatMessage::new(SYSTEM, system))
-            .into_iter()
-            .chain([ChatMessage::new(USER, text)])
-            .collect();
-        let ids = if is_chat {
-            self.tokenizer.encode_chat(&chat)
+        let is_chat = self.has_template() && !raw && !text.is_empty();
+        let prompt = if is_chat {
+            let system = system.map(|system| ChatMessage::new(SYSTEM, system));
+            self.encode_chat(&Vec::from_iter(
+                system.into_iter().chain([ChatMessage::new(USER, text)]),
+            ))?
+        } else if system.is_some() {
+            return Err(Error::usage("--system needs a prompt, and a model with a chat template"));
         } else {
-            self.tokenizer.encode_text(text)
-        }
-        .map_err(usage_error)?;
-        Err(Error::usage(match ids.len() {
-            _ if system.is_some() && !is_chat => {
-                "--system needs a prompt, and a model with a chat template".to_owned()
-            }
+            Prompt { ids: self.tokenizer.encode_text(text).map_err(usage_error)?, is_chat }
+        };
+        self.check(&prompt).map(|()| prompt)
+    }
+
+    /// Tokenizes a chat for the model to answer. The result may be too long, which [`Self::check`]
+    /// reports.
+    pub(crate) fn encode_chat(&mut self, chat: &[ChatMessage]) -> Result<Prompt> {
+        Ok(Prompt { ids: self.tokenizer.encode_chat(chat).map_err(usage_error)?, is_chat: true })
+    }
+
+    /// Fails unless the model can take the prompt.
+    pub(crate) fn check(&self, prompt: &Prompt) -> Result<()> {
+        Err(Error::usage(match prompt.ids.len() {
             0 => "this model has no BOS token to start from: give it a prompt".to_owned(),
             tokens if tokens > self.context => {
                 format!(
@@ -96,70 +133,103 @@ impl Generator {
                     self.context
                 )
             }
-            _ if ids.iter().any(|id| *id >= self.vocabulary) => {
+            _ if prompt.ids.iter().any(|id| *id >= self.decoder.vocabulary) => {
                 "the tokenizer produced tokens outside the model's vocabulary".to_owned()
             }
-            _ => return Ok(Prompt { ids, is_chat }),
+            _ => return Ok(()),
         }))
     }
 
-    /// Generates until an EOS token or `tokens_max` tokens. `on_text` receives the text
-    /// incrementally, in whole characters.
+    /// Generates until an EOS token or `tokens_max` tokens. `on_text` is called after every token
+    /// with the new text, in whole characters, and can end the generation early.
     pub(crate) fn generate(
         &mut self,
         prompt: &Prompt,
-        sampler: &mut Sampler,
+        sampling: &Sampling,
         tokens_max: u32,
-        on_text: &mut dyn FnMut(&str),
+        on_text: &mut dyn FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Generation> {
-        let (mut ids, mut kv_cache, mut generation) =
-            (prompt.ids.clone(), KvCache::default(), Generation::default());
-        // These are ranges of `ids`: the tokens in the KV cache, and the tokens whose text was
-        // emitted last.
-        let (mut cached, mut emitted) = (0..0, 0..ids.len());
-        for remaining in (0..tokens_max).rev() {
-            if ids.len() - cached.start > self.context {
-                // The context is full, so the KV cache is rebuilt from its later half.
-                let start = ids.len() - self.context.div_ceil(2);
-                (kv_cache, cached) = (KvCache::default(), start..start);
-            }
-            let mut logits = Vec::new();
-            for part in ids[cached.end..].chunks(PREFILL_CHUNK_TOKENS) {
-                logits = self.model.logits(&mut kv_cache, part);
-            }
-            cached.end = ids.len();
-            let id = sampler.sample(&logits).ok_or_else(|| {
-                Error::refused("the model produced non-finite logits: its training has diverged")
+        self.check_kv_cache_fits(prompt.ids.len() + tokens_max as usize)?;
+        let (mut ids, mut stream) = (prompt.ids.clone(), TextStream::new(&prompt.ids));
+        let (mut text, mut reached_eos) = (String::new(), false);
+        let mut emit = |new: &str| {
+            let new =
+                if prompt.is_chat && text.is_empty() { new.trim_start_matches(' ') } else { new };
+            text.push_str(new);
+            on_text(new)
+        };
+        // The model sees the tokens from `start` on.
+        let (mut start, mut generated, mut is_stopped) = (0, 0, false);
+        while generated < tokens_max && !reached_eos && !is_stopped {
+            let request = GenerationRequest {
+                prompt: ids[start..].to_vec(),
+                adapter: self.adapter,
+                tokens_max: tokens_max - generated,
+                stop_ids: self.tokenizer.eos_ids().to_vec(),
+                sampling: Sampling { first_draw: generated, ..sampling.clone() },
+                ..GenerationRequest::default()
+            };
+            let tokenizer = &self.tokenizer;
+            run(&mut self.engine, request, |id| {
+                reached_eos = tokenizer.eos_ids().contains(&id);
+                if !reached_eos {
+                    ids.push(id);
+                    generated += 1;
+                    is_stopped = emit(&stream.push(tokenizer, id).map_err(usage_error)?).is_break();
+                }
+                Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
-            generation.reached_eos = self.tokenizer.eos_ids().contains(&id);
-            ids.extend((!generation.reached_eos).then_some(id));
-
-            // Whether a token starts with a space can depend on the preceding tokens, so they are
-            // decoded together.
-            let before = self.tokenizer.decode(&ids[emitted.clone()]).map_err(usage_error)?;
-            let text = self.tokenizer.decode(&ids[emitted.start..]).map_err(usage_error)?;
-            let unfinished =
-                text.ends_with('\u{fffd}') && ids.len() - emitted.end < PENDING_TOKENS_MAX;
-            if !unfinished || generation.reached_eos || remaining == 0 {
-                let new: String = text.chars().skip(before.chars().count()).collect();
-                let new = if prompt.is_chat && generation.text.is_empty() {
-                    new.trim_start_matches(' ')
-                } else {
-                    &new
-                };
-                on_text(new);
-                generation.text.push_str(new);
-                emitted = emitted.end..ids.len();
-            }
-            if generation.reached_eos {
-                break;
-            }
+            // If the generation goes on, the context is full, and its later half is kept.
+            start = ids.len().saturating_sub(self.context.div_ceil(2));
         }
-        generation.ids = ids.split_off(prompt.ids.len());
-        Ok(generation)
+        let _ = emit(&stream.finish(&self.tokenizer).map_err(usage_error)?);
+        Ok(Generation { text, ids: ids.split_off(prompt.ids.len()), reached_eos })
+    }
+
+    /// Fails if the KV cache cannot grow to hold `tokens` tokens, or a full context if that is
+    /// less.
+    fn check_kv_cache_fits(&mut self, tokens: usize) -> Result<()> {
+        let bytes = kv_cache_bytes(&self.decoder, tokens.min(self.context));
+        if bytes > self.checked_kv_cache_bytes {
+            let growth = bytes - self.checked_kv_cache_bytes;
+            memory::check_memory(growth, "shorten the prompt, or lower --max-tokens")?;
+            self.checked_kv_cache_bytes = bytes;
+        }
+        Ok(())
     }
 }
 
-fn usage_error(error: TextError) -> Error {
+/// Runs one request until it finishes or `on_token` ends it. The engine is idle afterwards, also
+/// after an error.
+fn run(
+    engine: &mut Engine,
+    request: GenerationRequest,
+    mut on_token: impl FnMut(u32) -> Result<ControlFlow<()>>,
+) -> Result<()> {
+    let id = engine.submit(request).map_err(usage_error)?;
+    while !engine.is_idle() {
+        for event in engine.step(&mut Unthrottled).expect("an unthrottled step is never stopped") {
+            match event {
+                EngineEvent::Token { token, .. } => match on_token(token.id) {
+                    Ok(ControlFlow::Continue(())) => {}
+                    ended => {
+                        engine.cancel(id);
+                        return ended.map(drop);
+                    }
+                },
+                EngineEvent::Finished { reason: FinishReason::Failed(_), .. } => {
+                    // A request without a constraint can fail for no other reason.
+                    return Err(Error::refused(
+                        "the model produced non-finite logits: its training has diverged",
+                    ));
+                }
+                EngineEvent::Prompt { .. } | EngineEvent::Finished { .. } => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+fn usage_error(error: impl ToString) -> Error {
     Error::usage(error.to_string())
 }

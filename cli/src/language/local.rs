@@ -1,7 +1,7 @@
 //! Trains a language model on the local machine, as a job whose id and beacon are zero. With
 //! `--sync step` and a seed, neither affects the weights, so a cluster gets the same ones.
 
-use super::{interrupt::Interrupt, line, memory};
+use super::{interrupt::Interrupt, line, memory, next_steps};
 use crate::{args::TrainArgs, inputs, output};
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{
@@ -102,7 +102,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         options
             .tokens
             .is_none()
-            .then(|| line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""))),
+            .then(|| next_steps(&directory)),
     );
     value["root"] = json!(root);
     value["model_path"] = json!(directory);

@@ -1,6 +1,6 @@
 //! Merges a saved adapter into its base model without training: `train --adapter FOLDER --merge`.
 
-use super::{line, local::LocalOutcome, memory};
+use super::{line, local::LocalOutcome, memory, next_steps};
 use crate::{args::TrainArgs, inputs, output};
 use matrixai_client::{
     Error, Result,
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     value["model_path"] = json!(directory);
     let page = [
         line("Saved", &directory),
-        line("Next", &format!("matrixai generate {directory:?} \"PROMPT\"")),
+        next_steps(&directory),
     ];
     Ok(LocalOutcome { value, page: page.join("\n"), verdict: Ok(()) })
 }

@@ -3,10 +3,7 @@
 //! Each model is downloaded once and stays on disk until `open` exits. Only the model that was used
 //! last stays in memory.
 
-use crate::language::{
-    generator::{Generation, Generator, Prompt},
-    sampling::Sampler,
-};
+use crate::language::generator::{Generator, sampling};
 use matrixai_client::{Client, Error, Result, proof, v1};
 use matrixai_pages::{AnswerEvent, AnswerSummary, PromptRequest};
 use std::{
@@ -59,12 +56,14 @@ impl ModelCache {
         if events.send(AnswerEvent::Started { continues_prompt: !prompt.is_chat }).is_err() {
             return Ok(AnswerSummary { tokens: 0, reached_eos: false });
         }
-        let generation = sample(generator, &prompt, request, &mut |text| {
-            if !text.is_empty() {
-                report(AnswerEvent::Text(text.to_owned()));
-            }
-            if events.is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
+        let sampling = sampling(request.temperature, request.top_p, request.seed)?;
+        let generation =
+            generator.generate(&prompt, &sampling, request.tokens_max, &mut |text| {
+                if !text.is_empty() {
+                    report(AnswerEvent::Text(text.to_owned()));
+                }
+                if events.is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
         Ok(AnswerSummary {
             tokens: generation.ids.len() as u64,
             reached_eos: generation.reached_eos,
@@ -87,17 +86,4 @@ async fn download(client: &Client, job: &v1::Job, directory: &Path) -> Result<()
     fs::remove_dir_all(partial.join("proof"))
         .and_then(|()| fs::rename(&partial, directory))
         .map_err(|error| Error::local(&format!("write {}", directory.display()), error))
-}
-
-/// Generates the answer with the request's sampling settings.
-fn sample(
-    generator: &mut Generator,
-    prompt: &Prompt,
-    request: &PromptRequest,
-    on_text: &mut dyn FnMut(&str) -> ControlFlow<()>,
-) -> Result<Generation> {
-    let mut sampler = Sampler::new(request.temperature, request.top_p, request.seed)?;
-    generator.generate(prompt, &mut sampler, request.tokens_max, &mut |text| {
-        let _ = on_text(text);
-    })
 }

@@ -1,0 +1,102 @@
+//! The options of `serve`.
+
+use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
+use matrixai_client::sizes::mebibytes;
+use std::path::PathBuf;
+
+const MODELS: &str = "Models";
+const NETWORK: &str = "Network";
+const LIMITS: &str = "Limits";
+
+#[derive(Debug, Args)]
+pub(crate) struct ServeArgs {
+    /// Serve on this machine. This needs no cluster and no account, and is the only mode so far.
+    #[arg(long)]
+    pub(crate) here: bool,
+    /// Model to serve: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face
+    /// model name. An embedding model (BERT) serves embeddings only.
+    #[arg(long, value_name = "MODEL", help_heading = MODELS)]
+    pub(crate) model: String,
+    /// Branch, tag or commit of the Hugging Face model [default: main].
+    #[arg(long, help_heading = MODELS)]
+    pub(crate) revision: Option<String>,
+    /// Name by which requests select the model; by default its Hugging Face name, or the name of
+    /// its directory or file.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = MODELS)]
+    pub(crate) name: Option<String>,
+    /// Also serve this LoRA adapter of the same base model, under NAME or the name of its
+    /// directory. May be repeated.
+    #[arg(long = "adapter", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter, help_heading = MODELS)]
+    pub(crate) adapters: Vec<AdapterArg>,
+    /// Also serve this embedding model: a directory or a Hugging Face model name.
+    #[arg(long, value_name = "MODEL", help_heading = MODELS)]
+    pub(crate) embedding_model: Option<String>,
+    /// Listen address, as host:port. Port 0 picks a free port. An address other than loopback
+    /// requires an API key.
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7650", help_heading = NETWORK)]
+    pub(crate) listen: String,
+    /// Key that clients must send as a bearer token. Prefer the environment variable, because other
+    /// users can see a command line.
+    #[arg(long, value_name = "KEY", env = "MATRIXAI_API_KEY", hide_env_values = true, help_heading = NETWORK)]
+    pub(crate) api_key: Option<String>,
+    /// Also accept requests that are addressed to this host name, for example by a reverse proxy.
+    /// May be repeated.
+    #[arg(long = "allow-host", value_name = "HOST", value_parser = NonEmptyStringValueParser::new(), help_heading = NETWORK)]
+    pub(crate) allowed_hosts: Vec<String>,
+    /// Maximum number of tokens in a prompt and its answer together; by default the model's context
+    /// length, up to 32768 and to what the KV cache holds.
+    #[arg(long, value_name = "TOKENS", value_parser = value_parser!(u32).range(2..), help_heading = LIMITS)]
+    pub(crate) context: Option<u32>,
+    /// Memory that the KV cache may grow to, e.g. 512MiB; by default 2 GiB or one full context,
+    /// whichever is more, up to half of the free memory.
+    #[arg(long = "kv-cache", value_name = "SIZE", value_parser = mebibytes, help_heading = LIMITS)]
+    pub(crate) kv_cache_mib: Option<u64>,
+    /// Maximum number of answers that are generated at the same time.
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = value_parser!(u16).range(1..=256), help_heading = LIMITS)]
+    pub(crate) batch: u16,
+    /// Maximum number of requests that are running or waiting. Further requests
+    /// are refused with status 429.
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u16).range(1..), help_heading = LIMITS)]
+    pub(crate) queue: u16,
+    /// Number of threads; by default one per CPU core. Answers do not depend on it.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024), help_heading = LIMITS)]
+    pub(crate) threads: Option<u16>,
+}
+
+/// A value of `--adapter`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AdapterArg {
+    pub(crate) name: Option<String>,
+    pub(crate) directory: PathBuf,
+}
+
+/// Parses `[NAME=]DIRECTORY`. A directory whose path contains `=` can be given with a leading `./`.
+fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
+    let (name, directory) = match text.split_once('=') {
+        Some((name, directory)) if !text.starts_with(['.', '/']) => (Some(name), directory),
+        _ => (None, text),
+    };
+    if name == Some("") || directory.is_empty() {
+        return Err("expected a directory, or a name and a directory as in support=./lora".into());
+    }
+    Ok(AdapterArg { name: name.map(str::to_owned), directory: directory.into() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_adapter_may_have_a_name() {
+        for (text, name, directory) in [
+            ("lora", None, "lora"),
+            ("team/support=runs/rank=8", Some("team/support"), "runs/rank=8"),
+            ("./rank=8", None, "./rank=8"),
+        ] {
+            let expected =
+                AdapterArg { name: name.map(str::to_owned), directory: directory.into() };
+            assert_eq!(parse_adapter(text), Ok(expected));
+        }
+        assert!(["", "=lora", "support="].iter().all(|text| parse_adapter(text).is_err()));
+    }
+}

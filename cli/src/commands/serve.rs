@@ -1,0 +1,156 @@
+//! `serve`: runs language models on this machine behind the OpenAI API.
+
+use crate::{
+    args::ServeArgs,
+    language::{line, served::ServedModels},
+    output::{self, Format},
+};
+use actix_web::rt::System;
+use indicatif::HumanBytes;
+use matrixai_client::{Error, Result};
+use matrixai_server::ServerSettings;
+use serde_json::json;
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
+};
+use tokio::signal::unix::{SignalKind, signal};
+
+const API_KEY_BYTES_MAX: usize = 1024;
+
+/// Serves the models until the process receives SIGINT or SIGTERM.
+pub(crate) fn run(args: &ServeArgs, format: Format) -> Result<()> {
+    if !args.here {
+        return Err(Error::usage(
+            "models cannot be served on rented machines yet: add --here to serve this one on your \
+             own computer",
+        ));
+    }
+    // The address is claimed first, because loading a model may begin with a long download.
+    let addresses = listen_addresses(&args.listen, args.api_key.as_deref())?;
+    let failed = |error| {
+        Error::local(&format!("listen at {}", args.listen), error)
+            .with_hint("; choose another address with --listen")
+    };
+    let listener = TcpListener::bind(addresses.as_slice()).map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    let ServedModels { models, names, limits } = ServedModels::load(args)?;
+    let settings = ServerSettings {
+        api_key: args.api_key.clone(),
+        queue_max: args.queue.into(),
+        allowed_hosts: args.allowed_hosts.clone(),
+    };
+
+    let base_url = base_url(address);
+    let value = json!({
+        "base_url": base_url,
+        "address": address.to_string(),
+        "models": names,
+        "context": limits.as_ref().map(|limits| limits.context),
+        "kv_cache_bytes": limits.as_ref().map(|limits| limits.kv_cache_bytes),
+    });
+    let mut page = vec![line("Base URL", &base_url), line("Models", &names.join(", "))];
+    page.extend(limits.map(|limits| {
+        let (context, kv_cache) = (limits.context, HumanBytes(limits.kv_cache_bytes));
+        line("Context", &format!("{context} tokens, with a KV cache of up to {kv_cache}"))
+    }));
+    page.push(line("API key", if args.api_key.is_some() { "required" } else { "not required" }));
+
+    System::new().block_on(async {
+        let failed = |error: io::Error| Error::local("serve the models", error);
+        // The signals are caught before the address is printed, so that a script may send them as
+        // soon as it has read that line.
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        let server = matrixai_server::serve(listener, models, settings)
+            .map_err(|error| Error::local("start the server", error))?;
+        output::show(format, &value, || page.join("\n"));
+        if !is_loopback(&address) {
+            output::note(&format!(
+                "Other machines can connect to {address}. The connections are not encrypted, so \
+                 use a reverse proxy with TLS on a network that you do not trust."
+            ));
+        }
+        output::hint("Ctrl-C stops the server.");
+        let handle = server.handle();
+        actix_web::rt::spawn(async move {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+            handle.stop(false).await;
+        });
+        server.await.map_err(failed)
+    })
+}
+
+/// Resolves `--listen`, and fails if other machines could use the server without a key.
+fn listen_addresses(listen: &str, api_key: Option<&str>) -> Result<Vec<SocketAddr>> {
+    let is_valid = |key: &str| {
+        (1..=API_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|b| b.is_ascii_graphic())
+    };
+    if api_key.is_some_and(|key| !is_valid(key)) {
+        return Err(Error::usage(format!(
+            "the API key (--api-key or MATRIXAI_API_KEY) must have 1 to {API_KEY_BYTES_MAX} \
+             printable ASCII characters, without spaces"
+        )));
+    }
+    let addresses = listen.to_socket_addrs().map(Vec::from_iter).map_err(|error| {
+        Error::usage(format!(
+            "--listen is {listen:?}, and must be a host and a port such as 127.0.0.1:7650: {error}"
+        ))
+    })?;
+    if api_key.is_none() && !addresses.iter().all(is_loopback) {
+        return Err(Error::usage(format!(
+            "other machines can connect to {listen}, so the server needs an API key: set \
+             MATRIXAI_API_KEY or give --api-key"
+        )));
+    }
+    Ok(addresses)
+}
+
+fn is_loopback(address: &SocketAddr) -> bool {
+    address.ip().to_canonical().is_loopback()
+}
+
+/// Returns the URL at which a client on this machine reaches the API.
+fn base_url(mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    format!("http://{address}/v1")
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_addresses_need_no_key() {
+        for listen in ["127.0.0.1:0", "127.8.0.1:80", "[::1]:0", "[::ffff:127.0.0.1]:0"] {
+            assert!(listen_addresses(listen, None).is_ok(), "{listen}");
+        }
+        for listen in ["0.0.0.0:0", "[::]:0", "192.0.2.1:80"] {
+            let error = listen_addresses(listen, None).unwrap_err();
+            assert!(error.message().contains("needs an API key"), "{listen}");
+            assert!(listen_addresses(listen, Some("")).is_err(), "{listen}");
+            assert!(listen_addresses(listen, Some("secret")).is_ok(), "{listen}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_key_is_not_repeated_in_the_error() {
+        let error = listen_addresses("127.0.0.1:0", Some("open sesame")).unwrap_err();
+        assert!(!error.message_with_hint().contains("sesame"));
+    }
+
+    #[test]
+    fn the_base_url_names_an_address_that_clients_can_connect_to() {
+        let urls = ["0.0.0.0:1", "[::]:2", "192.0.2.1:3"].map(|at| base_url(at.parse().unwrap()));
+        assert_eq!(urls, ["http://127.0.0.1:1/v1", "http://[::1]:2/v1", "http://192.0.2.1:3/v1"]);
+    }
+}

@@ -1,0 +1,237 @@
+//! Loads the models that `serve` offers, and chooses their names and the engine's limits.
+
+use super::{memory, resources};
+use crate::{args::ServeArgs, inputs};
+use indicatif::HumanBytes;
+use matrixai_client::{
+    Error, Result,
+    embedding::PretrainedEncoder,
+    training::{InputReader, language::Pretrained},
+};
+use matrixai_inference::{Engine, EngineLimits};
+use matrixai_kernels::exact::PAGE_TOKENS;
+use matrixai_protocol::{
+    language::{Decoder, SEQUENCE_MAX},
+    sha256,
+};
+use matrixai_server::{Fingerprint, ServedModel};
+use matrixai_texts::adapter::AdapterConfig;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// The default size of the KV cache, unless one full context needs more. Cached prefixes fill the
+/// whole budget in time, so the default is not simply all free memory.
+const DEFAULT_KV_CACHE_BYTES: u64 = 2 << 30;
+
+pub(crate) struct ServedModels {
+    pub(crate) models: Vec<ServedModel>,
+    /// The names by which requests select the models and their adapters.
+    pub(crate) names: Vec<String>,
+    /// The limits of the engine, unless only embeddings are served.
+    pub(crate) limits: Option<EngineLimits>,
+}
+
+impl ServedModels {
+    pub(crate) fn load(args: &ServeArgs) -> Result<Self> {
+        let reader = inputs::reader();
+        let mut served = Self { models: Vec::new(), names: Vec::new(), limits: None };
+        let name = served.add_name(args.name.clone(), &args.model)?;
+        let adapter_names = args
+            .adapters
+            .iter()
+            .map(|adapter| served.add_name(adapter.name.clone(), &adapter.directory))
+            .collect::<Result<Vec<_>>>()?;
+        // The embedding model is opened first, so that a mistake in its name is reported before the
+        // language model is downloaded.
+        let embedding = args.embedding_model.as_deref().map(|model| {
+            let name = served.add_name(None, model)?;
+            let encoder = PretrainedEncoder::open(model, None, &reader)?.ok_or_else(|| {
+                Error::usage(format!(
+                    "--embedding-model: {model} is not a BERT encoder, such as \
+                     sentence-transformers/all-MiniLM-L6-v2"
+                ))
+            })?;
+            load_encoder(name, &encoder, args)
+        });
+        let embedding = embedding.transpose()?;
+        match PretrainedEncoder::open(&args.model, args.revision.as_deref(), &reader)? {
+            Some(_) if !args.adapters.is_empty() => {
+                return Err(Error::usage(format!(
+                    "--adapter needs a language model, but {} is an embedding model",
+                    args.model
+                )));
+            }
+            Some(encoder) => served.models.push(load_encoder(name, &encoder, args)?),
+            None => {
+                let (model, limits) = load_decoder(name, adapter_names, args, &reader)?;
+                served.models.push(model);
+                served.limits = Some(limits);
+            }
+        }
+        served.models.extend(embedding);
+        Ok(served)
+    }
+
+    /// Registers the name of a model, which by default is derived from its source.
+    fn add_name(&mut self, name: Option<String>, source: impl AsRef<Path>) -> Result<String> {
+        let name = name.unwrap_or_else(|| default_name(source.as_ref()));
+        if self.names.contains(&name) {
+            return Err(Error::usage(format!(
+                "two models are named {name:?}: rename one with --name or --adapter NAME=DIRECTORY"
+            )));
+        }
+        self.names.push(name.clone());
+        Ok(name)
+    }
+}
+
+/// Returns a Hugging Face name unchanged, and the last component of a local path, so that clients
+/// do not learn this machine's directories.
+fn default_name(source: &Path) -> String {
+    let Ok(canonical) = source.canonicalize() else { return source.display().to_string() };
+    // A symbolic link keeps its own name. Only a path such as `.` has none.
+    let name = source.file_name().or(canonical.file_name()).unwrap_or(source.as_os_str());
+    let name = name.to_string_lossy();
+    name.strip_suffix(".gguf").unwrap_or(&name).to_owned()
+}
+
+fn load_encoder(name: String, saved: &PretrainedEncoder, args: &ServeArgs) -> Result<ServedModel> {
+    Ok(ServedModel::Encoder {
+        name,
+        tokenizer: saved.tokenizer()?,
+        encoder: saved.load()?,
+        thread_pool: resources::thread_pool(args.threads),
+        fingerprint: Box::new(saved.fingerprint()?),
+    })
+}
+
+fn load_decoder(
+    name: String,
+    adapter_names: Vec<String>,
+    args: &ServeArgs,
+    reader: &InputReader,
+) -> Result<(ServedModel, EngineLimits)> {
+    let saved = Pretrained::open(Some(&args.model), args.revision.as_deref(), None, reader)?;
+    let tokenizer = saved.tokenizer()?;
+    let weight_bytes = resources::check_weights_fit(&saved)?;
+    // A value of zero means that the operating system does not report free memory.
+    let spare_bytes = match matrixai_worker::free_bytes() {
+        0 => u64::MAX,
+        free => free.saturating_sub(weight_bytes),
+    };
+    let kv_cache_bytes = args.kv_cache_mib.map(|mib| mib.saturating_mul(1 << 20));
+    let (context, kv_cache_bytes) =
+        cache_limits(saved.decoder(), args.context, kv_cache_bytes, spare_bytes)?;
+    memory::check_memory(
+        weight_bytes.saturating_add(kv_cache_bytes),
+        "lower --kv-cache or --context",
+    )?;
+    let limits = EngineLimits {
+        context,
+        kv_cache_bytes,
+        batch_sequences: args.batch.into(),
+        batch_tokens: resources::BATCH_TOKENS,
+        reuses_prefixes: true,
+    };
+
+    let (mut model, default_adapter) = saved.open_model()?;
+    let mut adapters = Vec::new();
+    for (name, adapter) in adapter_names.into_iter().zip(&args.adapters) {
+        adapters.push((name, Some(saved.add_adapter_to(&mut model, &adapter.directory, reader)?)));
+    }
+    let engine = Engine::new(model, resources::thread_pool(args.threads), limits)
+        .map_err(|error| Error::usage(error.to_string()))?;
+    let directories = args.adapters.iter().map(|adapter| adapter.directory.clone()).collect();
+    let fingerprint = with_adapters(Box::new(saved.fingerprint()?), directories);
+    let model =
+        ServedModel::Decoder { name, engine, tokenizer, default_adapter, adapters, fingerprint };
+    Ok((model, limits))
+}
+
+/// Extends a model's fingerprint by the further adapters in `directories`, which share it.
+fn with_adapters(fingerprint: Fingerprint, directories: Vec<PathBuf>) -> Fingerprint {
+    Box::new(move || {
+        directories.iter().try_fold(fingerprint()?, |hash, directory| {
+            // The adapter's config names a path. Alpha is its only setting that the weights lack.
+            let config = fs::read_to_string(directory.join("adapter_config.json"))?;
+            let config = AdapterConfig::parse(&config).map_err(io::Error::other)?;
+            let weights = fs::read(directory.join("adapter_model.safetensors"))?;
+            Ok(sha256(&[&hash, &config.alpha_e12.to_le_bytes(), &weights]))
+        })
+    })
+}
+
+/// Chooses the context length and the size of the KV cache, given the options and the memory that
+/// is free beside the weights. The cache always holds at least one full context.
+fn cache_limits(
+    decoder: &Decoder,
+    context: Option<u32>,
+    kv_cache_bytes: Option<u64>,
+    spare_bytes: u64,
+) -> Result<(usize, u64)> {
+    if let Some(context) = context.filter(|context| *context > decoder.positions) {
+        return Err(Error::usage(format!(
+            "--context is {context}, but the model's context length is {}",
+            decoder.positions
+        )));
+    }
+    let bytes_of = |tokens| matrixai_inference::kv_cache_bytes(decoder, tokens);
+    let wanted = context.unwrap_or(decoder.positions.min(SEQUENCE_MAX)) as usize;
+    // A default context shrinks to what the cache holds, and a given one does not.
+    let required = if context.is_some() { wanted } else { wanted.min(PAGE_TOKENS) };
+    let budget = kv_cache_bytes.unwrap_or_else(|| {
+        DEFAULT_KV_CACHE_BYTES.max(bytes_of(wanted)).min(spare_bytes / 2).max(bytes_of(required))
+    });
+    if budget < bytes_of(required) {
+        return Err(Error::usage(format!(
+            "--kv-cache is {}, but a context of {required} tokens needs {}",
+            HumanBytes(budget),
+            HumanBytes(bytes_of(required))
+        )));
+    }
+    let capacity = (budget / bytes_of(PAGE_TOKENS)).saturating_mul(PAGE_TOKENS as u64);
+    Ok((capacity.min(wanted as u64) as usize, budget))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use matrixai_texts::scratch::{self, ModelSizeOptions};
+
+    #[test]
+    fn the_kv_cache_holds_at_least_one_context() {
+        let decoder = scratch::decoder(ModelSizeOptions::default(), 1_000, 300, 4_096).unwrap();
+        let bytes_of = |tokens| matrixai_inference::kv_cache_bytes(&decoder, tokens);
+        let limits = |context, budget, spare| cache_limits(&decoder, context, budget, spare);
+        assert_eq!(limits(None, None, u64::MAX).unwrap(), (4_096, DEFAULT_KV_CACHE_BYTES));
+        assert_eq!(limits(Some(100), None, u64::MAX).unwrap().0, 100);
+
+        let small = bytes_of(1_024);
+        assert_eq!(limits(None, None, 2 * small).unwrap(), (1_024, small));
+        assert_eq!(limits(None, Some(small), u64::MAX).unwrap(), (1_024, small));
+        assert_eq!(limits(Some(2_048), None, small).unwrap(), (2_048, bytes_of(2_048)));
+        for (context, budget, reason) in [
+            (Some(2_048), Some(small), "a context of 2048 tokens needs"),
+            (None, Some(0), "--kv-cache is 0 B"),
+            (Some(4_097), None, "context length is 4096"),
+        ] {
+            let error = limits(context, budget, u64::MAX).unwrap_err();
+            assert!(error.message().contains(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_local_model_is_named_without_its_parent_directories() {
+        let home = tempfile::tempdir().unwrap();
+        let (directory, file) = (home.path().join("v1.5"), home.path().join("smol-Q8_0.gguf"));
+        fs::create_dir_all(directory.join("inner")).unwrap();
+        fs::write(&file, "").unwrap();
+        assert_eq!(default_name(&directory), "v1.5");
+        assert_eq!(default_name(&directory.join("inner/..")), "v1.5");
+        assert_eq!(default_name(&file), "smol-Q8_0");
+        assert_eq!(default_name(Path::new("owner/model")), "owner/model");
+    }
+}
