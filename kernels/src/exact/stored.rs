@@ -13,4 +13,5 @@ pub(super) mod matrix;
 mod reference;
 #[cfg(test)]
 mod tests;
+mod unpack;
 mod words;

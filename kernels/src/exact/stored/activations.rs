@@ -42,13 +42,16 @@ impl ActivationGroup {
             return Self { scale: f32::NAN, ..Self::default() };
         }
         let (scale, factor) = (largest / 127.0, 127.0 / largest);
-        let (mut codes, mut sums) = ([0; GROUP], [0_i32; 2]);
-        for half in 0..2 {
-            for i in half * GROUP / 2..(half + 1) * GROUP / 2 {
-                let code = (values[i] * factor + ROUNDER).to_bits().wrapping_sub(ROUNDER.to_bits());
-                codes[i] = code as i8;
-                sums[half] = sums[half].wrapping_add(code.cast_signed());
-            }
+        let (mut rounded, mut codes, mut sums) = ([0; GROUP], [0; GROUP], [0_i32; 2]);
+        for i in 0..GROUP {
+            let bits = (values[i] * factor + ROUNDER).to_bits();
+            rounded[i] = bits.wrapping_sub(ROUNDER.to_bits()).cast_signed();
+            // The clamp changes no code, but lets the compiler use saturating packs.
+            codes[i] = rounded[i].clamp(-128, 127) as i8;
+        }
+        for i in 0..GROUP / 2 {
+            sums[0] = sums[0].wrapping_add(rounded[i]);
+            sums[1] = sums[1].wrapping_add(rounded[GROUP / 2 + i]);
         }
         let sum = sums[0].wrapping_add(sums[1]);
         Self {

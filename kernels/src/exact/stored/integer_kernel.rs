@@ -1,36 +1,60 @@
-//! The SIMD kernel for quantised weights, which gives the bits of `reference`.
+//! The SIMD kernels for quantised weights, which give the bits of `reference`.
 //!
-//! The kernel transposes one group of several rows into eight registers, straight from the file's
-//! bytes, and then multiplies it with that group of every token. Decoding and prefill therefore use
-//! the same code, and no repacked copy of the weights exists. With one token, the kernel is limited
-//! by memory bandwidth. With many, AVX2 takes about 5 cycles per group and token for 4-bit weights,
-//! and about 10 for Q8_0.
+//! A single token is multiplied with each group while that is in registers, and is limited by
+//! memory bandwidth. For more tokens, one block of weights is unpacked into L1 and multiplied with
+//! all of them in tiles. No repacked copy of a matrix exists in either case.
 #![allow(unsafe_code, clippy::needless_range_loop)] // counted loops unroll into registers
 
 use super::{
     activations::ActivationGroup,
     format::{GROUP, WeightFormat},
-    words::{Prefetcher, RowCursor, Words},
+    unpack::{self, GroupSink, Unpacked},
+    words::{Prefetcher, RowCursor, SignTerms, Words},
 };
 use crate::exact::matrix::MatrixMut;
+use std::{mem::replace, slice};
 
 /// The maximum number of tokens in one call. Their sums stay in L1, and their activations in L2.
-pub(super) const TOKENS_MAX: usize = 64;
+pub(super) const TOKENS_MAX: usize = 128;
+/// The size of a tile in registers of rows and in tokens. Its eight sums and their operands fit in
+/// AVX2's 16 registers, and each broadcast of activations is used twice.
+const TILE_REGISTERS: usize = 2;
+const TILE_TOKENS: usize = 4;
+/// The largest number of groups in a block.
+const BLOCK_GROUPS_MAX: usize = 8;
 /// The minimum distance in bytes at which weights are prefetched.
 const PREFETCH_BYTES_MIN: usize = 2048;
-const NIBBLES: u32 = 0x0f0f_0f0f;
 
-/// The running sums of all tokens, and the activations that have not been multiplied yet.
-struct Sums<'a, W> {
-    sums: &'a mut [W],
-    activations: &'a [ActivationGroup],
+/// The running sums of a single token, and the activations that have not been multiplied yet.
+struct TokenSums<'a, W> {
+    sums: W,
+    activations: slice::Iter<'a, ActivationGroup>,
+}
+
+/// One group of a tile's rows.
+type TileGroup<W> = [(Unpacked<W>, SignTerms<W>); TILE_REGISTERS];
+
+/// The operands and sums of a tile while one group is multiplied.
+struct Tile<'a, W, const TOKENS: usize> {
+    group: &'a TileGroup<W>,
+    x: &'a [ActivationGroup; TOKENS],
+    partial: [[W; TILE_REGISTERS]; TOKENS],
+    /// The integer dot products of the current run of weights, without `partial`.
+    dots: [[W; TILE_REGISTERS]; TOKENS],
+    sums: &'a mut [[W; TILE_REGISTERS]; TOKENS],
+}
+
+/// A sink that stores groups in one register position of consecutive tile groups.
+struct TileWriter<'a, W> {
+    groups: slice::IterMut<'a, TileGroup<W>>,
+    register: usize,
 }
 
 /// Multiplies the rows in `weights` with the activations, and writes one row of `out` per token.
 ///
 /// # Panics
 /// Panics unless `out` has one column for each row of weights, and their number is a multiple of
-/// `W::ROWS`.
+/// `TILE_REGISTERS · W::ROWS`.
 #[inline(always)]
 pub(super) fn multiply<W: Words>(
     format: WeightFormat,
@@ -38,243 +62,218 @@ pub(super) fn multiply<W: Words>(
     activations: &[ActivationGroup],
     out: &mut MatrixMut<'_>,
 ) {
-    // With a single token, the sum stays in a register.
+    let (block_weights, block_bytes) = format.block();
+    let stride = activations.len() / out.rows() * GROUP / block_weights * block_bytes;
+    assert!(weights.len() == out.columns() * stride);
+    assert!(out.columns().is_multiple_of(TILE_REGISTERS * W::ROWS));
     if out.rows() == 1 {
-        multiply_rows(format, weights, activations, &mut [W::splat(0)], out);
+        multiply_token::<W>(format, (weights, stride), activations, out.row(0));
     } else {
-        let sums = &mut [W::splat(0); TOKENS_MAX][..out.rows()];
-        multiply_rows(format, weights, activations, sums, out);
+        multiply_tokens::<W>(format, (weights, stride), activations, out);
     }
 }
 
 #[inline(always)]
-fn multiply_rows<W: Words>(
+fn multiply_token<W: Words>(
     format: WeightFormat,
-    weights: &[u8],
+    (weights, stride): (&[u8], usize),
     activations: &[ActivationGroup],
-    sums: &mut [W],
+    out: &mut [f32],
+) {
+    let mut prefetcher =
+        Prefetcher(weights.as_ptr().wrapping_add(PREFETCH_BYTES_MIN.max(W::ROWS * stride)));
+    for (rows, out) in weights.chunks_exact(W::ROWS * stride).zip(out.chunks_exact_mut(W::ROWS)) {
+        let mut at = RowCursor { first: rows.as_ptr(), stride };
+        let mut token = TokenSums { sums: W::splat(0), activations: activations.iter() };
+        for _ in 0..stride / format.block().1 {
+            // SAFETY: `rows` has `W::ROWS` rows of whole blocks, and `at` is at the start of one.
+            unsafe { unpack::block(&mut token, format, at, &mut prefetcher) };
+            at = at.advanced(format.block().1);
+        }
+        token.sums.store(out);
+    }
+}
+
+#[inline(always)]
+fn multiply_tokens<W: Words>(
+    format: WeightFormat,
+    (weights, stride): (&[u8], usize),
+    activations: &[ActivationGroup],
     out: &mut MatrixMut<'_>,
 ) {
-    let (block_weights, block_bytes) = format.block();
-    let blocks = activations.len() / sums.len() * GROUP / block_weights;
-    let stride = blocks * block_bytes;
-    assert!(weights.len() == out.columns() * stride && out.columns().is_multiple_of(W::ROWS));
-    let distance = PREFETCH_BYTES_MIN.max(W::ROWS * stride);
-    let mut prefetcher = Prefetcher(weights.as_ptr().wrapping_add(distance));
-    for (index, rows) in weights.chunks_exact(W::ROWS * stride).enumerate() {
-        let mut at = RowCursor { first: rows.as_ptr(), stride };
-        let mut state = Sums { sums: &mut *sums, activations };
-        for _ in 0..blocks {
-            // SAFETY: `rows` has `W::ROWS` rows of `blocks` blocks, and `at` is at the start of
-            // one.
-            unsafe { state.add_block(format, at, &mut prefetcher) };
-            at = at.advanced(block_bytes);
+    let (zero, tokens, tile_rows) = (W::splat(0), out.rows(), TILE_REGISTERS * W::ROWS);
+    let (block_groups, block_bytes) = (format.block().0 / GROUP, format.block().1);
+    let sums = &mut [[zero; TILE_REGISTERS]; TOKENS_MAX][..tokens];
+    let empty = (Unpacked::uniform([zero; 8], zero, zero), SignTerms::none());
+    let mut groups = [[empty; TILE_REGISTERS]; BLOCK_GROUPS_MAX];
+    let mut prefetcher = Prefetcher(weights.as_ptr().wrapping_add(tile_rows * stride));
+    for (index, rows) in weights.chunks_exact(tile_rows * stride).enumerate() {
+        for (block, activations) in activations.chunks_exact(block_groups * tokens).enumerate() {
+            for (register, rows) in rows.chunks_exact(W::ROWS * stride).enumerate() {
+                let at = RowCursor { first: rows.as_ptr(), stride }.advanced(block * block_bytes);
+                let mut writer = TileWriter { groups: groups.iter_mut(), register };
+                // SAFETY: each of the `W::ROWS` rows has as many blocks as the activations.
+                unsafe { unpack::block(&mut writer, format, at, &mut prefetcher) };
+            }
+            for (group, activations) in groups.iter().zip(activations.chunks_exact(tokens)) {
+                // Q6_K keeps two sums for each row and token, so its tiles have half the tokens.
+                if format == WeightFormat::Q6K {
+                    add_tiles::<W, { TILE_TOKENS / 2 }>(format, group, activations, sums);
+                } else {
+                    add_tiles::<W, TILE_TOKENS>(format, group, activations, sums);
+                }
+            }
         }
-        for token in 0..sums.len() {
-            sums[token].store(&mut out.row(token)[index * W::ROWS..]);
-            sums[token] = W::splat(0);
+        for (token, sums) in sums.iter_mut().enumerate() {
+            let out = &mut out.row(token)[index * tile_rows..];
+            for register in 0..TILE_REGISTERS {
+                replace(&mut sums[register], zero).store(&mut out[register * W::ROWS..]);
+            }
         }
     }
 }
 
-impl<'a, W: Words> Sums<'a, W> {
-    /// Adds one block of weights. The layouts are those of [`WeightFormat::group`].
-    ///
-    /// # Safety
-    /// `at` must point to a whole block in each of `W::ROWS` rows.
+/// Extends the sums of all tokens by one group.
+#[inline(always)]
+fn add_tiles<W: Words, const TOKENS: usize>(
+    format: WeightFormat,
+    group: &TileGroup<W>,
+    activations: &[ActivationGroup],
+    sums: &mut [[W; TILE_REGISTERS]],
+) {
+    let ((tiles, rest), (x_tiles, x_rest)) = (sums.as_chunks_mut(), activations.as_chunks());
+    for (sums, x) in tiles.iter_mut().zip(x_tiles) {
+        add_tile::<W, TOKENS>(format, group, x, sums);
+    }
+    for (sums, x) in rest.as_chunks_mut().0.iter_mut().zip(x_rest.as_chunks().0) {
+        add_tile::<W, 1>(format, group, x, sums);
+    }
+}
+
+/// Extends the sums of a few tokens by one group.
+#[inline(always)]
+fn add_tile<W: Words, const TOKENS: usize>(
+    format: WeightFormat,
+    group: &TileGroup<W>,
+    x: &[ActivationGroup; TOKENS],
+    sums: &mut [[W; TILE_REGISTERS]; TOKENS],
+) {
+    // Without `black_box`, the compiler would try to keep all codes in registers across tiles.
+    let (group, zeros) = (std::hint::black_box(group), [[W::splat(0); TILE_REGISTERS]; TOKENS]);
+    let mut tile = Tile { group, x, partial: zeros, dots: zeros, sums };
+    // The compiler does not unroll a loop with a body of this size.
+    tile.add_register(format, 0);
+    tile.add_register(format, 1);
+    tile.add_register(format, 2);
+    tile.add_register(format, 3);
+    tile.add_register(format, 4);
+    tile.add_register(format, 5);
+    tile.add_register(format, 6);
+    tile.add_register(format, 7);
+}
+
+impl<W: Words, const TOKENS: usize> Tile<'_, W, TOKENS> {
+    /// Multiplies register `j` of the codes, and completes the sums that end with it.
     #[inline(always)]
-    unsafe fn add_block(
-        &mut self,
-        format: WeightFormat,
-        at: RowCursor,
-        prefetcher: &mut Prefetcher,
-    ) {
-        use WeightFormat::{Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
-        // SAFETY: each method reads only one block of its format.
-        unsafe {
-            match format {
-                Q8_0 => {
-                    prefetcher.advance::<W>(W::ROWS * 34);
-                    self.add_signed(at.load_group(2), at.load::<W>(0)[0].halves_to_floats()[0]);
+    fn add_register(&mut self, format: WeightFormat, j: usize) {
+        let Self { group, x, partial, dots, sums } = self;
+        let (run, is_signed) = (run_registers(format), format == WeightFormat::Q8_0);
+        let terms = if is_signed { run } else { W::partial_sum_terms(code_bits(format)).min(run) };
+        for t in 0..TOKENS {
+            let codes = W::splat_codes(x[t].codes.as_chunks().0[j]);
+            for r in 0..TILE_REGISTERS {
+                let (weights, signs) = &group[r];
+                let sum = if is_signed {
+                    let sum = if j == 0 { W::signed_start(signs, &x[t]) } else { partial[t][r] };
+                    sum.add_signed_products(weights.codes[j], signs.masks[j], codes)
+                } else {
+                    partial[t][r].add_products(weights.codes[j], codes)
+                };
+                partial[t][r] = sum.pinned();
+            }
+        }
+        if !(j + 1).is_multiple_of(terms) {
+            return;
+        }
+        for t in 0..TOKENS {
+            for r in 0..TILE_REGISTERS {
+                let sum = replace(&mut partial[t][r], W::splat(0));
+                dots[t][r] =
+                    dots[t][r].add_integers(if is_signed { sum } else { sum.finish_partial_sum() });
+                if (j + 1).is_multiple_of(run) {
+                    let dots = replace(&mut dots[t][r], W::splat(0));
+                    sums[t][r] = add_run(format, (&group[r].0, &x[t], j / run), dots, sums[t][r]);
                 }
-                Q4_0 | Q4_1 | Q5_0 | Q5_1 => self.add_small_block(format, at, prefetcher),
-                Q4K | Q5K => self.add_k_block(format == Q5K, at, prefetcher),
-                Q6K => self.add_q6k_block(at, prefetcher),
-                _ => unreachable!("the weights are quantised"),
             }
         }
     }
+}
 
-    /// Adds a block of Q4_0, Q4_1, Q5_0 or Q5_1.
-    ///
-    /// # Safety
-    /// `at` must point to such a block in each of `W::ROWS` rows.
+impl<W: Words> GroupSink<W> for TokenSums<'_, W> {
     #[inline(always)]
-    unsafe fn add_small_block(
-        &mut self,
-        format: WeightFormat,
-        at: RowCursor,
-        prefetcher: &mut Prefetcher,
-    ) {
-        let bytes = format.block().1;
-        prefetcher.advance::<W>(W::ROWS * bytes);
-        // SAFETY: both loads lie within the block, which is longer than 16 bytes.
-        let (header, packed) = unsafe { (at.load::<W>(0), at.load::<W>(bytes - 16)) };
-        let [scale, minimum] = header[0].halves_to_floats();
-        let mut codes = [W::splat(0); 8];
-        for j in 0..4 {
-            (codes[j], codes[4 + j]) =
-                (packed[j].and(NIBBLES), packed[j].shift_right(4).and(NIBBLES));
+    fn take(&mut self, format: WeightFormat, group: Unpacked<W>) {
+        let Some(x) = self.activations.next() else { unreachable!("every group has activations") };
+        if format == WeightFormat::Q8_0 {
+            self.sums = add_run(format, (&group, x, 0), W::dot_signed(&group.codes, x), self.sums);
+            return;
         }
-        let (high, offset) = match format {
-            WeightFormat::Q4_0 => (None, scale.mul(W::splat_float(-8.0))),
-            WeightFormat::Q4_1 => (None, minimum),
-            WeightFormat::Q5_0 => (
-                Some(header[0].shift_right(16).or(header[1].shift_left(16))),
-                scale.mul(W::splat_float(-16.0)),
-            ),
-            _ => (Some(header[1]), minimum),
-        };
-        let Some(high) = high else { return self.add_unsigned(codes, 4, scale, offset) };
-        for j in 0..8 {
-            codes[j] = codes[j].or(high.spread_nibble(j));
-        }
-        self.add_unsigned(codes, 5, scale, offset);
-    }
-
-    /// Adds a block of Q4_K, or of Q5_K if `has_high_bits`.
-    ///
-    /// # Safety
-    /// `at` must point to such a block in each of `W::ROWS` rows.
-    #[inline(always)]
-    unsafe fn add_k_block(
-        &mut self,
-        has_high_bits: bool,
-        at: RowCursor,
-        prefetcher: &mut Prefetcher,
-    ) {
-        let bytes = if has_high_bits { 176 } else { 144 };
-        // SAFETY: the header and the high bits lie within the block.
-        let ([factors, a, b, c], mut high) = unsafe { (at.load::<W>(0), at.load_group::<W>(16)) };
-        let [scale, minimum] = factors.halves_to_floats();
-        let minimum = minimum.mul(W::splat_float(-1.0));
-        // Each of these words has the 6-bit values of four groups.
-        let (mut scales, mut minima) = (a.and(0x3f3f_3f3f), b.and(0x3f3f_3f3f));
-        for pair in 0..4 {
-            if pair == 2 {
-                scales = c.and(NIBBLES).or(a.shift_right(2).and(0x3030_3030));
-                minima = c.shift_right(4).and(NIBBLES).or(b.shift_right(2).and(0x3030_3030));
-            }
-            prefetcher.advance::<W>(W::ROWS * bytes / 4);
-            // SAFETY: the last 128 bytes of the block hold the low bits of all four pairs.
-            let packed = unsafe { at.load_group::<W>(bytes - 128 + pair * GROUP) };
-            for nibble in 0..2 {
-                let mut codes = packed;
-                for j in 0..8 {
-                    codes[j] = codes[j].shift_right(4 * nibble).and(NIBBLES);
-                    if has_high_bits {
-                        codes[j] = codes[j].or(high[j].shift_left(4 - nibble).and(0x1010_1010));
-                    }
+        let run = run_registers(format);
+        let terms = W::partial_sum_terms(code_bits(format)).min(run);
+        for part in 0..8 / run {
+            let mut dot = W::splat(0);
+            for piece in 0..run / terms {
+                let mut partial = W::splat(0);
+                for term in 0..terms {
+                    let j = part * run + piece * terms + term;
+                    partial = partial
+                        .add_products(group.codes[j], W::splat_codes(x.codes.as_chunks().0[j]));
                 }
-                self.add_unsigned(
-                    codes,
-                    4 + usize::from(has_high_bits),
-                    scale.mul(scales.and(255).to_floats()),
-                    minimum.mul(minima.and(255).to_floats()),
-                );
-                (scales, minima) = (scales.shift_right(8), minima.shift_right(8));
+                dot = dot.add_integers(partial.finish_partial_sum());
             }
-            for j in 0..8 {
-                high[j] = high[j].shift_right(2);
-            }
+            self.sums = add_run(format, (&group, x, part), dot, self.sums);
         }
     }
+}
 
-    /// Adds a block of Q6_K.
-    ///
-    /// # Safety
-    /// `at` must point to such a block in each of `W::ROWS` rows.
+impl<W: Words> GroupSink<W> for TileWriter<'_, W> {
     #[inline(always)]
-    unsafe fn add_q6k_block(&mut self, at: RowCursor, prefetcher: &mut Prefetcher) {
-        // SAFETY: both loads lie within the block's 210 bytes.
-        let (scales, last) = unsafe { (at.load::<W>(192), at.load::<W>(194)[3]) };
-        let scale = last.halves_to_floats()[1];
-        for half in 0..2 {
-            // SAFETY: the low bits take the first 128 bytes, and the high bits the next 64.
-            let (low, high) = unsafe {
-                (
-                    [at.load_group::<W>(64 * half), at.load_group(64 * half + GROUP)],
-                    at.load_group::<W>(128 + half * GROUP),
-                )
-            };
-            let (first, second) = (scales[2 * half], scales[2 * half + 1]);
-            prefetcher.advance::<W>(W::ROWS * 210 / 4);
-            self.add_q6k_group(0, &low[0], &high, scale, first);
-            self.add_q6k_group(1, &low[1], &high, scale, first.shift_right(16));
-            prefetcher.advance::<W>(W::ROWS * 210 / 4);
-            self.add_q6k_group(2, &low[0], &high, scale, second);
-            self.add_q6k_group(3, &low[1], &high, scale, second.shift_right(16));
+    fn take(&mut self, format: WeightFormat, mut group: Unpacked<W>) {
+        let Some(to) = self.groups.next() else { unreachable!("a block has at most eight groups") };
+        if format == WeightFormat::Q8_0 {
+            to[self.register].1 = W::prepare_signed(&mut group.codes);
         }
+        to[self.register].0 = group;
     }
+}
 
-    /// Adds one quarter of half a Q6_K block. The lowest two bytes of `scales` belong to it.
-    #[inline(always)]
-    fn add_q6k_group(&mut self, quarter: usize, low: &[W; 8], high: &[W; 8], scale: W, scales: W) {
-        let mut codes = *low;
-        for j in 0..8 {
-            let high = if quarter < 3 {
-                high[j].shift_left(4 - 2 * quarter)
-            } else {
-                high[j].shift_right(2)
-            };
-            codes[j] = low[j].shift_right(quarter / 2 * 4).and(NIBBLES).or(high.and(0x3030_3030));
-        }
-        let (mut factors, mut offsets) = ([scale; 2], [scale; 2]);
-        for i in 0..2 {
-            factors[i] =
-                scale.mul(scales.shift_left(24 - 8 * i).shift_right_signed(24).to_floats());
-            offsets[i] = factors[i].mul(W::splat_float(-32.0));
-        }
-        let activations = self.next_group();
-        for (sum, x) in self.sums.iter_mut().zip(activations) {
-            let mut value = *sum;
-            for i in 0..2 {
-                let dot = W::dot_unsigned(&codes[4 * i..][..4], 6, &x.codes.as_chunks().0[4 * i..]);
-                value = factors[i].mul(W::splat_float(x.scale)).mul_add(dot.to_floats(), value);
-                value = offsets[i].mul_add(W::splat_float(x.half_totals[i]), value);
-            }
-            *sum = value;
-        }
+/// Extends the sums by the integer dot products of one run of weights that share a scale.
+#[inline(always)]
+fn add_run<W: Words>(
+    format: WeightFormat,
+    (group, x, part): (&Unpacked<W>, &ActivationGroup, usize),
+    dots: W,
+    sums: W,
+) -> W {
+    let sums = group.scales[part].mul(W::splat_float(x.scale)).mul_add(dots.to_floats(), sums);
+    match format {
+        WeightFormat::Q8_0 => sums,
+        WeightFormat::Q6K => group.offsets[part].mul_add(W::splat_float(x.half_totals[part]), sums),
+        _ => group.offsets[part].mul_add(W::splat_float(x.total), sums),
     }
+}
 
-    #[inline(always)]
-    fn add_unsigned(&mut self, codes: [W; 8], bits: usize, scale: W, offset: W) {
-        let activations = self.next_group();
-        for (sum, x) in self.sums.iter_mut().zip(activations) {
-            let dot = W::dot_unsigned(&codes, bits, x.codes.as_chunks().0).to_floats();
-            let value = scale.mul(W::splat_float(x.scale)).mul_add(dot, *sum);
-            *sum = offset.mul_add(W::splat_float(x.total), value);
-        }
-    }
+/// Returns the number of registers whose codes share a scale.
+#[inline(always)]
+fn run_registers(format: WeightFormat) -> usize {
+    if format == WeightFormat::Q6K { 4 } else { 8 }
+}
 
-    #[inline(always)]
-    fn add_signed(&mut self, codes: [W; 8], scale: W) {
-        let mut prepared = codes;
-        for j in 0..8 {
-            prepared[j] = codes[j].prepare_signed();
-        }
-        let activations = self.next_group();
-        for (sum, x) in self.sums.iter_mut().zip(activations) {
-            let dot = W::dot_signed(&codes, &prepared, x).to_floats();
-            *sum = scale.mul(W::splat_float(x.scale)).mul_add(dot, *sum);
-        }
-    }
-
-    /// Returns the next group of every token's activations.
-    #[inline(always)]
-    fn next_group(&mut self) -> &'a [ActivationGroup] {
-        let group;
-        (group, self.activations) = self.activations.split_at(self.sums.len());
-        group
+/// Returns the number of bits in an unsigned code.
+#[inline(always)]
+const fn code_bits(format: WeightFormat) -> usize {
+    match format {
+        WeightFormat::Q4_0 | WeightFormat::Q4_1 | WeightFormat::Q4K => 4,
+        WeightFormat::Q6K => 6,
+        _ => 5,
     }
 }

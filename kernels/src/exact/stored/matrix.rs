@@ -1,8 +1,11 @@
 //! A view of a weight matrix in its file's format, and its conversion to f32.
 
 use super::format::{GROUP, WeightFormat, from_half};
-use crate::exact::lanes::vectorised;
+use crate::exact::{lanes::vectorised, packed::BLOCK};
 use std::fmt;
+
+/// The distance in rows at which `widen` prefetches the same columns.
+const PREFETCH_ROWS: usize = 16;
 
 /// A row-major matrix of stored weights. In a linear layer, each row belongs to one output.
 #[derive(Clone, Copy)]
@@ -76,11 +79,16 @@ impl fmt::Debug for StoredMatrix<'_> {
 vectorised! {
     /// Converts the weights of a row, from column `first` on, to f32. The conversion is exact,
     /// except that adding a stored offset rounds once.
-    #[allow(clippy::extra_unused_type_parameters)] // the compiler vectorises these loops
     pub fn widen<V>(matrix: &StoredMatrix<'_>, row: usize, first: usize, to: &mut [f32]) {
         use WeightFormat::{Bf16, F16, F32, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
         assert!(first + to.len() <= matrix.columns, "the columns lie within the matrix");
         let row = matrix.row(row);
+        // A product reads a short part of many rows, which defeats the hardware prefetcher.
+        let (weights, bytes) = matrix.format.block();
+        let later = row.as_ptr().wrapping_add(PREFETCH_ROWS * matrix.row_bytes + (first >> weights.ilog2()) * bytes);
+        for line in 0..=(to.len().min(BLOCK) >> weights.ilog2()) * bytes / 64 {
+            V::prefetch(later.wrapping_add(64 * line).cast());
+        }
         // Each arm passes a constant, so that the decoder is compiled for that format alone.
         match matrix.format {
             F32 => {

@@ -95,7 +95,7 @@ fn every_instruction_set_projects_as_the_definition_does() {
     for format in WeightFormat::ALL {
         let odd_width = if format.is_quantised() { 3 * format.block().0 } else { 301 };
         for (tokens, rows, columns, head) in
-            [(1, 168, 512, 12), (3, 37, odd_width, 0), (67, 66, 512, 0), (2, 64, 256, 32)]
+            [(1, 168, 512, 12), (3, 37, odd_width, 0), (131, 66, 512, 0), (2, 64, 256, 32)]
         {
             let (bytes, x) =
                 (weights(&mut rng, format, rows * columns), floats(&mut rng, tokens * columns));
@@ -149,7 +149,10 @@ fn quantised_products_have_known_answers_close_to_the_widened_ones() {
         assert!(error.sqrt() < 0.02 * size.sqrt(), "{matrix:?}: {error} of {size}");
     }
     let bytes: Vec<u8> = out.iter().flat_map(|value| value.to_le_bytes()).collect();
-    assert_eq!(u64::from_be_bytes(*sha256(&[&bytes]).first_chunk().unwrap()), 0);
+    assert_eq!(
+        u64::from_be_bytes(*sha256(&[&bytes]).first_chunk().unwrap()),
+        2_746_177_098_842_848_611
+    );
 }
 
 #[test]

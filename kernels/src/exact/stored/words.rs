@@ -51,13 +51,35 @@ pub(super) trait Words: Copy {
     /// Returns `self * factor + term`, rounded once.
     fn mul_add(self, factor: Self, term: Self) -> Self;
 
-    /// Returns each row's dot product of 16 or 32 unsigned codes, below 2 to the power of `bits`,
-    /// with as many activations. `bits` is 4, 5 or 6.
-    fn dot_unsigned(codes: &[Self], bits: usize, x: &[[i8; 4]]) -> Self;
-    /// Prepares signed codes for [`Words::dot_signed`], once for all tokens.
-    fn prepare_signed(self) -> Self;
+    /// Returns the value unchanged, but keeps the compiler from reordering the sums of a tile,
+    /// which would need more registers than there are.
+    #[inline(always)]
+    fn pinned(self) -> Self {
+        self
+    }
+    fn add_integers(self, other: Self) -> Self;
+    /// Adds the four products of unsigned codes with activations to each of these partial sums.
+    fn add_products(self, codes: Self, x: Self) -> Self;
+    /// Returns how often [`Words::add_products`] may extend a partial sum of codes with this many
+    /// bits.
+    #[inline(always)]
+    fn partial_sum_terms(_bits: usize) -> usize {
+        8
+    }
+    /// Converts partial sums to 32-bit integers.
+    #[inline(always)]
+    fn finish_partial_sum(self) -> Self {
+        self
+    }
+
     /// Returns each row's dot product of 32 signed codes with a group of activations.
-    fn dot_signed(codes: &[Self; 8], prepared: &[Self; 8], x: &ActivationGroup) -> Self;
+    fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self;
+    /// Rewrites signed codes for [`Words::add_signed_products`], once for many tokens.
+    fn prepare_signed(codes: &mut [Self; 8]) -> SignTerms<Self>;
+    /// Returns the integers with which the sums of [`Words::add_signed_products`] start.
+    fn signed_start(terms: &SignTerms<Self>, x: &ActivationGroup) -> Self;
+    /// Adds the four products of prepared codes with activations to each of these integers.
+    fn add_signed_products(self, codes: Self, mask: Self, x: Self) -> Self;
 
     #[inline(always)]
     fn splat_float(number: f32) -> Self {
@@ -68,6 +90,22 @@ pub(super) trait Words: Copy {
     fn splat_codes(codes: [i8; 4]) -> Self {
         // SAFETY: four signed bytes and a word have the same size, and all values are valid.
         Self::splat(unsafe { std::mem::transmute::<[i8; 4], u32>(codes) })
+    }
+}
+
+/// The values that a CPU without a product of two signed bytes needs beside the prepared codes.
+#[derive(Clone, Copy)]
+pub(super) struct SignTerms<W> {
+    /// The bits of each activation that are inverted before it is multiplied.
+    pub(super) masks: [W; 8],
+    /// The amount by which the inversion lowers each row's sum.
+    pub(super) correction: W,
+}
+
+impl<W: Words> SignTerms<W> {
+    #[inline(always)]
+    pub(super) fn none() -> Self {
+        Self { masks: [W::splat(0); 8], correction: W::splat(0) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The registers of NEON with the dot product extension, with 4 rows.
 
-use super::Words;
+use super::{SignTerms, Words};
 use crate::exact::stored::activations::ActivationGroup;
 use std::arch::{aarch64::*, asm};
 
@@ -105,22 +105,31 @@ impl Words for NeonWords {
         fn mul_add(self, factor: Self, term: Self) -> Self {
             Self::of_floats(vfmaq_f32(term.floats(), self.floats(), factor.floats()))
         }
-        fn dot_unsigned(codes: &[Self], _bits: usize, x: &[[i8; 4]]) -> Self {
-            let mut total = vdupq_n_u32(0);
-            for j in 0..codes.len() {
-                total = add_dots(total, codes[j].0, Self::splat_codes(x[j]).0);
-            }
-            Self(total)
+        fn add_integers(self, other: Self) -> Self { Self(vaddq_u32(self.0, other.0)) }
+        fn add_products(self, codes: Self, x: Self) -> Self { Self(add_dots(self.0, codes.0, x.0)) }
+    }
+
+    #[inline(always)]
+    fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self {
+        let mut total = Self::splat(0);
+        for j in 0..8 {
+            total = total.add_products(codes[j], Self::splat_codes(x.codes.as_chunks().0[j]));
         }
+        total
     }
 
     #[inline(always)]
-    fn prepare_signed(self) -> Self {
-        self
+    fn prepare_signed(_codes: &mut [Self; 8]) -> SignTerms<Self> {
+        SignTerms::none()
     }
 
     #[inline(always)]
-    fn dot_signed(codes: &[Self; 8], _prepared: &[Self; 8], x: &ActivationGroup) -> Self {
-        Self::dot_unsigned(codes, 8, x.codes.as_chunks().0)
+    fn signed_start(_terms: &SignTerms<Self>, _x: &ActivationGroup) -> Self {
+        Self::splat(0)
+    }
+
+    #[inline(always)]
+    fn add_signed_products(self, codes: Self, _mask: Self, x: Self) -> Self {
+        self.add_products(codes, x)
     }
 }

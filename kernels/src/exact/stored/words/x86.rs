@@ -1,8 +1,8 @@
 //! The registers of AVX2, with 8 rows, and of AVX-512 with VNNI, with 16 rows.
 
-use super::Words;
+use super::{SignTerms, Words};
 use crate::exact::stored::activations::ActivationGroup;
-use std::arch::x86_64::*;
+use std::arch::{asm, x86_64::*};
 
 /// Defines methods whose bodies are intrinsics that access no memory.
 macro_rules! in_registers {
@@ -42,6 +42,14 @@ fn byte_indices(byte: usize) -> __m128i {
     let [a, b, c, d] = FIRST_BYTES;
     // SAFETY: every x86-64 CPU has SSE2.
     unsafe { _mm_add_epi8(_mm_setr_epi32(a, b, c, d), _mm_set1_epi8(byte as i8)) }
+}
+
+#[inline]
+#[target_feature(enable = "avx2")]
+fn pinned(mut register: __m256i) -> __m256i {
+    // SAFETY: the assembly block is empty.
+    unsafe { asm!("/* {0} */", inout(ymm_reg) register, options(nostack, preserves_flags)) };
+    register
 }
 
 impl Avx2Words {
@@ -121,31 +129,53 @@ impl Words for Avx2Words {
         fn mul_add(self, factor: Self, term: Self) -> Self {
             Self::of_floats(_mm256_fmadd_ps(self.floats(), factor.floats(), term.floats()))
         }
-        fn dot_unsigned(codes: &[Self], bits: usize, x: &[[i8; 4]]) -> Self {
-            // A 16-bit sum can take 8, 4 or 2 pairs of products before it may overflow.
-            let (run, mut total) = (128 >> bits, _mm256_setzero_si256());
-            for first in 0..codes.len() / run {
-                let mut sum = _mm256_setzero_si256();
-                for j in first * run..(first + 1) * run {
-                    let products = _mm256_maddubs_epi16(codes[j].0, Self::splat_codes(x[j]).0);
-                    sum = _mm256_add_epi16(sum, products);
-                }
-                total = _mm256_add_epi32(total, _mm256_madd_epi16(sum, _mm256_set1_epi16(1)));
-            }
-            Self(total)
+        fn pinned(self) -> Self { Self(pinned(self.0)) }
+        fn add_integers(self, other: Self) -> Self { Self(_mm256_add_epi32(self.0, other.0)) }
+        fn add_products(self, codes: Self, x: Self) -> Self {
+            Self(_mm256_add_epi16(self.0, _mm256_maddubs_epi16(codes.0, x.0)))
         }
-        fn prepare_signed(self) -> Self { Self(_mm256_abs_epi8(self.0)) }
-        fn dot_signed(codes: &[Self; 8], magnitudes: &[Self; 8], x: &ActivationGroup) -> Self {
+        fn finish_partial_sum(self) -> Self {
+            Self(_mm256_madd_epi16(self.0, _mm256_set1_epi16(1)))
+        }
+        fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self {
             // The multiplication takes one unsigned factor, so the weight's sign moves to the
             // activation. A pair of products is at most 2 · 128 · 127, which does not saturate.
-            let mut total = _mm256_setzero_si256();
+            let mut total = Self::splat(0);
             for j in 0..8 {
-                let x = _mm256_sign_epi8(Self::splat_codes(x.codes.as_chunks().0[j]).0, codes[j].0);
-                let products = _mm256_maddubs_epi16(magnitudes[j].0, x);
-                total = _mm256_add_epi32(total, _mm256_madd_epi16(products, _mm256_set1_epi16(1)));
+                let x = Self::splat_codes(x.codes.as_chunks().0[j]);
+                let x = _mm256_sign_epi8(x.0, codes[j].0);
+                let products = Self(_mm256_maddubs_epi16(_mm256_abs_epi8(codes[j].0), x));
+                total = total.add_integers(products.finish_partial_sum());
             }
-            Self(total)
+            total
         }
+        fn prepare_signed(codes: &mut [Self; 8]) -> SignTerms<Self> {
+            // On AMD CPUs, negating an activation occupies a multiplier, whereas inverting its bits
+            // does not. The inverse is −x − 1, so each product with a negative weight w is too low
+            // by |w|. A pair of products is at least −2 · 128 · 128, which does not saturate.
+            let (mut terms, mut sum) = (SignTerms::none(), Self::splat(0));
+            for j in 0..8 {
+                terms.masks[j] = Self(_mm256_cmpgt_epi8(_mm256_setzero_si256(), codes[j].0));
+                codes[j] = Self(_mm256_abs_epi8(codes[j].0));
+                sum = sum.add_products(codes[j], terms.masks[j]);
+            }
+            SignTerms { correction: Self(_mm256_madd_epi16(sum.0, _mm256_set1_epi16(-1))), ..terms }
+        }
+        fn add_signed_products(self, codes: Self, mask: Self, x: Self) -> Self {
+            let products = Self(_mm256_maddubs_epi16(codes.0, _mm256_xor_si256(x.0, mask.0)));
+            self.add_integers(products.finish_partial_sum())
+        }
+    }
+
+    /// A partial sum has 16 bits, which hold 8, 4 or 2 pairs of products.
+    #[inline(always)]
+    fn partial_sum_terms(bits: usize) -> usize {
+        128 >> bits
+    }
+
+    #[inline(always)]
+    fn signed_start(terms: &SignTerms<Self>, _x: &ActivationGroup) -> Self {
+        terms.correction
     }
 }
 
@@ -226,17 +256,36 @@ impl Words for Avx512Words {
         fn mul_add(self, factor: Self, term: Self) -> Self {
             Self::of_floats(_mm512_fmadd_ps(self.floats(), factor.floats(), term.floats()))
         }
-        fn dot_unsigned(codes: &[Self], _bits: usize, x: &[[i8; 4]]) -> Self {
-            let mut total = _mm512_setzero_si512();
-            for j in 0..codes.len() {
-                total = _mm512_dpbusd_epi32(total, codes[j].0, Self::splat_codes(x[j]).0);
+        fn add_integers(self, other: Self) -> Self { Self(_mm512_add_epi32(self.0, other.0)) }
+        fn add_products(self, codes: Self, x: Self) -> Self {
+            Self(_mm512_dpbusd_epi32(self.0, codes.0, x.0))
+        }
+        fn prepare_signed(codes: &mut [Self; 8]) -> SignTerms<Self> {
+            // The multiplication takes one unsigned factor, so 128 is added to every code.
+            for code in codes {
+                *code = Self(_mm512_xor_si512(code.0, _mm512_set1_epi8(-128)));
             }
-            Self(total)
+            SignTerms::none()
         }
-        fn prepare_signed(self) -> Self { Self(_mm512_xor_si512(self.0, _mm512_set1_epi8(-128))) }
-        fn dot_signed(_codes: &[Self; 8], unsigned: &[Self; 8], x: &ActivationGroup) -> Self {
-            let total = Self::dot_unsigned(unsigned, 8, x.codes.as_chunks().0);
-            Self(_mm512_add_epi32(total.0, _mm512_set1_epi32(x.sign_correction)))
+    }
+
+    #[inline(always)]
+    fn dot_signed(codes: &[Self; 8], x: &ActivationGroup) -> Self {
+        let mut codes = *codes;
+        let mut total = Self::signed_start(&Self::prepare_signed(&mut codes), x);
+        for j in 0..8 {
+            total = total.add_products(codes[j], Self::splat_codes(x.codes.as_chunks().0[j]));
         }
+        total
+    }
+
+    #[inline(always)]
+    fn signed_start(_terms: &SignTerms<Self>, x: &ActivationGroup) -> Self {
+        Self::splat(x.sign_correction.cast_unsigned())
+    }
+
+    #[inline(always)]
+    fn add_signed_products(self, codes: Self, _mask: Self, x: Self) -> Self {
+        self.add_products(codes, x)
     }
 }
