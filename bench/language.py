@@ -11,6 +11,7 @@ SmolLM2-135M-Instruct, which is downloaded to the user's cache beforehand. The l
 import asyncio
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -111,6 +112,7 @@ class SlowCluster:
     def stop(self) -> None:
         for child in reversed(self.children):
             child.terminate()
+            child.send_signal(signal.SIGCONT)
             child.wait()
 
     def run(self, line: str) -> Any:

@@ -9,17 +9,19 @@ Every case runs the same training, with `--sync step --seed 1` and the given opt
     rate          The same for only 8 steps, which measures the throughput sooner but gives other weights.
     0.8,0.5,0.25  A cluster whose workers have these CPU limits, all of which are rented.
     0.5,0.5,0.5+0.5
-                  The same, but the first worker is killed during the third step, and the one after the + is on the market.
+                  The same, but the busiest worker is frozen during the sixth step, and the one after the + is on the market.
 
 A cluster's time runs from the start of the first step until the verified model has been downloaded. Each case prints one JSON object.
-If `here` or `rate` comes first, the later cases also give their speed-up over one machine of half a core, and the part of their machines' summed
-speed that went into the training itself. The exit status is 1 if the cases' weights differ.
+It includes the part of the machines' summed speed that went into the training itself, and the speed-up over the fastest machine. Both use the
+speeds at which the machines computed examples during the run, because the speed of a shared CPU drifts. If `here` or `rate` comes first, the later
+cases also give those two figures relative to its throughput, for a machine of half a core. The exit status is 1 if the cases' weights differ.
 """
 
 import hashlib
 import json
 import os
 import pathlib
+import signal
 import statistics
 import subprocess
 import sys
@@ -30,10 +32,11 @@ from typing import Any
 from language import SlowCluster
 
 DELAY_S = 0.02
-POLL_S = 2.0
+POLL_S = 3.0
+FINAL_POLL_S = 0.5
 # The first steps have the finest scale, and the bits are counted without them.
 SETTLED_STEP = 4
-KILLED_STEP = 2
+KILLED_STEP = 5
 RATE_STEPS = 8
 
 
@@ -62,23 +65,37 @@ def here(binary: str, options: list[str], home: pathlib.Path) -> dict[str, Any]:
     return {"core_tokens_per_s": result["tokens_per_s"], "weights": weights_hash(home / "model")}
 
 
-def follow(cluster: SlowCluster, job: str, kills: bool) -> tuple[float, Any]:
-    """Waits until the job is closed. Returns the time at which its first step began, and its last progress."""
-    began, progress, victim = float("inf"), None, next(iter(cluster.workers.values())) if kills else None
+def follow(cluster: SlowCluster, job: str, kills: bool) -> tuple[float, Any, list[float]]:
+    """Waits until the job is closed.
+
+    Returns the time at which its first step began, its last progress, and each machine's mean speed while it computed, in tokens per second.
+    """
+    began, progress = float("inf"), None
+    speeds: dict[str, dict[int, float]] = {}
     while not (status := cluster.run(f"job status {job}"))["closed_ms"]:
         if (status.get("progress") or {}).get("step_ms"):
             progress = status["progress"]
             if len(progress["step_ms"]) == progress["steps_done"]:
                 began = min(began, time.monotonic() - sum(progress["step_ms"]) / 1e3)
-            if victim and progress["steps_done"] >= KILLED_STEP:
+            for machine in progress["machines"]:
+                if machine["tokens_per_s"]:
+                    speeds.setdefault(machine["machine"], {})[progress["steps_done"]] = machine["tokens_per_s"]
+            if kills and progress["steps_done"] >= KILLED_STEP:
                 # Most work is lost if the machine dies shortly before it would have sent its share.
-                time.sleep(max(0.0, began + (sum(progress["step_ms"]) + 0.75 * progress["step_ms"][-1]) / 1e3 - time.monotonic()))
-                victim.kill()
-                victim = None
-        time.sleep(POLL_S)
+                time.sleep(max(0.0, began + (sum(progress["step_ms"]) + 0.7 * usual_step_ms(progress)) / 1e3 - time.monotonic()))
+                # A frozen process closes no connection, like a machine that has lost its power.
+                cluster.workers[max(progress["machines"], key=lambda machine: machine["tokens"])["machine"]].send_signal(signal.SIGSTOP)
+                kills = False
+        is_ending = progress is not None and progress["steps_done"] == progress["steps"]
+        time.sleep(FINAL_POLL_S if is_ending else POLL_S)
     if progress is None:
         sys.exit(f"the job closed before any step was seen: {status['reason']}")
-    return began, progress
+    return began, progress, [statistics.harmonic_mean(samples.values()) for samples in speeds.values()]
+
+
+def usual_step_ms(progress: Any) -> float:
+    """Returns the median duration of the three steps before the one in which a machine is killed."""
+    return float(statistics.median(progress["step_ms"][KILLED_STEP - 3:KILLED_STEP]))
 
 
 def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -> dict[str, Any]:
@@ -89,7 +106,7 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         line = f"train {' '.join(options)} --machines {len(limits)} --link 50"
         plan = cluster.run(f"{line} --plan")
         job = cluster.run(f"{line} --detach")["job"]
-        began, progress = follow(cluster, job, kills=bool(spare))
+        began, progress, speeds = follow(cluster, job, kills=bool(spare))
         receipt = cluster.run(f"job result {job} --model model")
         seconds = time.monotonic() - began
     finally:
@@ -103,7 +120,11 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         "planned_s": plan["expected_s"],
         "cores": sum(limits),
         "tokens": receipt["steps"]["tokens"],
-        "step_s": [round(one, 1) for one in step_s[:32]],
+        "step_s": [round(one, 1) for one in step_s[:64]],
+        "after_last_step_s": round(seconds - sum(step_s), 1),
+        "machine_tokens_per_s": [round(speed, 1) for speed in speeds],
+        "speed_used": round(receipt["steps"]["tokens"] / sum(speeds) / seconds, 3),
+        "speedup_over_fastest": round(receipt["steps"]["tokens"] / max(speeds) / seconds, 2),
         "examples": [share["tasks"] for share in receipt["shares"]],
         "bits_up": round(8 * up / len(limits) / parameters, 2),
         "bits_down": round(8 * down / parameters, 2),
@@ -112,7 +133,7 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         "weights": weights_hash(home / "model"),
     }
     if spare:
-        figures["pause_s"] = round(step_s[KILLED_STEP] - step_s[KILLED_STEP - 1], 1)
+        figures["pause_s"] = round(step_s[KILLED_STEP] - usual_step_ms(progress) / 1e3, 1)
     return figures
 
 
@@ -134,8 +155,8 @@ def main() -> None:
                 figures = on_cluster(binary, case, options, home)
         if core_tokens_per_s and "tokens" in figures:
             core_s = figures["tokens"] / core_tokens_per_s
-            figures["speedup"] = round(core_s / 0.5 / figures["seconds"], 2)
-            figures["speed_used"] = round(core_s / figures["cores"] / figures["seconds"], 3)
+            figures["speedup_over_here"] = round(core_s / 0.5 / figures["seconds"], 2)
+            figures["speed_used_of_here"] = round(core_s / figures["cores"] / figures["seconds"], 3)
         if case != "rate":
             hashes.add(figures["weights"])
         print(json.dumps({"case": case, **figures}), flush=True)

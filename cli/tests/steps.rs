@@ -67,8 +67,11 @@ fn the_weights_survive_the_loss_of_a_machine_and_of_the_aggregator() {
     let running = cluster.follow(&id, "a segment is verified", |job| verified(job) >= 1);
     let lost = hex::encode(&running.shares[0].machine);
     cluster.workers.iter_mut().find(|worker| worker.text("machine") == lost).unwrap().kill();
-    let replaced = cluster.follow(&id, "the replacement has computed examples", |job| {
-        job.shares.get(3).is_some_and(|share| share.tasks > 0)
+    // The lost machine was at most three segments ahead, so a later one is verified only after the
+    // replacement has caught up. The scheduler may find the replacement too slow for any example,
+    // so the next test covers its shares.
+    let replaced = cluster.follow(&id, "the replacement has caught up", |job| {
+        job.shares.len() == 4 && verified(job) > verified(&running) + 3
     });
 
     let aggregator = replaced.steps.unwrap().aggregator;
@@ -81,6 +84,27 @@ fn the_weights_survive_the_loss_of_a_machine_and_of_the_aggregator() {
     assert!(weights(&cluster, "survived") == trained_here(&cluster, STEPS));
     assert!(minor(&share(&receipt, &lost)["paid"]) > 0, "{receipt}");
     cluster.run(&["proof", "verify", "survived"]);
+}
+
+#[test]
+fn a_replacement_continues_the_steps_of_the_only_computing_machine() {
+    const STEPS: u32 = 2_000;
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"; 3]);
+    let submitted =
+        buyer(&cluster, &format!("{TRAIN} --steps {STEPS} --machines 1 --detach")).unwrap();
+    let job = submitted["job"].as_str().unwrap();
+    let id = hex::decode(job).unwrap();
+    let running = cluster.follow(&id, "a segment is verified", |job| {
+        job.steps.as_ref().is_some_and(|steps| steps.verified_rounds >= 1)
+    });
+    let lost = hex::encode(&running.shares.iter().find(|share| share.tasks > 0).unwrap().machine);
+    cluster.workers.iter_mut().find(|worker| worker.text("machine") == lost).unwrap().kill();
+    let closed = cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(closed.state, "settled", "{}", closed.reason);
+    assert!(closed.shares.get(2).is_some_and(|share| share.tasks > 0), "{:?}", closed.shares);
+    buyer(&cluster, &format!("job result {job} --model continued")).unwrap();
+    assert!(weights(&cluster, "continued") == trained_here(&cluster, STEPS));
 }
 
 #[test]

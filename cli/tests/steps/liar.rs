@@ -113,7 +113,9 @@ async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask
     };
     let report = |model: &mut Transformer, round: u32, records: &[StepRecord]| {
         let StepCheckpoint { weights, optimiser } = StepCheckpoint::of(model);
-        let evaluated = checkpoint::evaluate(&run, &mut model.fork(1), &weights, &mut Unthrottled);
+        let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
+        let evaluated =
+            checkpoint::evaluate(&run, &mut model.fork(1), (&weights, &losses), &mut Unthrottled);
         let work = contributions(records, |step, at| lengths(step)[at as usize].into());
         Kind::CheckpointReached(Box::new(v1::CheckpointReached {
             job: wire.job.clone(),

@@ -22,13 +22,15 @@ pub struct LocalTrainer<'a> {
     training_run: TrainingRun<'a>,
     sampler: BatchSampler<'a>,
     share: Share,
+    /// The losses of the steps since the start of the last segment, in [`LOSS_UNITS`].
+    losses: Vec<u64>,
 }
 
 impl<'a> LocalTrainer<'a> {
     #[must_use]
     pub fn new(training_run: TrainingRun<'a>) -> Self {
         let share = Share::new(training_run.language.trainable_parameters() as usize);
-        Self { training_run, sampler: training_run.sampler(), share }
+        Self { training_run, sampler: training_run.sampler(), share, losses: Vec::new() }
     }
 
     /// Takes a step, counted from 0. The model must have taken exactly the steps before it. The
@@ -48,6 +50,7 @@ impl<'a> LocalTrainer<'a> {
             self.share.add(model, (&batch, position), &mut |_, _| {}, throttle)?;
         }
         let units = self.share.loss();
+        self.losses.push(units);
         let finite = apply(&self.training_run, model, step, self.share.sums_mut(), throttle)?;
         let loss =
             if units < EXAMPLE_LOSS_MAX { units as f64 / LOSS_UNITS as f64 } else { f64::NAN };
@@ -65,10 +68,17 @@ impl<'a> LocalTrainer<'a> {
         round: u32,
         throttle: &mut dyn Throttle,
     ) -> Result<StepCheckpoint, Stopped> {
+        self.losses.clear();
         for step in self.training_run.spec.steps_of(round) {
             self.step(model, step, throttle)?;
         }
         Ok(StepCheckpoint::of(model))
+    }
+
+    /// Returns the loss of each step of the last [`LocalTrainer::segment`], in [`LOSS_UNITS`].
+    #[must_use]
+    pub fn losses(&self) -> &[u64] {
+        &self.losses
     }
 }
 

@@ -82,6 +82,20 @@ pub fn evaluate(
     diverged_at: Option<u32>,
     throttle: &mut dyn Throttle,
 ) -> Result<(CheckpointReading, Vec<u8>), Stopped> {
+    evaluate_with_loss(training_run, model, weights, (None, diverged_at), throttle)
+}
+
+/// Works like [`evaluate`], but evaluates no training examples if their loss is given.
+///
+/// # Errors
+/// Returns `Stopped` if the throttle cancels the computation.
+pub fn evaluate_with_loss(
+    training_run: &TrainingRun<'_>,
+    model: &mut Transformer,
+    weights: &[f32],
+    (loss_e6, diverged_at): (Option<u32>, Option<u32>),
+    throttle: &mut dyn Throttle,
+) -> Result<(CheckpointReading, Vec<u8>), Stopped> {
     let excerpt = Excerpt::encode(training_run, weights, throttle)?;
     model.restart(weights);
     let mut millionths = |examples: &[Example<'_>]| {
@@ -90,7 +104,7 @@ pub fn evaluate(
             .map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
     };
     let [training, validation] = training_run.eval_examples();
-    let loss_e6 = millionths(&training)?;
+    let loss_e6 = loss_e6.map_or_else(|| millionths(&training), Ok)?;
     let held_back_loss_e6 =
         (!validation.is_empty()).then(|| millionths(&validation)).transpose()?;
     Ok((

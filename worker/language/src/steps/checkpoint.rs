@@ -5,7 +5,10 @@ use crate::{
     transformer::{BadCheckpoint, Transformer},
 };
 use matrixai_kernels::{Stopped, Throttle};
-use matrixai_protocol::reading::CheckpointReading;
+use matrixai_protocol::{reading::CheckpointReading, steps::LOSS_UNITS};
+
+/// The number of steps before a checkpoint whose mean loss is its training loss.
+const RECENT_STEPS: usize = 4;
 
 /// The two artifacts from which training can continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,11 +36,20 @@ impl StepCheckpoint {
     }
 }
 
-/// Evaluates the weights that a segment has produced, and returns the reading and its excerpt. The
-/// model's weights and optimiser state are overwritten.
+/// Whether the training loss of every checkpoint but the first is taken from the steps before it.
+/// Those losses cost nothing, which halves the work that every member repeats. A job without a
+/// validation set evaluates training examples instead, so that some loss is that of the checkpoint.
+#[must_use]
+pub fn uses_step_losses(training_run: &TrainingRun<'_>) -> bool {
+    training_run.tokens.validation_len() > 0
+}
+
+/// Evaluates the weights that a segment has produced, and returns the reading and its excerpt.
+/// `step_losses` holds the loss of each of the segment's steps in [`LOSS_UNITS`], and is empty for
+/// checkpoint 0. The model's weights and optimiser state are overwritten.
 ///
-/// Returns `None` if the segment has diverged, which means that a weight or the training loss is
-/// not finite. The previous checkpoint then takes the place of this one, with
+/// Returns `None` if the segment has diverged, which means that a weight or a loss is not
+/// finite. The previous checkpoint then takes the place of this one, with
 /// [`evaluate_after_divergence`], and ends the job.
 ///
 /// # Errors
@@ -45,15 +57,29 @@ impl StepCheckpoint {
 pub fn evaluate(
     training_run: &TrainingRun<'_>,
     model: &mut Transformer,
-    weights: &[u8],
+    (weights, step_losses): (&[u8], &[u64]),
     throttle: &mut dyn Throttle,
 ) -> Result<Option<(CheckpointReading, Vec<u8>)>, Stopped> {
     let weights = floats(weights);
     if !weights.iter().all(|weight| weight.is_finite()) {
         return Ok(None);
     }
-    let evaluated = checkpoint::evaluate(training_run, model, &weights, None, throttle)?;
-    Ok(Some(evaluated).filter(|(reading, _)| reading.loss_e6 < u32::MAX))
+    let loss_e6 = recent_loss_e6(step_losses).filter(|_| uses_step_losses(training_run));
+    let evaluated =
+        checkpoint::evaluate_with_loss(training_run, model, &weights, (loss_e6, None), throttle)?;
+    let is_finite = |reading: &CheckpointReading| {
+        let validation_loss_e6 = loss_e6.and(reading.held_back_loss_e6);
+        reading.loss_e6 < u32::MAX && validation_loss_e6 != Some(u32::MAX)
+    };
+    Ok(Some(evaluated).filter(|(reading, _)| is_finite(reading)))
+}
+
+/// Returns the mean loss of the last steps in millionths of a nat, rounded down.
+fn recent_loss_e6(step_losses: &[u64]) -> Option<u32> {
+    let recent = step_losses.rchunks(RECENT_STEPS).next()?;
+    let sum: u128 = recent.iter().copied().map(u128::from).sum();
+    let mean_e6 = sum * 1_000_000 / (recent.len() as u128 * u128::from(LOSS_UNITS));
+    Some(mean_e6.try_into().unwrap_or(u32::MAX))
 }
 
 /// Evaluates the `previous` weights as the checkpoint after `round` segments, the last of which has

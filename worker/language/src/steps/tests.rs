@@ -12,7 +12,11 @@ use crate::{
     transformer::Transformer,
 };
 use matrixai_kernels::Unthrottled;
-use matrixai_protocol::{philox::Draw, spec::TrainingSpec};
+use matrixai_protocol::{
+    philox::Draw,
+    spec::TrainingSpec,
+    steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS},
+};
 use matrixai_training::Context;
 
 /// Builds a job of 30 steps with batches of 8, in segments of 8, 8, 8 and 6 steps.
@@ -93,7 +97,8 @@ fn integer_gradients_learn_as_well_as_exact_ones() {
     let run = TrainingRun::new(&context, &tokens);
     let mut model = model(&run);
     let loss = |model: &mut Transformer, weights: &[u8]| {
-        let evaluated = checkpoint::evaluate(&run, model, weights, &mut Unthrottled).unwrap();
+        let evaluated =
+            checkpoint::evaluate(&run, model, (weights, &[]), &mut Unthrottled).unwrap();
         f64::from(evaluated.unwrap().0.loss_e6)
     };
     let initial = StepCheckpoint::of(&model).weights;
@@ -117,9 +122,29 @@ fn weights_that_are_not_finite_have_diverged() {
     let mut model = model(&run);
     let StepCheckpoint { weights, optimiser } = StepCheckpoint::of(&model);
     let broken = [&f32::NAN.to_le_bytes(), &weights[4..]].concat();
-    assert_eq!(checkpoint::evaluate(&run, &mut model, &broken, &mut Unthrottled), Ok(None));
+    assert_eq!(checkpoint::evaluate(&run, &mut model, (&broken, &[]), &mut Unthrottled), Ok(None));
     let repeated =
         checkpoint::evaluate_after_divergence(&run, &mut model, (4, &weights), &mut Unthrottled);
     assert_eq!(repeated.unwrap().0.diverged_at, Some(6));
     assert!(model.restore(&weights[4..], &optimiser).is_err());
+}
+
+#[test]
+fn the_training_loss_of_a_checkpoint_is_the_mean_of_the_last_steps() {
+    let tokens = tokens();
+    let context = job(&tokens, true);
+    let run = TrainingRun::new(&context, &tokens);
+    let mut model = model(&run);
+    let weights = StepCheckpoint::of(&model).weights;
+    let mut reading = |nats: &[u64]| {
+        let losses: Vec<u64> = nats.iter().map(|loss| loss * LOSS_UNITS).collect();
+        let evaluated =
+            checkpoint::evaluate(&run, &mut model, (&weights, &losses), &mut Unthrottled);
+        evaluated.unwrap().map(|(reading, _)| (reading.loss_e6, reading.held_back_loss_e6))
+    };
+    let validation = reading(&[]).unwrap().1;
+    assert!(validation.is_some());
+    assert_eq!(reading(&[9, 4, 3, 2, 1]), Some((2_500_000, validation)));
+    assert_eq!(reading(&[3]), Some((3_000_000, validation)));
+    assert_eq!(reading(&[1, EXAMPLE_LOSS_MAX / LOSS_UNITS]), None);
 }

@@ -15,6 +15,7 @@ use matrixai_language::{
         run::TrainingRun,
         segment,
     },
+    steps::checkpoint::uses_step_losses,
     tokens::TokenDataset,
     transformer::Transformer,
 };
@@ -109,11 +110,17 @@ impl<'a> LanguageAuditor<'a> {
         diverged_at: Option<u32>,
     ) -> Result<(), ProofError> {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
-        let recomputed = checkpoint::evaluate(
+        // A training loss that comes from the steps is checked when their segment is replayed.
+        let is_from_steps = training_run.spec.sync.is_step()
+            && uses_step_losses(&training_run)
+            && round > 0
+            && diverged_at.is_none();
+        let loss_e6 = is_from_steps.then(|| self.transcript.readings[round as usize].loss_e6);
+        let recomputed = checkpoint::evaluate_with_loss(
             &training_run,
             &mut self.model,
             weights.as_slice(),
-            diverged_at,
+            (loss_e6, diverged_at),
             &mut Unthrottled,
         );
         self.transcript.check_reading(round, &recomputed.expect(UNTHROTTLED).0)

@@ -69,10 +69,10 @@ impl StepReplayer<'_> {
         start
             .restore(self.model)
             .map_err(|error| self.transcript.optimiser(round).unusable(error))?;
-        let end = LocalTrainer::new(training_run)
-            .segment(self.model, round, &mut Unthrottled)
-            .expect(UNTHROTTLED);
-        let evaluated = evaluate(&training_run, self.model, &end.weights, &mut Unthrottled);
+        let mut trainer = LocalTrainer::new(training_run);
+        let end = trainer.segment(self.model, round, &mut Unthrottled).expect(UNTHROTTLED);
+        let segment = (end.weights.as_slice(), trainer.losses());
+        let evaluated = evaluate(&training_run, self.model, segment, &mut Unthrottled);
         let (checkpoint, (reading, _)) = match evaluated.expect(UNTHROTTLED) {
             Some(evaluated) => (end, evaluated),
             None => {

@@ -72,9 +72,10 @@ impl StepCase {
         let (mut checks, mut state) = (RecordedChecks::default(), StepCheckpoint::of(&model));
         for round in 0..=run.spec.rounds {
             let (mut next, mut keys) = (state.clone(), Vec::new());
+            let mut trainer = LocalTrainer::new(run);
             if let Some(segment) = round.checked_sub(1) {
                 state.restore(&mut model).unwrap();
-                next = LocalTrainer::new(run).segment(&mut model, segment, throttle).unwrap();
+                next = trainer.segment(&mut model, segment, throttle).unwrap();
                 // The number of machines changes from segment to segment.
                 keys = KEYS[..1 + round as usize % 2].to_vec();
                 checks.beacons.push([round as u8; 32]);
@@ -85,7 +86,8 @@ impl StepCase {
                 }));
             }
             forge(round, &mut next);
-            let evaluated = evaluate(&run, &mut model, &next.weights, throttle).unwrap();
+            let evaluated =
+                evaluate(&run, &mut model, (&next.weights, trainer.losses()), throttle).unwrap();
             state = if evaluated.is_some() { next } else { state };
             let (reading, excerpt) = evaluated.unwrap_or_else(|| {
                 evaluate_after_divergence(&run, &mut model, (round, &state.weights), throttle)

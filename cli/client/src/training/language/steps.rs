@@ -37,8 +37,8 @@ const CHALLENGE_S: f64 = 2.0;
 /// because a share cannot be divided among verifiers.
 const CHECK_OVER_STEP: f64 = 1.3;
 /// The fraction of the work that all members together spend on evaluating checkpoints.
-const EVALUATION_SHARE: f64 = 0.03;
-/// The bounds of the number of training examples, and of validation examples, in an evaluation.
+const EVALUATION_SHARE: f64 = 0.02;
+/// The bounds of the number of examples in an evaluation.
 const EVAL_EXAMPLES: (u32, u32) = (4, 256);
 /// The approximate number of examples in the batches on which a step is simulated.
 const SAMPLED_EXAMPLES: usize = 256;
@@ -126,7 +126,7 @@ impl<'a> StepPlanner<'a> {
         let seeded = self.spec.sync == Synchronisation::Step { seeded: true };
         let spec = self.spec.clone().step_synchronous(seeded, segment_steps);
         let examples = f64::from(spec.steps_per_round) * f64::from(spec.batch);
-        let watched = EVALUATION_SHARE * examples / (2.0 * FORWARD_SHARE * f64::from(members));
+        let watched = EVALUATION_SHARE * examples / (FORWARD_SHARE * f64::from(members));
         let watched = (watched as u32).clamp(EVAL_EXAMPLES.0, EVAL_EXAMPLES.1);
         let language = LanguageSpec { watched, ..self.language().clone() };
         TrainingSpec { model: Model::Language(Box::new(language)), ..spec }
@@ -183,7 +183,8 @@ impl<'a> StepPlanner<'a> {
         let all: Vec<&Candidate> = members.iter().chain(verifier).collect();
         let (steps, checks) = (f64::from(spec.steps()), f64::from(checked_steps(spec)));
         let batch_ops = self.work.lone_example(1.0) * f64::from(spec.batch);
-        let checkpoint_ops = self.work.checkpoint(language.watched);
+        // These jobs evaluate one sample of examples instead of two.
+        let checkpoint_ops = self.work.checkpoint(language.watched.div_ceil(2));
         // Every member applies every total and evaluates every checkpoint.
         let following_ops =
             steps * self.work.synchronous_update() + f64::from(spec.rounds - 1) * checkpoint_ops;

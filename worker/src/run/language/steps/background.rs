@@ -66,9 +66,9 @@ impl Throttle for WhileIdle<'_, '_> {
 }
 
 /// Returns the cost of evaluating a checkpoint, in training tokens. An evaluation takes a forward
-/// pass, which costs about half as much as training, over a training and a validation sample.
+/// pass, which costs about half as much as training, over one sample of examples.
 pub(super) fn evaluation_tokens(language: &LanguageSpec) -> u64 {
-    u64::from(language.watched) * u64::from(language.mean_tokens)
+    (u64::from(language.watched) * u64::from(language.mean_tokens)).div_ceil(2)
 }
 
 /// Runs until the board is closed or an error occurs.
@@ -131,22 +131,24 @@ impl Background<'_> {
         if round > 0 && round == board.first_round {
             return Ok(None);
         }
-        let (reading, excerpt) = match checkpoint::evaluate(run, self.model, &weights, throttle)? {
-            Some(evaluation) => evaluation,
-            None => {
-                let before = round.saturating_sub(1);
-                hashes = self.checkpoints[&before];
-                let previous = board.files.read_checkpoint(before, &hashes)?.weights;
-                checkpoint::evaluate_after_divergence(
-                    run,
-                    self.model,
-                    (round, &previous),
-                    throttle,
-                )?
-            }
-        };
         let records =
             round.checked_sub(1).map_or(Ok(Vec::new()), |segment| self.records(segment))?;
+        let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
+        let (reading, excerpt) =
+            match checkpoint::evaluate(run, self.model, (&weights, &losses), throttle)? {
+                Some(evaluation) => evaluation,
+                None => {
+                    let before = round.saturating_sub(1);
+                    hashes = self.checkpoints[&before];
+                    let previous = board.files.read_checkpoint(before, &hashes)?.weights;
+                    checkpoint::evaluate_after_divergence(
+                        run,
+                        self.model,
+                        (round, &previous),
+                        throttle,
+                    )?
+                }
+            };
         let mut batch = (None, Vec::new());
         let contributions = contributions(&records, |step, position| {
             if batch.0 != Some(step) {
