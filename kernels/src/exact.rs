@@ -25,7 +25,7 @@ pub use attention::{AttentionHead, HeadGradients};
 pub use floats::Floats;
 pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
-pub use packed::{BLOCK, Packed};
+pub use packed::BLOCK;
 pub use paged::{PAGE_TOKENS, PageLayout, PagedAttention};
 pub use product::{Factor, MatmulDevice, Product, ProductScratch};
 pub use projection::ProjectionScratch;

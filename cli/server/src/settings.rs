@@ -1,6 +1,6 @@
 //! The models and settings with which a server starts.
 
-use matrixai_inference::{AdapterId, Encoder, Engine};
+use matrixai_inference::{AdapterId, Encoder, InferenceEngine};
 use matrixai_kernels::exact::ThreadPool;
 use matrixai_protocol::Hash;
 use matrixai_texts::{encoder::EncoderTokenizer, tokenizer::ModelTokenizer};
@@ -16,7 +16,7 @@ pub enum ServedModel {
     /// A model that generates text.
     Decoder {
         name: String,
-        engine: Engine,
+        engine: InferenceEngine,
         tokenizer: ModelTokenizer,
         /// The adapter that answers requests for `name`.
         default_adapter: Option<AdapterId>,

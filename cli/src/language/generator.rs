@@ -4,8 +4,8 @@ use super::{memory, resources};
 use crate::inputs;
 use matrixai_client::{Error, Result, training::language::Pretrained};
 use matrixai_inference::{
-    AdapterId, Engine, EngineEvent, EngineLimits, FinishReason, GenerationRequest, Sampling,
-    kv_cache_bytes,
+    AdapterId, EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine,
+    Sampling, kv_cache_bytes,
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_protocol::language::{Decoder, SEQUENCE_MAX};
@@ -21,7 +21,7 @@ const SAMPLE_TEMPERATURE: f64 = 0.3;
 const SAMPLE_TOKENS_MAX: u32 = 128;
 
 pub(crate) struct Generator {
-    engine: Engine,
+    engine: InferenceEngine,
     adapter: Option<AdapterId>,
     tokenizer: ModelTokenizer,
     decoder: Decoder,
@@ -86,8 +86,8 @@ impl Generator {
             batch_tokens: resources::BATCH_TOKENS,
             reuses_prefixes: true,
         };
-        let engine =
-            Engine::new(model, resources::thread_pool(threads), limits).map_err(usage_error)?;
+        let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits)
+            .map_err(usage_error)?;
         Ok(Self { engine, adapter, tokenizer, decoder, context, checked_kv_cache_bytes: 0 })
     }
 
@@ -202,7 +202,7 @@ impl Generator {
 /// Runs one request until it finishes or `on_token` ends it. The engine is idle afterwards, also
 /// after an error.
 fn run(
-    engine: &mut Engine,
+    engine: &mut InferenceEngine,
     request: GenerationRequest,
     mut on_token: impl FnMut(u32) -> Result<ControlFlow<()>>,
 ) -> Result<()> {

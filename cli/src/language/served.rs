@@ -8,7 +8,7 @@ use matrixai_client::{
     embedding::PretrainedEncoder,
     training::{InputReader, language::Pretrained},
 };
-use matrixai_inference::{Engine, EngineLimits};
+use matrixai_inference::{EngineLimits, InferenceEngine};
 use matrixai_kernels::exact::PAGE_TOKENS;
 use matrixai_protocol::{
     language::{Decoder, SEQUENCE_MAX},
@@ -141,7 +141,7 @@ fn load_decoder(
     for (name, adapter) in adapter_names.into_iter().zip(&args.adapters) {
         adapters.push((name, Some(saved.add_adapter_to(&mut model, &adapter.directory, reader)?)));
     }
-    let engine = Engine::new(model, resources::thread_pool(args.threads), limits)
+    let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
         .map_err(|error| Error::usage(error.to_string()))?;
     let directories = args.adapters.iter().map(|adapter| adapter.directory.clone()).collect();
     let fingerprint = with_adapters(Box::new(saved.fingerprint()?), directories);

@@ -3,89 +3,12 @@
 
 use std::ops::Range;
 
-use super::floats::Floats;
-use super::lanes::{InstructionSet, LANES, Lanes, sweep, vectorised};
+use super::lanes::{LANES, Lanes, sweep, vectorised};
 use super::matrix::Matrix;
 
 /// The number of terms of a dot product that share one accumulator. The block sums of a longer dot
 /// product are added in order.
 pub const BLOCK: usize = 256;
-
-/// A matrix that is packed once for use in many products. It is stored as consecutive blocks of
-/// rows, each consisting of consecutive panels.
-#[derive(Debug)]
-pub struct Packed {
-    numbers: Floats,
-    pub(super) rows: usize,
-    pub(super) columns: usize,
-}
-
-/// A region of a packed matrix that has not been written yet: adjacent 16-column panels of one
-/// block.
-pub(super) struct PackRegion<'a> {
-    rows: Range<usize>,
-    columns: Range<usize>,
-    pub(super) numbers: &'a mut [f32],
-}
-
-impl Packed {
-    pub(super) fn zeros(rows: usize, columns: usize) -> Self {
-        Self { numbers: Floats::zeros(rows * columns.next_multiple_of(LANES)), rows, columns }
-    }
-
-    /// Returns the element at a row and column of the matrix as it was before packing.
-    #[inline]
-    #[must_use]
-    pub fn at(&self, row: usize, column: usize) -> f32 {
-        self.panels(row, column).0[column % LANES]
-    }
-
-    /// Returns the data that starts at `row` of the panel containing `column`, and the stride
-    /// between the panels of that block.
-    #[inline]
-    pub(super) fn panels(&self, row: usize, column: usize) -> (&[f32], usize) {
-        let first = row / BLOCK * BLOCK;
-        let step = BLOCK.min(self.rows - first) * LANES;
-        let block = first * self.columns.next_multiple_of(LANES);
-        (&self.numbers[block + column / LANES * step + (row - first) * LANES..], step)
-    }
-
-    /// Splits the whole matrix into square regions that different threads can fill.
-    pub(super) fn regions(&mut self) -> Vec<PackRegion<'_>> {
-        let (mut rest, mut regions) = (&mut self.numbers[..], Vec::new());
-        for rows in pieces(0..self.rows, BLOCK) {
-            for columns in pieces(0..self.columns, BLOCK) {
-                let numbers;
-                (numbers, rest) =
-                    rest.split_at_mut(rows.len() * columns.len().next_multiple_of(LANES));
-                regions.push(PackRegion { rows: rows.clone(), columns, numbers });
-            }
-        }
-        regions
-    }
-}
-
-impl PackRegion<'_> {
-    pub(super) fn fill(self, instructions: InstructionSet, whole: Matrix<'_>) {
-        let step = self.rows.len() * LANES;
-        instructions.pack(whole.part(self.rows, self.columns), self.numbers, step);
-    }
-
-    /// Fills the region from the transpose of `other`, each of whose panels provides 16 rows.
-    pub(super) fn fill_transposed(self, instructions: InstructionSet, other: &Packed) {
-        for rows in pieces(self.rows.clone(), LANES) {
-            let (numbers, length) = other.panels(self.columns.start, rows.start);
-            let from = Matrix::new(&numbers[..length], LANES)
-                .transposed()
-                .part(0..rows.len(), 0..self.columns.len());
-            instructions.pack(
-                from,
-                &mut self.numbers[(rows.start - self.rows.start) * LANES..],
-                self.rows.len() * LANES,
-            );
-        }
-    }
-}
 
 /// Splits a range into pieces of `length`. The last piece may be shorter.
 #[inline]

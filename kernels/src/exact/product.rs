@@ -9,7 +9,7 @@ use std::ops::Range;
 use super::floats::Floats;
 use super::lanes::{InstructionSet, LANES, vectorised};
 use super::matrix::{Matrix, MatrixMut};
-use super::packed::{BLOCK, Packed, pieces};
+use super::packed::{BLOCK, pieces};
 use super::stored::matrix::StoredMatrix;
 use super::tile::{Strip, SumStart, TILE_ROWS};
 use crate::throttle::Stopped;
@@ -27,7 +27,6 @@ pub(super) const OPS_PER_FETCH: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub enum Factor<'a> {
     Plain(Matrix<'a>),
-    Packed(&'a Packed),
     /// Weights in their file's format, which are widened while they are packed.
     Stored(StoredMatrix<'a>),
     /// The transpose of such weights.
@@ -80,7 +79,6 @@ impl Factor<'_> {
     const fn shape(&self) -> (usize, usize) {
         match self {
             Self::Plain(matrix) => (matrix.rows(), matrix.columns()),
-            Self::Packed(packed) => (packed.rows, packed.columns),
             Self::Stored(matrix) => (matrix.rows(), matrix.columns()),
             Self::StoredTransposed(matrix) => (matrix.columns(), matrix.rows()),
         }
@@ -99,7 +97,6 @@ impl Factor<'_> {
             Self::Plain(matrix) => {
                 return instructions.pack(matrix.part(terms, columns), panels, step);
             }
-            Self::Packed(_) => unreachable!("a packed factor is read in place"),
             Self::Stored(matrix) => (matrix, terms, columns, false),
             Self::StoredTransposed(matrix) => (matrix, columns, terms, true),
         };
@@ -159,7 +156,7 @@ impl<'a> Product<'a> {
     /// Makes the summation blocks end at these values of k, instead of after every 256 terms.
     ///
     /// # Panics
-    /// Panics if `ends` does not ascend to the number of terms, or if the right operand is packed.
+    /// Panics if `ends` does not ascend to the number of terms.
     #[must_use]
     pub fn in_blocks(self, ends: &'a [usize]) -> Self {
         assert!(
@@ -167,7 +164,6 @@ impl<'a> Product<'a> {
                 && ends[0] > 0
                 && ends.is_sorted_by(|a, b| a < b)
         );
-        assert!(matches!(self.right, Factor::Plain(_)), "a packed factor has blocks of its own");
         Self { ends: Some(ends), ..self }
     }
 
@@ -209,7 +205,6 @@ impl<'a> Product<'a> {
             let (terms, columns) = factor.shape();
             let entry = |place| match factor {
                 Factor::Plain(matrix) => matrix.at(place / columns, place % columns),
-                Factor::Packed(packed) => packed.at(place / columns, place % columns),
                 Factor::Stored(matrix) => stored_entry(&matrix, place / columns, place % columns),
                 Factor::StoredTransposed(matrix) => {
                     stored_entry(&matrix, place % columns, place / columns)
@@ -249,18 +244,12 @@ impl<'a> Product<'a> {
         for columns in pieces(0..out.columns(), COLUMNS_MAX) {
             let column = first + columns.start;
             for (terms, blocks) in runs(&scratch.blocks) {
-                let (panels, panel_step) = match self.right {
-                    Factor::Packed(packed) => packed.panels(terms.start, column),
-                    right => {
-                        // The stride has an extra cache line, since panels a power of two apart
-                        // would conflict in the same cache sets.
-                        let step = (terms.len() + 1) * LANES;
-                        let panels = scratch.panels.fit(columns.len().div_ceil(LANES) * step);
-                        let part = (terms.clone(), column..first + columns.end);
-                        right.pack(instructions, part, (panels, step), &mut scratch.widened);
-                        (&*panels, step)
-                    }
-                };
+                // The stride has an extra cache line, since panels a power of two apart would
+                // conflict in the same cache sets.
+                let panel_step = (terms.len() + 1) * LANES;
+                let panels = scratch.panels.fit(columns.len().div_ceil(LANES) * panel_step);
+                let part = (terms.clone(), column..first + columns.end);
+                self.right.pack(instructions, part, (panels, panel_step), &mut scratch.widened);
                 record_ops(OPS_PER_FETCH * terms.len() * columns.len())?;
                 for band in pieces(0..out.rows(), BAND_ROWS) {
                     let mut left = self.left.part(top + band.start..top + band.end, terms.clone());

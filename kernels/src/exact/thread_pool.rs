@@ -11,8 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use super::floats::Floats;
 use super::helper_threads::{HelperThreads, locked};
 use super::lanes::{InstructionSet, LANES};
-use super::matrix::{Matrix, MatrixMut};
-use super::packed::Packed;
+use super::matrix::MatrixMut;
 use super::product::{COLUMNS_MAX, MatmulDevice, OPS_PER_FETCH, Product, ProductScratch};
 use super::tile::TILE_ROWS;
 use crate::throttle::{Stopped, Throttle};
@@ -25,9 +24,6 @@ const TASK_OPS_MIN: usize = 800_000;
 /// The maximum number of result rows in one task. Each task repacks its columns of the right
 /// operand.
 const ROWS_MAX: usize = 1026;
-/// The cost of packing one matrix element, in operations. It is high because packing into fresh
-/// memory causes page faults.
-const OPS_PER_PACKED: usize = 100;
 
 /// A function applied to one row of each of N matrices.
 type RowWork<'a, const N: usize> = &'a (dyn Fn(InstructionSet, usize, [&mut [f32]; N]) + Sync);
@@ -60,7 +56,7 @@ pub struct ThreadContext<'a> {
 
 #[derive(Default)]
 pub(super) struct ThreadScratch {
-    pub(super) product: ProductScratch,
+    product: ProductScratch,
     /// The attention weights and their gradients.
     pub(super) scores: [Floats; 2],
 }
@@ -179,28 +175,6 @@ impl PoolScope<'_> {
                 context.record_ops,
             )
         })
-    }
-
-    /// Packs a right operand for reuse in many matrix products.
-    pub fn pack(&mut self, matrix: Matrix<'_>) -> Result<Packed, Stopped> {
-        let mut packed = Packed::zeros(matrix.rows(), matrix.columns());
-        self.each(packed.regions().into_iter(), |context, blank| {
-            context
-                .record_ops(OPS_PER_PACKED * blank.numbers.len())
-                .map(|()| blank.fill(context.instructions, matrix))
-        })?;
-        Ok(packed)
-    }
-
-    /// Packs the transpose of a packed matrix.
-    pub fn transpose(&mut self, other: &Packed) -> Result<Packed, Stopped> {
-        let mut packed = Packed::zeros(other.columns, other.rows);
-        self.each(packed.regions().into_iter(), |context, blank| {
-            context
-                .record_ops(OPS_PER_PACKED * blank.numbers.len())
-                .map(|()| blank.fill_transposed(context.instructions, other))
-        })?;
-        Ok(packed)
     }
 
     #[must_use]

@@ -7,7 +7,7 @@
 //! Each figure is the best of three runs, with greedy sampling and without prefix reuse.
 
 use matrixai_inference::{
-    Engine, EngineEvent, EngineLimits, FinishReason, GenerationRequest, Model, Sampling,
+    EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Model, Sampling,
 };
 use matrixai_kernels::{
     Unthrottled,
@@ -38,7 +38,7 @@ fn main() -> Outcome<()> {
         reuses_prefixes: false,
     };
     let mut engine =
-        Engine::new(model, ThreadPool::new(InstructionSet::fastest(), threads), limits)?;
+        InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), threads), limits)?;
     let [mut prefill, mut decode, mut streams] = [0.0f64; 3];
     for _ in 0..RUNS {
         prefill = prefill.max(measure(&mut engine, 1, PREFILL_TOKENS, 0)?[0]);
@@ -54,7 +54,12 @@ fn main() -> Outcome<()> {
 
 /// Prefills all prompts in one step, and then runs `decoded` steps. Returns the tokens per second
 /// of the two phases.
-fn measure(engine: &mut Engine, streams: usize, prompt: usize, decoded: u32) -> Outcome<[f64; 2]> {
+fn measure(
+    engine: &mut InferenceEngine,
+    streams: usize,
+    prompt: usize,
+    decoded: u32,
+) -> Outcome<[f64; 2]> {
     let vocabulary = engine.model().decoder().vocabulary as usize;
     for stream in 0..streams {
         let ids = (stream * prompt..(stream + 1) * prompt).map(|index| index * 7919 % vocabulary);
@@ -82,7 +87,7 @@ fn measure(engine: &mut Engine, streams: usize, prompt: usize, decoded: u32) -> 
 }
 
 /// Runs a step and returns the number of tokens that it generated.
-fn step(engine: &mut Engine) -> Outcome<usize> {
+fn step(engine: &mut InferenceEngine) -> Outcome<usize> {
     let mut tokens = 0;
     for event in engine.step(&mut Unthrottled).map_err(|_| "the step was cancelled")? {
         match event {

@@ -22,7 +22,7 @@ const SCORED_LOGITS_MAX: usize = 1 << 22;
 
 /// Generates tokens for many requests at once, from one model and its adapters.
 #[derive(Debug)]
-pub struct Engine<B: Backend = CpuBackend> {
+pub struct InferenceEngine<B: Backend = CpuBackend> {
     model: Model<B>,
     cache: B::KvPages,
     thread_pool: ThreadPool,
@@ -46,7 +46,7 @@ struct Uninterrupted {
     threads: usize,
 }
 
-impl<B: Backend> Engine<B> {
+impl<B: Backend> InferenceEngine<B> {
     /// Creates an idle engine.
     ///
     /// # Errors
@@ -98,7 +98,7 @@ impl<B: Backend> Engine<B> {
     }
 
     /// Queues a request. The queue has no limit of its own, so a server must bound
-    /// [`Engine::requests`].
+    /// [`InferenceEngine::requests`].
     ///
     /// # Errors
     /// Refuses a prompt that is empty, does not fit in the context or has an unknown token, an

@@ -6,10 +6,11 @@
 //! caller's thread pool.
 //!
 //! 1. [`Model::load`] finds a decoder's weights in memory-mapped files.
-//! 2. [`Engine::new`] adds a thread pool and a paged KV cache.
-//! 3. [`Engine::submit`] queues a [`GenerationRequest`].
-//! 4. [`Engine::step`] runs one forward pass for a batch of requests and returns their events. The
-//!    caller repeats it until [`Engine::is_idle`], and may submit or cancel between steps.
+//! 2. [`InferenceEngine::new`] adds a thread pool and a paged KV cache.
+//! 3. [`InferenceEngine::submit`] queues a [`GenerationRequest`].
+//! 4. [`InferenceEngine::step`] runs one forward pass for a batch of requests and returns their
+//!    events. The caller repeats it until [`InferenceEngine::is_idle`], and may submit or cancel
+//!    between steps.
 //!
 //! [`Model::forward`] is the level below the engine. It runs a range of layers on a [`Backend`].
 
@@ -31,7 +32,7 @@ mod sequence;
 pub use backend::{AdapterId, Backend, SequenceChunk};
 pub use cpu::{CpuBackend, kv_cache_bytes};
 pub use encoder::Encoder;
-pub use engine::Engine;
+pub use engine::InferenceEngine;
 pub use error::InferenceError;
 pub use logits::ScoredToken;
 pub use model::Model;

@@ -5,7 +5,9 @@ use crate::{
     error::{ApiError, ApiResult},
     generation::choice::{ChoiceDecoder, ChoiceDelta},
 };
-use matrixai_inference::{Engine, EngineEvent, FinishReason, GenerationRequest, RequestId};
+use matrixai_inference::{
+    EngineEvent, FinishReason, GenerationRequest, InferenceEngine, RequestId,
+};
 use matrixai_kernels::Unthrottled;
 use matrixai_texts::tokenizer::ModelTokenizer;
 use std::{
@@ -31,13 +33,13 @@ struct ActiveChoice {
 }
 
 pub(crate) struct Driver {
-    engine: Engine,
+    engine: InferenceEngine,
     tokenizer: Arc<ModelTokenizer>,
     active: BTreeMap<RequestId, ActiveChoice>,
 }
 
 impl Driver {
-    pub(crate) const fn new(engine: Engine, tokenizer: Arc<ModelTokenizer>) -> Self {
+    pub(crate) const fn new(engine: InferenceEngine, tokenizer: Arc<ModelTokenizer>) -> Self {
         Self { engine, tokenizer, active: BTreeMap::new() }
     }
 

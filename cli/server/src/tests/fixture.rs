@@ -8,7 +8,7 @@ use crate::{
     settings::{ServedModel, ServerSettings},
 };
 use actix_web::{dev::ServerHandle, rt::System};
-use matrixai_inference::{Encoder, Engine, EngineLimits, Model};
+use matrixai_inference::{Encoder, EngineLimits, InferenceEngine, Model};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool, WeightFormat};
 use matrixai_model::{
     WeightFile,
@@ -179,7 +179,7 @@ pub(super) fn prepare(frontend: &Frontend, body: &Value) -> ApiResult<PreparedGe
     frontend.prepare_chat(ChatRequest::read(Fields::parse(body.to_string().as_bytes())?, 0)?, None)
 }
 
-pub(super) fn engine() -> Engine {
+pub(super) fn engine() -> InferenceEngine {
     let size =
         ModelSizeOptions { layers: Some(1), width: Some(32), heads: Some(2), inner: Some(32) };
     let decoder = scratch::decoder(size, 0, VOCABULARY, CONTEXT as u32).unwrap();
@@ -193,7 +193,7 @@ pub(super) fn engine() -> Engine {
         batch_tokens: 64,
         reuses_prefixes: true,
     };
-    Engine::new(model, ThreadPool::new(InstructionSet::fastest(), 1), limits).unwrap()
+    InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), 1), limits).unwrap()
 }
 
 fn encoder() -> ServedModel {

@@ -4,8 +4,8 @@ use crate::support::{
     LIMITS, answer, greedy, llama, lora, random_file, random_model, run, thread_pool, tokens,
 };
 use matrixai_inference::{
-    CpuBackend, Engine, EngineLimits, GenerationRequest, InferenceError, Model, SequenceChunk,
-    kv_cache_bytes,
+    CpuBackend, EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model,
+    SequenceChunk, kv_cache_bytes,
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_language::transformer::{KvCache, Transformer};
@@ -83,7 +83,8 @@ fn check_against_training(decoder: &Decoder) {
     let requests = (prompts.iter().zip(adapters))
         .map(|(prompt, adapter)| GenerationRequest { adapter, ..greedy(prompt.clone(), 6) });
     let limits = EngineLimits { batch_tokens: 100, ..LIMITS };
-    let answers = run(&mut Engine::new(model, thread_pool(3), limits).unwrap(), requests).answers;
+    let answers =
+        run(&mut InferenceEngine::new(model, thread_pool(3), limits).unwrap(), requests).answers;
     assert_eq!(answers.len(), 3);
     for ((answer, mut ids), lora) in answers.values().zip(prompts).zip(variants) {
         let (mut transformer, mut cache) = (transformer(decoder, lora), KvCache::default());
@@ -122,7 +123,7 @@ fn every_feature_has_the_logits_of_training() {
 fn log_probabilities_are_the_log_softmax_of_the_logits() {
     let (decoder, prompt) = (llama(), tokens(3, 20));
     let limits = EngineLimits { batch_tokens: 7, ..LIMITS };
-    let mut engine = Engine::new(random_model(&decoder), thread_pool(2), limits).unwrap();
+    let mut engine = InferenceEngine::new(random_model(&decoder), thread_pool(2), limits).unwrap();
     let mut request =
         GenerationRequest { scores_prompt: true, logprobs: Some(3), ..greedy(prompt.clone(), 2) };
     // The bias decides the generated tokens, but must not change their log-probabilities.
@@ -199,7 +200,7 @@ fn invalid_ranges_and_adapters_are_refused() {
     let (decoder, files) = (llama(), [random_file(&llama(), None)]);
     let load = |layers| Model::load_layers(CpuBackend::default(), &decoder, &files, layers);
     assert!(load(1..1).is_err() && load(1..3).is_err());
-    let partial = Engine::new(load(0..1).unwrap(), thread_pool(1), LIMITS);
+    let partial = InferenceEngine::new(load(0..1).unwrap(), thread_pool(1), LIMITS);
     assert_eq!(partial.unwrap_err(), InferenceError::PartialModel);
     let file = random_file(&decoder, Some(&lora(2, &[Projection::Key])));
     for wrong in [lora(0, &[Projection::Key]), lora(3, &[Projection::Key]), lora(2, &[])] {

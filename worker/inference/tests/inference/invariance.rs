@@ -3,7 +3,7 @@
 
 use crate::support::{Answer, LIMITS, VOCABULARY, llama, lora, random_file, run, tokens};
 use matrixai_inference::{
-    AdapterId, Engine, EngineLimits, FinishReason, GenerationRequest, Model, Sampling,
+    AdapterId, EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Model, Sampling,
 };
 use matrixai_kernels::exact::{InstructionSet, ThreadPool, WeightFormat};
 use matrixai_model::{WeightFile, gguf};
@@ -74,7 +74,8 @@ fn answers(file: &WeightFile, simd: InstructionSet, setting: Setting, count: usi
         reuses_prefixes: setting.reuses_prefixes,
         ..LIMITS
     };
-    let mut engine = Engine::new(model, ThreadPool::new(simd, setting.threads), limits).unwrap();
+    let mut engine =
+        InferenceEngine::new(model, ThreadPool::new(simd, setting.threads), limits).unwrap();
     let requests = (0..count).map(|number| request(number, &[None, Some(first), Some(second)]));
     let transcript = run(&mut engine, requests);
     if count == REQUESTS {

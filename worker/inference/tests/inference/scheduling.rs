@@ -5,8 +5,8 @@ use crate::support::{
     random_tensors, run, safetensors, thread_pool, tokens,
 };
 use matrixai_inference::{
-    Engine, EngineLimits, FinishReason, GenerationRequest, InferenceError, Model, Sampling,
-    TokenConstraint, kv_cache_bytes,
+    EngineLimits, FinishReason, GenerationRequest, InferenceEngine, InferenceError, Model,
+    Sampling, TokenConstraint, kv_cache_bytes,
 };
 use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
@@ -14,8 +14,8 @@ use matrixai_kernels::{
 };
 use matrixai_protocol::language::{Decoder, Projection};
 
-fn engine(limits: EngineLimits) -> Engine {
-    Engine::new(random_model(&llama()), thread_pool(1), limits).unwrap()
+fn engine(limits: EngineLimits) -> InferenceEngine {
+    InferenceEngine::new(random_model(&llama()), thread_pool(1), limits).unwrap()
 }
 
 fn with_pages(pages: usize) -> EngineLimits {
@@ -68,7 +68,7 @@ fn decoding_continues_during_a_long_prefill() {
 fn prefixes_are_shared_by_adapter_and_whole_pages() {
     let (mut model, lora) = (random_model(&llama()), lora(2, &[Projection::Key]));
     let adapter = Some(model.add_adapter(&lora, &random_file(&llama(), Some(&lora))).unwrap());
-    let mut engine = Engine::new(model, thread_pool(1), LIMITS).unwrap();
+    let mut engine = InferenceEngine::new(model, thread_pool(1), LIMITS).unwrap();
     let request = |length| greedy(tokens(0, length), 2);
     // Requests that arrive together also compute their common pages only once.
     assert_eq!(cached_tokens(&run(&mut engine, [request(130), request(130)])), [0, 128]);
@@ -104,7 +104,8 @@ fn prompt_scores_do_not_depend_on_the_pieces_of_the_logits() {
     let decoder = Decoder { vocabulary: 1 << 17, width: 2, layers: 1, ..llama() };
     let [whole, chunked] = [256, 20].map(|batch_tokens| {
         let limits = EngineLimits { batch_tokens, ..LIMITS };
-        let mut engine = Engine::new(random_model(&decoder), thread_pool(1), limits).unwrap();
+        let mut engine =
+            InferenceEngine::new(random_model(&decoder), thread_pool(1), limits).unwrap();
         answer(&mut engine, GenerationRequest { scores_prompt: true, ..greedy(tokens(0, 40), 1) })
     });
     assert_eq!((whole.prompt.len(), &whole), (40, &chunked));
@@ -154,7 +155,7 @@ fn stopped_steps_change_no_answer() {
     let expected = run(&mut engine(LIMITS), requests()).answers;
     // The portable instruction set ticks most often, so passes also stop in their middle.
     let portable = ThreadPool::new(InstructionSet::available().last().unwrap(), 1);
-    let mut engine = Engine::new(random_model(&llama()), portable, with_pages(3)).unwrap();
+    let mut engine = InferenceEngine::new(random_model(&llama()), portable, with_pages(3)).unwrap();
     for request in requests() {
         engine.submit(request).unwrap();
     }
@@ -209,8 +210,10 @@ fn a_nan_fails_only_its_own_request() {
     let mut tensors = random_tensors(&decoder, None);
     tensors[0].values[0] = f32::NAN;
     let files = [safetensors(&tensors)];
-    let engine =
-        || Engine::new(Model::load(&decoder, &files).unwrap(), thread_pool(1), LIMITS).unwrap();
+    let engine = || {
+        InferenceEngine::new(Model::load(&decoder, &files).unwrap(), thread_pool(1), LIMITS)
+            .unwrap()
+    };
     // Token 0 has the damaged embedding, and follows a page that the healthy prompt shares.
     let healthy = || {
         let mut request = greedy(vec![1; 70], 3);
@@ -257,7 +260,8 @@ fn impossible_requests_and_limits_are_refused() {
     assert_eq!(refusal(&|it| it.adapter = foreign), "the adapter does not belong to this model");
     assert!(engine.is_idle());
 
-    let refusal = |limits| Engine::new(random_model(&llama()), thread_pool(1), limits).unwrap_err();
+    let refusal =
+        |limits| InferenceEngine::new(random_model(&llama()), thread_pool(1), limits).unwrap_err();
     let needed = kv_cache_bytes(&llama(), 1);
     assert_eq!(refusal(with_pages(0)), InferenceError::KvCacheTooSmall { bytes: 0, needed });
     let no_tokens = EngineLimits { batch_tokens: 0, ..LIMITS };

@@ -1,8 +1,8 @@
 //! Small models with seeded weights, and a driver that collects an engine's answers.
 
 use matrixai_inference::{
-    Engine, EngineEvent, EngineLimits, FinishReason, GenerationRequest, Model, RequestId, Sampling,
-    ScoredToken,
+    EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Model, RequestId,
+    Sampling, ScoredToken,
 };
 use matrixai_kernels::{
     Throttle, Unthrottled,
@@ -51,7 +51,7 @@ pub(crate) struct Transcript {
 }
 
 impl Transcript {
-    pub(crate) fn step(&mut self, engine: &mut Engine, throttle: &mut dyn Throttle) {
+    pub(crate) fn step(&mut self, engine: &mut InferenceEngine, throttle: &mut dyn Throttle) {
         let Ok(events) = engine.step(throttle) else { return self.stopped_steps += 1 };
         for event in events {
             match event {
@@ -72,7 +72,11 @@ impl Transcript {
         }
     }
 
-    pub(crate) fn drain(mut self, engine: &mut Engine, throttle: &mut dyn Throttle) -> Self {
+    pub(crate) fn drain(
+        mut self,
+        engine: &mut InferenceEngine,
+        throttle: &mut dyn Throttle,
+    ) -> Self {
         for _ in 0..1_000_000 {
             if engine.is_idle() {
                 return self;
@@ -90,7 +94,7 @@ impl Transcript {
 }
 
 pub(crate) fn run(
-    engine: &mut Engine,
+    engine: &mut InferenceEngine,
     requests: impl IntoIterator<Item = GenerationRequest>,
 ) -> Transcript {
     for request in requests {
@@ -99,7 +103,7 @@ pub(crate) fn run(
     Transcript::default().drain(engine, &mut Unthrottled)
 }
 
-pub(crate) fn answer(engine: &mut Engine, request: GenerationRequest) -> Answer {
+pub(crate) fn answer(engine: &mut InferenceEngine, request: GenerationRequest) -> Answer {
     run(engine, [request]).answers.pop_first().unwrap().1
 }
 
