@@ -5,7 +5,7 @@ use crate::{
     limits::PROMPT_BYTES_PER_TOKEN_MAX,
     request::embedding::EmbeddingRequest,
 };
-use base64::{InferenceEngine as _, prelude::BASE64_STANDARD};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use matrixai_inference::Encoder;
 use matrixai_kernels::{Unthrottled, exact::ThreadPool};
 use matrixai_texts::encoder::EncoderTokenizer;

@@ -10,7 +10,7 @@ use super::{
     block::dispute,
 };
 use crate::{args::AuditorArgs, output};
-use base64::{InferenceEngine as _, engine::general_purpose::STANDARD};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use claims::SavedAcknowledgements;
 use matrixai_client::{Client, Error, ErrorKind, Result, ask, format::count};
 use matrixai_coordinator::{

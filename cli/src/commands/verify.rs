@@ -2,7 +2,7 @@
 
 use super::{CliContext, block::receipt};
 use crate::{args::VerifyArgs, output};
-use base64::{InferenceEngine as _, engine::general_purpose::STANDARD};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, proof};
 use matrixai_coordinator::witness::{self, ProvenEquivocation};
 use matrixai_proto::v1;

@@ -4,7 +4,7 @@ use crate::tests::fixture::{
     CHAT, COMPLETIONS, DECODER, EMBEDDINGS, ENCODER, ENCODER_WIDTH, TestServer, chat, completion,
     items, tokenizer, with,
 };
-use base64::{InferenceEngine as _, prelude::BASE64_STANDARD};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use std::thread;
 

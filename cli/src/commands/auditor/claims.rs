@@ -3,7 +3,7 @@
 
 use super::sources::Sources;
 use crate::output;
-use base64::{InferenceEngine as _, engine::general_purpose::STANDARD};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, acknowledgements::AcknowledgementLine};
 use matrixai_coordinator::{
     auditor::following::{FollowError, LogFollower},

@@ -6,7 +6,7 @@ use crate::{
     commands::{CliContext, artifact},
     output,
 };
-use base64::{InferenceEngine as _, engine::general_purpose::STANDARD};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, ask, rpc::refused};
 use matrixai_coordinator::blocks::{BlockAudit, BlockVerdict};
 use matrixai_proto::v1;
