@@ -14,13 +14,14 @@ use crate::identity::IdentityError;
 use crate::keyed_locks::KeyedLocks;
 use crate::sealer::Sealer;
 use cache::CacheKey;
+use matrixai_model::WeightFile;
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
     envelope::SignatureError,
     v1::{Envelope, PutHeader, StatRequest},
 };
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::{
     fs::OpenOptions,
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -146,20 +147,37 @@ impl Artifacts {
         hash: &Hash,
         bytes_max: u64,
     ) -> Result<Arc<[u8]>, ArtifactError> {
+        self.get_with(hash, bytes_max, cache::read_shared).await
+    }
+
+    /// Works like [`Artifacts::get`], but maps the cached file into memory instead of reading it.
+    pub(crate) async fn map(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+    ) -> Result<WeightFile, ArtifactError> {
+        self.get_with(hash, bytes_max, WeightFile::map).await
+    }
+
+    async fn get_with<T: AsRef<[u8]> + Send + 'static>(
+        &self,
+        hash: &Hash,
+        bytes_max: u64,
+        open: fn(&Path) -> io::Result<T>,
+    ) -> Result<T, ArtifactError> {
         let (cache, cache_key) = (Arc::clone(&self.cache), self.cache_key(hash));
         let download_lock = self.downloads.get(cache_key.name);
         let _guard = download_lock.lock().await;
-        if let Some(bytes) = blocking(move || cache.read(&cache_key)).await? {
+        if let Some(bytes) = blocking(move || cache.read(&cache_key, open)).await? {
             return Ok(bytes);
         }
         let (cache, partial) = (Arc::clone(&self.cache), self.cache.partial(&cache_key));
         // Converting the downloaded vector to an `Arc` would hold the artifact in memory twice, so
-        // the vector is freed and the verified file is read instead.
+        // the vector is freed and the verified file is opened instead.
         drop(self.download(hash, bytes_max, Some(&partial)).await?);
         let adopt = move || {
-            let bytes =
-                cache::read_shared(&partial).map_err(IdentityError::io("read", &partial))?;
-            cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes)
+            let bytes = open(&partial).map_err(IdentityError::io("read", &partial))?;
+            cache.adopt(&cache_key, bytes.as_ref().len() as u64).map(|()| bytes)
         };
         Ok(blocking(adopt).await?)
     }
@@ -401,7 +419,7 @@ impl Artifacts {
 async fn discard(partial: Option<&Path>) -> Result<(), IdentityError> {
     let Some(path) = partial else { return Ok(()) };
     match tokio::fs::remove_file(path).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(IdentityError::io("remove", path)(error))
         }
         _ => Ok(()),

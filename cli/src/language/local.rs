@@ -59,7 +59,7 @@ struct BestCheckpoint {
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = LanguageOptions::from(args.options.clone());
     let directory = local_output_directory(args.out.as_deref(), &options.job_name()?)?;
-    let admit = |language: &LanguageSpec| check_memory(language, options.sync);
+    let admit = |language: &LanguageSpec| check_memory(language, &options);
     let prepared = LanguageJob::prepare_if(&options, &inputs::reader(), &admit)?;
     prepared.metadata().check(&directory)?;
     output::note(&prepared.summary());
@@ -125,12 +125,14 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     Ok(LocalOutcome { value, page: page.join("\n"), verdict })
 }
 
-fn check_memory(language: &LanguageSpec, sync: Option<SyncMode>) -> Result<()> {
+fn check_memory(language: &LanguageSpec, options: &LanguageOptions) -> Result<()> {
     // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
     // and deltas. A local run needs only one, for the best weights or the saved file.
     // Step-synchronous training needs two more, for the integer sums and the rounding scales.
-    let unused_copies = if sync == Some(SyncMode::Step) { 1 } else { 3 };
-    let bytes = language.memory_bytes() - unused_copies * 4 * language.trainable_parameters();
+    let unused_copies = if options.sync == Some(SyncMode::Step) { 1 } else { 3 };
+    let merges = options.merge && language.lora.is_some();
+    let bytes = language.local_memory_bytes() - unused_copies * 4 * language.trainable_parameters()
+        + if merges { memory::merge_bytes(&language.decoder) } else { 0 };
     memory::check_memory(
         bytes,
         "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",

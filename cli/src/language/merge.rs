@@ -53,8 +53,10 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     }
     output::note(&page.join("\n"));
     let metadata = saved.merged_metadata()?;
-    // The merged weights and their file need memory beside the loaded model.
-    memory::check_memory(18 * saved.decoder().parameters(), "merge on a machine with more memory")?;
+    memory::check_memory(
+        memory::merge_bytes(saved.decoder()),
+        "merge on a machine with more memory",
+    )?;
     metadata.write(&saved.load(args.threads)?, &directory)?;
     let directory = directory.display().to_string();
     value["model_path"] = json!(directory);

@@ -13,7 +13,7 @@ use matrixai_protocol::{
     sha256,
 };
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -111,8 +111,23 @@ impl Hub {
         file: &ModelFile,
         should_continue: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Vec<u8>, HubError> {
+        self.pinned_with(model, file, |path| fs::read(path), should_continue)
+    }
+
+    /// Works like [`Hub::pinned`], but gets the contents from `open`, which may map the file into
+    /// memory: the cache replaces and deletes its files, but never writes to them.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Hub::pinned`].
+    pub fn pinned_with<T: AsRef<[u8]>>(
+        &self,
+        model: &HubModel,
+        file: &ModelFile,
+        open: fn(&Path) -> io::Result<T>,
+        should_continue: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<T, HubError> {
         check_names(model, &file.name)?;
-        if let Some(bytes) = self.cached(model, file) {
+        if let Some(bytes) = self.cached_with(model, file, open) {
             return Ok(bytes);
         }
         let blob = ModelCache::new(&self.cache, &model.name).blob(&hex::encode(file.sha256));
@@ -120,12 +135,23 @@ impl Hub {
         let download =
             Download { remote: &self.remote, url, blob, bytes: file.bytes, hash: &file.sha256 };
         download.run(should_continue)?;
-        read(&download.blob, file).map_err(|error| HubError::disk(&download.blob, error))
+        read(&download.blob, file, open).map_err(|error| HubError::disk(&download.blob, error))
     }
 
     /// Returns the verified contents of a file if it is in the cache, without using the network.
     #[must_use]
     pub fn cached(&self, model: &HubModel, file: &ModelFile) -> Option<Vec<u8>> {
+        self.cached_with(model, file, |path| fs::read(path))
+    }
+
+    /// Works like [`Hub::cached`], but gets the contents from `open`.
+    #[must_use]
+    pub fn cached_with<T: AsRef<[u8]>>(
+        &self,
+        model: &HubModel,
+        file: &ModelFile,
+        open: fn(&Path) -> io::Result<T>,
+    ) -> Option<T> {
         check_names(model, &file.name).ok()?;
         let model_cache = ModelCache::new(&self.cache, &model.name);
         // A small file that was fetched by name is stored under its Git hash, so also try the
@@ -134,7 +160,7 @@ impl Hub {
             model_cache.blob(&hex::encode(file.sha256)),
             model_cache.file(&model_cache.snapshot(&model.revision), &file.name),
         ];
-        candidates.iter().find_map(|path| read(path, file).ok())
+        candidates.iter().find_map(|path| read(path, file, open).ok())
     }
 
     /// Evicts the least recently used files until the cache has at most `bytes_max` bytes.
@@ -147,13 +173,17 @@ impl Hub {
     }
 }
 
-fn read(path: &Path, wanted: &ModelFile) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+fn read<T: AsRef<[u8]>>(
+    path: &Path,
+    wanted: &ModelFile,
+    open: fn(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let file = File::open(path)?;
     if file.metadata()?.len() != wanted.bytes {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    file.read_to_end(&mut bytes)?;
-    if sha256(&[&bytes]) != wanted.sha256 {
+    let bytes = open(path)?;
+    if sha256(&[bytes.as_ref()]) != wanted.sha256 {
         return Err(io::ErrorKind::InvalidData.into());
     }
     // Eviction uses the modification time, since many file systems keep no access time. The error

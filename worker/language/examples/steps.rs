@@ -7,10 +7,7 @@ use matrixai_kernels::{
     Compute, SimdKernels, Unthrottled,
     exact::{Floats, InstructionSet, Matrix, MatrixMut, Product, ThreadPool},
 };
-use matrixai_language::{
-    tokens::Example,
-    transformer::{KvCache, Transformer},
-};
+use matrixai_language::{tokens::Example, transformer::Transformer};
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
     language::{AdamW, Decoder, Family, LanguageSpec, RateDecay, RateSchedule},
@@ -132,11 +129,6 @@ fn steps(decoder: Decoder, length: usize, threads: usize) {
         time * 1e3,
         (SEQUENCES * length) as f64 / time
     );
-    let time = seconds(|| {
-        let mut kv_cache = KvCache::default();
-        ids[..length].chunks(1).for_each(|id| drop(model.logits(&mut kv_cache, id)));
-    });
-    println!("  generating: {:.0} tokens/s", length as f64 / time);
 }
 
 fn numbers(count: usize) -> Floats {

@@ -30,6 +30,12 @@ impl WeightFile {
     }
 }
 
+impl AsRef<[u8]> for WeightFile {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
 impl From<Vec<u8>> for WeightFile {
     fn from(bytes: Vec<u8>) -> Self {
         Self(Arc::new(bytes))

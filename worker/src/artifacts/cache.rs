@@ -1,6 +1,7 @@
 //! The local artifact cache, keyed by hash, with least-recently-used eviction. Everything can be
 //! downloaded again, so nothing is synced. Files are hashed on every read, and a corrupt file
-//! counts as missing.
+//! counts as missing. A file is never written after it has got its name, so it can be mapped into
+//! memory.
 //!
 //! A tenant's artifacts are stored under tenant-specific names, because hashes are not secret and
 //! another tenant's job could request them.
@@ -105,24 +106,26 @@ impl Cache {
         Ok(cache)
     }
 
-    /// Returns an artifact's bytes if they are cached and match their hash.
-    pub(super) fn read(
+    /// Returns an artifact's bytes, as `open` provides them, if they are cached and match their
+    /// hash.
+    pub(super) fn read<T: AsRef<[u8]>>(
         &self,
         CacheKey { hash, name }: &CacheKey,
-    ) -> Result<Option<Arc<[u8]>>, IdentityError> {
+        open: fn(&Path) -> io::Result<T>,
+    ) -> Result<Option<T>, IdentityError> {
         let path = self.path(name);
-        let bytes = match read_shared(&path) {
+        let bytes = match open(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(IdentityError::io("read", &path)(error)),
         };
-        if sha256(&[&bytes]) != *hash {
+        if sha256(&[bytes.as_ref()]) != *hash {
             tracing::warn!(path = %path.display(), "a cached artifact is corrupt; downloading it \
                 again");
             self.remove(name)?;
             return Ok(None);
         }
-        self.record_access(*name, bytes.len() as u64);
+        self.record_access(*name, bytes.as_ref().len() as u64);
         // Update the modification time so that the eviction order survives a restart.
         if let Ok(file) = OpenOptions::new().write(true).open(&path) {
             file.set_modified(SystemTime::now()).ok();
@@ -282,16 +285,16 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 30).unwrap();
         let (a, b, c) = (keep(&cache, &[1; 10]), keep(&cache, &[2; 10]), keep(&cache, &[3; 10]));
-        assert_eq!(cache.read(&a).unwrap().as_deref(), Some(&[1; 10][..]));
+        assert_eq!(cache.read(&a, read_shared).unwrap().as_deref(), Some(&[1; 10][..]));
         let d = keep(&cache, &[4; 10]);
-        assert_eq!(cache.read(&b).unwrap(), None);
+        assert_eq!(cache.read(&b, read_shared).unwrap(), None);
         for hash in [a, c, d] {
-            assert!(cache.read(&hash).unwrap().is_some());
+            assert!(cache.read(&hash, read_shared).unwrap().is_some());
         }
         // An artifact larger than the limit evicts all others and is kept.
         let large = keep(&cache, &[5; 40]);
-        assert!(cache.read(&large).unwrap().is_some());
-        assert_eq!(cache.read(&a).unwrap(), None);
+        assert!(cache.read(&large, read_shared).unwrap().is_some());
+        assert_eq!(cache.read(&a, read_shared).unwrap(), None);
     }
 
     #[test]
@@ -303,8 +306,8 @@ mod tests {
         old.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
         drop(cache);
         let cache = Cache::open(temp.path(), 15).unwrap();
-        assert!(cache.read(&a).unwrap().is_some());
-        assert_eq!(cache.read(&b).unwrap(), None);
+        assert!(cache.read(&a, read_shared).unwrap().is_some());
+        assert_eq!(cache.read(&b, read_shared).unwrap(), None);
     }
 
     #[test]
@@ -314,8 +317,9 @@ mod tests {
         let [one, other, anybody] = [Some(&[1; 20]), Some(&[2; 20]), None]
             .map(|tenant| CacheKey::new(sha256(&[b"model"]), tenant));
         cache.write(&one, b"model").unwrap();
-        let has =
-            |cache: &Cache| [one, other, anybody].map(|key| cache.read(&key).unwrap().is_some());
+        let has = |cache: &Cache| {
+            [one, other, anybody].map(|key| cache.read(&key, read_shared).unwrap().is_some())
+        };
         assert_eq!(has(&cache), [true, false, false]);
         cache.write(&other, b"model").unwrap();
         fs::write(cache.partial(&one), "mo").unwrap();
@@ -325,14 +329,28 @@ mod tests {
     }
 
     #[test]
+    fn a_mapped_artifact_is_verified_and_outlives_its_eviction() {
+        let temp = tempfile::tempdir().unwrap();
+        let cache = Cache::open(temp.path(), 15).unwrap();
+        let map = |key| cache.read(key, matrixai_model::WeightFile::map).unwrap();
+        let first = keep(&cache, &[1; 10]);
+        let mapped = map(&first).unwrap();
+        let second = keep(&cache, &[2; 10]);
+        assert!(map(&first).is_none());
+        assert_eq!(mapped.bytes(), [1; 10]);
+        fs::write(cache.path(&second.name), [9; 10]).unwrap();
+        assert!(map(&second).is_none());
+    }
+
+    #[test]
     fn damage_is_noticed() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
         let hash = keep(&cache, &[1; 10]);
         fs::write(cache.path(&hash.name), [9; 10]).unwrap();
-        assert_eq!(cache.read(&hash).unwrap(), None);
+        assert_eq!(cache.read(&hash, read_shared).unwrap(), None);
         assert!(!cache.path(&hash.name).exists());
         cache.write(&hash, &[1; 10]).unwrap();
-        assert!(cache.read(&hash).unwrap().is_some());
+        assert!(cache.read(&hash, read_shared).unwrap().is_some());
     }
 }

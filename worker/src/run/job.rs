@@ -23,8 +23,9 @@ use crate::{
     throttle::Pacer,
 };
 use matrixai_kernels::Compute as Kernels;
+use matrixai_model::WeightFile;
 use matrixai_proto::v1::command::Kind;
-use matrixai_protocol::{Hash, drilling::Kernel, sha256, spec::TrainingSpec};
+use matrixai_protocol::{Hash, drilling::Kernel, language::ModelFile, sha256, spec::TrainingSpec};
 use matrixai_training::{Context, dataset::Dataset, weights::Weights};
 use std::{
     fmt,
@@ -121,6 +122,11 @@ impl Job {
 
     pub(super) async fn fetch(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, Failure> {
         self.artifacts.get(hash, bytes_max).await.map_err(Failure::from_download)
+    }
+
+    /// Downloads a model's weight file, and maps it into memory.
+    pub(super) async fn fetch_mapped(&self, file: &ModelFile) -> Result<WeightFile, Failure> {
+        self.artifacts.map(&file.sha256, file.bytes).await.map_err(Failure::from_download)
     }
 
     pub(super) async fn store(&self, hash: &Hash, bytes: Vec<u8>) -> Result<(), Failure> {

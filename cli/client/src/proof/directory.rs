@@ -2,6 +2,7 @@
 //! size limit and a missing file fails verification.
 
 use crate::{Error, Result};
+use matrixai_model::WeightFile;
 use matrixai_proof::audit::EvidenceFile;
 use std::{
     fmt::Display,
@@ -34,6 +35,13 @@ pub(super) fn evidence_path(evidence_file: &EvidenceFile) -> String {
 impl ModelDirectory {
     pub(super) fn read(&self, name: &str, bytes_max: u64) -> Result<Vec<u8>> {
         self.bytes(name, bytes_max)
+            .map_err(|error| unproven(format!("`{name}` cannot be read: {error}")))
+    }
+
+    /// Works like [`ModelDirectory::read`], but maps the file into memory.
+    pub(super) fn map(&self, name: &str, bytes_max: u64) -> Result<WeightFile> {
+        self.checked_path(name, bytes_max)
+            .and_then(|(path, _)| WeightFile::map(&path))
             .map_err(|error| unproven(format!("`{name}` cannot be read: {error}")))
     }
 
@@ -82,6 +90,14 @@ impl ModelDirectory {
     }
 
     fn bytes(&self, name: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
+        let (path, length) = self.checked_path(name, bytes_max)?;
+        let mut bytes = Vec::with_capacity(length as usize);
+        File::open(path)?.take(length).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Returns the path and the length of a regular file of at most `bytes_max` bytes.
+    fn checked_path(&self, name: &str, bytes_max: u64) -> io::Result<(PathBuf, u64)> {
         let path = self.0.join(name);
         let found = fs::metadata(&path)?;
         // Reading a named pipe could block forever.
@@ -94,8 +110,6 @@ impl ModelDirectory {
                 found.len()
             )));
         }
-        let mut bytes = Vec::with_capacity(found.len() as usize);
-        File::open(path)?.take(found.len()).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        Ok((path, found.len()))
     }
 }

@@ -11,6 +11,7 @@ use crate::{
     training::language::{ModelMetadata, metadata_file_names},
 };
 use matrixai_hub::Hub;
+use matrixai_model::WeightFile;
 use matrixai_proof::audit::{
     EvidenceFile, EvidenceReader, LanguageAuditor, PerceptronAuditor, ProofAuditor, ProofError,
     Transcript,
@@ -72,19 +73,18 @@ impl<'a> ProvenModel<'a> {
             .iter()
             .flat_map(|base| base.files.iter().map(|file| (base.hub.as_ref(), file)));
         let base = base
-            .map(|(hub, file)| read_initial_weights(directory, hub, file, access))
+            .map(|(hub, file)| map_initial_weights(directory, hub, file, access))
             .collect::<Result<Vec<_>>>()?;
         let adapter = language
             .adapter()
-            .map(|file| read_initial_weights(directory, None, file, access))
+            .map(|file| map_initial_weights(directory, None, file, access))
             .transpose()?;
-        let base: Vec<&[u8]> = base.iter().map(Vec::as_slice).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut auditor = Box::new(LanguageAuditor::new(
+        let mut auditor = Box::new(LanguageAuditor::from_files(
             transcript,
             evidence,
             &base,
-            adapter.as_deref(),
+            adapter.as_ref(),
             threads,
         )?);
         if let Some(metadata) = metadata_evidence(language) {
@@ -200,33 +200,34 @@ fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
     }
 }
 
-/// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is
+/// Maps a base model or adapter file and verifies its hash. A file that is available on the Hub is
 /// not copied into the proof, but is used if it is placed there.
-fn read_initial_weights(
+fn map_initial_weights(
     directory: &ModelDirectory,
     hub: Option<&HubModel>,
     file: &ModelFile,
     access: HubAccess,
-) -> Result<Vec<u8>> {
+) -> Result<WeightFile> {
     let evidence_file = initial_weights_evidence(file);
     let path = directory.0.join(evidence_path(&evidence_file));
     match (hub.filter(|_| !path.exists()), access) {
         (None, _) => {
-            let bytes = directory.read(&evidence_path(&evidence_file), file.bytes)?;
-            if sha256(&[&bytes]) == file.sha256 {
-                Ok(bytes)
+            let mapped = directory.map(&evidence_path(&evidence_file), file.bytes)?;
+            if sha256(&[mapped.bytes()]) == file.sha256 {
+                Ok(mapped)
             } else {
                 Err(ProofError::Altered(evidence_file.name).into())
             }
         }
         (Some(model), HubAccess::Online) => {
-            let fetched = Hub::from_environment().pinned(model, file, &mut |_| true);
+            let fetched =
+                Hub::from_environment().pinned_with(model, file, WeightFile::map, &mut |_| true);
             fetched.map_err(|error| {
                 Error::local(&format!("fetch the base model {}", model.name), error)
             })
         }
         (Some(model), HubAccess::CacheOnly) => {
-            Hub::from_environment().cached(model, file).ok_or_else(|| {
+            Hub::from_environment().cached_with(model, file, WeightFile::map).ok_or_else(|| {
                 let (HubModel { name, revision }, file, path) = (model, &file.name, path.display());
                 let advice = format!(
                     "run `hf download {name} {file} --revision {revision}`, or copy that file to \

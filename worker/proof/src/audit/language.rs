@@ -19,6 +19,7 @@ use matrixai_language::{
     tokens::TokenDataset,
     transformer::Transformer,
 };
+use matrixai_model::WeightFile;
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{segment::Segment, weights::Weights};
 use std::fmt;
@@ -50,12 +51,28 @@ impl<'a> LanguageAuditor<'a> {
         adapter: Option<&[u8]>,
         threads: usize,
     ) -> Result<Self, ProofError> {
+        let copy = |bytes: &[u8]| WeightFile::from(bytes.to_vec());
+        let base: Vec<_> = base.iter().copied().map(copy).collect();
+        Self::from_files(transcript, evidence, &base, adapter.map(copy).as_ref(), threads)
+    }
+
+    /// Works like [`LanguageAuditor::new`], but does not copy the files.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`LanguageAuditor::new`].
+    pub fn from_files(
+        transcript: &'a Transcript,
+        evidence: &'a EvidenceReader<'a>,
+        base: &[WeightFile],
+        adapter: Option<&WeightFile>,
+        threads: usize,
+    ) -> Result<Self, ProofError> {
         let tokens = tokens(transcript, evidence)?;
         // The weights are read before the model is built, so that a small forged spec cannot make
         // us allocate gigabytes.
         let last = transcript.read_weights(transcript.context.spec.rounds, evidence)?;
         let training_run = TrainingRun::new(&transcript.context, &tokens);
-        let model = Transformer::new(
+        let model = Transformer::from_files(
             training_run.language,
             base,
             adapter,

@@ -11,6 +11,7 @@ use crate::{
 };
 use matrixai_hub::{Hub, HubError};
 use matrixai_language::{tokens::TokenDataset, transformer::Transformer};
+use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_protocol::{
     Hash,
@@ -98,18 +99,18 @@ impl TrainingStore {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a file of a base model, downloading it if necessary. This call blocks.
+    /// Maps a verified file of a base model, downloading it if necessary. This call blocks.
     pub(super) fn base_file(
         &self,
         model: &HubModel,
         file: &ModelFile,
         proceed: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<Vec<u8>, HubError> {
-        let bytes = self.hub.pinned(model, file, proceed);
+    ) -> Result<WeightFile, HubError> {
+        let mapped = self.hub.pinned_with(model, file, WeightFile::map, proceed);
         if let Some(Err(error)) = self.hub_bytes_max.map(|bytes_max| self.hub.trim(bytes_max)) {
             tracing::warn!(%error, "failed to evict old base models");
         }
-        bytes
+        mapped
     }
 
     /// Returns a stored artifact of a training job, if it exists and matches its hash.

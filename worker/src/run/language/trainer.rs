@@ -14,6 +14,7 @@ use matrixai_language::{
     tokens::TokenDataset,
     transformer::Transformer,
 };
+use matrixai_model::WeightFile;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, language::LanguageSpec};
 use matrixai_training::{Context, segment::Segment, weights::Weights};
@@ -148,7 +149,7 @@ impl<'a> ModelHandle<'a> {
 
 async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure> {
     let language = context.spec.language().expect("the task belongs to a language model").clone();
-    let (needed, available) = (language.memory_bytes(), job.env.ram_bytes);
+    let (needed, available) = (language.local_memory_bytes(), job.env.ram_bytes);
     if needed > available {
         return Err(Failure::Internal(format!(
             "the model needs {needed} bytes of memory, and there are {available}"
@@ -157,18 +158,17 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     let data = job.fetch(&context.spec.dataset, context.spec.dataset_bytes).await?;
     let base = base_files(job, &language).await?;
     let adapter = match language.adapter() {
-        Some(file) => Some(job.fetch(&file.sha256, file.bytes).await?),
+        Some(file) => Some(job.fetch_mapped(file).await?),
         None => None,
     };
     let context = Arc::clone(context);
     let build = move || {
         let tokens = TokenDataset::parse(&data, &language).map_err(Failure::bad_data)?;
         let seed = TrainingRun::new(&context, &tokens).weights_seed();
-        let base: Vec<&[u8]> = base.iter().map(|file| &file[..]).collect();
-        let model = Transformer::new(
+        let model = Transformer::from_files(
             &language,
             &base,
-            adapter.as_deref(),
+            adapter.as_ref(),
             &seed,
             hardware::cores() as usize,
         );
@@ -183,22 +183,18 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     job.compute(|_| Some(build())).await?.0
 }
 
-async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<Arc<[u8]>>, Failure> {
+async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<WeightFile>, Failure> {
     let mut files = Vec::new();
     let Some(base) = &language.base else { return Ok(files) };
     for file in &base.files {
         let Some(model) = base.hub.clone() else {
-            files.push(job.fetch(&file.sha256, file.bytes).await?);
+            files.push(job.fetch_mapped(file).await?);
             continue;
         };
         let (store, file, cancel) =
             (Arc::clone(&job.env.trainings), file.clone(), job.cancel.clone());
-        match blocking(move || {
-            store.base_file(&model, &file, &mut |_| !cancel.is_set()).map(Arc::from)
-        })
-        .await
-        {
-            Ok(bytes) => files.push(bytes),
+        match blocking(move || store.base_file(&model, &file, &mut |_| !cancel.is_set())).await {
+            Ok(mapped) => files.push(mapped),
             // Log the error but do not report it, because it may name the owner's private hub and
             // reports are public.
             Err(error) => {

@@ -1,16 +1,15 @@
-//! Loads a model's weights into local memory.
+//! Loads a model for training on this machine. Its weight files are mapped into memory.
 
 use super::{
     preparation::LanguageJob,
     pretrained::{InitialWeightFiles, Pretrained},
 };
-use crate::{Error, Result, text};
+use crate::{Error, Result};
 use matrixai_language::transformer::Transformer;
+use matrixai_model::WeightFile;
 use matrixai_protocol::{
     Hash,
-    language::{
-        AdamW, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateDecay, RateSchedule, SEQUENCE_MAX,
-    },
+    language::{AdamW, Decoder, LanguageSpec, Lora, RateDecay, RateSchedule, SEQUENCE_MAX},
 };
 use std::path::PathBuf;
 
@@ -47,19 +46,16 @@ fn load(
     seed: &Hash,
     threads: Option<u16>,
 ) -> Result<Transformer> {
-    let read = |path: &PathBuf| text::bytes_of(path, FILE_BYTES_MAX);
-    let base = files.base.iter().map(read).collect::<Result<Vec<_>>>()?;
-    let adapter = files.adapter.as_ref().map(read).transpose()?;
+    let map = |path: &PathBuf| {
+        WeightFile::map(path)
+            .map_err(|error| Error::local(&format!("read {}", path.display()), error))
+    };
+    let base = files.base.iter().map(map).collect::<Result<Vec<_>>>()?;
+    let adapter = files.adapter.as_ref().map(map).transpose()?;
     let threads = threads
         .map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
-    Transformer::new(
-        spec,
-        &base.iter().map(Vec::as_slice).collect::<Vec<_>>(),
-        adapter.as_deref(),
-        seed,
-        threads,
-    )
-    .map_err(|error| Error::usage(format!("the model's weights cannot be used: {error}")))
+    Transformer::from_files(spec, &base, adapter.as_ref(), seed, threads)
+        .map_err(|error| Error::usage(format!("the model's weights cannot be used: {error}")))
 }
 
 /// Builds the spec of a model that will not be trained. Its training settings are the smallest
