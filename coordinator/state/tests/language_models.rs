@@ -1,10 +1,16 @@
 //! The ledger's behaviour that is specific to training language models.
 #![allow(clippy::unwrap_used)]
 
-use crate::sim::{Sim, jobs::*, reports};
+use crate::{
+    common::language::command_of,
+    sim::{Sim, jobs::*, reports},
+};
 use matrixai_proto::v1;
 use matrixai_protocol::{
-    language::{AdamW, Decoder, E12, Family, LanguageSpec, RateDecay, RateSchedule, spot_checks},
+    language::{
+        AdamW, AttentionKind, Decoder, DecoderFeatures, E12, Family, LanguageSpec, RateDecay,
+        RateSchedule, spot_checks,
+    },
     spec::TrainingSpec,
 };
 use matrixai_state::{
@@ -84,6 +90,68 @@ fn language_model_with_an_mlp_parameter_decodes_but_is_invalid() {
         );
         assert_eq!(v1::TrainingSpec::from(&decoded), wire);
     }
+}
+
+fn decoder_of(spec: &v1::TrainingSpec) -> Decoder {
+    spec.language.clone().unwrap().decoder.unwrap().try_into().unwrap()
+}
+
+fn with_features(mut spec: v1::TrainingSpec) -> v1::TrainingSpec {
+    let scaled = AttentionKind {
+        window: 5,
+        period_factors_e12: vec![E12, 8 * E12],
+        magnitude_e12: E12 + 1,
+        ..AttentionKind::full(4, 100)
+    };
+    let features = DecoderFeatures {
+        head_norms: true,
+        norm_offset: true,
+        fused_projections: true,
+        score_width: 7,
+        attention_kinds: vec![AttentionKind::full(0, 10), scaled],
+        layer_kinds: vec![1],
+        ..DecoderFeatures::default()
+    };
+    let decoder = Decoder { features, ..decoder_of(&spec) };
+    let wire = v1::Decoder::from(&decoder);
+    assert_eq!(Decoder::try_from(wire.clone()).unwrap(), decoder);
+    spec.language.as_mut().unwrap().decoder = Some(wire);
+    spec
+}
+
+#[test]
+fn decoder_without_features_keeps_its_stored_bytes() {
+    let bytes = [1, 64, 16, 32, 1, 2, 2, 16, 64, 0x80, 0xad, 0xe2, 0x04, 0x90, 0x4e, 0, 1];
+    let decoder = decoder_of(&spec(1, 1, 0));
+    assert_eq!(postcard::to_allocvec(&decoder).unwrap(), bytes);
+    assert_eq!(postcard::from_bytes::<Decoder>(&bytes).unwrap(), decoder);
+    let wire = v1::Decoder::from(&decoder);
+    assert_eq!((wire.family.as_str(), wire.features), ("llama", None));
+}
+
+#[test]
+fn decoder_features_are_stored_and_cannot_be_ignored() {
+    let decoder = decoder_of(&with_features(spec(1, 1, 0)));
+    let bytes = postcard::to_allocvec(&decoder).unwrap();
+    assert_eq!(postcard::from_bytes::<Decoder>(&bytes).unwrap(), decoder);
+    // An earlier release sees the message without its features.
+    let wire = v1::Decoder::from(&decoder);
+    assert!(Decoder::try_from(v1::Decoder { features: None, ..wire.clone() }).is_err());
+    assert!(Decoder::try_from(v1::Decoder { family: "llama".into(), ..wire }).is_err());
+}
+
+#[test]
+fn decoder_features_keep_earlier_workers_out_of_the_job_and_its_replays() {
+    let mut sim = market(&[256_000_000; 4], 4);
+    let job = sim.submit(3, with_features(spec(3, 4, 0)), 3_600);
+    for name in ["m1", "m2", "m3"] {
+        assert_eq!(sim.job(job).state, JobState::Waiting);
+        let declaration = "capacity containers=none decoder_features=yes";
+        sim.send(name, command_of(&sim.world, name, declaration, ""));
+    }
+    assert_eq!(sim.job(job).state, JobState::Seeding);
+    settled(&mut sim, job);
+    assert!(sim.job(job).external_verifiers.is_empty());
 }
 
 fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {

@@ -21,7 +21,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
         "features": machine.features.as_ref().map(|of| json!({
             "containers": of.containers, "internet": of.internet, "arch": of.arch, "limits": of.limits, "gpus": of.gpus,
             "gpu_model": of.gpu_model, "gpu_ram_bytes": of.gpu_ram_bytes, "step_sync": of.step_sync,
-            "provenance": "claimed",
+            "decoder_features": of.decoder_features, "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),
         "class": machine.class,

@@ -10,11 +10,19 @@ use matrixai_protocol::{
     reading::CheckpointReading,
 };
 
+/// The suffix of the family's name for a decoder with features. A release that ignored the features
+/// would train a different model, so the suffix makes it refuse the message instead.
+const FEATURES_SUFFIX: &str = "+features";
+
 const fn family_name(family: Family) -> &'static str {
     match family {
         Family::Gpt2 => "gpt2",
         Family::Llama => "llama",
     }
+}
+
+fn family_suffix(features: &DecoderFeatures) -> &'static str {
+    if *features == DecoderFeatures::default() { "" } else { FEATURES_SUFFIX }
 }
 
 const fn decline_name(decline: RateDecay) -> &'static str {
@@ -150,8 +158,13 @@ impl TryFrom<v1::Decoder> for Decoder {
     type Error = BadMessage;
 
     fn try_from(wire: v1::Decoder) -> Result<Self, BadMessage> {
+        let features = wire.features.map(Into::into).unwrap_or_default();
+        let family = wire
+            .family
+            .strip_suffix(family_suffix(&features))
+            .ok_or(BadMessage::Unknown("family"))?;
         Ok(Self {
-            family: named("family", &[Family::Gpt2, Family::Llama], family_name, &wire.family)?,
+            family: named("family", &[Family::Gpt2, Family::Llama], family_name, family)?,
             vocabulary: wire.vocabulary,
             positions: wire.positions,
             width: wire.width,
@@ -164,7 +177,7 @@ impl TryFrom<v1::Decoder> for Decoder {
             rotary_base: wire.rotary_base,
             biased: projections("biased", &wire.biased)?,
             tied: wire.tied,
-            features: wire.features.map(Into::into).unwrap_or_default(),
+            features,
         })
     }
 }
@@ -172,7 +185,7 @@ impl TryFrom<v1::Decoder> for Decoder {
 impl From<&Decoder> for v1::Decoder {
     fn from(decoder: &Decoder) -> Self {
         Self {
-            family: family_name(decoder.family).to_owned(),
+            family: [family_name(decoder.family), family_suffix(&decoder.features)].concat(),
             vocabulary: decoder.vocabulary,
             positions: decoder.positions,
             width: decoder.width,

@@ -18,9 +18,11 @@ fn merged(mut config: Value, changes: Value) -> Value {
     config
 }
 
-/// Parses a config, and checks that the config which is written for its decoder is equivalent.
+/// Parses a config, and checks that its decoder survives serialisation and being written as a
+/// config.
 fn parse(config: &Value) -> Decoder {
     let decoder = ModelConfig::parse(&config.to_string()).unwrap().decoder;
+    assert_eq!(serde_json::from_value::<Decoder>(json!(decoder)).unwrap(), decoder);
     let written = config::config_json(&decoder, None);
     assert_eq!(ModelConfig::parse(&written).unwrap().decoder, decoder, "{written}");
     decoder

@@ -105,6 +105,7 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
 fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     let (features, believed) = state.features(row.id)?;
     Some(v1::Features {
+        decoder_features: state.supports_decoder_features(row.id),
         step_sync: state.supports_step_sync(row.id),
         containers: features.containers.as_str().to_owned(),
         internet: features.internet.as_str().to_owned(),

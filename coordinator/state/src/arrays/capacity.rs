@@ -63,7 +63,8 @@ pub(crate) fn declare_capacity(
     let allowed = state.machines.get(&machine).map_or(cmd.programs, |row| row.programs);
     let features_changed = state.machines.set_features(machine, features);
     let step_sync_changed = state.machines.set_step_sync(machine, cmd.step_sync);
-    if allowed != cmd.programs || features_changed || step_sync_changed {
+    let decoders_changed = state.machines.set_decoder_features(machine, cmd.decoder_features);
+    if allowed != cmd.programs || features_changed || step_sync_changed || decoders_changed {
         state.machines.set_programs(&machine, cmd.programs);
         machine_changed(state, ctx, machine);
     }

@@ -302,6 +302,8 @@ pub struct DeclareCapacity {
     /// Whether the worker can take part in step-synchronous training. This is not a field of
     /// [`Features`], whose stored encoding must not change.
     pub step_sync: bool,
+    /// Whether the worker can train decoders with features, and GGUF base models.
+    pub decoder_features: bool,
 }
 
 /// The capabilities that a worker claims to have beyond running programs directly on its host.

@@ -158,6 +158,7 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
         Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
     let step_sync = c.features.as_ref().is_some_and(|features| features.step_sync);
+    let decoder_features = c.features.as_ref().is_some_and(|features| features.decoder_features);
     let features =
         c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
     Ok(DeclareCapacity {
@@ -171,6 +172,7 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
         declared_ms: said_ms,
         features,
         step_sync,
+        decoder_features,
     })
 }
 

@@ -17,7 +17,7 @@ use crate::{
     },
     state::State,
 };
-use matrixai_protocol::{array::Custody, steps::MACHINES_MAX};
+use matrixai_protocol::{array::Custody, language::LanguageSpec, steps::MACHINES_MAX};
 
 /// The query that requires support for private jobs. Workers of earlier versions cannot read
 /// private data, and would publish their outputs.
@@ -25,6 +25,9 @@ const PRIVACY_QUERY: &str = "privacy == \"yes\"";
 /// The query that requires support for step-synchronous training, whose assignments workers of
 /// earlier versions cannot run.
 const STEP_SYNC_QUERY: &str = "step_sync == \"yes\"";
+/// The query that requires support for decoder features and GGUF files, which workers of earlier
+/// versions cannot train.
+const DECODER_FEATURES_QUERY: &str = "decoder_features == \"yes\"";
 
 /// Submits a training job. The checks are, in order: its name, its specification, its order terms
 /// and the owner's funds.
@@ -64,6 +67,19 @@ pub(crate) fn submit_training(
     let order = match if cmd.spec.sync.is_step() { step_order(&order) } else { Ok(order) } {
         Ok(order) => order,
         Err(detail) => return Refusal::BadSpec(detail).into(),
+    };
+    let needs_current_workers =
+        cmd.spec.language().is_some_and(LanguageSpec::needs_current_workers);
+    let Some(order) = (if needs_current_workers {
+        order.with_condition(DECODER_FEATURES_QUERY)
+    } else {
+        Some(order)
+    }) else {
+        return Refusal::BadSpec(Detail::new(
+            "the query is too long to add the required condition for workers that support this \
+             model: shorten it",
+        ))
+        .into();
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));

@@ -21,6 +21,8 @@ subsystem! {
         pub(super) features: Table<MachineId, Features, 64> = "features",
         /// The machines whose workers can take part in step-synchronous training.
         pub(super) step_sync: Table<MachineId, (), 64> = "step_sync",
+        /// The machines whose workers can train decoders with features, and GGUF base models.
+        pub(super) decoder_features: Table<MachineId, (), 64> = "decoder_features",
     }
 }
 
@@ -64,15 +66,16 @@ impl Machines {
     /// Stores whether a worker supports step-synchronous training, and returns whether that
     /// changed.
     pub(crate) fn set_step_sync(&mut self, machine: MachineId, supported: bool) -> bool {
-        if self.step_sync.contains(&machine) == supported {
-            return false;
-        }
-        if supported {
-            self.step_sync.insert(machine, ());
-        } else {
-            self.step_sync.remove(&machine);
-        }
-        true
+        set_membership(&mut self.step_sync, machine, supported)
+    }
+
+    pub(crate) const fn decoder_features(&self) -> &Table<MachineId, (), 64> {
+        &self.decoder_features
+    }
+
+    /// Stores whether a worker supports decoder features, and returns whether that changed.
+    pub(crate) fn set_decoder_features(&mut self, machine: MachineId, supported: bool) -> bool {
+        set_membership(&mut self.decoder_features, machine, supported)
     }
 
     /// Adds a new machine.
@@ -123,4 +126,17 @@ impl Machines {
     pub(crate) fn rows_mut(&mut self) -> &mut Table<MachineId, MachineRow, 64> {
         &mut self.rows
     }
+}
+
+/// Adds a machine to a set or removes it, and returns whether the set changed.
+fn set_membership(set: &mut Table<MachineId, (), 64>, machine: MachineId, is_member: bool) -> bool {
+    if set.contains(&machine) == is_member {
+        return false;
+    }
+    if is_member {
+        set.insert(machine, ());
+    } else {
+        set.remove(&machine);
+    }
+    true
 }

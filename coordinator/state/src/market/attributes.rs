@@ -72,6 +72,7 @@ pub(crate) struct MachineRows<'a> {
     /// demand.
     features: &'a Table<MachineId, Features, 64>,
     step_sync: &'a Table<MachineId, (), 64>,
+    decoder_features: &'a Table<MachineId, (), 64>,
 }
 
 impl<'a> MachineRows<'a> {
@@ -82,6 +83,7 @@ impl<'a> MachineRows<'a> {
             power: state.power.get(&machine.id),
             features: state.machines.features(),
             step_sync: state.machines.step_sync(),
+            decoder_features: state.machines.decoder_features(),
         }
     }
 
@@ -171,6 +173,9 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Limits => Some(yes_or_no(self.features()?.limits)),
             TextAttribute::Privacy => Some(yes_or_no(self.features().is_some())),
             TextAttribute::StepSync => Some(yes_or_no(self.step_sync.contains(&self.machine?.id))),
+            TextAttribute::DecoderFeatures => {
+                Some(yes_or_no(self.decoder_features.contains(&self.machine?.id)))
+            }
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
             TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
@@ -225,7 +230,8 @@ impl<'a> OfferRows<'a> {
         back: Option<PreemptionCost>,
     ) -> Self {
         let (features, step_sync) = (state.machines.features(), state.machines.step_sync());
-        let of = MachineRows { machine, power, features, step_sync };
+        let decoder_features = state.machines.decoder_features();
+        let of = MachineRows { machine, power, features, step_sync, decoder_features };
         Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
@@ -333,6 +339,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Limits
             | TextAttribute::Privacy
             | TextAttribute::StepSync
+            | TextAttribute::DecoderFeatures
             | TextAttribute::Os
             | TextAttribute::Region
             | TextAttribute::Programs => self.of.text(attribute),
@@ -366,6 +373,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Limits
         | TextAttribute::Privacy
         | TextAttribute::StepSync
+        | TextAttribute::DecoderFeatures
         | TextAttribute::Os
         | TextAttribute::Region
         | TextAttribute::Programs => Provenance::Claimed,

@@ -108,6 +108,11 @@ impl State {
         self.machines.step_sync().contains(&machine)
     }
 
+    /// Returns whether a machine's worker can train decoders with features, and GGUF base models.
+    pub fn supports_decoder_features(&self, machine: MachineId) -> bool {
+        self.machines.decoder_features().contains(&machine)
+    }
+
     /// Returns a segment's challenge seed, once the beacon has provided it.
     pub(crate) fn segment_rho(&self, job: JobId, segment: u32) -> Option<Hash> {
         let end = segment.checked_add(1)?;

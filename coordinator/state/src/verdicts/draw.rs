@@ -19,6 +19,7 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::{
+    language::LanguageSpec,
     philox::Draw,
     training::{challenge as rho_of, merkle_root, verifier_draw},
 };
@@ -79,6 +80,8 @@ pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
 /// within a price bucket of about a quarter.
 fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
     let memory_bytes = members::memory_bytes(&job.spec);
+    let needs_current_workers =
+        job.spec.language().is_some_and(LanguageSpec::needs_current_workers);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
     let price_limit = job.order.price_limit;
     let affordable =
@@ -88,7 +91,8 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
         seen.filter(|offer| offer.price_per_hour <= price_limit && offer.expires_ms > now_ms)
     {
         let free = state.machines.get(&offer.machine).is_some_and(|row| {
-            let computes = job.spec.language().is_none() || row.inventory.has_fma();
+            let computes = (job.spec.language().is_none() || row.inventory.has_fma())
+                && (!needs_current_workers || state.machines.decoder_features().contains(&row.id));
             let reads = state.custodies.get(&job.id).is_none()
                 || state.machines.features().contains(&row.id);
             row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads

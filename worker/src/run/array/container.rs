@@ -96,6 +96,7 @@ impl ContainerHost {
             arch: architecture().to_owned(),
             limits: workspace.limits().are_enforced(),
             step_sync: true,
+            decoder_features: true,
             ..v1::Features::default()
         };
         let host = Arc::new(Self {

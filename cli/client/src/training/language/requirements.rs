@@ -31,6 +31,8 @@ pub(super) enum Requirement {
     Query(String),
     /// The worker supports step-synchronous training.
     StepSync,
+    /// The worker supports decoder features and GGUF files.
+    DecoderFeatures,
 }
 
 impl Requirement {
@@ -52,6 +54,7 @@ impl Requirement {
             vec![Self::Measured, Self::Fma, Self::MemoryGib(memory_gib), Self::DiskGib(disk_gib)];
         all.extend(options.price_limit.as_deref().map(parse_mai).transpose()?.map(Self::Price));
         all.extend(options.query.clone().map(Self::Query));
+        all.extend(language.needs_current_workers().then_some(Self::DecoderFeatures));
         all.extend(spec.sync.is_step().then_some(Self::StepSync));
         Ok(all)
     }
@@ -67,7 +70,7 @@ impl Requirement {
     /// Whether the order's query must state this requirement. The ledger adds the conditions on the
     /// worker itself, and the order's minimum speed implies a measurement.
     pub(super) const fn belongs_in_order(&self) -> bool {
-        !matches!(self, Self::Measured | Self::Fma | Self::StepSync)
+        !matches!(self, Self::Measured | Self::Fma | Self::StepSync | Self::DecoderFeatures)
     }
 
     fn condition(&self) -> String {
@@ -78,6 +81,7 @@ impl Requirement {
             Self::DiskGib(gib) => format!("disk >= {gib}GiB"),
             Self::Price(price) => format!("price <= {}", mai(*price)),
             Self::Query(query) => format!("({query})"),
+            Self::DecoderFeatures => "decoder_features == \"yes\"".to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
         }
     }
@@ -157,6 +161,9 @@ impl Requirement {
                 format!("the job may pay {} MAI an hour for a machine; {nearest}", mai(*price))
             }
             Self::Query(query) => format!("the job needs machines with `{query}`; {too_few}"),
+            Self::DecoderFeatures => {
+                format!("the job needs workers of a version that supports this model; {too_few}")
+            }
             Self::StepSync => format!(
                 "--sync step needs workers of a version that supports it, unlike --sync rounds; \
                  {too_few}"

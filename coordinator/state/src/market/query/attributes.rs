@@ -121,6 +121,9 @@ attributes! {
         Billing = "billing",
         /// Whether the machine's worker supports step-synchronous training: `yes` or `no`.
         StepSync = "step_sync",
+        /// Whether the machine's worker supports decoders with features and GGUF base models: `yes`
+        /// or `no`.
+        DecoderFeatures = "decoder_features",
     }
 }
 

@@ -273,6 +273,7 @@ fn custody(args: &Args<'_>) -> Option<v1::Custody> {
 /// `model=Tesla_T4 gpu_mib=15360` describes its GPUs.
 fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
+        decoder_features: args.get("decoder_features") == Some("yes"),
         step_sync: args.get("step_sync") == Some("yes"),
         containers: args.get("containers")?.to_owned(),
         internet: args.get("internet").unwrap_or("none").to_owned(),
