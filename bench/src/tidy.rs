@@ -250,13 +250,16 @@ fn paths_named(text: &str) -> Vec<String> {
 
 /// The number of files in each package's largest import cycle. The numbers must never grow, and a
 /// change that shrinks a cycle must update them.
-const CIRCLES: [(&str, usize); 11] = [
+const CIRCLES: [(&str, usize); 14] = [
     ("coordinator/pages/src", 0),
     ("coordinator/state/src", 4),
     ("coordinator/src", 2),
     ("cli/src", 3),
     ("worker/src", 5),
     ("worker/language/src", 0),
+    ("worker/inference/src", 0),
+    ("worker/model/src", 0),
+    ("cli/server/src", 0),
     ("worker/training/src", 0),
     ("consensus/src", 6),
     ("kernels/src", 10),

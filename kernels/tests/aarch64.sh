@@ -6,4 +6,4 @@ cd "$(dirname "$0")/../.."
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 # The CPU model `max` has the dot product extension, which the default model may lack.
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64-static -cpu max -L /usr/aarch64-linux-gnu"
-cargo test --locked -p matrixai-kernels -p matrixai-language --target aarch64-unknown-linux-gnu --lib --test oracle -- --skip cuda_ "$@"
+cargo test --locked -p matrixai-kernels -p matrixai-language -p matrixai-inference --target aarch64-unknown-linux-gnu --lib --test oracle --test inference -- --skip cuda_ "$@"
