@@ -133,7 +133,8 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         "weights": weights_hash(home / "model"),
     }
     if spare:
-        figures["pause_s"] = round(step_s[KILLED_STEP] - usual_step_ms(progress) / 1e3, 1)
+        # The freeze may come after the machine has sent its share, and then delays the next step. This bound covers both cases.
+        figures["pause_s"] = round(max(step_s[KILLED_STEP:]) - min(step_s[KILLED_STEP - 3:KILLED_STEP]), 1)
     return figures
 
 

@@ -2,7 +2,10 @@
 
 use crate::{
     args::GenerateArgs,
-    language::{conversation::Conversation, generator::{self, Generator, Prompt}},
+    language::{
+        conversation::Conversation,
+        generator::{self, Generator, Prompt},
+    },
     output::{self, Format},
     stdin,
 };
@@ -54,7 +57,8 @@ fn chat(
         output::hint("Each line is a message. Ctrl-D ends the conversation.");
     }
     let first = args.prompt.clone().filter(|prompt| prompt != "-").map(Ok);
-    for message in first.into_iter().chain(iter::from_fn(|| read_line(is_interactive).transpose())) {
+    for message in first.into_iter().chain(iter::from_fn(|| read_line(is_interactive).transpose()))
+    {
         let message = message?;
         if message.trim().is_empty() {
             continue;
@@ -93,8 +97,9 @@ fn read_line(is_interactive: bool) -> Result<Option<String>> {
         let limit_mib = PROMPT_BYTES_MAX >> 20;
         return Err(Error::usage(format!("a message is longer than the limit of {limit_mib} MiB")));
     }
-    let line = String::from_utf8(line)
-        .map_err(|_| Error::usage("a message is not UTF-8: convert the input, e.g. with `iconv`"))?;
+    let line = String::from_utf8(line).map_err(|_| {
+        Error::usage("a message is not UTF-8: convert the input, e.g. with `iconv`")
+    })?;
     Ok(Some(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()))
 }
 

@@ -146,7 +146,10 @@ pub(crate) async fn save_results(
     });
     let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
         true => next_steps(&directory.display().to_string()),
-        false => line("Next", &format!("matrixai predict {:?} FILE.csv", directory.join("model.safetensors"))),
+        false => line(
+            "Next",
+            &format!("matrixai predict {:?} FILE.csv", directory.join("model.safetensors")),
+        ),
     };
     context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {
         format!("{}\n{next}", proven.text)

@@ -98,12 +98,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     );
     let mut page = steps.lines(training_run.spec.steps());
     page.extend([line("Root", &root), line("Saved", &directory)]);
-    page.extend(
-        options
-            .tokens
-            .is_none()
-            .then(|| next_steps(&directory)),
-    );
+    page.extend(options.tokens.is_none().then(|| next_steps(&directory)));
     value["root"] = json!(root);
     value["model_path"] = json!(directory);
     let verdict = if steps.interrupted {
