@@ -129,7 +129,10 @@ def check_chats(session: Session) -> None:
     *chunks, last = session.chat(stream=True, stream_options={"include_usage": True})
     streamed = "".join(chunk.choices[0].delta.content or "" for chunk in chunks)
     session.report("a stream has the same text and usage", streamed == text and last.usage.total_tokens == usage.total_tokens)
-    session.report("a repeated prompt comes from the prefix cache", last.usage.prompt_tokens_details.cached_tokens > 0)
+    # The cache holds whole pages of 64 tokens, so a shorter prompt is never reused.
+    long = [{"role": "user", "content": "Count with me: one, two, three. " * 10}]
+    cached = [session.chat(messages=long, max_tokens=1).usage.prompt_tokens_details.cached_tokens for _ in range(2)]
+    session.report("a repeated prompt comes from the prefix cache", cached[0] == 0 and cached[1] >= 64)
     stopped = session.chat(stop=["Paris"]).choices[0]
     session.report("stop ends the text", (stopped.message.content, stopped.finish_reason) == (text.split("Paris")[0], "stop"))
     short = session.chat(max_tokens=openai.omit, max_completion_tokens=2)
