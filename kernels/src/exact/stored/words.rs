@@ -25,7 +25,7 @@ pub(super) trait Words: Copy {
     /// result has the bytes 4j to 4j + 3 of every row.
     ///
     /// # Safety
-    /// All those bytes must be readable.
+    /// The 16 bytes of every row must be readable.
     unsafe fn load_transposed(first: *const u8, stride: usize) -> [Self; 4];
     /// Stores the floats in the first `ROWS` elements of `to`.
     fn store(self, to: &mut [f32]);
@@ -125,7 +125,7 @@ impl RowCursor {
     /// Loads the 16 bytes at `offset` in every row.
     ///
     /// # Safety
-    /// Those bytes must lie within the rows.
+    /// The loaded bytes must lie within the rows.
     #[inline(always)]
     pub(super) unsafe fn load<W: Words>(self, offset: usize) -> [W; 4] {
         // SAFETY: the caller guarantees that the bytes are readable.
@@ -135,7 +135,7 @@ impl RowCursor {
     /// Loads the 32 bytes at `offset` in every row.
     ///
     /// # Safety
-    /// Those bytes must lie within the rows.
+    /// The loaded bytes must lie within the rows.
     #[inline(always)]
     pub(super) unsafe fn load_group<W: Words>(self, offset: usize) -> [W; 8] {
         // SAFETY: the caller guarantees that the bytes are readable.

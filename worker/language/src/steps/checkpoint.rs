@@ -37,8 +37,9 @@ impl StepCheckpoint {
 }
 
 /// Whether the training loss of every checkpoint but the first is taken from the steps before it.
-/// Those losses cost nothing, which halves the work that every member repeats. A job without a
-/// validation set evaluates training examples instead, so that some loss is that of the checkpoint.
+/// The steps have already computed their losses, so this halves the evaluation that every member
+/// repeats. A job without a validation set evaluates training examples instead, because it would
+/// otherwise have no loss of the checkpoint's own weights.
 #[must_use]
 pub fn uses_step_losses(training_run: &TrainingRun<'_>) -> bool {
     training_run.tokens.validation_len() > 0

@@ -183,7 +183,7 @@ impl<'a> StepPlanner<'a> {
         let all: Vec<&Candidate> = members.iter().chain(verifier).collect();
         let (steps, checks) = (f64::from(spec.steps()), f64::from(checked_steps(spec)));
         let batch_ops = self.work.lone_example(1.0) * f64::from(spec.batch);
-        // These jobs evaluate one sample of examples instead of two.
+        // Step-synchronous jobs evaluate one sample of examples instead of two.
         let checkpoint_ops = self.work.checkpoint(language.watched.div_ceil(2));
         // Every member applies every total and evaluates every checkpoint.
         let following_ops =
