@@ -85,7 +85,8 @@ impl Factor<'_> {
     }
 
     /// Packs these rows and columns into panels that start `step` elements apart. Stored weights
-    /// are widened 16 rows at a time, so that they stay in L1 until they are packed.
+    /// that cannot be packed directly are widened 16 rows at a time, so that they stay in L1 until
+    /// they are packed.
     fn pack(
         &self,
         instructions: InstructionSet,
@@ -100,6 +101,9 @@ impl Factor<'_> {
             Self::Stored(matrix) => (matrix, terms, columns, false),
             Self::StoredTransposed(matrix) => (matrix, columns, terms, true),
         };
+        if matrix.packs_directly(along.len()) {
+            return instructions.pack_stored(matrix, (rows, along), is_transposed, (panels, step));
+        }
         for (index, piece) in pieces(rows, LANES).enumerate() {
             let widened = widened.fit(piece.len() * along.len());
             for (row, to) in piece.zip(widened.chunks_exact_mut(along.len())) {

@@ -10,6 +10,7 @@ mod float_kernel;
 pub(super) mod format;
 mod integer_kernel;
 pub(super) mod matrix;
+pub(super) mod panels;
 mod reference;
 #[cfg(test)]
 mod tests;

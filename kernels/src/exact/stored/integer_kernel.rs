@@ -9,7 +9,7 @@ use super::{
     activations::ActivationGroup,
     format::{GROUP, WeightFormat},
     unpack::{self, GroupSink, Unpacked},
-    words::{Prefetcher, RowCursor, SignTerms, Words},
+    words::{Prefetcher, ROWS_MAX, RowCursor, SignTerms, Words},
 };
 use crate::exact::matrix::MatrixMut;
 use std::{mem::replace, slice};
@@ -22,8 +22,8 @@ const TILE_REGISTERS: usize = 2;
 const TILE_TOKENS: usize = 4;
 /// The largest number of groups in a block.
 const BLOCK_GROUPS_MAX: usize = 8;
-/// The minimum distance in bytes at which weights are prefetched.
-const PREFETCH_BYTES_MIN: usize = 2048;
+/// The distance in bytes at which each lane's weights are prefetched for a single token.
+const PREFETCH_BYTES: usize = 512;
 
 /// The running sums of a single token, and the activations that have not been multiplied yet.
 struct TokenSums<'a, W> {
@@ -48,6 +48,7 @@ struct Tile<'a, W, const TOKENS: usize> {
 struct TileWriter<'a, W> {
     groups: slice::IterMut<'a, TileGroup<W>>,
     register: usize,
+    prefetcher: &'a mut Prefetcher,
 }
 
 /// Multiplies the rows in `weights` with the activations, and writes one row of `out` per token.
@@ -73,6 +74,8 @@ pub(super) fn multiply<W: Words>(
     }
 }
 
+/// Gives each lane a contiguous range of rows. A core reads several distant streams from memory
+/// about 1.5 times as fast as a single one.
 #[inline(always)]
 fn multiply_token<W: Words>(
     format: WeightFormat,
@@ -80,17 +83,19 @@ fn multiply_token<W: Words>(
     activations: &[ActivationGroup],
     out: &mut [f32],
 ) {
-    let mut prefetcher =
-        Prefetcher(weights.as_ptr().wrapping_add(PREFETCH_BYTES_MIN.max(W::ROWS * stride)));
-    for (rows, out) in weights.chunks_exact(W::ROWS * stride).zip(out.chunks_exact_mut(W::ROWS)) {
-        let mut at = RowCursor { first: rows.as_ptr(), stride };
+    let (lane_rows, mut results) = (out.len() / W::ROWS, [0.0; ROWS_MAX]);
+    let mut at = RowCursor { first: weights.as_ptr(), stride: lane_rows * stride };
+    for row in 0..lane_rows {
         let mut token = TokenSums { sums: W::splat(0), activations: activations.iter() };
         for _ in 0..stride / format.block().1 {
-            // SAFETY: `rows` has `W::ROWS` rows of whole blocks, and `at` is at the start of one.
-            unsafe { unpack::block(&mut token, format, at, &mut prefetcher) };
+            // SAFETY: each lane has `lane_rows` rows of whole blocks, and `at` is at a block.
+            unsafe { unpack::block(&mut token, format, at) };
             at = at.advanced(format.block().1);
         }
-        token.sums.store(out);
+        token.sums.store(&mut results);
+        for lane in 0..W::ROWS {
+            out[lane * lane_rows + row] = results[lane];
+        }
     }
 }
 
@@ -106,14 +111,14 @@ fn multiply_tokens<W: Words>(
     let sums = &mut [[zero; TILE_REGISTERS]; TOKENS_MAX][..tokens];
     let empty = (Unpacked::uniform([zero; 8], zero, zero), SignTerms::none());
     let mut groups = [[empty; TILE_REGISTERS]; BLOCK_GROUPS_MAX];
-    let mut prefetcher = Prefetcher(weights.as_ptr().wrapping_add(tile_rows * stride));
+    let prefetcher = &mut Prefetcher(weights.as_ptr().wrapping_add(tile_rows * stride));
     for (index, rows) in weights.chunks_exact(tile_rows * stride).enumerate() {
         for (block, activations) in activations.chunks_exact(block_groups * tokens).enumerate() {
             for (register, rows) in rows.chunks_exact(W::ROWS * stride).enumerate() {
                 let at = RowCursor { first: rows.as_ptr(), stride }.advanced(block * block_bytes);
-                let mut writer = TileWriter { groups: groups.iter_mut(), register };
+                let mut writer = TileWriter { groups: groups.iter_mut(), register, prefetcher };
                 // SAFETY: each of the `W::ROWS` rows has as many blocks as the activations.
-                unsafe { unpack::block(&mut writer, format, at, &mut prefetcher) };
+                unsafe { unpack::block(&mut writer, format, at) };
             }
             for (group, activations) in groups.iter().zip(activations.chunks_exact(tokens)) {
                 // Q6_K keeps two sums for each row and token, so its tiles have half the tokens.
@@ -211,6 +216,15 @@ impl<W: Words, const TOKENS: usize> Tile<'_, W, TOKENS> {
 
 impl<W: Words> GroupSink<W> for TokenSums<'_, W> {
     #[inline(always)]
+    fn prefetch(&mut self, at: RowCursor, _bytes: usize) {
+        for lane in 0..W::ROWS {
+            W::prefetch(
+                at.advanced(PREFETCH_BYTES).first.wrapping_add(lane.wrapping_mul(at.stride)),
+            );
+        }
+    }
+
+    #[inline(always)]
     fn take(&mut self, format: WeightFormat, group: Unpacked<W>) {
         let Some(x) = self.activations.next() else { unreachable!("every group has activations") };
         if format == WeightFormat::Q8_0 {
@@ -236,6 +250,11 @@ impl<W: Words> GroupSink<W> for TokenSums<'_, W> {
 }
 
 impl<W: Words> GroupSink<W> for TileWriter<'_, W> {
+    #[inline(always)]
+    fn prefetch(&mut self, _at: RowCursor, bytes: usize) {
+        self.prefetcher.advance::<W>(W::ROWS * bytes);
+    }
+
     #[inline(always)]
     fn take(&mut self, format: WeightFormat, mut group: Unpacked<W>) {
         let Some(to) = self.groups.next() else { unreachable!("a block has at most eight groups") };

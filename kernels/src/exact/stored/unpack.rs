@@ -4,7 +4,7 @@
 
 use super::{
     format::{GROUP, WeightFormat},
-    words::{Prefetcher, RowCursor, Words},
+    words::{RowCursor, Words},
 };
 
 const NIBBLES: u32 = 0x0f0f_0f0f;
@@ -20,6 +20,8 @@ pub(super) struct Unpacked<W> {
 
 /// The receiver of a row's groups, in ascending order.
 pub(super) trait GroupSink<W> {
+    /// Prefetches later weights while `bytes` bytes of each row, at most 64, are read at `at`.
+    fn prefetch(&mut self, at: RowCursor, bytes: usize);
     fn take(&mut self, format: WeightFormat, group: Unpacked<W>);
 }
 
@@ -39,20 +41,19 @@ pub(super) unsafe fn block<W: Words>(
     sink: &mut impl GroupSink<W>,
     format: WeightFormat,
     at: RowCursor,
-    prefetcher: &mut Prefetcher,
 ) {
     use WeightFormat::{Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
     // SAFETY: each function reads only one block of its format.
     unsafe {
         match format {
             Q8_0 => {
-                prefetcher.advance::<W>(W::ROWS * 34);
+                sink.prefetch(at, 34);
                 let scale = at.load::<W>(0)[0].halves_to_floats()[0];
                 sink.take(format, Unpacked::uniform(at.load_group(2), scale, scale));
             }
-            Q4_0 | Q4_1 | Q5_0 | Q5_1 => small_block(sink, format, at, prefetcher),
-            Q4K | Q5K => k_block(sink, format, at, prefetcher),
-            Q6K => q6k_block(sink, at, prefetcher),
+            Q4_0 | Q4_1 | Q5_0 | Q5_1 => small_block(sink, format, at),
+            Q4K | Q5K => k_block(sink, format, at),
+            Q6K => q6k_block(sink, at),
             _ => unreachable!("the weights are quantised"),
         }
     }
@@ -63,14 +64,9 @@ pub(super) unsafe fn block<W: Words>(
 /// # Safety
 /// `at` must point to such a block in each of `W::ROWS` rows.
 #[inline(always)]
-unsafe fn small_block<W: Words>(
-    sink: &mut impl GroupSink<W>,
-    format: WeightFormat,
-    at: RowCursor,
-    prefetcher: &mut Prefetcher,
-) {
+unsafe fn small_block<W: Words>(sink: &mut impl GroupSink<W>, format: WeightFormat, at: RowCursor) {
     let bytes = format.block().1;
-    prefetcher.advance::<W>(W::ROWS * bytes);
+    sink.prefetch(at, bytes);
     // SAFETY: both loads lie within the block, which is longer than 16 bytes.
     let (header, packed) = unsafe { (at.load::<W>(0), at.load::<W>(bytes - 16)) };
     let [scale, minimum] = header[0].halves_to_floats();
@@ -100,12 +96,7 @@ unsafe fn small_block<W: Words>(
 /// # Safety
 /// `at` must point to such a block in each of `W::ROWS` rows.
 #[inline(always)]
-unsafe fn k_block<W: Words>(
-    sink: &mut impl GroupSink<W>,
-    format: WeightFormat,
-    at: RowCursor,
-    prefetcher: &mut Prefetcher,
-) {
+unsafe fn k_block<W: Words>(sink: &mut impl GroupSink<W>, format: WeightFormat, at: RowCursor) {
     let (bytes, has_high_bits) = (format.block().1, format == WeightFormat::Q5K);
     // SAFETY: the header and the high bits lie within the block.
     let ([factors, a, b, c], mut high) = unsafe { (at.load::<W>(0), at.load_group::<W>(16)) };
@@ -118,7 +109,7 @@ unsafe fn k_block<W: Words>(
             scales = c.and(NIBBLES).or(a.shift_right(2).and(0x3030_3030));
             minima = c.shift_right(4).and(NIBBLES).or(b.shift_right(2).and(0x3030_3030));
         }
-        prefetcher.advance::<W>(W::ROWS * bytes / 4);
+        sink.prefetch(at.advanced(pair * bytes / 4), bytes / 4);
         // SAFETY: the last 128 bytes of the block hold the low bits of all four pairs.
         let packed = unsafe { at.load_group::<W>(bytes - 128 + pair * GROUP) };
         for nibble in 0..2 {
@@ -150,11 +141,7 @@ unsafe fn k_block<W: Words>(
 /// # Safety
 /// `at` must point to such a block in each of `W::ROWS` rows.
 #[inline(always)]
-unsafe fn q6k_block<W: Words>(
-    sink: &mut impl GroupSink<W>,
-    at: RowCursor,
-    prefetcher: &mut Prefetcher,
-) {
+unsafe fn q6k_block<W: Words>(sink: &mut impl GroupSink<W>, at: RowCursor) {
     // SAFETY: both loads lie within the block's 210 bytes.
     let (scales, last) = unsafe { (at.load::<W>(192), at.load::<W>(194)[3]) };
     let scale = last.halves_to_floats()[1];
@@ -167,10 +154,10 @@ unsafe fn q6k_block<W: Words>(
             )
         };
         let (first, second) = (scales[2 * half], scales[2 * half + 1]);
-        prefetcher.advance::<W>(W::ROWS * 210 / 4);
+        sink.prefetch(at.advanced(105 * half), 53);
         q6k_group(sink, 0, &low[0], &high, scale, first);
         q6k_group(sink, 1, &low[1], &high, scale, first.shift_right(16));
-        prefetcher.advance::<W>(W::ROWS * 210 / 4);
+        sink.prefetch(at.advanced(105 * half + 53), 52);
         q6k_group(sink, 2, &low[0], &high, scale, second);
         q6k_group(sink, 3, &low[1], &high, scale, second.shift_right(16));
     }

@@ -47,8 +47,9 @@ fn byte_indices(byte: usize) -> __m128i {
 #[inline]
 #[target_feature(enable = "avx2")]
 fn pinned(mut register: __m256i) -> __m256i {
-    // SAFETY: the assembly block is empty.
-    unsafe { asm!("/* {0} */", inout(ymm_reg) register, options(nostack, preserves_flags)) };
+    // SAFETY: the assembly block is empty. Without `nomem`, the compiler would load a tile's
+    // weights again after every such block.
+    unsafe { asm!("/* {0} */", inout(ymm_reg) register, options(nomem, nostack, preserves_flags)) };
     register
 }
 
