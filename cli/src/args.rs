@@ -5,6 +5,7 @@ mod account;
 mod admin;
 mod block;
 mod cluster;
+mod context;
 mod drill;
 mod job;
 mod machine;
@@ -23,6 +24,7 @@ pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
+pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use drill::{Device, DrillCommand};
 pub(crate) use job::{
     AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs,
@@ -50,16 +52,15 @@ const GLOBAL_HEADING: &str = "Options of every command";
 #[derive(Debug, Parser)]
 #[command(name = "matrixai", version, about, max_term_width = 100)]
 pub(crate) struct Cli {
-    /// Addresses of the coordinators to connect to, as comma-separated host:port pairs.
+    /// Addresses of the coordinators to connect to, as comma-separated host:port pairs, or the name
+    /// of a context that `login` has stored.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_CLUSTER", value_delimiter = ',', default_value = "127.0.0.1:7600")]
     pub(crate) cluster: Vec<String>,
     /// Key file of the account that signs commands.
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_KEY", default_value = "account.key")]
     pub(crate) key: PathBuf,
-    /// Whether the subcommand needs a cluster but `--cluster` was not given, and whether `--key`
-    /// was not given either. If so, a local cluster started by `up` may supply them.
     #[arg(skip)]
-    pub(crate) unnamed: (bool, bool),
+    pub(crate) defaulted: Defaulted,
     /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write
     /// acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the
     /// contacted coordinator has).
@@ -83,10 +84,30 @@ pub(crate) struct Cli {
     pub(crate) verb: Subcommands,
 }
 
+/// The options that were not given, which a running `up` or a context may therefore supply.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Defaulted {
+    pub(crate) cluster: bool,
+    pub(crate) key: bool,
+    /// Whether the subcommand connects to an existing cluster.
+    pub(crate) needs_cluster: bool,
+    /// Whether the subcommand needs an existing cluster, or the key of an account in one.
+    pub(crate) uses_current_context: bool,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Subcommands {
     /// Start a complete local cluster and train a demo model on it.
     Up(UpArgs),
+    /// Store a cluster and your key for all later commands.
+    ///
+    /// This command verifies the cluster by its fingerprint, and stores it as the current context
+    /// in your configuration directory. It copies your key (--key, or account.key in this
+    /// directory) or creates one, and opens an account for it.
+    Login(LoginArgs),
+    /// List, switch and remove the contexts that `login` has stored.
+    #[command(subcommand)]
+    Context(ContextCommand),
     /// Train or fine-tune a language model, or train a model on a table.
     Train(Box<TrainArgs>),
     /// Generate text from a prompt with a language model, on this machine.
@@ -225,6 +246,37 @@ pub(crate) enum Subcommands {
         /// Destination directory, created if it does not exist.
         folder: PathBuf,
     },
+}
+
+impl Subcommands {
+    /// Whether the subcommand can pay or reserve an account's money.
+    pub(crate) const fn may_spend(&self) -> bool {
+        use {AccountCommand as Account, JobCommand as Job, OrderCommand as Order};
+        matches!(
+            self,
+            Self::Train(_)
+                | Self::Run(_)
+                | Self::Open { .. }
+                | Self::Resend { .. }
+                | Self::Account(
+                    Account::Transfer { .. }
+                        | Account::Burn { .. }
+                        | Account::Pay { .. }
+                        | Account::Hold { .. }
+                        | Account::Post { .. }
+                )
+                | Self::Job(
+                    Job::Run(_)
+                        | Job::Submit { .. }
+                        | Job::Retry { .. }
+                        | Job::Append(_)
+                        | Job::Release { .. }
+                )
+                | Self::Order(Order::Place(_) | Order::Amend { .. } | Order::Renew { .. })
+                | Self::Offer(OfferCommand::Make { .. } | OfferCommand::Amend { .. })
+                | Self::Drill(DrillCommand::Publish { .. })
+        )
+    }
 }
 
 #[derive(Debug, Args)]

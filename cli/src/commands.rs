@@ -11,6 +11,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
+pub(crate) mod context;
 pub(crate) mod drill;
 pub(crate) mod dry_run;
 pub(crate) mod economy;
@@ -21,7 +22,7 @@ pub(crate) mod generate;
 mod ids;
 pub(crate) mod job;
 pub(crate) mod listing;
-
+pub(crate) mod login;
 pub(crate) mod machine;
 pub(crate) mod manual;
 pub(crate) mod market;

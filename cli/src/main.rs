@@ -3,6 +3,8 @@
 mod args;
 mod commands;
 mod confirm;
+mod connection;
+mod contexts;
 mod error;
 mod inputs;
 mod keys;
@@ -10,6 +12,7 @@ mod language;
 mod local_cluster;
 mod open;
 mod output;
+mod pem;
 mod proof;
 mod result;
 mod serve;
@@ -23,6 +26,7 @@ mod up;
 use args::{Cli, Subcommands};
 use clap::CommandFactory as _;
 use commands::CliContext;
+use connection::Connection;
 use matrixai_client::{Error, ErrorKind, Result};
 use output::Format;
 use serde_json::json;
@@ -103,27 +107,36 @@ fn run(cli: Cli) -> Result<ExitCode> {
             Ok(())
         }
         Subcommands::Manual { folder } => commands::manual::write(&folder),
+        Subcommands::Context(subcommand) => commands::context::run(&subcommand, cli.output),
+        Subcommands::Login(args) => {
+            let own_key = Some(cli.key.as_path()).filter(|key| !cli.defaulted.key || key.exists());
+            let files = (own_key, cli.tls_ca.as_deref());
+            runtime()?.block_on(commands::login::run(&args, files, cli.output))
+        }
         subcommand => {
-            let runtime =
-                tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-            let runtime = runtime.map_err(|error| Error::local("start the runtime", error))?;
-            let dialer = matrixai_client::rpc::dialer(cli.tls_ca.as_deref())?;
-            let (no_cluster, no_key) = cli.unnamed;
-            let (cluster, key) = match cli
-                .cluster
-                .first()
-                .filter(|_| no_cluster)
-                .and_then(|usual| local_cluster::find(usual))
-            {
-                Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
-                None => (cli.cluster, cli.key),
+            let runtime = runtime()?;
+            let given = Connection {
+                cluster: cli.cluster,
+                tls_ca: cli.tls_ca,
+                key: cli.key,
+                context: None,
             };
+            let Connection { cluster, tls_ca, key, context: name } =
+                given.resolve(cli.defaulted)?;
+            if let Some(name) =
+                name.filter(|_| cli.defaulted.needs_cluster && subcommand.may_spend())
+            {
+                output::note(&format!(
+                    "This command uses the context {name} and the key {}.",
+                    key.display()
+                ));
+            }
             let context = CliContext {
                 cluster,
                 key,
                 format: cli.output,
                 read: cli.read,
-                dialer,
+                dialer: matrixai_client::rpc::dialer(tls_ca.as_deref())?,
                 acknowledgements: cli.acknowledgements,
             };
             if let Subcommands::Open { no_browser, port } = subcommand {
@@ -136,6 +149,12 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
     };
     result.map(|()| ExitCode::SUCCESS)
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.map_err(|error| Error::local("start the runtime", error))
 }
 
 async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCode> {
@@ -182,6 +201,8 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         | Subcommands::Serve(_)
         | Subcommands::Open { .. }
         | Subcommands::Certs(_)
+        | Subcommands::Login(_)
+        | Subcommands::Context(_)
         | Subcommands::Completion { .. }
         | Subcommands::Manual { .. } => {
             Err(Error::new(ErrorKind::Usage, "this subcommand is not a client subcommand"))

@@ -14,6 +14,7 @@ mod isolation;
 mod kills;
 mod language_models;
 mod library;
+mod login;
 mod monitoring;
 mod neighbours;
 mod newcomer;

@@ -97,7 +97,7 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join("project");
     std::fs::create_dir(&folder).unwrap();
-    let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"]
+    let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME"]
         .map(|name| (name, home.path().display().to_string()))
         .to_vec();
     let mut renter = Person {

@@ -1,7 +1,7 @@
 //! Usability adjustments to the parser: familiar aliases, help that fits the terminal, and
 //! suggestions only for likely typos.
 
-use super::Cli;
+use super::{Cli, Defaulted};
 use clap::{
     Arg, ArgMatches, Command, CommandFactory as _, Error, FromArgMatches as _,
     error::{ContextKind, ContextValue},
@@ -25,8 +25,9 @@ const ALIASES: [(&str, &[&str]); 8] = [
 ];
 /// The subcommands that do not contact a cluster, each with the global options that still apply to
 /// it.
-const OFFLINE_COMMANDS: [(&str, &[&str]); 27] = [
+const OFFLINE_COMMANDS: [(&str, &[&str]); 28] = [
     ("up", &["output"]),
+    ("context", &["output"]),
     ("generate", &["output"]),
     ("serve", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
@@ -79,15 +80,15 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
     let wants_help = args.iter().any(|arg| arg == "help" || arg == "-h" || arg == "--help");
     let mut command = command(wants_help);
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
-        let unnamed_options = defaulted_options(&matches);
-        Ok(Cli { unnamed: unnamed_options, ..Cli::from_arg_matches_mut(&mut matches)? })
+        let defaulted = defaulted_options(&matches);
+        Ok(Cli { defaulted, ..Cli::from_arg_matches_mut(&mut matches)? })
     });
     read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }
 
-/// Computes [`Cli::unnamed`]. `cluster init` never defaults to a running local cluster, because it
-/// bootstraps a new one.
-fn defaulted_options(matches: &ArgMatches) -> (bool, bool) {
+/// Finds the options that have their defaults. `cluster init` never uses a known cluster, because
+/// it bootstraps a new one.
+fn defaulted_options(matches: &ArgMatches) -> Defaulted {
     let (mut path, mut subcommand, mut needs_cluster) = (Vec::new(), matches, true);
     while let Some((name, below)) = subcommand.subcommand() {
         path.push(name);
@@ -99,7 +100,13 @@ fn defaulted_options(matches: &ArgMatches) -> (bool, bool) {
         subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue)
     };
     let is_here = path == ["train"] && subcommand.get_flag("here");
-    (needs_cluster && !is_here && is_default("cluster"), needs_cluster && is_default("key"))
+    needs_cluster &= !is_here;
+    Defaulted {
+        cluster: is_default("cluster"),
+        key: is_default("key"),
+        needs_cluster,
+        uses_current_context: needs_cluster || matches!(path[..], ["account", "key" | "backup"]),
+    }
 }
 
 /// Whether the arguments contain `--output json`. This works on the raw arguments, for command

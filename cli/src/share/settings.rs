@@ -2,7 +2,7 @@
 //! preserves the owner's later edits.
 
 use super::paths::InstallPaths;
-use crate::{args::ShareArgs, serve::config_error};
+use crate::{args::ShareArgs, pem, serve::config_error};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, text};
 use std::path::Path;
@@ -22,8 +22,6 @@ const FILE_HEADER: &str = "# Settings of this computer's worker; `matrixai worke
 const RESTRICTIVE_DEFAULTS: &str =
     "programs = 'none'\n[containers]\nwhose = 'renters'\ninternet = 'owner'\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The length of a PEM line (RFC 7468).
-const PEM_COLUMNS: usize = 64;
 
 /// Fills in missing arguments from the settings that an earlier run saved, and returns them with
 /// the CA certificate.
@@ -77,9 +75,7 @@ fn ca_pem(base64: Option<&str>, file: Option<&Path>) -> Result<Option<String>> {
         return file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose();
     };
     let der = STANDARD.decode(base64.trim()).map_err(|_| Error::usage(NO_CERTIFICATE))?;
-    let lines: String =
-        der.chunks(PEM_COLUMNS / 4 * 3).map(|line| STANDARD.encode(line) + "\n").collect();
-    Ok(Some(format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")))
+    Ok(Some(pem::certificate(&der)))
 }
 
 /// Returns the new contents of the settings file; `None` if nothing changes.

@@ -63,7 +63,7 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     let Some(agent) = context.site.agent.as_deref() else {
         return Ok(response::page(
             context,
-            &new_job::command(context, &kind.command_line(&form, form.text("path"))?),
+            &new_job::command(context, &kind.command_line(&form, form.text("path"))?).await?,
         ));
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;

@@ -195,13 +195,13 @@ impl ResolvesServerCert for NewestCertificate {
     }
 }
 
-const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
+pub(crate) const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
 #[allow(
     deprecated,
     reason = "ring has no post-quantum key exchange, and is our only crypto library"
 )]
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
@@ -229,8 +229,9 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
     let mut parts = bytes.iter();
     let mut next = || parts.next().map(Vec::as_slice).unwrap_or_default();
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(&files.ca, next())? {
-        roots.add(certificate).map_err(|error| content_error(&files.ca, error))?;
+    let authorities = certificates(&files.ca, next())?;
+    for certificate in &authorities {
+        roots.add(certificate.clone()).map_err(|error| content_error(&files.ca, error))?;
     }
     let roots = Arc::new(roots);
     let fails = |error: &dyn fmt::Display| content_error(&files.ca, error);
@@ -261,6 +262,9 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
     // This call also rejects a private key that does not match the certificate.
     let key = CertifiedKey::from_der(chain, key, &provider())
         .map_err(|error| content_error(key_path, error))?;
+    // The gRPC server presents the authorities too, from which `login` picks one by fingerprint.
+    let mut grpc_key = key.clone();
+    grpc_key.cert.extend(authorities.into_iter().filter(|one| !key.cert.contains(one)));
     let key = Arc::new(key);
     let mut client =
         client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
@@ -272,7 +276,7 @@ fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
         .with_protocol_versions(VERSIONS)
         .map_err(|error| fails(&error))?
         .with_client_cert_verifier(verifier.map_err(|error| fails(&error))?)
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(grpc_key)));
     grpc.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(Loaded {
         client: Arc::new(client),

@@ -18,6 +18,7 @@ mod accepted;
 pub mod authority;
 mod certificates;
 mod dial;
+mod presented;
 mod racing;
 pub mod settings;
 mod slots;
@@ -33,6 +34,7 @@ pub use dial::{
     AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out,
     untrusted_certificate, was_reset,
 };
+pub use presented::presented_certificates;
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 

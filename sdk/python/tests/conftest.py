@@ -15,6 +15,7 @@ import matrixai
 def live() -> Iterator[Live]:
     with tempfile.TemporaryDirectory() as home, pytest.MonkeyPatch.context() as patch, ExitStack() as children:
         patch.setenv("XDG_CACHE_HOME", str(Path(home, "cache")))
+        patch.setenv("XDG_CONFIG_HOME", str(Path(home, "config")))
         patch.delenv("MATRIXAI_TLS_CA", raising=False)
         yield Live(Path(home), children)
 

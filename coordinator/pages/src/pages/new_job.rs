@@ -1,5 +1,6 @@
 //! The form for a new job, and the plan that is shown before the job starts.
 
+use super::share_command;
 use crate::{
     capability::Capabilities,
     components::{self, card, collapsible, heading, note, paragraph, stack},
@@ -14,7 +15,9 @@ use crate::{
     submitted::Submitted,
     widgets::{self, ButtonStyle, current_value, input},
 };
-use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_proto::v1::{
+    self, cluster_client::ClusterClient, jobs_client::JobsClient, market_client::MarketClient,
+};
 use matrixai_protocol::money;
 
 /// The default spending limit of a job, in MAI.
@@ -198,15 +201,18 @@ fn render_summary(summary: &str) -> Html {
 }
 
 /// Renders the command that submits the job. A coordinator shows this page instead of a plan.
-pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
-    let cluster: Vec<&str> = context.status.nodes.iter().map(|node| node.grpc.as_str()).collect();
-    let setting = html(
-        "Run this command in the directory that contains your files. First set the network \
-         (<code>export MATRIXAI_CLUSTER={}</code>) and your key file (<code>export \
-         MATRIXAI_KEY=FILE</code>). The command shows the price and asks for confirmation before \
-         it spends anything.",
-        &[&cluster.join(",")],
-    );
+pub(crate) async fn command(context: &RequestContext, line: &str) -> Result<Page> {
+    let installer = ask!(context.site, ClusterClient.get_installer, v1::GetInstallerRequest {})?;
+    let login = stack([
+        widgets::command(&share_command::login(&installer, &context.status)?),
+        paragraph(&html(
+            "Run this once on your computer. It opens a new account, unless you add <code>--key \
+             FILE</code> with the backup of your key.",
+            &[],
+        )),
+    ]);
+    let setting = "Run this command in the directory that contains your files. It shows the price \
+                   and asks for confirmation before it spends anything.";
     let pages = html(
         "To start jobs from the browser instead, run <code>matrixai open</code>, which serves \
          these same pages from your own computer.",
@@ -215,8 +221,9 @@ pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
     let content = stack([
         heading("Submit the job", &pages),
         card("command", "Command to copy", &stack([widgets::command(line), paragraph(&setting)])),
+        card("login", "If you have not logged in yet", &login),
     ]);
-    Page::new(Section::Jobs, "Submit the job", content).without_refresh()
+    Ok(Page::new(Section::Jobs, "Submit the job", content).without_refresh())
 }
 
 /// Renders the fields of a program job. `capabilities` describes the selected machine, and

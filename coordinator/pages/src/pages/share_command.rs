@@ -1,4 +1,5 @@
-//! Builds the shell command that installs the worker and shares a computer.
+//! Builds the shell commands with which a visitor joins the cluster: the one that installs the
+//! worker and shares a computer, and `login`.
 
 use crate::{
     form::Form,
@@ -6,6 +7,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_proto::v1;
+use matrixai_protocol::sha256;
 
 /// The maximum length of the name of a machine's geographic region, in bytes.
 const REGION_BYTES_MAX: usize = 64;
@@ -34,12 +36,7 @@ pub(super) fn command(
     (owner, invitation): (&str, &str),
     choices: &Form,
 ) -> Result<ShareCommand> {
-    let joined = status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(",");
-    if !is_plain(&joined) || !is_plain(&installer.web) {
-        return Err(PageError::bad_request(
-            "A coordinator's address contains characters that are not safe in a shell command.",
-        ));
-    }
+    let joined = addresses(installer, status)?;
     let mut omitted = Vec::new();
     // Validate strictly, because the options may come from someone else's link, and a terminal
     // interprets control characters that shell quoting does not neutralise.
@@ -85,9 +82,6 @@ pub(super) fn command(
         ),
         ("--ca-base64", STANDARD.encode(&installer.authority)),
     ];
-    let quoted = |value: &str| {
-        if value.contains(['[', ']']) { format!("'{value}'") } else { value.to_owned() }
-    };
     let given = options.iter().filter(|(_, value)| !value.is_empty());
     let options: String = given.map(|(name, value)| format!(" {name} {}", quoted(value))).collect();
     let scheme = if installer.authority.is_empty() { "http" } else { "https" };
@@ -100,6 +94,37 @@ pub(super) fn command(
         if choices.text("sudo") == "yes" { "sudo " } else { "" },
     );
     Ok(ShareCommand { line, omitted })
+}
+
+/// Builds the `login` command for this cluster.
+///
+/// # Errors
+/// Fails like [`command`].
+pub(super) fn login(
+    installer: &v1::GetInstallerReply,
+    status: &v1::GetStatusReply,
+) -> Result<String> {
+    let mut address = addresses(installer, status)?;
+    if !installer.authority.is_empty() {
+        address = format!("{address}#{}", hex::encode(sha256(&[&installer.authority])));
+    }
+    Ok(format!("matrixai login {}", quoted(&address)))
+}
+
+/// Returns the coordinators' addresses, separated by commas.
+fn addresses(installer: &v1::GetInstallerReply, status: &v1::GetStatusReply) -> Result<String> {
+    let joined = status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(",");
+    if !is_plain(&joined) || !is_plain(&installer.web) {
+        return Err(PageError::bad_request(
+            "A coordinator's address contains characters that are not safe in a shell command.",
+        ));
+    }
+    Ok(joined)
+}
+
+/// Quotes a plain value that a shell could take for a pattern.
+fn quoted(value: &str) -> String {
+    if value.contains(['[', ']', '#']) { format!("'{value}'") } else { value.to_owned() }
 }
 
 fn is_plain(value: &str) -> bool {
@@ -150,6 +175,27 @@ mod tests {
             "{line}"
         );
         assert!(omitted.is_empty());
+    }
+
+    #[test]
+    fn the_login_line_has_the_fingerprint_of_the_authority() {
+        let node = |grpc: &str| v1::NodeStatus { grpc: grpc.to_owned(), ..Default::default() };
+        let line = |authority: &[u8], second| {
+            let installer =
+                v1::GetInstallerReply { authority: authority.to_vec(), ..Default::default() };
+            login(
+                &installer,
+                &v1::GetStatusReply {
+                    nodes: vec![node("a:1"), node(second)],
+                    ..Default::default()
+                },
+            )
+            .ok()
+        };
+        // The hash of "abc" is the first test vector of FIPS 180.
+        assert!(line(b"abc", "b:2").unwrap().starts_with("matrixai login 'a:1,b:2#ba7816bf8f01"));
+        assert_eq!(line(b"", "b:2").unwrap(), "matrixai login a:1,b:2");
+        assert_eq!(line(b"", "b;id"), None);
     }
 
     #[test]

@@ -26,7 +26,7 @@ class Cluster:
     """A client for a cluster, with the key that signs its commands. It holds no connection and is thread-safe.
 
     Omitted arguments are resolved as on the command line: from `MATRIXAI_CLUSTER`, `MATRIXAI_KEY` and
-    `MATRIXAI_TLS_CA`, from the program's defaults, or from a running `matrixai up`.
+    `MATRIXAI_TLS_CA`, from a running `matrixai up`, from `matrixai login`, or from the program's defaults.
 
     Args:
         address: `host:port` of coordinators, as a list or separated by commas.

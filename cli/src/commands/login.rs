@@ -1,0 +1,147 @@
+//! `login`, which stores a cluster, its CA certificate and the user's key as the current context,
+//! and opens an account for a new key.
+
+mod address;
+
+use crate::{
+    args::LoginArgs,
+    contexts::{self, ContextRecord, ContextStore, FILE_BYTES_MAX},
+    keys,
+    output::{self, Format},
+    pem, terminal,
+};
+use address::{HostPort, LoginAddress};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, rpc, text};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::{Hash, sha256};
+use matrixai_transport::presented_certificates;
+use serde_json::json;
+use std::path::Path;
+
+/// The refusal for a new account in a cluster that demands a minimum balance.
+const UNFUNDED: &str = "account_unfunded";
+
+/// Logs in. `own_key` is a key file that the user already has, which is copied into the context.
+pub(crate) async fn run(
+    args: &LoginArgs,
+    (own_key, tls_ca): (Option<&Path>, Option<&Path>),
+    format: Format,
+) -> Result<()> {
+    let LoginAddress { coordinators, fingerprint } = LoginAddress::parse(&args.address)?;
+    let name = args.name.clone().unwrap_or_else(|| default_name(&coordinators[0]));
+    contexts::check_name(&name)?;
+    let own_signer = own_key.map(keys::read).transpose()?;
+    let pem = match (fingerprint, tls_ca) {
+        (Some(fingerprint), _) => Some(fetch_authority(&coordinators, &fingerprint).await?),
+        (None, file) => file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose()?,
+    };
+
+    let store = ContextStore::of_user()?;
+    let authority = pem.map(|pem| store.save_authority(&pem)).transpose()?;
+    let dialer = rpc::dialer(authority.as_ref().map(|file| store.authority_path(file)).as_deref())?;
+    let mut cluster: Vec<String> = coordinators.iter().map(HostPort::to_string).collect();
+    let client = terminal::connect(&cluster, dialer).await.map_err(|error| match authority {
+        Some(_) => error,
+        None => error.with_hint("; a cluster with TLS needs `matrixai login ADDRESS#FINGERPRINT`"),
+    })?;
+    let cluster_id = hex::encode(client.cluster_id());
+    if store.find(&name)?.is_some_and(|earlier| earlier.cluster_id != cluster_id) {
+        return Err(Error::usage(format!("the context {name} belongs to another cluster"))
+            .with_hint(format!(
+                ": choose another --name, or run `matrixai context remove {name}`"
+            )));
+    }
+    // The other coordinators are stored too, so that the context outlives the one that was named.
+    for node in client.status().await?.nodes {
+        if !cluster.contains(&node.grpc) && client.channel(&node.grpc).is_ok() {
+            cluster.push(node.grpc);
+        }
+    }
+
+    let signer = match own_key.zip(own_signer) {
+        Some((file, signer)) => copy_key(&store, &name, file).map(|()| signer)?,
+        None => keys::read_or_create(&store.key_path(&name))?,
+    };
+    let (account, is_open) = open_account(&client.with_reader(&signer), &signer).await?;
+    store.save(&name, &ContextRecord { cluster: cluster.clone(), cluster_id, authority })?;
+    store.set_current(&name)?;
+
+    let (account, key) = (hex::encode(account), store.key_path(&name));
+    let value = json!({ "context": name, "cluster": cluster, "account": account, "open": is_open, "file": key });
+    output::show(format, &value, || {
+        let advice = if is_open {
+            "Whoever has the key can spend the account's money. `matrixai account backup FILE` \
+             saves a copy."
+        } else {
+            "This cluster opens an account only after a payment to it. Then run `matrixai account \
+             new`."
+        };
+        format!("context  {name}\naccount  {account}\nkey      {}\n{advice}", key.display())
+    });
+    Ok(())
+}
+
+/// Returns the host, with the colons of an IPv6 address replaced.
+fn default_name(address: &HostPort) -> String {
+    address.host.replace(':', "-").trim_start_matches(['-', '.', '_']).to_owned()
+}
+
+/// Returns the certificate (PEM) with this fingerprint from the first coordinator that presents it.
+/// All later connections are verified against that certificate as usual.
+async fn fetch_authority(coordinators: &[HostPort], fingerprint: &Hash) -> Result<String> {
+    let mut attempts: FuturesUnordered<_> = (coordinators.iter())
+        .map(|address| async move {
+            (address, presented_certificates(&address.host, address.port).await)
+        })
+        .collect();
+    let (mut mismatch, mut failures) = (None, Vec::new());
+    while let Some((address, presented)) = attempts.next().await {
+        match presented {
+            Ok(chain) => match chain.iter().find(|der| sha256(&[der.as_slice()]) == *fingerprint) {
+                Some(der) => return Ok(pem::certificate(der)),
+                None => mismatch = Some(address),
+            },
+            Err(error) => failures.push(format!("{address}: {error}")),
+        }
+    }
+    Err(match mismatch {
+        Some(address) => Error::refused(format!(
+            "{address} has no certificate with this fingerprint"
+        ))
+        .with_hint(
+            ": the line is outdated, or someone intercepts the connection. A coordinator of an \
+                 earlier version needs --tls-ca FILE instead of the fingerprint",
+        )
+        .named("wrong_fingerprint"),
+        None => Error::new(
+            ErrorKind::Unreachable,
+            format!("no coordinator answered with TLS ({})", failures.join("; ")),
+        ),
+    })
+}
+
+/// Copies a key file as it is, so that an encrypted key stays encrypted.
+fn copy_key(store: &ContextStore, name: &str, file: &Path) -> Result<()> {
+    let former = store.save_key(name, &text::read(file, FILE_BYTES_MAX)?)?;
+    output::note(&format!("The context uses a copy of the key in {}.", file.display()));
+    if let Some(former) = former {
+        output::note(&format!("Its former key is kept in {}.", former.display()));
+    }
+    Ok(())
+}
+
+/// Opens the key's account unless it has one. Returns the account's id and whether it is open.
+async fn open_account(client: &Client, signer: &Signer) -> Result<(Vec<u8>, bool)> {
+    let id = client.own_account(signer).await?;
+    let request = v1::GetAccountRequest { account: id.clone() };
+    let account = ask!(client, accounts_client::AccountsClient.get_account, request.clone());
+    if account.is_ok_and(|account| account.key == signer.public_key()) {
+        return Ok((id, true));
+    }
+    match client.submit_one(signer, Kind::CreateAccount(v1::CreateAccount::default())).await {
+        Ok(id) => Ok((id, true)),
+        Err(error) if error.name() == UNFUNDED => Ok((id, false)),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,121 @@
+//! Parses the `ADDRESS#FINGERPRINT` of `login`.
+
+use matrixai_client::{Error, Result};
+use matrixai_protocol::Hash;
+use std::{fmt, net::Ipv6Addr};
+
+const DEFAULT_PORT: u16 = 7600;
+const ADDRESSES_MAX: usize = 32;
+/// The maximum length of a host name (RFC 1035).
+const HOST_BYTES_MAX: usize = 253;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct LoginAddress {
+    /// The coordinators, of which there is at least one.
+    pub(super) coordinators: Vec<HostPort>,
+    /// The SHA-256 hash of the CA certificate (DER).
+    pub(super) fingerprint: Option<Hash>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct HostPort {
+    /// A name or an IP address, without brackets.
+    pub(super) host: String,
+    pub(super) port: u16,
+}
+
+impl LoginAddress {
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        let (addresses, fingerprint) = match text.trim().split_once('#') {
+            Some((addresses, digits)) => (addresses, Some(parse_fingerprint(digits)?)),
+            None => (text, None),
+        };
+        if addresses.split(',').count() > ADDRESSES_MAX {
+            return Err(Error::usage(format!("a login takes at most {ADDRESSES_MAX} addresses")));
+        }
+        let parse = |address: &str| {
+            HostPort::parse(address).ok_or_else(|| {
+                let shown: String = address.chars().take(HOST_BYTES_MAX).collect();
+                Error::usage(format!("{shown:?} is not of the form HOST or HOST:PORT"))
+            })
+        };
+        Ok(Self {
+            coordinators: addresses.split(',').map(parse).collect::<Result<_>>()?,
+            fingerprint,
+        })
+    }
+}
+
+/// Accepts plain hex digits, and the pairs with colons that OpenSSL prints.
+fn parse_fingerprint(digits: &str) -> Result<Hash> {
+    let bytes = hex::decode(digits.replace(':', "")).ok();
+    bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
+        Error::usage("the fingerprint after # must have 64 hex digits: copy the whole line")
+    })
+}
+
+impl HostPort {
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
+        let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)?),
+            None => (text, DEFAULT_PORT),
+        };
+        if let Some(address) = host.strip_prefix('[') {
+            let address: Ipv6Addr = address.strip_suffix(']')?.parse().ok()?;
+            return Some(Self { host: address.to_string(), port });
+        }
+        let is_host = (1..=HOST_BYTES_MAX).contains(&host.len())
+            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        is_host.then(|| Self { host: host.to_owned(), port })
+    }
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { host, port } = self;
+        if host.contains(':') {
+            write!(formatter, "[{host}]:{port}")
+        } else {
+            write!(formatter, "{host}:{port}")
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use matrixai_protocol::philox::Draw;
+
+    fn addresses(login: &LoginAddress) -> String {
+        login.coordinators.iter().map(HostPort::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    #[test]
+    fn addresses_are_accepted_as_people_write_them() {
+        let text = format!("c1.test, https://c2.test:1/,[::1],[::2]:9#{}AB\n", "ab:".repeat(31));
+        let login = LoginAddress::parse(&text).unwrap();
+        assert_eq!(addresses(&login), "c1.test:7600,c2.test:1,[::1]:7600,[::2]:9");
+        assert_eq!(login.fingerprint, Some([0xab; 32]));
+        for text in ["", "a,", "a:0", "a:65536", "::1", "[a]", "a/b", "a b", "a#", "a#abcd"] {
+            assert!(LoginAddress::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn any_accepted_text_is_printed_in_a_form_with_the_same_meaning() {
+        let pieces = ["a", ".", ":", "[", "]", "::1", "80", ",", "/", "https://", " ", "é", "#"];
+        let (mut draw, mut accepted) = (Draw::new(&[1; 32], 0), 0);
+        for _ in 0..20_000 {
+            let text: String = (0..draw.below(7))
+                .map(|_| pieces[draw.below(pieces.len() as u64) as usize])
+                .collect();
+            if let Ok(login) = LoginAddress::parse(&text) {
+                assert_eq!(LoginAddress::parse(&addresses(&login)).unwrap(), login, "{text}");
+                accepted += 1;
+            }
+        }
+        assert!(accepted > 500);
+    }
+}

@@ -1,0 +1,214 @@
+//! The contexts that `login` stores in the user's configuration directory. A context names a
+//! cluster, its CA certificate and the user's key.
+//!
+//! ```text
+//! current-context               the name of the current context
+//! contexts/NAME/context.toml    a `ContextRecord`
+//! contexts/NAME/account.key
+//! authorities/HASH.pem          a CA certificate, named after its contents
+//! ```
+//!
+//! Files are replaced atomically, and no key is ever deleted or overwritten.
+
+use matrixai_client::{Error, Result, text};
+use matrixai_protocol::sha256;
+use serde::{Deserialize, Serialize};
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+const NAME_BYTES_MAX: usize = 253;
+/// The maximum size of any file of a context.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The directory that holds a user's contexts.
+#[derive(Debug)]
+pub(crate) struct ContextStore(PathBuf);
+
+/// The contents of a context's `context.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ContextRecord {
+    /// The coordinators' addresses, as `host:port`.
+    pub(crate) cluster: Vec<String>,
+    /// The cluster's id in hex, which keeps a login to another cluster from replacing this one.
+    pub(crate) cluster_id: String,
+    /// The name of the file in `authorities`, unless the cluster has no TLS.
+    pub(crate) authority: Option<String>,
+}
+
+impl ContextStore {
+    /// Returns the user's store, which need not exist yet.
+    pub(crate) fn of_user() -> Result<Self> {
+        let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+        let directory = (named.filter(|path| path.is_absolute()))
+            .or_else(|| Some(std::env::home_dir()?.join(".config")))
+            .ok_or_else(|| {
+                Error::usage("contexts need a directory: set HOME or XDG_CONFIG_HOME")
+            })?;
+        Ok(Self(directory.join("matrixai")))
+    }
+
+    /// Returns a context's record, or `None` if no context has this name.
+    pub(crate) fn find(&self, name: &str) -> Result<Option<ContextRecord>> {
+        let path = self.record_path(name);
+        if !is_name(name) || !path.is_file() {
+            return Ok(None);
+        }
+        toml::from_str(&text::read(&path, FILE_BYTES_MAX)?).map(Some).map_err(|error| {
+            Error::usage(format!("{} is damaged: {}", path.display(), error.message()))
+                .with_hint(format!("; run `matrixai context remove {name}` and log in again"))
+        })
+    }
+
+    /// Returns the names of all contexts in alphabetical order.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.0.join("contexts")).into_iter().flatten().flatten();
+        let mut names: Vec<String> = entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| self.contains(name))
+            .collect();
+        names.sort();
+        names
+    }
+
+    pub(crate) fn current(&self) -> Option<String> {
+        let name = text::read(&self.0.join("current-context"), FILE_BYTES_MAX).ok()?;
+        Some(name.trim().to_owned()).filter(|name| self.contains(name))
+    }
+
+    pub(crate) fn set_current(&self, name: &str) -> Result<()> {
+        self.require(name)?;
+        replace(&self.0.join("current-context"), name)
+    }
+
+    pub(crate) fn save(&self, name: &str, record: &ContextRecord) -> Result<()> {
+        let text =
+            toml::to_string(record).map_err(|error| Error::local("save a context", error))?;
+        replace(&self.record_path(name), &text)
+    }
+
+    /// Forgets a context but keeps its key, which a later login with the same name uses again.
+    pub(crate) fn remove(&self, name: &str) -> Result<()> {
+        self.require(name)?;
+        let path = self.record_path(name);
+        fs::remove_file(&path)
+            .map_err(|error| Error::local(&format!("remove {}", path.display()), error))
+    }
+
+    /// Stores CA certificates (PEM), and returns the name of their file.
+    pub(crate) fn save_authority(&self, pem: &str) -> Result<String> {
+        let file = format!("{}.pem", hex::encode(sha256(&[pem.as_bytes()])));
+        replace(&self.authority_path(&file), pem).map(|()| file)
+    }
+
+    /// Makes `text` the contents of a context's key file. A different key that is already there is
+    /// kept under another name, which is returned.
+    pub(crate) fn save_key(&self, name: &str, text: &str) -> Result<Option<PathBuf>> {
+        let path = self.key_path(name);
+        let former = path.exists().then(|| text::read(&path, FILE_BYTES_MAX)).transpose()?;
+        let mut kept = None;
+        if let Some(former) = former.filter(|former| former.trim() != text.trim()) {
+            let hash = hex::encode(&sha256(&[former.as_bytes()])[..8]);
+            replace(kept.insert(path.with_file_name(format!("former-{hash}.key"))), &former)?;
+        }
+        replace(&path, text).map(|()| kept)
+    }
+
+    pub(crate) fn key_path(&self, name: &str) -> PathBuf {
+        self.record_path(name).with_file_name("account.key")
+    }
+
+    pub(crate) fn authority_path(&self, file: &str) -> PathBuf {
+        self.0.join("authorities").join(file)
+    }
+
+    fn record_path(&self, name: &str) -> PathBuf {
+        self.0.join("contexts").join(name).join("context.toml")
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        is_name(name) && self.record_path(name).is_file()
+    }
+
+    fn require(&self, name: &str) -> Result<()> {
+        if self.contains(name) {
+            return Ok(());
+        }
+        Err(Error::usage(format!("there is no context named {name:?}"))
+            .with_hint(": `matrixai context list` shows them, and `matrixai login` adds one"))
+    }
+}
+
+/// Checks that a text can name a new context.
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    if is_name(name) {
+        return Ok(());
+    }
+    Err(Error::usage(format!(
+        "a context's name must have 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens or \
+         underscores, and begin with a letter or digit"
+    )))
+}
+
+/// Whether a text is safe as a directory's name. A name has no colon, so `--cluster` can tell it
+/// from an address.
+fn is_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+/// Durably replaces a file with one that only the user can read.
+fn replace(path: &Path, text: &str) -> Result<()> {
+    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
+    let write = || -> io::Result<()> {
+        let directory = path.parent().unwrap_or(path);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut file = (fs::File::options().write(true).create(true).truncate(true))
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        fs::File::open(directory)?.sync_all()
+    };
+    write().map_err(|error| {
+        // The temporary file may not exist, and the first error is the one that matters.
+        let _ = fs::remove_file(&temporary);
+        Error::local(&format!("write {}", path.display()), error)
+    })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_survives_its_replacement_and_the_removal_of_its_context() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = ContextStore(directory.path().to_owned());
+        let record = ContextRecord { cluster: vec![], cluster_id: "ab".into(), authority: None };
+        store.save("lab", &record).unwrap();
+        store.set_current("lab").unwrap();
+        assert_eq!(store.find("lab").unwrap(), Some(record));
+        assert_eq!(store.save_key("lab", "first\n").unwrap(), None);
+        assert_eq!(store.save_key("lab", "first").unwrap(), None);
+        let former = store.save_key("lab", "second").unwrap().unwrap();
+        store.remove("lab").unwrap();
+        assert_eq!((store.current(), store.names()), (None, vec![]));
+        let keys = [former, store.key_path("lab")].map(|path| fs::read_to_string(path).unwrap());
+        assert_eq!(keys, ["first", "second"]);
+    }
+
+    #[test]
+    fn a_name_is_neither_a_path_nor_an_address() {
+        for name in ["", ".", "..", "../lab", "a/b", "-lab", "lab:7600", "a b", &"a".repeat(254)] {
+            assert!(check_name(name).is_err(), "{name}");
+        }
+        assert!(check_name("c1.example.org").is_ok() && check_name("10.0.0.1").is_ok());
+    }
+}
