@@ -3,7 +3,10 @@
 
 use crate::{
     error::{ApiError, ApiResult},
-    generation::choice::{ChoiceDecoder, ChoiceDelta},
+    generation::{
+        choice::{ChoiceDecoder, ChoiceDelta},
+        grammar::generation_error,
+    },
 };
 use matrixai_inference::{
     EngineEvent, FinishReason, GenerationRequest, InferenceEngine, RequestId,
@@ -104,7 +107,7 @@ impl Driver {
             FinishReason::Failed(_) if decoder.is_stopped() => {
                 decoder.finish(&self.tokenizer, false, cached_tokens)
             }
-            FinishReason::Failed(cause) => Err(ApiError::internal(cause)),
+            FinishReason::Failed(cause) => Err(generation_error(cause)),
         };
         self.send(&deltas, delta);
     }

@@ -6,8 +6,8 @@ use crate::{
     request::{schema::Schema, tools::ToolUse},
 };
 use llguidance::{
-    Matcher, ParserFactory,
-    api::{ParserLimits, TopLevelGrammar},
+    Matcher, ParserFactory, TokenParser,
+    api::{GrammarInit, ParserLimits, TopLevelGrammar},
     toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie},
 };
 use matrixai_inference::TokenConstraint;
@@ -16,7 +16,7 @@ use matrixai_texts::{
     tool_calls::{CALL_MARKERS, CallFormat},
 };
 use serde_json::Value;
-use std::{sync::Arc, thread};
+use std::{fmt::Display, sync::Arc, thread};
 
 /// The stack of the thread that compiles a grammar. The compiler recurses once for each reference
 /// and each optional property of a schema. Only the pages that it touches take memory.
@@ -25,6 +25,12 @@ const COMPILER_STACK_BYTES: usize = 256 << 20;
 const TOKEN_BYTES_MAX: usize = 255;
 /// The maximum number of calls in a constrained answer. Small models would repeat a call forever.
 const CALLS_MAX: usize = 16;
+/// The maximum number of a grammar's symbols. llguidance numbers them with 16 bits, and panics if
+/// there are more.
+const SYMBOLS_MAX: usize = 65_000;
+
+/// The start of the message with which a grammar fails its request during generation.
+const FAILURE: &str = "A schema in this request cannot be enforced: ";
 
 /// The cost limits of a grammar. They count operations rather than time, so a grammar fails or
 /// succeeds alike on every machine. The limits of a step bound the delay of the whole batch.
@@ -34,7 +40,7 @@ const LIMITS: ParserLimits = ParserLimits {
     step_lexer_fuel: 200_000,
     step_max_items: 50_000,
     max_lexer_states: 50_000,
-    max_grammar_size: 500_000,
+    max_grammar_size: SYMBOLS_MAX,
     precompute_large_lexemes: true,
     verbose_errors: false,
 };
@@ -138,9 +144,8 @@ impl GrammarCompiler {
 
     pub(super) fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
         let compile = || {
-            let parser = self.0.create_parser(TopLevelGrammar::from_lark(source.lark.clone()));
             let mut grammar = Grammar {
-                matcher: Matcher::new(Ok(parser.map_err(|error| error.to_string())?)),
+                matcher: Matcher::new(Ok(self.parser(&source.lark)?)),
                 tokens: self.0.tok_env().clone(),
                 trigger: source.trigger,
                 free_text: Vec::new(),
@@ -156,11 +161,22 @@ impl GrammarCompiler {
             thread.join().map_err(|_| ApiError::internal("the grammar compiler panicked"))
         })?;
         compiled.map_err(|error| {
-            // The lines after the first quote the generated grammar, which the client never saw.
-            let reason = excerpt(error.lines().next().unwrap_or_default());
+            let reason = reason(&error);
             let message = format!("A schema in `{}` cannot be enforced: {reason}", source.param);
             ApiError::of_param("invalid_json_schema", source.param, message)
         })
+    }
+
+    fn parser(&self, lark: &str) -> Result<TokenParser, String> {
+        let (rules, lexer) = GrammarInit::Serialized(TopLevelGrammar::from_lark(lark.to_owned()))
+            .to_internal(Some(self.0.tok_env().clone()), LIMITS)
+            .map_err(|error| error.to_string())?;
+        // llguidance checks its limit only between subschemas, so the last one can exceed it.
+        if rules.num_symbols() > SYMBOLS_MAX {
+            return Err(format!("its grammar has more than {SYMBOLS_MAX} symbols"));
+        }
+        let parser = self.0.create_parser_from_init_default(GrammarInit::Internal(rules, lexer));
+        parser.map_err(|error| error.to_string())
     }
 }
 
@@ -204,7 +220,7 @@ impl Grammar {
 impl TokenConstraint for Grammar {
     fn mask(&mut self, logits: &mut [f32]) -> Result<(), String> {
         if self.trigger.is_none() {
-            let allowed = self.matcher.compute_mask_or_eos().map_err(|error| error.to_string())?;
+            let allowed = self.matcher.compute_mask_or_eos().map_err(failure)?;
             for (id, logit) in (0..).zip(logits) {
                 if !allowed.is_allowed(id) {
                     *logit = f32::NEG_INFINITY;
@@ -217,10 +233,36 @@ impl TokenConstraint for Grammar {
     fn accept(&mut self, id: u32) -> Result<(), String> {
         match self.trigger {
             Some(trigger) => self.watch(trigger.as_bytes(), id),
-            None => self.matcher.consume_token(id).map_err(|error| error.to_string())?,
+            None => self.matcher.consume_token(id).map_err(failure)?,
         }
         Ok(())
     }
+}
+
+/// Returns the error for a request that the engine has failed. A grammar that exceeds its limits is
+/// the request's fault, and status 500 would make clients send it again.
+pub(super) fn generation_error(cause: String) -> ApiError {
+    if cause.starts_with(FAILURE) {
+        return ApiError::new(400, "invalid_json_schema", cause);
+    }
+    ApiError::internal(cause)
+}
+
+fn failure(error: impl Display) -> String {
+    format!("{FAILURE}{}", reason(&error.to_string()))
+}
+
+/// Extracts the reason from an error of llguidance. The rest of its text quotes and locates the
+/// generated grammar, which the client never saw.
+fn reason(error: &str) -> String {
+    let first = error.lines().next().unwrap_or_default();
+    if first.contains("NoExtensionBias") {
+        return "no value matches it".to_owned();
+    }
+    let first = first.split_once("failed to compile JSON schema: ").map_or(first, |(_, rest)| rest);
+    // The error of a pattern has its explanation on a line of its own.
+    let explanation = error.lines().find_map(|line| line.strip_prefix("error:"));
+    excerpt(format!("{first}{}", explanation.unwrap_or_default()))
 }
 
 /// Advances a matcher over text. The tokenization does not matter, because grammars match bytes.

@@ -2,12 +2,16 @@
 //!
 //! llguidance catches its own panics, but a release build aborts on a panic. A schema is therefore
 //! checked here for the values on which llguidance's compiler overflows or fails to format an
-//! error.
+//! error, and for the shapes on which it needs unbounded time or memory.
 
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::{SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX},
     request::fields::Param,
+};
+use llguidance::{
+    derivre::{RegexAst, RegexBuilder},
+    regex_to_lark,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -20,6 +24,17 @@ const COUNT_MAX: u64 = i32::MAX as u64;
 /// place. llguidance multiplies two such numbers as `u32`.
 const COMMON_MULTIPLE_MAX: u64 = u16::MAX as u64;
 const MULTIPLE_DECIMALS_MAX: i32 = 8;
+/// The maximum number of an object's properties. llguidance needs quadratic time for them.
+const PROPERTIES_MAX: usize = 2048;
+/// The maximum number of an object's optional properties if the schema has `minProperties` or
+/// `maxProperties`. llguidance then repeats the object for each of them, which takes cubic time.
+const COUNTED_PROPERTIES_MAX: usize = 64;
+/// The maximum number of subschemas and enumerated values, including the copies that llguidance
+/// makes of a reference's target to combine it with other keywords.
+const EXPANDED_SIZE_MAX: usize = 100_000;
+/// The common keywords that make llguidance copy the target of a `$ref` that stands beside them.
+const STRUCTURAL: [&str; 8] =
+    ["type", "properties", "required", "additionalProperties", "items", "allOf", "anyOf", "oneOf"];
 /// The keywords with which other schemas can add properties to an object.
 const COMPOSING: [&str; 5] = ["allOf", "anyOf", "oneOf", "$ref", "patternProperties"];
 
@@ -73,11 +88,12 @@ impl Schema {
     /// Returns the schema as a Lark expression for llguidance. A lenient schema skips the keywords
     /// that cannot be enforced, instead of failing to compile.
     pub(crate) fn to_lark(&self, is_lenient: bool) -> ApiResult<String> {
-        check(&self.root).map_err(|problem| ApiError {
+        let mut root = self.root.clone();
+        adapt(&mut root, is_lenient);
+        check(&root).map_err(|problem| ApiError {
             code: "invalid_json_schema",
             ..ApiError::invalid(&self.path, format!("is not a supported schema: {problem}"))
         })?;
-        let mut root = self.root.clone();
         // Small models fill their token limit with white space if they may, so the only white space
         // is an optional space after a comma or a colon.
         root["x-guidance"] = json!({
@@ -90,30 +106,88 @@ impl Schema {
     }
 }
 
+/// Narrows the bounds that exceed llguidance's range, such as those that schema generators write
+/// for 64-bit types. Every value that the result allows is valid for the original schema too. A
+/// lenient schema also loses the patterns that llguidance cannot compile.
+fn adapt(schema: &mut Value, is_lenient: bool) {
+    let Value::Object(keywords) = schema else { return };
+    let pattern = keywords.get("pattern").and_then(Value::as_str).filter(|_| is_lenient);
+    let regex = pattern.map(|pattern| RegexAst::SearchRegex(regex_to_lark(pattern, "dw")));
+    if regex.is_some_and(|regex| RegexBuilder::new().mk(&regex).is_err()) {
+        keywords.retain(|keyword, _| keyword != "pattern");
+    }
+    for (keyword, value) in keywords {
+        let number = value.as_f64().unwrap_or(0.0);
+        match (keyword.as_str(), value) {
+            ("minimum" | "exclusiveMinimum", bound) if number < -MAGNITUDE_MAX => {
+                *bound = json!(-MAGNITUDE_MAX);
+            }
+            ("maximum" | "exclusiveMaximum", bound) if number > MAGNITUDE_MAX => {
+                *bound = json!(MAGNITUDE_MAX);
+            }
+            ("maxLength" | "maxItems" | "maxProperties", bound) if number > COUNT_MAX as f64 => {
+                *bound = json!(COUNT_MAX);
+            }
+            ("properties" | "patternProperties" | "$defs" | "definitions", Value::Object(map)) => {
+                map.values_mut().for_each(|child| adapt(child, is_lenient));
+            }
+            ("allOf" | "anyOf" | "oneOf" | "prefixItems" | "items", Value::Array(list)) => {
+                list.iter_mut().for_each(|child| adapt(child, is_lenient));
+            }
+            ("items" | "additionalItems" | "additionalProperties", child) => {
+                adapt(child, is_lenient);
+            }
+            _ => {}
+        }
+    }
+}
+
 /// Checks the keywords of a schema, of its subschemas and of the targets of its references.
 fn check(root: &Value) -> Result<(), String> {
-    let (mut pending, mut references, mut multiples) = (vec![root], BTreeSet::new(), Vec::new());
-    let mut has_inner_id = false;
-    while let Some(schema) = pending.pop() {
-        for (keyword, value) in schema.as_object().into_iter().flatten() {
+    // Each pending schema has a flag that tells whether `allOf` combines it with other schemas.
+    let mut pending = vec![(root, false)];
+    let (mut references, mut multiples) = (BTreeSet::new(), Vec::new());
+    let (mut has_inner_id, mut counts_properties) = (false, false);
+    let (mut size, mut optional_max) = (0, 0);
+    while let Some((schema, is_combined)) = pending.pop() {
+        size += 1 + schema["enum"].as_array().map_or(0, Vec::len);
+        if size > EXPANDED_SIZE_MAX {
+            return Err("a `$ref` that is combined with other keywords is recursive, or expands \
+                        to too many subschemas"
+                .to_owned());
+        }
+        let Some(keywords) = schema.as_object() else { continue };
+        for (keyword, value) in keywords {
             if !is_well_formed(keyword, value) {
                 return Err(format!("`{keyword}` cannot be {}", excerpt(value)));
             }
             match (keyword.as_str(), value) {
                 ("properties" | "patternProperties", Value::Object(map)) => {
-                    pending.extend(map.values());
+                    if map.len() > PROPERTIES_MAX {
+                        return Err(format!("an object has more than {PROPERTIES_MAX} properties"));
+                    }
+                    let required = schema["required"].as_array().into_iter().flatten();
+                    let required: BTreeSet<&str> = required.filter_map(Value::as_str).collect();
+                    let optional = map.keys().filter(|name| !required.contains(name.as_str()));
+                    optional_max = optional.count().max(optional_max);
+                    pending.extend(map.values().map(|child| (child, false)));
                 }
                 ("allOf" | "anyOf" | "oneOf" | "prefixItems" | "items", Value::Array(list)) => {
-                    pending.extend(list);
+                    let combines = keyword == "allOf" && list.len() > 1;
+                    pending.extend(list.iter().map(|child| (child, combines)));
                 }
-                ("items" | "additionalItems" | "additionalProperties", _) => pending.push(value),
+                ("items" | "additionalItems" | "additionalProperties", _) => {
+                    pending.push((value, false));
+                }
+                ("minProperties" | "maxProperties", _) => counts_properties = true,
                 ("multipleOf", _) => multiples.extend(value.as_f64()),
                 ("$id" | "id", _) => has_inner_id |= !std::ptr::eq(schema, root),
-                ("$ref", Value::String(reference)) if references.insert(reference) => {
-                    let pointer = reference.strip_prefix('#').filter(|rest| !rest.contains('%'));
-                    pending.push(pointer.and_then(|rest| root.pointer(rest)).ok_or_else(|| {
-                        format!("`$ref` must point into the schema, unlike {}", excerpt(value))
-                    })?);
+                ("$ref", Value::String(reference)) => {
+                    let is_copied =
+                        is_combined || STRUCTURAL.iter().any(|key| keywords.contains_key(*key));
+                    if references.insert(reference) || is_copied {
+                        pending.push((resolve(root, reference)?, false));
+                    }
                 }
                 _ => {}
             }
@@ -122,10 +196,31 @@ fn check(root: &Value) -> Result<(), String> {
     if has_inner_id && !references.is_empty() {
         return Err("`$ref` cannot be combined with an `$id` in a subschema".to_owned());
     }
+    if counts_properties && optional_max > COUNTED_PROPERTIES_MAX {
+        return Err(format!(
+            "with `minProperties` or `maxProperties`, an object may have at most \
+             {COUNTED_PROPERTIES_MAX} optional properties"
+        ));
+    }
+    multiples.sort_by(f64::total_cmp);
+    multiples.dedup();
     match common_multiple(&multiples) {
         Some(_) => Ok(()),
         None => Err("the values of `multipleOf` have too many digits".to_owned()),
     }
+}
+
+/// Returns the target of a reference. llguidance decodes no escape sequence, so with one it would
+/// compile another target than the one that has been checked.
+fn resolve<'a>(root: &'a Value, reference: &str) -> Result<&'a Value, String> {
+    let pointer = reference.strip_prefix('#').filter(|rest| !rest.contains(['%', '~']));
+    let pointer = pointer.map(|rest| if rest == "/" { "" } else { rest });
+    pointer.and_then(|rest| root.pointer(rest)).ok_or_else(|| {
+        format!(
+            "`$ref` must point into the schema without `%` or `~`, unlike {}",
+            excerpt(reference)
+        )
+    })
 }
 
 fn is_well_formed(keyword: &str, value: &Value) -> bool {

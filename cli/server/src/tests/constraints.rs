@@ -1,7 +1,11 @@
 //! Tests of structured output and tool calls. A random model passes only if the grammar holds.
 
-use crate::tests::fixture::{
-    CHAT, TOKENIZER_FILES, TestServer, chat, frontend, items, prepare, tokenizer, with,
+use crate::{
+    generation::frontend::Frontend,
+    tests::fixture::{
+        CHAT, TOKENIZER_FILES, TestServer, VOCABULARY, chat, frontend, items, prepare, tokenizer,
+        with,
+    },
 };
 use matrixai_texts::tokenizer::{ModelTokenizer, TEMPLATE, TOKENIZER};
 use serde_json::{Value, json};
@@ -153,11 +157,12 @@ fn schemas_that_cannot_be_enforced_are_refused_without_a_panic() {
         json!({ "type": "array", "uniqueItems": true }),
         json!({ "type": "string", "pattern": "(" }),
         json!({ "type": "integer", "minimum": long }),
-        json!({ "type": "integer", "minimum": i64::MIN, "maximum": 0 }),
+        json!({ "type": "integer", "maximum": i64::MIN }),
         json!({ "type": "integer", "minimum": 2, "maximum": 1 }),
         json!({ "allOf": [{ "multipleOf": 99_991 }, { "multipleOf": 99_989 }] }),
         json!({ "$ref": "#/default", "default": { "required": long } }),
         json!({ "$ref": "other.json" }),
+        json!({ "$ref": "#/$defs/a~1b", "$defs": { "a/b": {}, "a~1b": { "minimum": long } } }),
     ] {
         let body = chat(json!({ "response_format": response_format(schema.clone()) }));
         let error = prepare(&frontend, &body).err().unwrap();
@@ -169,4 +174,72 @@ fn schemas_that_cannot_be_enforced_are_refused_without_a_panic() {
     let links = (0..4000).map(link).chain([("4000".to_owned(), json!({ "type": "null" }))]);
     let schema = json!({ "$ref": "#/$defs/0", "$defs": Value::from_iter(links) });
     prepare(&frontend, &chat(json!({ "response_format": response_format(schema) }))).unwrap();
+}
+
+fn object_with(properties: usize) -> Value {
+    let properties = Value::from_iter((0..properties).map(|index| (index.to_string(), json!({}))));
+    json!({ "type": "object", "properties": properties, "additionalProperties": false })
+}
+
+#[test]
+fn schemas_that_are_too_costly_are_refused_with_the_reason() {
+    // The context is long enough for a prompt with all the tools.
+    let frontend = Frontend::new(tokenizer(), VOCABULARY, 1 << 20);
+    // Each level holds two copies of the level below it.
+    let level = |index: usize| {
+        let copy = json!({ "type": "object", "$ref": format!("#/$defs/{}", index + 1) });
+        (index.to_string(), json!({ "properties": { "a": copy, "b": copy } }))
+    };
+    let levels = Value::from_iter((0..40).map(level).chain([("40".to_owned(), json!({}))]));
+    let shaped = |schema: Value| json!({ "response_format": response_format(schema) });
+    let tool = |index: usize| {
+        let function = json!({ "name": format!("f{index}"), "parameters": object_with(150) });
+        json!({ "type": "function", "function": function })
+    };
+    for (body, reason) in [
+        (shaped(object_with(2049)), "more than 2048 properties"),
+        (shaped(with(&object_with(65), json!({ "minProperties": 1 }))), "64 optional properties"),
+        (shaped(json!({ "$ref": "#/$defs/0", "$defs": levels })), "too many subschemas"),
+        (shaped(json!({ "$ref": "#" })), "no value matches it"),
+        (shaped(json!({ "type": "string", "pattern": "(?=a)" })), "look-around"),
+        (
+            json!({ "tools": Value::from_iter((0..128).map(tool)), "tool_choice": "required" }),
+            "symbols",
+        ),
+    ] {
+        let error = prepare(&frontend, &chat(body)).err().unwrap();
+        assert_eq!((error.status, error.code), (400, "invalid_json_schema"), "{error}");
+        assert!(error.message.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_grammar_that_exceeds_a_limit_during_generation_is_the_fault_of_the_request() {
+    let schema = json!({ "enum": Value::from_iter((0..2100).map(|number| json!([number]))) });
+    let body = chat(json!({ "response_format": response_format(schema) }));
+    TestServer::start(1).call("POST", CHAT, &body.to_string()).error(400, "invalid_json_schema");
+}
+
+#[test]
+fn the_bounds_of_wide_number_types_are_accepted() {
+    let integer = json!({ "type": "integer", "minimum": i64::MIN, "maximum": u64::MAX });
+    let number = json!({ "type": "number", "minimum": f64::MIN, "maximum": f64::MAX });
+    let schema = json!({ "type": "array", "prefixItems": [integer, number], "maxItems": u32::MAX });
+    let body = chat(json!({ "response_format": response_format(schema) }));
+    assert!(allows(tokenizer(), &body, "[-12, 3.5]") && !allows(tokenizer(), &body, "[1.5]"));
+}
+
+#[test]
+fn an_unsupported_pattern_is_skipped_unless_the_tool_is_strict() {
+    let body = |is_strict: bool| {
+        let text = |pattern: &str| json!({ "type": "string", "pattern": pattern });
+        let parameters = json!({ "properties": { "a": text("^(?!x)"), "b": text("^y$") } });
+        let function = json!({ "name": "f", "parameters": parameters, "strict": is_strict });
+        let tools = json!([{ "type": "function", "function": function }]);
+        chat(json!({ "tools": tools, "tool_choice": "required" }))
+    };
+    assert!(allows(tokenizer(), &body(false), " {\"a\": \"x\", \"b\": \"y\"}}"));
+    assert!(!allows(tokenizer(), &body(false), " {\"a\": \"x\", \"b\": \"z\"}}"));
+    let error = prepare(&frontend(tokenizer()), &body(true)).err().unwrap();
+    assert_eq!(error.code, "invalid_json_schema");
 }

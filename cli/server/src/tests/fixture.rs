@@ -40,7 +40,7 @@ pub(super) const KEY: &str = "secret";
 pub(super) const CONTEXT: usize = 8192;
 pub(super) const ENCODER_WIDTH: usize = 16;
 /// The model has more tokens than the tokenizer, like models that pad their embedding matrix.
-const VOCABULARY: u32 = 320;
+pub(super) const VOCABULARY: u32 = 320;
 
 pub(super) static TOKENIZER_FILES: LazyLock<ModelTextFiles> = LazyLock::new(|| {
     scratch::tokenizer(&records::split_prose(&stories::generate(2000)), Some(300)).unwrap().0
