@@ -2,7 +2,8 @@
 
 use crate::{
     error::ServerError,
-    http::{access::AccessPolicy, registry::Registry, routes},
+    http::{access::AccessPolicy, registry::Registry, routes, transport},
+    limits::BODY_TIME_MAX,
     settings::{ServedModel, ServerSettings},
 };
 use actix_web::{
@@ -50,6 +51,9 @@ pub fn serve(
     // Each token is a small write, which Nagle's algorithm would delay.
     .tcp_nodelay(true)
     .keep_alive(KEEP_ALIVE)
+    // After an early refusal, the rest of the body is discarded for this long. Many clients report
+    // a broken connection instead of the response if they cannot finish sending.
+    .client_disconnect_timeout(BODY_TIME_MAX)
     .shutdown_timeout(SHUTDOWN_SECONDS)
     .disable_signals();
     Ok(server.listen(listener)?.run())
@@ -64,7 +68,7 @@ async fn check_access(
         routes::HEALTH => Ok(()),
         _ => policy.check_key(request.headers()),
     });
-    match checked {
+    match checked.and_then(|()| transport::check_declared_length(request.headers())) {
         Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
         Err(error) => Ok(request.error_response(error)),
     }

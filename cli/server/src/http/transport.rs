@@ -8,7 +8,10 @@ use crate::{
 };
 use actix_web::{
     HttpResponse, ResponseError,
-    http::{StatusCode, header},
+    http::{
+        StatusCode,
+        header::{self, HeaderMap},
+    },
     web::{self, Payload},
 };
 use futures::StreamExt;
@@ -34,38 +37,43 @@ impl ResponseError for ApiError {
     }
 }
 
-/// Takes a slot in the queue and reads the request's body.
-///
-/// Only a request with a slot keeps its body, so the queue limits the memory of bodies too. The
-/// body of a refused request is still read to its end, because many clients report a broken
-/// connection instead of the response if they cannot finish sending.
+/// Refuses a request that announces a body above the limit, before any of the body is read.
+pub(super) fn check_declared_length(headers: &HeaderMap) -> ApiResult<()> {
+    let length = headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok());
+    check_length(length.and_then(|length| length.parse().ok()).unwrap_or(0))
+}
+
+fn check_length(bytes: usize) -> ApiResult<()> {
+    if bytes > BODY_BYTES_MAX {
+        let message = format!("The request body is larger than {BODY_BYTES_MAX} bytes.");
+        return Err(ApiError::new(413, "request_too_large", message));
+    }
+    Ok(())
+}
+
+/// Takes a slot in the queue and reads the request's body. Only a request with a slot is read, so
+/// the queue limits the memory of bodies too.
 pub(super) async fn receive(
     registry: &Registry,
     mut payload: Payload,
 ) -> ApiResult<(OwnedSemaphorePermit, Vec<u8>)> {
-    let (mut slot, mut body, mut length) = (registry.admit(), Vec::new(), 0);
+    let slot = registry.admit()?;
     let read = async {
+        let mut body = Vec::new();
         while let Some(chunk) = payload.next().await {
             let chunk = chunk.map_err(|error| {
                 ApiError::new(400, "invalid_body", format!("The body cannot be read: {error}."))
             })?;
-            length += chunk.len();
-            if length > BODY_BYTES_MAX {
-                let message = format!("The request body is larger than {BODY_BYTES_MAX} bytes.");
-                (slot, body) = (Err(ApiError::new(413, "request_too_large", message)), Vec::new());
-            } else if slot.is_ok() {
-                body.extend_from_slice(&chunk);
-            }
+            check_length(body.len() + chunk.len())?;
+            body.extend_from_slice(&chunk);
         }
-        Ok(())
+        Ok((slot, body))
     };
-    let read = timeout(BODY_TIME_MAX, read).await.unwrap_or_else(|_| {
+    timeout(BODY_TIME_MAX, read).await.unwrap_or_else(|_| {
         let seconds = BODY_TIME_MAX.as_secs();
         let message = format!("The request body did not arrive within {seconds} seconds.");
         Err(ApiError::new(408, "request_timeout", message))
-    });
-    let slot = slot?;
-    read.map(|()| (slot, body))
+    })
 }
 
 /// Runs slow work on the pool of blocking threads, so that the event loop stays responsive.

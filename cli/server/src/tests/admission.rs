@@ -2,6 +2,7 @@
 
 use crate::{
     generation::driver::{Driver, GenerationJob},
+    limits::{BODY_BYTES_MAX, BODY_TIME_MAX},
     tests::fixture::{
         CHAT, CONTEXT, KEY, TestServer, chat, engine, frontend, prepare, tokenizer, with,
     },
@@ -37,6 +38,25 @@ fn requests_need_the_key_and_must_not_come_from_another_site() {
         server.send(models, &[key, ("origin", origin)], "").error(403, "origin_not_allowed");
     }
     server.send(models, &[key, ("origin", &format!("http://{}", server.address))], "").success();
+}
+
+#[test]
+fn an_oversized_body_is_refused_before_it_has_ended() {
+    let server = TestServer::start(1);
+    let chunk = format!("{:x}\r\n{}", 2 * BODY_BYTES_MAX, " ".repeat(BODY_BYTES_MAX + 1));
+    for (header, start) in
+        [("Content-Length: 10000000000", ""), ("Transfer-Encoding: chunked", &chunk)]
+    {
+        let mut client = TcpStream::connect(server.address).unwrap();
+        client.set_read_timeout(Some(BODY_TIME_MAX / 2)).unwrap();
+        let headers = format!("Host: {}\r\nAuthorization: Bearer {KEY}", server.address);
+        let request = format!("POST {CHAT} HTTP/1.1\r\n{headers}\r\n{header}\r\n\r\n{start}");
+        client.write_all(request.as_bytes()).unwrap();
+        let mut status = [0; 12];
+        client.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 413", "{header}");
+        assert_eq!(server.get("/health")["requests"], 0);
+    }
 }
 
 #[test]
