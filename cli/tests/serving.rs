@@ -136,6 +136,12 @@ impl Server {
         response["choices"][0]["message"]["content"].clone()
     }
 
+    fn fingerprint(&self, model: &str, api_key: Option<&str>) -> String {
+        let request = json!({ "model": model, "prompt": "sky", "max_tokens": 1 });
+        let (_, response) = self.request("completions", api_key, &request);
+        response["system_fingerprint"].as_str().unwrap().to_owned()
+    }
+
     /// Sends a signal, asserts that the server exits successfully, and returns its standard error.
     fn stop(mut self, signal: &str) -> String {
         let sent = Command::new("kill").args([signal, &self.child.id().to_string()]).status();
@@ -254,7 +260,11 @@ fn a_server_with_a_key_offers_a_model_and_its_adapters() {
         let request = json!({ "model": model, "temperature": 0 });
         assert_eq!(server.answer("sky", request, Some(API_KEY)), answer, "{model}");
     }
+    let [base, other, tuned] = names.map(|model| server.fingerprint(model, Some(API_KEY)));
+    assert!(base != other && other == tuned, "{base} {other} {tuned}");
     assert!(!server.stop("-TERM").contains(API_KEY));
+    // A model's fingerprint does not depend on the adapters that are served beside it.
+    assert_eq!(home.serve("--model chats-model", None).fingerprint("chats-model", None), base);
 
     let server = home.serve("--model other-model --name support --context 64", None);
     assert_eq!(server.ready["context"], 64);

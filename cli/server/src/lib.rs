@@ -25,4 +25,4 @@ mod tests;
 
 pub use error::ServerError;
 pub use http::server::serve;
-pub use settings::{Fingerprint, ServedModel, ServerSettings};
+pub use settings::{Fingerprint, ServedAdapter, ServedModel, ServerSettings};

@@ -20,8 +20,8 @@ pub enum ServedModel {
         tokenizer: ModelTokenizer,
         /// The adapter that answers requests for `name`.
         default_adapter: Option<AdapterId>,
-        /// Further model names, each with its adapter, or with `None` for the base model.
-        adapters: Vec<(String, Option<AdapterId>)>,
+        adapters: Vec<ServedAdapter>,
+        /// The hash of the files that answer requests for `name`.
         fingerprint: Fingerprint,
     },
     /// A model that computes embeddings.
@@ -32,6 +32,16 @@ pub enum ServedModel {
         tokenizer: EncoderTokenizer,
         fingerprint: Fingerprint,
     },
+}
+
+/// A further name of a decoder, under which it answers with another adapter.
+#[derive(Debug)]
+pub struct ServedAdapter {
+    pub name: String,
+    /// The adapter, or `None` for the base model.
+    pub id: Option<AdapterId>,
+    /// The hash of the adapter's weights and settings, which becomes part of its fingerprint.
+    pub hash: Hash,
 }
 
 /// The rules by which a server admits requests.

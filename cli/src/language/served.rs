@@ -11,15 +11,13 @@ use matrixai_client::{
 use matrixai_inference::{EngineLimits, InferenceEngine};
 use matrixai_kernels::exact::PAGE_TOKENS;
 use matrixai_protocol::{
+    Hash,
     language::{Decoder, SEQUENCE_MAX},
     sha256,
 };
-use matrixai_server::{Fingerprint, ServedModel};
+use matrixai_server::{ServedAdapter, ServedModel};
 use matrixai_texts::adapter::AdapterConfig;
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::Path};
 
 /// The default size of the KV cache, unless one full context needs more. Cached prefixes fill the
 /// whole budget in time, so the default is not simply all free memory.
@@ -139,28 +137,27 @@ fn load_decoder(
     let (mut model, default_adapter) = saved.open_model()?;
     let mut adapters = Vec::new();
     for (name, adapter) in adapter_names.into_iter().zip(&args.adapters) {
-        adapters.push((name, Some(saved.add_adapter_to(&mut model, &adapter.directory, reader)?)));
+        let directory = &adapter.directory;
+        let id = saved.add_adapter_to(&mut model, directory, reader)?;
+        let hash = hash_adapter(directory)
+            .map_err(|error| Error::local(&format!("read {}", directory.display()), error))?;
+        adapters.push(ServedAdapter { name, id: Some(id), hash });
     }
     let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
         .map_err(|error| Error::usage(error.to_string()))?;
-    let directories = args.adapters.iter().map(|adapter| adapter.directory.clone()).collect();
-    let fingerprint = with_adapters(Box::new(saved.fingerprint()?), directories);
+    let fingerprint = Box::new(saved.fingerprint()?);
     let model =
         ServedModel::Decoder { name, engine, tokenizer, default_adapter, adapters, fingerprint };
     Ok((model, limits))
 }
 
-/// Extends a model's fingerprint by the further adapters in `directories`, which share it.
-fn with_adapters(fingerprint: Fingerprint, directories: Vec<PathBuf>) -> Fingerprint {
-    Box::new(move || {
-        directories.iter().try_fold(fingerprint()?, |hash, directory| {
-            // The adapter's config names a path. Alpha is its only setting that the weights lack.
-            let config = fs::read_to_string(directory.join("adapter_config.json"))?;
-            let config = AdapterConfig::parse(&config).map_err(io::Error::other)?;
-            let weights = fs::read(directory.join("adapter_model.safetensors"))?;
-            Ok(sha256(&[&hash, &config.alpha_e12.to_le_bytes(), &weights]))
-        })
-    })
+/// Hashes an adapter's weights and its alpha, which is the only setting that the weights lack. The
+/// rest of its config is left out, because it names a path.
+fn hash_adapter(directory: &Path) -> io::Result<Hash> {
+    let config = fs::read_to_string(directory.join("adapter_config.json"))?;
+    let config = AdapterConfig::parse(&config).map_err(io::Error::other)?;
+    let weights = fs::read(directory.join("adapter_model.safetensors"))?;
+    Ok(sha256(&[&config.alpha_e12.to_le_bytes(), &weights]))
 }
 
 /// Chooses the context length and the size of the KV cache, given the options and the memory that

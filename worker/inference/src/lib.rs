@@ -39,3 +39,7 @@ pub use model::Model;
 pub use request::{EngineEvent, FinishReason, GenerationRequest, RequestId};
 pub use sampling::{Sampling, TokenConstraint};
 pub use scheduler::EngineLimits;
+
+/// The version of the engine's arithmetic and sampling. It must change whenever the logits or the
+/// tokens of any request change, because fingerprints of answers include it.
+pub const ARITHMETIC_VERSION: u32 = 1;

@@ -2,7 +2,8 @@
 //! delay the first token.
 
 use crate::settings::Fingerprint;
-use matrixai_protocol::sha256;
+use matrixai_inference::ARITHMETIC_VERSION;
+use matrixai_protocol::{Hash, sha256};
 use std::{io, thread, time::Duration};
 use tokio::{
     sync::watch,
@@ -12,41 +13,46 @@ use tokio::{
 /// The time after the start of the server until which a finished answer waits for the fingerprint.
 /// A small model is hashed within it, so that all its responses have the field.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The version of the engine's arithmetic and sampling. It must change whenever a request's logits
-/// or tokens change.
-const ARITHMETIC_VERSION: u32 = 1;
 /// The version of the rules between a request and the engine: the rendering of tools, the grammars
 /// and the parsing of calls. It must change whenever they, or llguidance, change an answer.
 const TEXT_RULES_VERSION: u32 = 1;
 
 #[derive(Clone)]
 pub(super) struct PendingFingerprint {
-    value: watch::Receiver<Option<String>>,
+    /// The hash of the model's files, once it is known.
+    files: watch::Receiver<Option<Hash>>,
+    /// The hash of the adapter that is applied to the model, unless `files` covers it.
+    adapter: Option<Hash>,
     deadline: Instant,
 }
 
 impl PendingFingerprint {
     /// Starts hashing. If the files cannot be read, responses have no fingerprint.
     pub(super) fn start(hash_files: Fingerprint) -> io::Result<Self> {
-        let (sender, value) = watch::channel(None);
+        let (sender, files) = watch::channel(None);
         thread::Builder::new().name("fingerprint".to_owned()).spawn(move || {
-            sender.send_replace(hash_files().ok().map(|files| {
-                let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].map(u32::to_le_bytes);
-                let hash = sha256(&[b"MatrixAI/fingerprint/v1", &files, versions.as_flattened()]);
-                format!("fp_{}", hex::encode(&hash[..16]))
-            }));
+            sender.send_replace(hash_files().ok());
         })?;
-        Ok(Self { value, deadline: Instant::now() + WAIT_MAX })
+        Ok(Self { files, adapter: None, deadline: Instant::now() + WAIT_MAX })
+    }
+
+    /// Returns the fingerprint of the same model with a further adapter.
+    pub(super) fn with_adapter(&self, adapter: Hash) -> Self {
+        Self { adapter: Some(adapter), ..self.clone() }
     }
 
     /// Returns the fingerprint if it is ready.
     pub(super) fn get(&self) -> Option<String> {
-        self.value.borrow().clone()
+        let files = (*self.files.borrow())?;
+        let files = self.adapter.map_or(files, |adapter| sha256(&[&files, &adapter]));
+        let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].map(u32::to_le_bytes);
+        let hash = sha256(&[b"MatrixAI/fingerprint/v1", &files, versions.as_flattened()]);
+        Some(format!("fp_{}", hex::encode(&hash[..16])))
     }
 
     /// Waits until the fingerprint is ready, hashing has failed, or the deadline has passed.
     pub(super) async fn wait(&mut self) -> Option<String> {
-        let _ = timeout_at(self.deadline, self.value.wait_for(Option::is_some)).await;
+        let _ = timeout_at(self.deadline, self.files.wait_for(Option::is_some)).await;
         self.get()
     }
 }

@@ -8,7 +8,7 @@ use crate::{
         frontend::Frontend,
     },
     http::fingerprint::PendingFingerprint,
-    settings::ServedModel,
+    settings::{ServedAdapter, ServedModel},
 };
 use matrixai_inference::AdapterId;
 use serde_json::{Value, json};
@@ -77,14 +77,17 @@ impl Registry {
                 let driver = Driver::new(engine, frontend.tokenizer.clone());
                 let (jobs, receiver) = mpsc::channel();
                 self.threads.push(thread.spawn(move || driver.run(&receiver))?);
-                let base = DecoderHandle {
+                let main = DecoderHandle {
                     frontend: Arc::new(frontend),
-                    adapter: None,
+                    adapter: default_adapter,
                     jobs,
                     fingerprint: PendingFingerprint::start(fingerprint)?,
                 };
-                for (name, adapter) in [(name, default_adapter)].into_iter().chain(adapters) {
-                    self.insert(name, Backend::Decoder(DecoderHandle { adapter, ..base.clone() }))?;
+                self.insert(name, Backend::Decoder(main.clone()))?;
+                for ServedAdapter { name, id, hash } in adapters {
+                    let fingerprint = main.fingerprint.with_adapter(hash);
+                    let handle = DecoderHandle { adapter: id, fingerprint, ..main.clone() };
+                    self.insert(name, Backend::Decoder(handle))?;
                 }
                 Ok(())
             }

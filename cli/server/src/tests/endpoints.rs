@@ -68,6 +68,15 @@ fn a_stream_has_the_same_choices_as_a_whole_response() {
 }
 
 #[test]
+fn an_adapter_has_its_own_fingerprint() {
+    let server = TestServer::start(8);
+    let [main, adapter] = [DECODER, "base"].map(|model| {
+        server.post(CHAT, &chat(json!({ "model": model })))["system_fingerprint"].take()
+    });
+    assert!(main.is_string() && adapter.is_string() && main != adapter, "{main} {adapter}");
+}
+
+#[test]
 fn answers_depend_on_the_seed_but_not_on_other_requests() {
     let server = TestServer::start(8);
     let ask = |index: usize| {

@@ -5,7 +5,7 @@ use crate::{
     generation::frontend::{Frontend, PreparedGeneration},
     http::server::serve,
     request::{chat::ChatRequest, fields::Fields},
-    settings::{ServedModel, ServerSettings},
+    settings::{ServedAdapter, ServedModel, ServerSettings},
 };
 use actix_web::{dev::ServerHandle, rt::System};
 use matrixai_inference::{Encoder, EngineLimits, InferenceEngine, Model};
@@ -68,7 +68,7 @@ impl TestServer {
             engine: engine(),
             tokenizer: tokenizer(),
             default_adapter: None,
-            adapters: vec![("base".to_owned(), None)],
+            adapters: vec![ServedAdapter { name: "base".to_owned(), id: None, hash: [3; 32] }],
             fingerprint: Box::new(|| Ok([1; 32])),
         };
         let (sender, handle) = mpsc::channel();
