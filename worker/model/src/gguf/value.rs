@@ -144,16 +144,18 @@ impl<'a> HeaderCursor<'a> {
             I32 => Integer(i32::from_le_bytes(self.fixed()?).into()),
             F32 => Single(f32::from_le_bytes(self.fixed()?)),
             BOOL => Flag(self.fixed()? != [0]),
-            STRING => {
-                let length = self.count("the length of a string", HEADER_BYTES_MAX)?;
-                Text(self.take(length)?)
-            }
+            STRING => Text(self.string()?),
             ARRAY => Array(self.array(depth + 1)?),
             10 => Integer(u64::from_le_bytes(self.fixed()?).into()),
             11 => Integer(i64::from_le_bytes(self.fixed()?).into()),
             12 => Double(f64::from_le_bytes(self.fixed()?)),
             other => return Err(damaged(&format!("a value has the unknown type {other}"))),
         })
+    }
+
+    fn string(&mut self) -> Result<&'a [u8]> {
+        let length = self.count("the length of a string", HEADER_BYTES_MAX)?;
+        self.take(length)
     }
 
     fn array(&mut self, depth: usize) -> Result<GgufArray<'a>> {
@@ -165,7 +167,12 @@ impl<'a> HeaderCursor<'a> {
         let start = self.position;
         // Every element takes at least one byte, so the header's size bounds all loops together.
         for _ in 0..length {
-            self.value(element_type, depth)?;
+            // Vocabularies have up to a million strings, which are skipped faster without a value.
+            if element_type == STRING {
+                self.string()?;
+            } else {
+                self.value(element_type, depth)?;
+            }
         }
         Ok(GgufArray { element_type, length, bytes: &self.bytes[start..self.position] })
     }
