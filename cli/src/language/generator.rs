@@ -220,7 +220,8 @@ fn run(
                 EngineEvent::Finished { reason: FinishReason::Failed(_), .. } => {
                     // A request without a constraint can fail for no other reason.
                     return Err(Error::refused(
-                        "the model produced non-finite logits: its training has diverged",
+                        "the model produced non-finite logits: its training has diverged, or its \
+                         weight files are damaged",
                     ));
                 }
                 EngineEvent::Prompt { .. } | EngineEvent::Finished { .. } => {}

@@ -34,7 +34,9 @@ impl<'a> GgufMetadata<'a> {
     /// Fails if the file is damaged, exceeds a limit, or has an unsupported version or byte order.
     pub fn parse(bytes: &'a [u8]) -> Result<Self> {
         if !is_gguf(bytes) {
-            return Err(refusal("it does not start with `GGUF`, so it has another format"));
+            return Err(refusal(
+                "it does not start with `GGUF`, so it has another format or its download failed",
+            ));
         }
         let mut cursor = HeaderCursor::new(bytes);
         cursor.fixed::<4>()?;
