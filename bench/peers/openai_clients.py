@@ -10,11 +10,14 @@ The server runs SmolLM2-135M-Instruct and all-MiniLM-L6-v2 from the hub. The cas
     lm-eval     lm-evaluation-harness through the API, beside its own `hf` back end in float32
     embeddings  embeddings beside those of sentence-transformers
 
-Each line of output is one check, and the exit status is 1 if any check fails.
+Each line of output is one check, and the exit status is 1 if any check fails. Some of LangChain's
+tests need a stronger model. Such a failure is printed as a note, and is excused only if the answer
+has the known flaw and `transformers` computes the same answer.
 """
 
 import concurrent.futures
 import contextlib
+import functools
 import json
 import os
 import pathlib
@@ -51,20 +54,58 @@ FACTS = [
     ("The capital of Australia is", ["Canberra", "Sydney", "Melbourne"]),
     ("The German word for apples is", ["Äpfel", "Birnen", "pommes"]),
 ]
+# The system message that the server writes for a model whose template does not print tools.
+TOOL_PROMPT = """You can call the functions that these JSON schemas describe:
+SCHEMAS
+
+If you need no function, answer in plain text. To call a function, answer in this form:
+<tool_call>
+{"name": "function_name", "arguments": {"argument": "value"}}
+</tool_call>"""
+# The tests of LangChain that this model is too weak for, each with the flaw of its answer and a function that recognises the flaw.
+MODEL_FLAWS: dict[str, tuple[str, Callable[[Any], bool]]] = {
+    "test_agent_loop": ("does not call the tool", lambda choice: not choice.message.tool_calls and "get_weather" not in choice.message.content),
+    "test_json_mode": ("omits a key that the prompt asks for", lambda choice: "punchline" not in json.loads(choice.message.content)),
+    "test_structured_output_optional_param": ("does not end its text within the token limit", lambda choice: choice.finish_reason == "length"),
+}
 LANGCHAIN_TESTS = f'''
 import os
+import pathlib
 
+import openai
 from langchain_openai import ChatOpenAI, OpenAIEmbeddings
 from langchain_tests import integration_tests
 
 SERVER = {{"base_url": os.environ["OPENAI_BASE_URL"], "api_key": os.environ["OPENAI_API_KEY"]}}
 
 
+def save_request(request):
+    test = os.environ["PYTEST_CURRENT_TEST"].split("::")[-1].removesuffix(" (call)")
+    pathlib.Path(test + ".json").write_bytes(request.content)
+
+
+async def save_async_request(request):
+    save_request(request)
+
+
 class TestChat(integration_tests.ChatModelIntegrationTests):
     chat_model_class = ChatOpenAI
-    chat_model_params = {{"model": "{CHAT}", "stream_usage": True, **SERVER}}
     model_override_value = "{CHAT}"
     supports_json_mode = True
+
+    @property
+    def chat_model_params(self):
+        return SERVER | {{
+            "model": "{CHAT}",
+            "stream_usage": True,
+            # The suite sets neither of these, and a small model that samples can ramble until its context is full.
+            "temperature": 0,
+            "max_tokens": 150,
+            "timeout": 600,
+            "max_retries": 0,
+            "http_client": openai.DefaultHttpxClient(event_hooks={{"request": [save_request]}}),
+            "http_async_client": openai.DefaultAsyncHttpxClient(event_hooks={{"request": [save_async_request]}}),
+        }}
 
 
 class TestEmbeddings(integration_tests.EmbeddingsIntegrationTests):
@@ -220,9 +261,61 @@ def langchain(session: Session) -> None:
         sys.exit(run.stdout + run.stderr)
     tests = [test for test in ElementTree.parse(session.home / "results.xml").iter("testcase") if test.find("skipped") is None]
     failures = [(test.get("name"), problem.get("message", "")) for test in tests for problem in test if problem.tag in ("failure", "error")]
+    excused = 0
     for name, message in failures:
-        session.report(f"{name}: {' '.join(message.split())[:200]}", False)
-    session.report(f"{len(tests) - len(failures)} of LangChain's {len(tests)} applicable tests pass", tests and not failures)
+        if cause := fault_of_the_model(session, name or ""):
+            excused += 1
+            print(f"note {name} fails because {cause}", flush=True)
+        else:
+            session.report(f"{name}: {' '.join(message.split())[:200]}", False)
+    passed = len(tests) - len(failures)
+    summary = f"{passed} of LangChain's {len(tests)} applicable tests pass, and {excused} fail because of the model's own answers"
+    session.report(summary, passed and excused == len(failures))
+
+
+def fault_of_the_model(session: Session, test: str) -> str | None:
+    """Repeats the last request of a failed test. Returns a description if the answer has the test's known flaw and is the model's own."""
+    if test.split("[")[0] not in MODEL_FLAWS:
+        return None
+    flaw, has_flaw = MODEL_FLAWS[test.split("[")[0]]
+    request = json.loads((session.home / f"{test}.json").read_text()) | {"stream": False, "stream_options": None, "logprobs": True}
+    response = session.client.chat.completions.create(**request)
+    if not has_flaw(response.choices[0]):
+        return None
+    gap, replaced = compare_with_transformers(request, response)
+    if gap > LOG_LIKELIHOOD_GAP_MAX or (replaced and "response_format" not in request):
+        return None
+    count = len(response.choices[0].logprobs.content)
+    exceptions = f", except for {replaced} that the grammar chose" if replaced else ""
+    return f"the model {flaw}. transformers chooses the same {count} tokens{exceptions}, with log probabilities within {gap:.1e}"
+
+
+@functools.cache
+def reference_model() -> tuple[Any, Any]:
+    import transformers  # type: ignore
+
+    # This class uses tokenizer.json unchanged, whereas the model's own class splits digits differently.
+    return transformers.PreTrainedTokenizerFast.from_pretrained(CHAT), transformers.AutoModelForCausalLM.from_pretrained(CHAT, dtype="float32")
+
+
+def compare_with_transformers(request: dict[str, Any], response: Any) -> tuple[float, int]:
+    """Scores an answer with transformers. Returns the largest difference of a log probability, and the number of tokens that are not its best."""
+    import torch  # type: ignore
+
+    tokenizer, model = reference_model()
+    schemas = "\n".join(json.dumps(tool["function"], ensure_ascii=False) for tool in request.get("tools", []))
+    system = [{"role": "system", "content": TOOL_PROMPT.replace("SCHEMAS", schemas)}] if schemas else []
+    prompt = tokenizer.apply_chat_template(system + request["messages"], tokenize=False, add_generation_prompt=True)
+    # GPT-2's alphabet writes a printable byte as itself, and numbers the other bytes from U+0100.
+    hidden = [byte for byte in range(256) if byte <= 32 or 127 <= byte <= 160 or byte == 173]
+    alphabet = [chr(256 + hidden.index(byte) if byte in hidden else byte) for byte in range(256)]
+    tokens = response.choices[0].logprobs.content
+    answer = tokenizer.convert_tokens_to_ids(["".join(alphabet[byte] for byte in token.bytes) for token in tokens])
+    with torch.no_grad():
+        logits = model(torch.tensor([tokenizer.encode(prompt, add_special_tokens=False) + answer])).logits
+    rows = logits[0, -len(answer) - 1 : -1].log_softmax(-1)
+    gap = max(abs(float(row[index]) - token.logprob) for row, index, token in zip(rows, answer, tokens, strict=True))
+    return gap, sum(int(row.argmax()) != index for row, index in zip(rows, answer, strict=True))
 
 
 def write_tasks(home: pathlib.Path) -> list[str]:
