@@ -8,8 +8,9 @@ written, except for these substitutions:
 
 - Each fixed port is replaced with a free one.
 - The model from Hugging Face is replaced with a tiny local model. That model is too small to learn
-  from 24 steps, so it is trained on the tutorial's data beforehand. The test therefore checks the
-  commands, the payment and the proof, but not how well a fine-tune learns.
+  from 16 steps, so it is trained on the tutorial's data beforehand. The test therefore checks the
+  commands, the payment and the proof, but not how well a fine-tune learns. One machine would train
+  that model fastest, so the test also requests the mode and the machines that the tutorial gets.
 - The self-test of `matrixai up` is replaced with a shorter training job.
 
 The container image needs no substitute, because the tutorials build it locally. Their `sh` blocks,
@@ -83,7 +84,8 @@ def with_tiny_model(text: str, environment: dict[str, str]) -> str:
     data = next(step for step in parse(text) if step.action == "file")
     (home / data.text).write_text(data.shown)
     shape = "--layers 1 --width 32 --heads 2 --inner 64"
-    matrixai(environment, f"train --here --data {data.text} {shape} --steps 200 --out tiny")
+    matrixai(environment, f"train --here --data {data.text} {shape} --steps 600 --out tiny")
+    text = re.sub(r" (--plan|--yes)$", r" --sync step --machines 3 \1", text, flags=re.MULTILINE)
     return text.replace(f"MODEL={HUB_MODEL}", "MODEL=~/tiny")
 
 
