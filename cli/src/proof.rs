@@ -14,7 +14,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A saved proof, prepared for printing.
 #[derive(Debug)]
@@ -26,14 +26,17 @@ pub(crate) struct ProofReport {
 }
 
 /// Writes the model and proof of a settled training job into a directory. `model` is the path under
-/// which the receipt names the model: the directory, or a file in it.
+/// which the receipt names the model: the directory, or a file in it. `local_weights` are the
+/// weight files that were uploaded with the job, if their paths are known.
 pub(crate) async fn make(
     client: &Client,
     job: &v1::Job,
     directory: &Path,
     model: &Path,
+    local_weights: &[PathBuf],
 ) -> Result<ProofReport> {
-    let SavedProof { receipt, evaluation } = proof::make(client, job, directory).await?;
+    let SavedProof { receipt, evaluation } =
+        proof::make_with_local_weights(client, job, directory, local_weights).await?;
     let extras = ReceiptExtras {
         evaluation: evaluation.as_ref(),
         model: Some(model),

@@ -198,7 +198,7 @@ async fn run_demo(
     progress.step(&format!("the machines were measured in {:.1} s", measuring.as_secs_f64()));
     participants.offer(&client, &machines, workers).await?;
     participants.fund(&client).await?;
-    measuring::keep_measuring(&client, &participants, &machines).await?;
+    measuring::keep_measuring(&client, &participants, units[0]).await?;
     progress.step("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &participants.buyer).await?;
     progress.job(&id);
@@ -227,7 +227,7 @@ async fn build_outcome(
         DemoJob::Perceptron(_) => (home.path.clone(), home.path.join("model.safetensors")),
         DemoJob::Language(..) => (home.path.join("model"), home.path.join("model")),
     };
-    match proof::make(client, job, &folder, &model).await {
+    match proof::make(client, job, &folder, &model, &[]).await {
         Ok(proven) => {
             (value, page) = (proven.value, proven.text);
             value["model_path"] = json!(model);

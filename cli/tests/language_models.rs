@@ -42,7 +42,10 @@ pub(crate) fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String
 
 /// Starts a cluster without workers, and a buyer with money, examples and a job file.
 pub(crate) fn with_buyer() -> Cluster {
-    let cluster = Cluster::bootstrap_without_measuring();
+    add_buyer(Cluster::bootstrap_without_measuring())
+}
+
+pub(crate) fn add_buyer(cluster: Cluster) -> Cluster {
     let home = cluster.home.path();
     let line = |first: usize| {
         let words: Vec<&str> = WORDS.iter().cycle().skip(first).take(12).copied().collect();

@@ -7,10 +7,13 @@ mod liar;
 use crate::{
     cheating::status,
     harness::{Cluster, machine::Machine, minor},
-    language_models::{buyer, with_buyer},
+    language_models::{add_buyer, buyer, with_buyer},
     proofs,
 };
+use matrixai_kernels::exact::WeightFormat;
+use matrixai_model::gguf;
 use matrixai_proto::v1::Job;
+use matrixai_texts::scratch::{self, ModelSizeOptions};
 use serde_json::Value;
 use std::fs;
 use tokio::runtime::Builder;
@@ -51,6 +54,31 @@ fn one_two_and_five_unlike_machines_train_the_same_weights() {
     cluster.assert_conserved();
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
     proofs::verifies_and_forgeries_fail(&cluster.home.path().join("on-5"));
+}
+
+#[test]
+fn an_adapter_of_an_uploaded_gguf_file_is_trained_over_tls() {
+    let mut cluster = add_buyer(Cluster::bootstrap_with_tls_without_measuring());
+    cluster.add_workers(&["0.3"; 2]);
+    let home = cluster.home.path();
+    let size = ModelSizeOptions { layers: Some(1), width: Some(64), heads: None, inner: Some(128) };
+    let decoder = scratch::decoder(size, 0, gguf::BYTE_TOKENIZER_TOKENS, 128).unwrap();
+    let base = gguf::random_model("llama", &decoder, WeightFormat::Q8_0, 1).unwrap().finish();
+    fs::write(home.join("base.gguf"), &base).unwrap();
+
+    let train = "train --model base.gguf --data counting.jsonl --steps 4 --sync step --seed 5";
+    buyer(&cluster, &format!("{train} --here --out here")).unwrap();
+    let receipt = buyer(&cluster, &format!("{train} --machines 2 --out copied")).unwrap();
+    cluster.run(&["generate", "copied", "one two", "--max-tokens", "2"]);
+    // `train` has copied the base model into the proof, whereas `job result` must download it.
+    fs::remove_file(home.join("base.gguf")).unwrap();
+    let job = receipt["job"].as_str().unwrap();
+    buyer(&cluster, &format!("job result {job} --model downloaded")).unwrap();
+    let adapter = |name| fs::read(home.join(name).join("adapter_model.safetensors")).unwrap();
+    for directory in ["copied", "downloaded"] {
+        assert!(adapter(directory) == adapter("here"), "{directory}");
+        cluster.run(&["proof", "verify", directory]);
+    }
 }
 
 #[test]

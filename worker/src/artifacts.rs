@@ -22,11 +22,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{io, path::Path, sync::Arc, time::Duration};
-use tokio::{
-    fs::OpenOptions,
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use tokio::{fs::OpenOptions, io::AsyncWriteExt as _, time::timeout};
 use tonic::{Code, Status, transport::Channel};
 
 /// The number of bytes in one upload message. The protocol allows at most 1 MiB.
@@ -82,6 +78,14 @@ enum Purpose {
     Delivering,
     /// Store the artifact with one coordinator, from which other machines fetch it.
     Transient,
+}
+
+/// The place where a download collects an artifact's bytes.
+enum Destination<'a> {
+    Memory(&'a mut Vec<u8>),
+    /// A file that lets the download survive a restart. The bytes are not also kept in memory,
+    /// because a base model can have many gigabytes.
+    File(&'a Path),
 }
 
 /// The failure of one attempt to transfer an artifact to or from one coordinator.
@@ -172,9 +176,7 @@ impl Artifacts {
             return Ok(bytes);
         }
         let (cache, partial) = (Arc::clone(&self.cache), self.cache.partial(&cache_key));
-        // Converting the downloaded vector to an `Arc` would hold the artifact in memory twice, so
-        // the vector is freed and the verified file is opened instead.
-        drop(self.download(hash, bytes_max, Some(&partial)).await?);
+        self.download(hash, bytes_max, Destination::File(&partial)).await?;
         let adopt = move || {
             let bytes = open(&partial).map_err(IdentityError::io("read", &partial))?;
             cache.adopt(&cache_key, bytes.as_ref().len() as u64).map(|()| bytes)
@@ -188,17 +190,18 @@ impl Artifacts {
         hash: &Hash,
         bytes_max: u64,
     ) -> Result<Vec<u8>, ArtifactError> {
-        self.download(hash, bytes_max, None).await
+        let mut bytes = Vec::new();
+        self.download(hash, bytes_max, Destination::Memory(&mut bytes)).await?;
+        Ok(bytes)
     }
 
-    /// Downloads an artifact. `partial` is the file that keeps the bytes received so far, so that
-    /// the download survives a restart.
+    /// Downloads an artifact and verifies its hash.
     async fn download(
         &self,
         hash: &Hash,
         bytes_max: u64,
-        partial: Option<&Path>,
-    ) -> Result<Vec<u8>, ArtifactError> {
+        mut destination: Destination<'_>,
+    ) -> Result<(), ArtifactError> {
         let limit = bytes_max.min(MODEL_BYTES_MAX);
         let mut last = None;
         let mut refused = 0;
@@ -206,8 +209,9 @@ impl Artifacts {
         while refused < REFUSED_ROUNDS_MAX {
             let mut answered = false;
             for coordinator in self.coordinators.preferred_first() {
-                match self.get_from(coordinator.channel.clone(), hash, limit, partial).await {
-                    Ok(bytes) => return Ok(bytes),
+                let channel = coordinator.channel.clone();
+                match self.get_from(channel, hash, limit, &mut destination).await {
+                    Ok(()) => return Ok(()),
                     Err(AttemptError::Fatal(error)) => return Err(error),
                     Err(AttemptError::Unreachable(status)) => last = Some(status),
                     Err(AttemptError::Refused(status)) => (answered, last) = (true, Some(status)),
@@ -227,21 +231,24 @@ impl Artifacts {
         channel: Channel,
         hash: &Hash,
         limit: u64,
-        partial: Option<&Path>,
-    ) -> Result<Vec<u8>, AttemptError> {
-        let (mut bytes, mut file) = (Vec::new(), None);
-        if let Some(path) = partial {
-            let opened = OpenOptions::new().create(true).read(true).append(true).open(path).await;
-            let opened = file.insert(opened.map_err(IdentityError::io("open", path))?);
-            opened.read_to_end(&mut bytes).await.map_err(IdentityError::io("read", path))?;
+        destination: &mut Destination<'_>,
+    ) -> Result<(), AttemptError> {
+        let (mut download, mut file) = (Download::new(hash, limit), None);
+        match destination {
+            Destination::Memory(bytes) => bytes.clear(),
+            Destination::File(path) => {
+                let opened = OpenOptions::new().create(true).append(true).open(&path).await;
+                file = Some((opened.map_err(IdentityError::io("open", path))?, *path));
+                // Hashing the bytes from an earlier download attempt can take seconds, so it runs
+                // on the blocking thread pool.
+                let partial = path.to_path_buf();
+                let resume = move || {
+                    WeightFile::map(&partial).map(|prefix| download.resuming_after(prefix.bytes()))
+                };
+                download = blocking(resume).await.map_err(IdentityError::io("read", path))?;
+            }
         }
-        let download = Download::new(hash, limit);
-        // Hashing the bytes from an earlier download attempt can take seconds, so it runs on the
-        // blocking thread pool.
-        let (mut download, mut bytes) = match bytes.is_empty() {
-            true => (download, bytes),
-            false => blocking(move || (download.resuming_after(&bytes), bytes)).await,
-        };
+        let partial = file.as_ref().map(|(_, path)| *path);
         if let Err(status) = self.timed(download.connect(channel, self.read_claim(hash)?)).await {
             // The partial file may be longer than the artifact, so discard it and start again next
             // time.
@@ -253,7 +260,7 @@ impl Artifacts {
         let error = loop {
             let data = match self.timed(download.next_chunk()).await {
                 Ok(Some(data)) => data,
-                Ok(None) => return Ok(bytes),
+                Ok(None) => return Ok(()),
                 Err(DownloadError::Interrupted(status)) => return Err(status.into()),
                 Err(DownloadError::TooLarge { found, limit }) => {
                     let artifact = hex::encode(hash);
@@ -263,13 +270,15 @@ impl Artifacts {
                     break AttemptError::Refused(Status::data_loss(error.to_string()));
                 }
             };
-            if let Some((file, path)) = file.as_mut().zip(partial) {
+            if let Some((file, path)) = &mut file {
                 file.write_all(&data).await.map_err(IdentityError::io("write", path))?;
                 file.flush().await.map_err(IdentityError::io("write", path))?;
             }
-            let size = usize::try_from(download.size()).unwrap_or(0);
-            bytes.reserve_exact(size.saturating_sub(bytes.len()));
-            bytes.extend_from_slice(&data);
+            if let Destination::Memory(bytes) = destination {
+                let size = usize::try_from(download.size()).unwrap_or(0);
+                bytes.reserve_exact(size.saturating_sub(bytes.len()));
+                bytes.extend_from_slice(&data);
+            }
         };
         discard(partial).await?;
         Err(error)

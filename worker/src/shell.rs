@@ -149,6 +149,12 @@ fn log(event: LogEvent) {
                 "the machine's own work unit was replaced while it was being computed"
             );
         }
+        // Two confirmations of a model's delivery settle its job, so further ones arrive too late.
+        LogEvent::Refused { key, verdict }
+            if key.starts_with("deliver/") && verdict.name == "job_closed" =>
+        {
+            tracing::debug!(key, "other members have already delivered the model");
+        }
         LogEvent::Refused { key, verdict } => {
             tracing::warn!(
                 key,

@@ -7,6 +7,7 @@
 mod attestation;
 mod claims;
 mod directory;
+mod initial_weights;
 mod make;
 mod model;
 mod plot;
@@ -18,7 +19,7 @@ mod verify;
 
 pub use attestation::TrustAnchor;
 pub use claims::ProofClaims;
-pub use make::{SavedProof, job_of, make};
+pub use make::{SavedProof, job_of, make, make_with_local_weights};
 pub use plot::Plot;
 pub use receipt::read_receipt_file;
 pub use verify::{CheckFinding, ReplayDepth, Verification};

@@ -17,10 +17,12 @@ use matrixai_proto::{
     envelope::{self, Signer},
     v1,
 };
-use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, MODEL_BYTES_MAX, array::Vault};
+use matrixai_protocol::{
+    ARTIFACT_BYTES_MAX, Hash, MODEL_BYTES_MAX, array::Vault, language::ModelFile,
+};
 use progress::Progress;
 use prost::Message as _;
-use std::{fs::File, io, path::Path, sync::Arc};
+use std::{fs::File, path::Path, sync::Arc};
 use tonic::{Status, transport::Channel};
 
 /// The suffix of the error for an older cluster, which can still run public jobs.
@@ -113,29 +115,14 @@ impl Uploader<'_> {
         Ok(hash)
     }
 
-    /// Stores a file of model weights on a quorum of coordinators and returns its SHA-256. The file
-    /// is never held in memory.
-    pub(crate) async fn put_model_file(&self, path: &Path) -> Result<Hash> {
+    /// Stores a file of model weights, whose hash and size are those of `model`, on a quorum of
+    /// coordinators. The file is never held in memory. The coordinators verify the hash, so they
+    /// refuse a file that has changed since it was hashed.
+    pub(crate) async fn put_model_file(&self, path: &Path, model: &ModelFile) -> Result<()> {
         let failed = |error| Error::local(&format!("read {}", path.display()), error);
-        let mut file = File::open(path).map_err(failed)?;
-        let size = file.metadata().map_err(failed)?.len();
-        if size > MODEL_BYTES_MAX {
-            return Err(Error::usage(format!(
-                "{} has {}, but an uploaded model file can have at most {}: save the model in \
-                 smaller shards",
-                path.display(),
-                format::bytes(size),
-                format::bytes(MODEL_BYTES_MAX)
-            )));
-        }
-        let hashed = tokio::task::spawn_blocking(move || {
-            saving::hash_file(&mut file).map(|(hasher, size)| (file, hasher.finish(), size))
-        });
-        let (file, hash, size) =
-            hashed.await.unwrap_or_else(|error| Err(io::Error::from(error))).map_err(failed)?;
+        let (file, size) = (Arc::new(File::open(path).map_err(failed)?), model.bytes);
         let transfer = TransferProgress::start(self.client, TransferDirection::Upload, size);
-        self.put_hashed(hash, Content::File { file: Arc::new(file), size }, &transfer).await?;
-        Ok(hash)
+        self.put_hashed(model.sha256, Content::File { file, size }, &transfer).await
     }
 
     async fn put_hashed(

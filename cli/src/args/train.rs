@@ -76,8 +76,8 @@ pub(crate) struct TrainOptions {
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) seed: Option<u64>,
 
-    /// Base model to fine-tune: a directory or a Hugging Face model name. Without it, a small model
-    /// is trained from scratch.
+    /// Base model to fine-tune: a directory, a GGUF file or a Hugging Face model name. Without it,
+    /// a small model is trained from scratch.
     #[arg(long, value_name = "DIR_OR_NAME", help_heading = MODEL)]
     pub(crate) model: Option<String>,
     /// Branch, tag or commit of the Hugging Face model [default: main].

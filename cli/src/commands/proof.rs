@@ -50,7 +50,7 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     }
     let client = context.client().await?;
     let job = client.job(&id).await?;
-    let proven = proof::make(&client, &job, folder, folder).await?;
+    let proven = proof::make(&client, &job, folder, folder, &[]).await?;
     output::show(context.format, &proven.value, || proven.text);
     Ok(())
 }

@@ -15,7 +15,7 @@ use matrixai_client::{
 use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::json;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The options that determine what the command line does with a planned job.
 #[derive(Debug, Clone, Copy, Default)]
@@ -93,16 +93,17 @@ pub(crate) async fn run(
     directory.iter().try_for_each(|directory| job.metadata().check(directory))?;
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
-    follow_job(context, &client, &id, directory.as_deref()).await
+    follow_job(context, &client, &id, directory.as_deref(), job.uploads()).await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only
-/// prints the job id.
+/// prints the job id. `uploads` are the local weight files that were uploaded with the job.
 pub(crate) async fn follow_job(
     context: &CliContext,
     client: &Client,
     id: &[u8],
     directory: Option<&Path>,
+    uploads: &[PathBuf],
 ) -> Result<()> {
     let (full_id, short) = (hex::encode(id), short_id(id));
     let Some(directory) = directory else {
@@ -116,7 +117,8 @@ pub(crate) async fn follow_job(
          matrixai proof make {} --job {short}   # once it is done",
         directory.display()
     ));
-    save_results(context, client, &progress::watch_progress(client, id).await?, directory).await
+    let job = progress::watch_progress(client, id).await?;
+    save_results(context, client, &job, directory, uploads).await
 }
 
 /// Writes the model and proof of a finished training job, and prints the receipt.
@@ -125,6 +127,7 @@ pub(crate) async fn save_results(
     client: &Client,
     job: &v1::Job,
     directory: &Path,
+    uploads: &[PathBuf],
 ) -> Result<()> {
     if JobState::of(job) != JobState::Settled {
         let refusal =
@@ -135,7 +138,7 @@ pub(crate) async fn save_results(
             || result::receipt_text(job),
         );
     }
-    let mut proven = proof::make(client, job, directory, directory).await?;
+    let mut proven = proof::make(client, job, directory, directory, uploads).await?;
     proven.value["model_path"] = json!(directory);
     let diverged = views::diverged_at_step(job).map(|step| {
         let text = format!(

@@ -1,4 +1,4 @@
-//! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes
+//! Sizes the drilling units by timing each kernel on this computer, so that measuring takes
 //! about as long on slow cores as on fast ones.
 
 use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
@@ -12,6 +12,11 @@ use std::time::{Duration, Instant};
 const FASTEST: Duration = Duration::from_millis(80);
 const FASTEST_MIN: Duration = Duration::from_millis(25);
 const SLOWEST: Duration = Duration::from_millis(600);
+/// The factor by which `fgemm` units are longer than the others. The ledger times a unit from its
+/// assignment to its commitment, which includes latency of up to 100 ms on a busy computer. Short
+/// units would therefore make all workers look slow and alike, although training jobs are planned,
+/// divided and verified according to these speeds.
+const FGEMM_FACTOR: u32 = 4;
 /// The minimum CPU time for a timing of a kernel to be trusted.
 const TIMED: Duration = Duration::from_millis(15);
 /// The credit above which the ledger accepts a work unit as a speed sample however fast it ran, in
@@ -40,16 +45,6 @@ impl UnitSize {
         }
     }
 
-    /// Sizes a work unit of the `fgemm` matrix product benchmark for machines with these measured
-    /// speeds, in operations per second.
-    pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
-        let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
-        let (fastest, slowest) =
-            (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
-        let repeats = work(*fastest as f64, *slowest as f64) / one.workload().ops() as f64;
-        Self { repeats: (repeats.round() as u32).clamp(1, REPEATS_MAX), ..one }
-    }
-
     pub(super) fn may_be_too_quick(self) -> bool {
         self.workload().credit_micro_ut() < ALWAYS_TIMED_MICRO_UT
     }
@@ -70,7 +65,7 @@ pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Un
     let chosen = KernelDispatcher::new(1);
     let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
     kernels.map(|kernel| {
-        size_for_budget(kernel, budget, |unit| {
+        size_for_budget(kernel, kernel_budget(kernel, budget), |unit| {
             let (begun, cpu_before) = (Instant::now(), cpu_time());
             drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unthrottled));
             // The coordinators start meanwhile and may take half of this core. What is lost beyond
@@ -87,6 +82,10 @@ fn budget(limits: &[f64], cores: usize) -> Duration {
     let fastest = limits.iter().copied().fold(0.0, f64::max) * share;
     let slowest = limits.iter().copied().fold(1.0, f64::min) * share;
     Duration::from_secs_f64(work(fastest, slowest))
+}
+
+fn kernel_budget(kernel: Kernel, budget: Duration) -> Duration {
+    if kernel == Kernel::Fgemm { budget * FGEMM_FACTOR } else { budget }
 }
 
 /// Returns the amount of work per unit, given the work per second of the fastest and the slowest
@@ -145,13 +144,19 @@ mod tests {
     }
 
     #[test]
-    fn later_units_follow_the_measured_speeds() {
-        let unit = |giga: [u64; 3]| UnitSize::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
-        assert_eq!(
-            [[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats),
-            [24, 5, 9, 1]
-        );
-        assert!(unit([16, 8, 4]).may_be_too_quick() && !unit([80, 40, 20]).may_be_too_quick());
+    fn ledger_latency_hides_little_of_a_workers_speed() {
+        let (limits, latency_s) = ([1.0, 0.5, 0.25], 0.1);
+        let cpu_s = kernel_budget(Kernel::Fgemm, budget(&limits, 2)).as_secs_f64();
+        for limit in limits {
+            let measured = cpu_s / (cpu_s / limit + latency_s);
+            assert!(measured > 0.75 * limit, "{limit} cores are measured as {measured}");
+        }
+    }
+
+    #[test]
+    fn only_small_units_may_be_too_quick() {
+        let unit = |repeats| UnitSize { kernel: Kernel::Fgemm, repeats };
+        assert!(unit(5).may_be_too_quick() && !unit(24).may_be_too_quick());
     }
 
     #[test]

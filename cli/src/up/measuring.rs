@@ -3,7 +3,7 @@
 
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
 use crate::commands::drill;
-use matrixai_client::{Client, Error, Result, format::short_id, training::split_speed};
+use matrixai_client::{Client, Error, Result, format::short_id};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ pub(super) const KERNELS: [Kernel; 4] =
 const FGEMM_SAMPLES: u32 = 5;
 /// The minimum interval between the background benchmark work units that keep the machines'
 /// measured speeds current while jobs run.
-const BACKGROUND_INTERVAL_MS: u64 = 2_500;
+const BACKGROUND_INTERVAL_MS: u64 = 10_000;
 const BACKGROUND_UNITS: u32 = 10_000;
 const REDUNDANCY: u32 = 3;
 /// The number of benchmark work units to list, which exceeds the size of the largest campaign (the
@@ -108,27 +108,19 @@ pub(super) async fn hold_off_fixed_units(
 }
 
 /// Publishes the background campaign that tracks speeds while jobs run, unless it already exists.
+///
+/// The units keep their calibrated size. Sizing them from the measured speeds would shrink them
+/// whenever the ledger is slow, and smaller units would lower the measured speeds further.
 pub(super) async fn keep_measuring(
     client: &Client,
     participants: &Participants,
-    machines: &[String],
+    unit: UnitSize,
 ) -> Result<()> {
     let campaigns = client.drilling(1).await?.campaigns;
     if campaigns.iter().any(|of| of.interval_ms == BACKGROUND_INTERVAL_MS && of.drawn < of.units) {
         return Ok(());
     }
-    let known = fetch_machines(client, machines).await?;
-    let speeds: Vec<u64> =
-        known.iter().filter_map(split_speed).map(|speed| speed.ops_per_s).collect();
-    publish(
-        client,
-        participants,
-        UnitSize::fgemm_for(&speeds),
-        BACKGROUND_UNITS,
-        BACKGROUND_INTERVAL_MS,
-    )
-    .await
-    .map(drop)
+    publish(client, participants, unit, BACKGROUND_UNITS, BACKGROUND_INTERVAL_MS).await.map(drop)
 }
 
 /// Returns the number of work units for which each machine is expected to be sampled `samples`

@@ -182,6 +182,15 @@ impl Cluster {
 
     /// Bootstraps a cluster that uses TLS, with a CA and certificates created by `matrixai certs`.
     pub fn bootstrap_with_tls() -> Self {
+        Self::started_with_tls().init()
+    }
+
+    /// Works like [`Cluster::bootstrap_without_measuring`], but the cluster uses TLS.
+    pub fn bootstrap_with_tls_without_measuring() -> Self {
+        Self::started_with_tls().init_with("0", &["--no-measuring"], str::to_owned)
+    }
+
+    fn started_with_tls() -> Self {
         let mut cluster = Self::empty();
         let created = cluster.run(&["certs", "ca"]);
         let ca = cluster
@@ -218,7 +227,7 @@ impl Cluster {
                 .push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
         }
         cluster.ca = Some(ca);
-        cluster.init()
+        cluster
     }
 
     fn empty() -> Self {

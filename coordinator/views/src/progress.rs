@@ -124,6 +124,8 @@ fn member(job: &v1::Job, share: &v1::Share, live: Option<&v1::TrainingProgress>)
     let machines = live.map_or(&[][..], |live| &live.machines);
     let own = machines.iter().find(|machine| machine.machine == share.machine);
     let all_tokens: f64 = machines.iter().map(|machine| machine.tokens as f64).sum();
+    // The ledger's shares are fractions of the whole job, including the work that is still to come.
+    let done_e6: f64 = job.shares.iter().map(|share| f64::from(share.share_e6)).sum();
     let mut checks = job.proof.iter().flat_map(|proof| &proof.replayed);
     let is_verifying = checks.any(|of| of.verifier == share.machine && of.state == "waiting");
     let has_work = match job.steps {
@@ -142,7 +144,7 @@ fn member(job: &v1::Job, share: &v1::Share, live: Option<&v1::TrainingProgress>)
         machine: share.machine.clone(),
         share: match all_tokens > 0.0 {
             true => own.map_or(0.0, |own| own.tokens as f64 / all_tokens),
-            false => f64::from(share.share_e6) / 1e6,
+            false => f64::from(share.share_e6) / done_e6.max(1.0),
         },
         tokens_per_s: own.map(|own| own.tokens_per_s).filter(|speed| *speed > 0),
         activity: activity.to_owned(),
@@ -224,6 +226,7 @@ mod tests {
         assert_eq!((summary.steps_done, summary.steps, summary.verified_steps), (32, 40, Some(16)));
         assert_eq!((summary.training_loss, summary.validation_loss), (Some(2.0), Some(2.5)));
         assert_eq!((summary.tokens_per_s, summary.remaining_ms), (Some(1_600), Some(4_000)));
+        assert!(summary.members.iter().all(|member| member.share == 1.0 / 3.0), "{summary:?}");
         let empty = v1::TrainingProgress::default();
         assert_eq!(ProgressSummary::of(&job(), Some(&empty)), Some(summary));
     }

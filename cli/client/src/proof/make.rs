@@ -3,15 +3,17 @@
 use super::{
     attestation::{SignedRecord, TrustAnchor},
     directory::{ModelDirectory, PICTURE, RECEIPT, evidence_path},
-    model::{HubAccess, ProvenModel, buyer_evidence},
+    initial_weights,
+    model::{HubAccess, ProvenModel, metadata_evidence},
     plot::Plot,
     readme, receipt, settlement, transcript,
 };
 use crate::{Client, Error, Notice, Result, convert, format::short_id, model::Evaluation};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proof::audit::{self, EvidenceFile, Transcript};
 use matrixai_proto::v1;
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The maximum number of concurrent downloads.
 const FETCHES_MAX: usize = 4;
@@ -37,6 +39,22 @@ pub fn job_of(directory: &Path) -> Option<Vec<u8>> {
 /// Fails with the name `no_proof` unless the job is a settled training job. Also fails if the
 /// client's key may not read the job, or if the directory holds an unrelated model.
 pub async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<SavedProof> {
+    make_with_local_weights(client, job, directory, &[]).await
+}
+
+/// Works like [`make`], but copies the job's uploaded weight files from `local_weights` instead of
+/// downloading them. The paths must be in the order of
+/// [`LanguageJob::uploads`](crate::training::language::LanguageJob::uploads). A file that is
+/// missing or has changed is downloaded.
+///
+/// # Errors
+/// Fails in the same cases as [`make`].
+pub async fn make_with_local_weights(
+    client: &Client,
+    job: &v1::Job,
+    directory: &Path,
+    local_weights: &[PathBuf],
+) -> Result<SavedProof> {
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
         let reason = format!(
@@ -53,12 +71,15 @@ pub async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<Sa
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
     fetch(client, &directory, &transcript.data()).await?;
     let mut evidence_files = audit::evidence_files(&transcript, &directory.evidence())?;
-    evidence_files.extend(transcript.context.spec.language().into_iter().flat_map(buyer_evidence));
-    for batch in evidence_files.chunks(FETCHES_MAX) {
-        futures::future::try_join_all(
-            batch.iter().map(|evidence_file| fetch(client, &directory, evidence_file)),
-        )
-        .await?;
+    let language = transcript.context.spec.language();
+    evidence_files.extend(language.and_then(metadata_evidence));
+    let fetches: Vec<_> = evidence_files
+        .iter()
+        .map(|evidence_file| fetch(client, &directory, evidence_file))
+        .collect();
+    stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
+    if let Some(language) = language {
+        initial_weights::store(client, &directory, language, local_weights).await?;
     }
     signed.write(&directory)?;
     let writing = tokio::task::spawn_blocking({

@@ -53,11 +53,6 @@ pub(super) struct Perceptron {
     evaluation: Option<Evaluation>,
 }
 
-/// Returns the files other than the dataset that the buyer uploaded with the job.
-pub(super) fn buyer_evidence(language: &LanguageSpec) -> impl Iterator<Item = EvidenceFile> {
-    language.buyers_files().map(initial_weights_evidence).chain(metadata_evidence(language))
-}
-
 impl<'a> ProvenModel<'a> {
     pub(super) fn open(
         directory: &ModelDirectory,
@@ -184,7 +179,7 @@ impl<'a> ProvenModel<'a> {
     }
 }
 
-fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
+pub(super) fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
     language.papers.map(|sha256| EvidenceFile {
         name: "papers".to_owned(),
         sha256,
@@ -192,7 +187,7 @@ fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
     })
 }
 
-fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
+pub(super) fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
     EvidenceFile {
         name: format!("start-{}", hex::encode(&file.sha256[..8])),
         sha256: file.sha256,

@@ -66,6 +66,7 @@ impl LanguageJob {
         options: &RentalOptions,
     ) -> Result<RentalPlan> {
         let mode = requested_mode(self.sync, options)?;
+        self.check_upload_sizes()?;
         let market = Market { client, buyer: client.own_account(buyer).await?, options };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;

@@ -1,11 +1,13 @@
 //! Submits a language model's planned training job.
 
 use super::{preparation::LanguageJob, rental::RentalPlan};
-use crate::{Client, Result, transfer};
+use crate::{Client, Error, Result, format, transfer};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
+use matrixai_protocol::{MODEL_BYTES_MAX, language::ModelFile};
+use std::path::{Path, PathBuf};
 
 impl LanguageJob {
     /// Uploads the dataset, the model metadata and any weights that are not on the Hugging Face
@@ -22,13 +24,13 @@ impl LanguageJob {
     ) -> Result<Vec<u8>> {
         let readers = transfer::Readers::of_training(client, self.public).await?;
         let uploader = transfer::Uploader { client, signer: buyer, readers };
-        uploader.put(&self.tokens.to_bytes()).await?;
-        for path in &self.uploads {
-            uploader.put_model_file(path).await?;
+        let (tokens, metadata) = (self.tokens.to_bytes(), self.metadata.to_bytes());
+        let (_, papers) = tokio::try_join!(uploader.put(&tokens), uploader.put(&metadata))?;
+        for (path, file) in self.uploaded_files() {
+            uploader.put_model_file(path, file).await?;
         }
         let mut spec = v1::TrainingSpec::from(&plan.spec);
-        spec.language.get_or_insert_default().papers =
-            uploader.put(&self.metadata.to_bytes()).await?.into();
+        spec.language.get_or_insert_default().papers = papers.into();
         let command = v1::SubmitTraining {
             name: self.name.clone(),
             spec: Some(spec),
@@ -36,5 +38,31 @@ impl LanguageJob {
             vault: readers.vault(),
         };
         client.submit_one(buyer, Kind::SubmitTraining(command)).await
+    }
+
+    /// Returns the paths of the weight files that [`submit`](Self::submit) uploads.
+    pub fn uploads(&self) -> &[PathBuf] {
+        &self.uploads
+    }
+
+    /// Refuses a job with a weight file that is too large to upload.
+    pub(super) fn check_upload_sizes(&self) -> Result<()> {
+        let too_large = self.uploaded_files().find(|(_, file)| file.bytes > MODEL_BYTES_MAX);
+        let Some((path, file)) = too_large else { return Ok(()) };
+        let remedy = match file.is_gguf() {
+            true => "use a smaller quantisation",
+            false => "save the model in smaller shards",
+        };
+        Err(Error::usage(format!(
+            "{} has {}, but an uploaded model file can have at most {}: {remedy}, or name a public \
+             model on the Hugging Face Hub",
+            path.display(),
+            format::bytes(file.bytes),
+            format::bytes(MODEL_BYTES_MAX)
+        )))
+    }
+
+    fn uploaded_files(&self) -> impl Iterator<Item = (&Path, &ModelFile)> {
+        self.uploads.iter().map(PathBuf::as_path).zip(self.language().buyers_files())
     }
 }

@@ -55,7 +55,9 @@ const TIMED_WIDTH: u32 = 256;
 const TIMED_TOKENS: u32 = 64;
 const TIMED_BATCH: u32 = 4;
 const TIMED_UNIT: [u32; 8] = [512, 512, 512, 4, 0, 0, 0, 0];
-const TIMINGS: usize = 3;
+/// The number of runs of each benchmark, of which the fastest counts. The first run allocates
+/// buffers, and other load can slow down several runs in a row.
+const TIMINGS: usize = 8;
 
 /// The cost of the parts of a training job, in floating-point operations.
 #[derive(Debug, Clone, Copy)]
@@ -143,8 +145,8 @@ pub(super) fn is_local_cpu(model: &str) -> bool {
     names.any(|(_, name)| name.split_whitespace().eq(model.split_whitespace()))
 }
 
-/// Measures the ratio of training speed to `fgemm` speed on the local CPU, in about 0.1 s. It uses
-/// CPU time, so other load does not distort the result.
+/// Measures the ratio of training speed to `fgemm` speed on the local CPU, in about 0.3 s. It uses
+/// CPU time, so other load matters only through shared caches and execution units.
 pub(super) fn measure_gain() -> Option<f64> {
     let size = ModelSizeOptions {
         layers: Some(1),
@@ -160,24 +162,25 @@ pub(super) fn measure_gain() -> Option<f64> {
     let batch = [Example { ids: &ids, loss_mask: &loss_tokens }; TIMED_BATCH as usize];
     let (unit, kernels) =
         (Workload::new(Kernel::Fgemm, TIMED_UNIT).ok()?, KernelDispatcher::new(1));
-    let training = TrainingCost::of(&language, 1.0).step(TIMED_BATCH)
-        / fastest_s(|| model.step(&batch, 0.0, &mut Unthrottled).ok())?;
-    let fgemm =
-        unit.ops() as f64 / fastest_s(|| kernels.rows(&unit, &[0; 32], &mut Unthrottled).ok())?;
+    // The two benchmarks alternate, so that a burst of other load cannot slow down only one of them.
+    let (mut training_s, mut fgemm_s) = (f64::INFINITY, f64::INFINITY);
+    for _ in 0..TIMINGS {
+        training_s = training_s.min(cpu_s(|| model.step(&batch, 0.0, &mut Unthrottled).ok())?);
+        fgemm_s = fgemm_s.min(cpu_s(|| kernels.rows(&unit, &[0; 32], &mut Unthrottled).ok())?);
+    }
+    let training = TrainingCost::of(&language, 1.0).step(TIMED_BATCH) / training_s;
+    let fgemm = unit.ops() as f64 / fgemm_s;
     Some(training / fgemm).filter(|gain| (GAIN_BOUNDS.0..=GAIN_BOUNDS.1).contains(gain))
 }
 
-/// Returns the shortest CPU time of a few runs, in seconds. The first run is slower because it
-/// allocates buffers.
-fn fastest_s<T>(mut run: impl FnMut() -> Option<T>) -> Option<f64> {
+/// Returns the CPU time of a successful run, in seconds.
+fn cpu_s<T>(run: impl FnOnce() -> Option<T>) -> Option<f64> {
     let now = || {
         let time = clock_gettime(ClockId::ThreadCPUTime);
         time.tv_sec as f64 + time.tv_nsec as f64 * 1e-9
     };
-    (0..TIMINGS).try_fold(f64::INFINITY, |shortest, _| {
-        let started = now();
-        run().map(|_| shortest.min(now() - started))
-    })
+    let started = now();
+    run().map(|_| now() - started)
 }
 
 #[cfg(test)]
