@@ -97,6 +97,11 @@ fn pack_columns<V: Lanes>(
             }
             let square = V::transpose(square);
             for k in 0..4 * per_word {
+                if format == WeightFormat::F16 {
+                    // This loop is too long to be unrolled. Without the barrier, the compiler
+                    // vectorises it across k with the gathers and scatters of AVX-512.
+                    std::hint::black_box(());
+                }
                 let mut values = [0.0; 8];
                 for i in 0..8 {
                     values[i] = widen(format, square[k / per_word][i].to_bits(), k % per_word);
