@@ -11,7 +11,7 @@ turns, and each speed is the best of the repeats, in tokens per second. Each fil
     prefill       one prompt of 512 tokens
     decode        one stream of 64 tokens after a prompt of 16
     streams       16 streams of 16 tokens each, in total
-    perplexity    of the first 1,024 tokens of TEXT_FILE, in two parts
+    perplexity    of the first 4,096 tokens of TEXT_FILE, in eight parts
     memory        MatrixAI's peak resident memory in MB after one stream and one prefill, which includes their KV cache, and the file's size
     first_token   the seconds that `matrixai generate` takes for one token, from its start to its end
 """
@@ -38,7 +38,7 @@ PROMPT_TOKENS = 16
 DECODED_TOKENS = 64
 STREAMS = 16
 STREAM_TOKENS = 16
-PERPLEXITY_PARTS = 2
+PERPLEXITY_PARTS = 8
 
 
 def random_prompt(tokens: int) -> list[int]:
@@ -169,7 +169,7 @@ def compare(arguments: argparse.Namespace, path: str) -> dict[str, Any]:
             own, other = map(max, zip(*((case(ours), case(peer)) for _ in range(arguments.repeats)), strict=True))
             figures[name] = {"matrixai": round(own, 1), "llama.cpp": round(other, 1), "ratio": round(own / other, 2)}
         if "random" not in os.path.basename(path):
-            ids = peer.tokenize(pathlib.Path(arguments.text).read_text()[:20_000])
+            ids = peer.tokenize(pathlib.Path(arguments.text).read_text()[:40_000])
             parts = [ids[part * PREFILL_TOKENS:][:PREFILL_TOKENS] for part in range(PERPLEXITY_PARTS)]
             own, other = (math.exp(-float(np.mean([engine.log_probabilities(part) for part in parts]))) for engine in (ours, peer))
             figures["perplexity"] = {"matrixai": round(own, 3), "llama.cpp": round(other, 3), "ratio": round(own / other, 4)}

@@ -1,7 +1,7 @@
 //! Tests of `login` and of the stored contexts, on a cluster with TLS.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, Person};
+use crate::harness::{Cluster, person::Person};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_protocol::sha256;
 use std::{fs, path::PathBuf};

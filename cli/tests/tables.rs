@@ -31,6 +31,7 @@ fn plan(table: &[u8]) -> Output {
     // Without a key, planning the job does not contact a cluster.
     Command::new(PROGRAM)
         .args(["--key=none", "job", "plan", "job.toml"])
+        .env("XDG_CONFIG_HOME", folder.path())
         .current_dir(&folder)
         .output()
         .unwrap()
