@@ -6,6 +6,7 @@ mod admin;
 mod block;
 mod cluster;
 mod context;
+mod coordinator;
 mod drill;
 mod job;
 mod machine;
@@ -350,6 +351,8 @@ pub(crate) struct CoordinatorArgs {
     /// Private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) access: Box<coordinator::AccessArgs>,
     /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

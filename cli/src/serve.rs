@@ -55,7 +55,7 @@ pub(crate) fn coordinator(
         }
         None => {}
     }
-    let mut flags = Vec::new();
+    let mut flags = args.access.settings();
     push_path(&mut flags, "tls.cert", args.tls_cert.as_ref());
     push_path(&mut flags, "tls.key", args.tls_key.as_ref());
     push_path(&mut flags, "tls.ca", ca);
@@ -168,7 +168,8 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
 }
 
 /// The command-line option for each setting that has one, sorted by setting name.
-const OPTIONS: [(&str, &str); 19] = [
+const OPTIONS: &[(&str, &str)] = &[
+    ("advertise", "--advertise"),
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
     ("data", "--data FOLDER"),

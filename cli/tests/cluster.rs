@@ -1,6 +1,7 @@
 //! Tests on clusters of real processes. They mostly wait, so they share one binary and run
 //! concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
 
+mod addresses;
 mod arrays;
 mod auditing;
 mod blocks;

@@ -4,16 +4,7 @@
 use crate::harness::{Cluster, person::Person};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_protocol::sha256;
-use std::{fs, path::PathBuf};
-
-/// Returns a user who has nothing but an empty home directory.
-fn newcomer(cluster: &Cluster) -> Person {
-    let directory = cluster.home.path().join("newcomer");
-    fs::create_dir(&directory).unwrap();
-    let env = ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"]
-        .map(|variable| (variable, directory.join(variable).display().to_string()));
-    Person { account: String::new(), key: PathBuf::new(), directory, env: env.into() }
-}
+use std::fs;
 
 fn fingerprint(cluster: &Cluster) -> String {
     let pem = fs::read_to_string(cluster.home.path().join("certs/ca.pem")).unwrap();
@@ -24,7 +15,7 @@ fn fingerprint(cluster: &Cluster) -> String {
 #[test]
 fn one_line_stores_a_cluster_that_later_commands_use() {
     let mut cluster = Cluster::bootstrap_with_tls();
-    let (user, named) = (newcomer(&cluster), (cluster.leader() + 1) % 3);
+    let (user, named) = (Person::newcomer(cluster.home.path(), "newcomer"), (cluster.leader() + 1) % 3);
     let address = cluster.addresses()[named].clone();
 
     let wrong = user.run("login", &format!("{address}#{}", "0".repeat(64)));
@@ -64,7 +55,7 @@ fn one_line_stores_a_cluster_that_later_commands_use() {
 #[test]
 fn a_key_in_the_current_directory_is_adopted_and_takes_precedence() {
     let cluster = Cluster::bootstrap_with_tls();
-    let user = newcomer(&cluster);
+    let user = Person::newcomer(cluster.home.path(), "newcomer");
     let own = user.json("account key", "")["key"].clone();
     let line = format!("{}#{}", cluster.addresses().join(","), fingerprint(&cluster));
     user.stdout_of("login --name lab", &line);

@@ -5,7 +5,7 @@
 use matrixai_state::rules;
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
-    NodeTlsFiles, TlsFiles, is_loopback,
+    HostPort, NodeTlsFiles, TlsFiles, is_loopback,
     settings::{Variables, layered},
 };
 use serde::{Deserialize, Deserializer};
@@ -25,8 +25,8 @@ const JOIN_MAX: usize = 64;
 pub struct Config {
     /// The data directory, which holds everything that this coordinator stores.
     pub data: PathBuf,
-    /// The host that other machines use to reach this coordinator. If empty, the listen host is
-    /// used.
+    /// The `host` or `host:port` at which other machines reach this coordinator. The port is that
+    /// of the gRPC server. If empty, the listen addresses are used.
     pub advertise: String,
     /// The `host:port` addresses of coordinators of the cluster to join. They are needed only on
     /// the first start, and empty for a new cluster.
@@ -219,9 +219,15 @@ impl Config {
                 }
             }
         }
-        if self.advertise.contains(':') || self.advertise.contains('/') {
-            let what =
-                format!("{:?} must be a host name or IPv4 address without a port", self.advertise);
+        if !self.advertise.is_empty()
+            && HostPort::parse_allowing_bare_ipv6(&self.advertise, 0)
+                .is_none_or(|address| address.is_wildcard())
+        {
+            let what = format!(
+                "{:?} is not an address that other machines can connect to: write HOST or \
+                 HOST:PORT, such as c1.example.org, 192.0.2.1:7600 or [2001:db8::1]:7600",
+                self.advertise
+            );
             return Err(ConfigError::Value { key: "advertise", what });
         }
         if self.rules != 0 && self.rules != rules::NEWEST {
@@ -266,13 +272,18 @@ impl Config {
         (!ca.as_os_str().is_empty()).then_some(TlsFiles { ca, own: Some(own) })
     }
 
-    /// Returns the address that other machines use to reach the server listening on `bound`.
-    pub(crate) fn advertised(&self, bound: SocketAddr) -> String {
-        if self.advertise.is_empty() {
-            bound.to_string()
-        } else {
-            format!("{}:{}", self.advertise, bound.port())
+    /// Returns the addresses at which other machines reach the gRPC server and the web server,
+    /// which are bound to `grpc` and `web`. Host names stay as they were typed, because
+    /// certificates name them and their addresses may change.
+    pub(crate) fn advertised(&self, grpc: SocketAddr, web: SocketAddr) -> [HostPort; 2] {
+        if let Some(address) = HostPort::parse_allowing_bare_ipv6(&self.advertise, grpc.port()) {
+            return [address.clone(), HostPort { port: web.port(), ..address }];
         }
+        [(&self.listen.grpc, grpc), (&self.listen.web, web)].map(|(typed, bound)| {
+            let typed = typed.rsplit_once(':').and_then(|(host, _)| HostPort::parse(host, 0));
+            let host = typed.map_or_else(|| bound.ip().to_string(), |typed| typed.host);
+            HostPort { host, port: bound.port() }
+        })
     }
 }
 
@@ -391,7 +402,10 @@ mod tests {
         assert!(refused(twice).contains("port 7600"));
         assert!(refused("data = \"/a\"\n[listen]\ngrpc = \"nonsense\"\n").contains("host:port"));
         assert!(refused("data = \"/a\"\nrules = 77\n").contains("version 77"));
-        assert!(refused("data = \"/a\"\nadvertise = \"a:1\"\n").contains("without a port"));
+        for address in ["a:0", "a/b", "https://a", "0.0.0.0", "[::]:1", "[::1"] {
+            let toml = format!("data = \"/a\"\nadvertise = \"{address}\"\n");
+            assert!(refused(&toml).contains("HOST:PORT"), "{address}");
+        }
         assert!(refused("data = \"/a\"\n[tls]\nca = \"ca.pem\"\n").contains("tls.cert"));
         assert!(refused("data = \"/a\"\n[artifacts]\nbytes_max = 0\n").contains("bytes_max"));
         assert!(refused("data = \"/a\"\n[strangers]\nburst = 0\n").contains("strangers.burst"));
@@ -399,6 +413,25 @@ mod tests {
             refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n")
                 .contains("snapshots.log_entries")
         );
+    }
+
+    #[test]
+    fn advertised_addresses_keep_their_host_names() {
+        let bound = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        for (listen, advertise, expected) in [
+            ("localhost:0", "", "localhost:1 localhost:2"),
+            ("[::1]:0", "", "[::1]:1 [::1]:2"),
+            ("127.0.0.1:0", "c1.test", "c1.test:1 c1.test:2"),
+            ("127.0.0.1:0", "c1.test:443", "c1.test:443 c1.test:2"),
+            ("127.0.0.1:0", "2001:db8::1", "[2001:db8::1]:1 [2001:db8::1]:2"),
+            ("127.0.0.1:0", "[2001:db8::1]:443", "[2001:db8::1]:443 [2001:db8::1]:2"),
+        ] {
+            let flags = [("listen.grpc", listen), ("listen.web", listen), ("advertise", advertise)]
+                .map(|(key, value)| (key, value.to_owned()));
+            let config = load("data = \"/a\"", &[], &flags).unwrap();
+            let [grpc, web] = config.advertised(bound(1), bound(2));
+            assert_eq!(format!("{grpc} {web}"), expected);
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub enum Error {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// A listen address cannot be bound.
-    #[error("cannot listen on {address} ({key}): {error}")]
+    #[error("cannot listen on {address} ({key}): {error}{}", listen_hint(.error))]
     Listen {
         /// The name of the setting that holds the address.
         key: &'static str,
@@ -287,7 +287,8 @@ async fn serve(
     };
     let (grpc_at, web_at) = (address(&grpc_listener)?, address(&web_listener)?);
     let genesis = dir.genesis()?;
-    let servers = [grpc_at, web_at].map(|at| config.advertised(at));
+    let advertised = config.advertised(grpc_at, web_at);
+    let servers = advertised.each_ref().map(ToString::to_string);
     let bootstrap_key = if genesis.is_none() && config.join.is_empty() {
         Some(dir.bootstrap_key(servers.clone())?)
     } else {
@@ -353,7 +354,7 @@ async fn serve(
     }
 
     let running = shared.running().ok();
-    let [grpc_server, web_server] = servers;
+    let [grpc_server, web_server] = servers.clone();
     let ready_line = Ready {
         event: "ready",
         node_key: hex::encode(shared.node_signer().public_key()),
@@ -370,7 +371,7 @@ async fn serve(
     let mut stopping = stopping;
     let must_join = !shared.config().join.is_empty() && shared.running().is_err();
     let mut joining = std::pin::pin!(async {
-        if must_join { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await }
+        if must_join { wait_to_join(&shared, &servers).await } else { pending().await }
     });
     let mut joined = false;
     let mut result = loop {
@@ -446,4 +447,13 @@ fn listen(
         dir.save_ports(ports)?;
     }
     Ok((grpc, web))
+}
+
+/// Returns the remedy for an address that cannot be bound, or an empty string if none is known.
+fn listen_hint(error: &io::Error) -> &'static str {
+    if error.kind() != io::ErrorKind::AddrNotAvailable {
+        return "";
+    }
+    ". No interface of this machine has that address. If a router or a cloud provider forwards it \
+     to this machine, listen on 0.0.0.0 and give the public name with --advertise HOST[:PORT]"
 }

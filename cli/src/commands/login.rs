@@ -10,12 +10,12 @@ use crate::{
     output::{self, Format},
     pem, terminal,
 };
-use address::{HostPort, LoginAddress};
+use address::LoginAddress;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, rpc, text};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
-use matrixai_transport::presented_certificates;
+use matrixai_transport::{HostPort, presented_certificates};
 use serde_json::json;
 use std::path::Path;
 

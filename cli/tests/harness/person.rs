@@ -40,6 +40,15 @@ impl Person {
         Self { account, key: home.join(key), directory: home.join(name), env }
     }
 
+    /// Returns a user who has nothing but an empty directory below `home`.
+    pub fn newcomer(home: &Path, name: &str) -> Self {
+        let directory = home.join(name);
+        fs::create_dir(&directory).unwrap();
+        let env = ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"]
+            .map(|variable| (variable, directory.join(variable).display().to_string()));
+        Self { account: String::new(), key: PathBuf::new(), directory, env: env.into() }
+    }
+
     /// Starts a worker owned by this user with the given settings, and returns its data directory.
     pub fn add_worker(&self, cluster: &mut Cluster, settings: &str) -> PathBuf {
         let directory = cluster.home.path().join(format!("worker-{}", cluster.workers.len() + 1));

@@ -11,7 +11,6 @@ use crate::{
 };
 use matrixai_proto::v1::Envelope;
 use matrixai_state::State;
-use std::net::SocketAddr;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
@@ -61,11 +60,10 @@ pub(super) fn bootstrap(
 /// Waits until the administrators of the cluster to join have added this coordinator.
 pub(super) async fn wait_to_join(
     shared: &Shared,
-    grpc: SocketAddr,
-    web: SocketAddr,
+    [grpc, web]: &[String; 2],
 ) -> Result<JoinInfo, String> {
     let (config, key) = (shared.config(), shared.node_signer().public_key());
-    let me = format!("{}@{}@{}", hex::encode(key), config.advertised(grpc), config.advertised(web));
+    let me = format!("{}@{grpc}@{web}", hex::encode(key));
     join::wait(shared.links(), &config.join, key, &me).await
 }
 

@@ -14,6 +14,7 @@
 
 mod accept;
 mod accepted;
+mod address;
 #[cfg(feature = "authority")]
 pub mod authority;
 mod certificates;
@@ -29,6 +30,7 @@ mod watchdog;
 
 pub use accept::{Caller, Incoming, NodeIdentityError};
 pub use accepted::Accepted;
+pub use address::HostPort;
 pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
 pub use dial::{
     AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out,

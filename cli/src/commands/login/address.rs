@@ -2,12 +2,12 @@
 
 use matrixai_client::{Error, Result};
 use matrixai_protocol::Hash;
-use std::{fmt, net::Ipv6Addr};
+use matrixai_transport::HostPort;
 
 const DEFAULT_PORT: u16 = 7600;
 const ADDRESSES_MAX: usize = 32;
-/// The maximum length of a host name (RFC 1035).
-const HOST_BYTES_MAX: usize = 253;
+/// The maximum number of characters of an invalid address that an error quotes.
+const QUOTED_CHARS_MAX: usize = 253;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LoginAddress {
@@ -15,13 +15,6 @@ pub(super) struct LoginAddress {
     pub(super) coordinators: Vec<HostPort>,
     /// The SHA-256 hash of the CA certificate (DER).
     pub(super) fingerprint: Option<Hash>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct HostPort {
-    /// A name or an IP address, without brackets.
-    pub(super) host: String,
-    pub(super) port: u16,
 }
 
 impl LoginAddress {
@@ -34,8 +27,9 @@ impl LoginAddress {
             return Err(Error::usage(format!("a login takes at most {ADDRESSES_MAX} addresses")));
         }
         let parse = |address: &str| {
-            HostPort::parse(address).ok_or_else(|| {
-                let shown: String = address.chars().take(HOST_BYTES_MAX).collect();
+            let bare = address.trim().trim_start_matches("https://").trim_end_matches('/');
+            HostPort::parse(bare, DEFAULT_PORT).ok_or_else(|| {
+                let shown: String = address.chars().take(QUOTED_CHARS_MAX).collect();
                 Error::usage(format!("{shown:?} is not of the form HOST or HOST:PORT"))
             })
         };
@@ -52,34 +46,6 @@ fn parse_fingerprint(digits: &str) -> Result<Hash> {
     bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(|| {
         Error::usage("the fingerprint after # must have 64 hex digits: copy the whole line")
     })
-}
-
-impl HostPort {
-    fn parse(text: &str) -> Option<Self> {
-        let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
-        let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)?),
-            None => (text, DEFAULT_PORT),
-        };
-        if let Some(address) = host.strip_prefix('[') {
-            let address: Ipv6Addr = address.strip_suffix(']')?.parse().ok()?;
-            return Some(Self { host: address.to_string(), port });
-        }
-        let is_host = (1..=HOST_BYTES_MAX).contains(&host.len())
-            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
-        is_host.then(|| Self { host: host.to_owned(), port })
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') {
-            write!(formatter, "[{host}]:{port}")
-        } else {
-            write!(formatter, "{host}:{port}")
-        }
-    }
 }
 
 #[cfg(test)]
