@@ -4,7 +4,8 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
+    "matrixai/v1/join.proto",
     "matrixai/v1/language.proto",
     "matrixai/v1/steps.proto",
     "matrixai/v1/types.proto",

@@ -24,7 +24,7 @@ mod train_market;
 pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
-pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
+pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use drill::{Device, DrillCommand};
 pub(crate) use job::{

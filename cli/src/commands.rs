@@ -21,6 +21,7 @@ pub(crate) mod foreground;
 pub(crate) mod generate;
 mod ids;
 pub(crate) mod job;
+mod join_tokens;
 pub(crate) mod listing;
 pub(crate) mod login;
 pub(crate) mod machine;

@@ -12,7 +12,6 @@ mod language;
 mod local_cluster;
 mod open;
 mod output;
-mod pem;
 mod proof;
 mod result;
 mod serve;

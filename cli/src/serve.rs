@@ -68,8 +68,9 @@ pub(crate) fn coordinator(
     if !args.introduce.is_empty() {
         push(&mut flags, "introduce", Some(args.introduce.join(",")));
     }
-    let config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
+    let mut config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
         .map_err(|error| config_error(&error))?;
+    config.prints_tokens = args.access.new_cluster.is_some();
     if let Err(error) = matrixai_coordinator::memory::disable_purging() {
         output::note(&format!(
             "cannot restart with the allocator set to retain memory: {error}; continuing with \
@@ -180,6 +181,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("join", "--join HOST:PORT"),
     ("listen.grpc", "--grpc"),
     ("listen.web", "--web"),
+    ("new_cluster", "--new-cluster"),
     ("owner_account", "--owner-account"),
     ("owner_key", "--owner"),
     ("programs", "--programs"),
@@ -189,6 +191,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("tls.ca", "--tls-ca"),
     ("tls.cert", "--tls-cert"),
     ("tls.key", "--tls-key"),
+    ("token", "--token"),
 ];
 
 /// Converts a configuration error into one that names the command-line option to correct.

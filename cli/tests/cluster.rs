@@ -12,6 +12,7 @@ mod containers;
 mod everyday;
 mod harness;
 mod isolation;
+mod join_tokens;
 mod kills;
 mod language_models;
 mod library;

@@ -2,7 +2,11 @@
 //! file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a
 //! misspelt limit that is silently ignored causes an outage later.
 
-use matrixai_state::rules;
+use crate::tokens::{
+    files::ManagedFiles,
+    token::{JoinToken, TokenText},
+};
+use matrixai_state::{genesis::NODES_MAX, rules};
 pub use matrixai_transport::settings::ConfigError;
 use matrixai_transport::{
     HostPort, NodeTlsFiles, TlsFiles, is_loopback,
@@ -28,6 +32,14 @@ pub struct Config {
     /// The `host` or `host:port` at which other machines reach this coordinator. The port is that
     /// of the gRPC server. If empty, the listen addresses are used.
     pub advertise: String,
+    /// The size of the new cluster for which this coordinator creates a CA; 0 creates none.
+    pub new_cluster: usize,
+    /// Whether the ready line includes join tokens for a new cluster. This is not a setting,
+    /// because the output of a service goes to a log.
+    #[serde(skip)]
+    pub prints_tokens: bool,
+    /// The join token with which this coordinator obtains its certificate; empty for none.
+    pub token: TokenText,
     /// The `host:port` addresses of coordinators of the cluster to join. They are needed only on
     /// the first start, and empty for a new cluster.
     #[serde(deserialize_with = "addresses")]
@@ -161,7 +173,9 @@ impl Config {
         variables: Option<Variables>,
         flags: &[(&str, String)],
     ) -> Result<Self, ConfigError> {
-        let config: Self = layered(DEFAULTS, file, variables, flags)?;
+        let mut config: Self = layered(DEFAULTS, file, variables, flags)?;
+        config.validate_provisioning()?;
+        config.default_to_managed_certificates();
         config.validate()?;
         Ok(config)
     }
@@ -178,6 +192,53 @@ impl Config {
             ("listen.web", "127.0.0.1:0".to_owned()),
         ];
         Self::layered(None, Some(Variables::new()), &flags)
+    }
+
+    /// Validates `new_cluster` and `token`. No message quotes the token.
+    fn validate_provisioning(&self) -> Result<(), ConfigError> {
+        let invalid = |key, what: &str| Err(ConfigError::Value { key, what: what.to_owned() });
+        let has_token = !self.token.0.is_empty();
+        if has_token && self.join_token().is_none() {
+            return invalid("token", "is not a valid join token: copy the whole token again");
+        }
+        if self.new_cluster > NODES_MAX {
+            return invalid("new_cluster", &format!("a cluster has at most {NODES_MAX} members"));
+        }
+        if self.new_cluster > 0 && (has_token || !self.join.is_empty()) {
+            return invalid("new_cluster", "is for the first coordinator, which joins no other one");
+        }
+        if (has_token || self.new_cluster > 0) && self.has_tls_settings() {
+            return invalid(
+                if has_token { "token" } else { "new_cluster" },
+                "is an alternative to your own certificates: remove the tls settings, the --tls \
+                 options and the variable MATRIXAI_TLS_CA",
+            );
+        }
+        Ok(())
+    }
+
+    fn has_tls_settings(&self) -> bool {
+        [&self.tls.ca, &self.tls.cert, &self.tls.key].iter().any(|path| !path.as_os_str().is_empty())
+    }
+
+    /// Uses the certificates in the data directory if they exist or are about to, unless the
+    /// operator names others.
+    fn default_to_managed_certificates(&mut self) {
+        let ManagedFiles { ca, cert, key, .. } = ManagedFiles::of(&self.data);
+        let is_managed = self.new_cluster > 0 || !self.token.0.is_empty() || cert.exists();
+        if is_managed && !self.has_tls_settings() {
+            self.tls = TlsConfig { ca, cert, key };
+        }
+    }
+
+    /// Whether the coordinator uses the certificates in its data directory.
+    pub(crate) fn has_managed_certificates(&self) -> bool {
+        self.tls.cert == ManagedFiles::of(&self.data).cert
+    }
+
+    /// Returns the join token, if one is set.
+    pub(crate) fn join_token(&self) -> Option<JoinToken> {
+        JoinToken::parse(&self.token.0)
     }
 
     fn validate(&self) -> Result<(), ConfigError> {
@@ -210,9 +271,9 @@ impl Config {
                 for (key, address) in [("listen.grpc", grpc), ("listen.web", web)] {
                     if !is_loopback(address.ip()) {
                         let what = format!(
-                            "{address} can be reached from other machines, which needs TLS: set \
-                             tls.ca, tls.cert and tls.key (see `matrixai certs --help`), or \
-                             listen on 127.0.0.1"
+                            "{address} can be reached from other machines, which needs TLS: use \
+                             --new-cluster or --token, set tls.ca, tls.cert and tls.key (see \
+                             `matrixai certs --help`), or listen on 127.0.0.1"
                         );
                         return Err(ConfigError::Value { key, what });
                     }
@@ -340,126 +401,4 @@ pub(crate) fn resolve(key: &'static str, address: &str) -> Result<SocketAddr, Co
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-    use std::fs;
-
-    fn load(
-        toml: &str,
-        variables: &[(&str, &str)],
-        flags: &[(&str, String)],
-    ) -> Result<Config, ConfigError> {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("coordinator.toml");
-        fs::write(&file, toml).unwrap();
-        let variables =
-            variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        Config::layered(Some(&file), Some(variables), flags)
-    }
-
-    fn refused(toml: &str) -> String {
-        load(toml, &[], &[]).unwrap_err().to_string()
-    }
-
-    #[test]
-    fn later_layers_win() {
-        let toml = "data = \"/a\"\n[log]\nlevel = \"debug\"\n[listen]\ngrpc = \"127.0.0.1:1\"\n";
-        let environment =
-            [("MATRIXAI__LISTEN__GRPC", "127.0.0.1:2"), ("MATRIXAI__ARTIFACTS__BYTES_MAX", "77")];
-        let config = load(toml, &environment, &[("listen.web", "127.0.0.1:3".to_owned())]).unwrap();
-        assert_eq!(config.data, Path::new("/a"));
-        assert_eq!(
-            (config.listen.grpc.as_str(), config.listen.web.as_str()),
-            ("127.0.0.1:2", "127.0.0.1:3")
-        );
-        assert_eq!((config.log.level.as_str(), config.artifacts.bytes_max), ("debug", 77));
-    }
-
-    #[test]
-    fn addresses_to_join_are_a_list_or_separated_by_commas() {
-        let list = load("data = \"/a\"\njoin = [\"a:1\", \"b:2\"]\n", &[], &[]).unwrap();
-        let text = load("data = \"/a\"", &[("MATRIXAI__JOIN", "a:1, b:2")], &[]).unwrap();
-        assert_eq!((&list.join, list.join.len()), (&text.join, 2));
-        assert!(load("data = \"/a\"", &[], &[]).unwrap().join.is_empty());
-        assert!(refused("data = \"/a\"\njoin = \"nowhere\"\n").contains("join"));
-        assert!(refused("data = \"/a\"\nintroduce = \"nowhere\"\n").contains("introduce"));
-    }
-
-    #[test]
-    fn unknown_keys_are_refused_in_every_layer() {
-        assert!(refused("data = \"/a\"\nspeed = 1\n").contains("speed"));
-        assert!(refused("data = \"/a\"\n[listen]\nhttp = \"x\"\n").contains("http"));
-        let error = load("data = \"/a\"", &[("MATRIXAI__LISTEN__GPRC", "x")], &[]).unwrap_err();
-        assert!(error.to_string().contains("gprc"), "{error}");
-    }
-
-    #[test]
-    fn values_that_cannot_work_are_named() {
-        assert!(refused("").contains("data"));
-        let twice =
-            "data = \"/a\"\n[listen]\ngrpc = \"127.0.0.1:7600\"\nweb = \"127.0.0.1:7600\"\n";
-        assert!(refused(twice).contains("port 7600"));
-        assert!(refused("data = \"/a\"\n[listen]\ngrpc = \"nonsense\"\n").contains("host:port"));
-        assert!(refused("data = \"/a\"\nrules = 77\n").contains("version 77"));
-        for address in ["a:0", "a/b", "https://a", "0.0.0.0", "[::]:1", "[::1"] {
-            let toml = format!("data = \"/a\"\nadvertise = \"{address}\"\n");
-            assert!(refused(&toml).contains("HOST:PORT"), "{address}");
-        }
-        assert!(refused("data = \"/a\"\n[tls]\nca = \"ca.pem\"\n").contains("tls.cert"));
-        assert!(refused("data = \"/a\"\n[artifacts]\nbytes_max = 0\n").contains("bytes_max"));
-        assert!(refused("data = \"/a\"\n[strangers]\nburst = 0\n").contains("strangers.burst"));
-        assert!(
-            refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n")
-                .contains("snapshots.log_entries")
-        );
-    }
-
-    #[test]
-    fn advertised_addresses_keep_their_host_names() {
-        let bound = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        for (listen, advertise, expected) in [
-            ("localhost:0", "", "localhost:1 localhost:2"),
-            ("[::1]:0", "", "[::1]:1 [::1]:2"),
-            ("127.0.0.1:0", "c1.test", "c1.test:1 c1.test:2"),
-            ("127.0.0.1:0", "c1.test:443", "c1.test:443 c1.test:2"),
-            ("127.0.0.1:0", "2001:db8::1", "[2001:db8::1]:1 [2001:db8::1]:2"),
-            ("127.0.0.1:0", "[2001:db8::1]:443", "[2001:db8::1]:443 [2001:db8::1]:2"),
-        ] {
-            let flags = [("listen.grpc", listen), ("listen.web", listen), ("advertise", advertise)]
-                .map(|(key, value)| (key, value.to_owned()));
-            let config = load("data = \"/a\"", &[], &flags).unwrap();
-            let [grpc, web] = config.advertised(bound(1), bound(2));
-            assert_eq!(format!("{grpc} {web}"), expected);
-        }
-    }
-
-    #[test]
-    fn plaintext_is_for_loopback() {
-        let listen = |grpc: &str, web: &str, tls: &str| {
-            load(
-                &format!("data = \"/a\"\n{tls}[listen]\ngrpc = \"{grpc}\"\nweb = \"{web}\"\n"),
-                &[],
-                &[],
-            )
-        };
-        let tls = "tls = { ca = \"ca.pem\", cert = \"node.pem\", key = \"node.key\" }\n";
-        for there in ["0.0.0.0:7600", "[::]:7600", "192.0.2.1:7600"] {
-            let refused = listen(there, "127.0.0.1:0", "").unwrap_err().to_string();
-            assert!(refused.contains("listen.grpc") && refused.contains("needs TLS"), "{refused}");
-            let refused = listen("127.0.0.1:0", there, "").unwrap_err().to_string();
-            assert!(refused.contains("listen.web") && refused.contains("needs TLS"), "{refused}");
-            assert!(listen(there, there.replace("7600", "7680").as_str(), tls).is_ok());
-        }
-        for here in ["127.0.0.1:0", "[::1]:0", "localhost:0"] {
-            assert!(listen(here, here, "").unwrap().certificates([1; 32]).is_none());
-        }
-        let own = listen("0.0.0.0:0", "0.0.0.0:0", tls)
-            .unwrap()
-            .certificates([1; 32])
-            .unwrap()
-            .own
-            .unwrap();
-        assert_eq!((own.key.as_path(), own.node), (Path::new("node.key"), [1; 32]));
-    }
-}
+mod tests;

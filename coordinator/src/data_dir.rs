@@ -14,8 +14,9 @@
 //! | `restored.json` | the point at which a restored log starts |
 //! | `log-begun` | a marker that this node has acknowledged entries and must not restart without its log |
 //!
-//! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`. Files are
-//! written under a temporary name and renamed, so a crash leaves either the old or the new version.
+//! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`, and for join
+//! tokens `certs` and `tokens`. Files are written under a temporary name and renamed, so a crash
+//! leaves either the old or the new version.
 
 use crate::{archive::ArchiveHead, bootstrap::BootstrapKey, join::JoinRecord};
 use matrixai_proto::envelope::Signer;
@@ -43,8 +44,8 @@ const ERA: &str = "era";
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 /// The name of the file that records where a restored log starts.
 const RESTORED: &str = "restored.json";
-const PRIVATE: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+pub(crate) const PRIVATE: u32 = 0o600;
+pub(crate) const PUBLIC: u32 = 0o644;
 
 /// The reason that a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -445,7 +446,7 @@ fn load_or_create_seed(path: &Path) -> Result<[u8; 32], DataDirError> {
     Ok(seed)
 }
 
-fn read(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
+pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -455,7 +456,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, DataDirError> {
 
 /// Atomically and durably writes a file: it writes a temporary file, syncs it, renames it and syncs
 /// the directory.
-fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DataDirError> {
+pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DataDirError> {
     let new = path
         .with_file_name(format!("{}.new", path.file_name().unwrap_or_default().to_string_lossy()));
     let put = || {
@@ -476,7 +477,7 @@ fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DataDirError> {
     put().map_err(io_error("write", path))
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_owned();
     move |error| DataDirError::Io { what, path, error }
 }

@@ -15,6 +15,7 @@ pub(crate) mod drilling;
 mod forwarding;
 mod gradients;
 pub(crate) mod jobs;
+mod join_tokens;
 pub(crate) mod ledger;
 pub(crate) mod market;
 mod message_timeout;
@@ -37,7 +38,7 @@ use matrixai_proto::{
         accounts_server::AccountsServer, agent_server::AgentServer,
         artifacts_server::ArtifactsServer, blocks_server::BlocksServer,
         cluster_server::ClusterServer, drilling_server::DrillingServer,
-        gradients_server::GradientsServer, jobs_server::JobsServer, ledger_server::LedgerServer,
+        gradients_server::GradientsServer, jobs_server::JobsServer, join_tokens_server::JoinTokensServer, ledger_server::LedgerServer,
         market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
         sharing_server::SharingServer, stdin_server::StdinServer, witness_server::WitnessServer,
     },
@@ -103,6 +104,7 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(reflection().build_v1alpha()?)
         .add(health)
         .add(service!(ClusterServer, cluster::ClusterService, REQUEST_BYTES_MAX))
+        .add(service!(JoinTokensServer, join_tokens::JoinTokensService, REQUEST_BYTES_MAX, redeeming: Arc::default()))
         .add(service!(LedgerServer, ledger::LedgerService, CHUNK_BYTES_MAX))
         .add(service!(AccountsServer, accounts::AccountsService, REQUEST_BYTES_MAX))
         .add(service!(MarketServer, market::MarketService, REQUEST_BYTES_MAX))

@@ -52,6 +52,7 @@ mod stdin;
 mod submission;
 mod submitting;
 mod telemetry;
+pub mod tokens;
 mod verifier;
 mod web;
 pub mod witness;

@@ -3,9 +3,11 @@
 
 mod member;
 mod membership;
+mod provisioning;
 
 use crate::{
     artifacts::ArtifactStore,
+    bootstrap::BootstrapKey,
     config::{self, Config, ConfigError},
     data_dir::{DataDir, DataDirError, Ports},
     grpc,
@@ -13,6 +15,7 @@ use crate::{
     links::Links,
     shared::{BootstrapRequest, Shared, SharedParts},
     telemetry::{Metrics, Telemetry, TelemetryError},
+    tokens::{files::TokenError, redemption::Redemption, store::NodeAddresses},
     web,
 };
 use matrixai_proto::envelope;
@@ -71,6 +74,9 @@ pub enum Error {
     /// The certificates cannot be used.
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] TlsError),
+    /// The certificate cannot be obtained with the join token or from this coordinator's own CA.
+    #[error(transparent)]
+    Token(#[from] TokenError),
     /// The artifact store cannot be used.
     #[error("cannot open the artifact store: {0}")]
     Artifacts(String),
@@ -115,6 +121,9 @@ pub struct Ready {
     /// The path of the bootstrap key that `cluster init` must sign with, until a cluster exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding_key: Option<String>,
+    /// One join token for each coordinator that a new cluster still lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub join_tokens: Vec<String>,
 }
 
 /// Returns the public node key of a data directory, creating the directory and the key if
@@ -272,7 +281,7 @@ async fn print_ready(ready: oneshot::Receiver<Ready>) {
 /// Runs the coordinator's whole lifecycle: start-up, serving until `stopping` or a failure, and
 /// shutdown.
 async fn serve(
-    config: Config,
+    mut config: Config,
     ready: oneshot::Sender<Ready>,
     stopping: watch::Receiver<bool>,
 ) -> Result<(), Error> {
@@ -289,17 +298,34 @@ async fn serve(
     let genesis = dir.genesis()?;
     let advertised = config.advertised(grpc_at, web_at);
     let servers = advertised.each_ref().map(ToString::to_string);
-    let bootstrap_key = if genesis.is_none() && config.join.is_empty() {
-        Some(dir.bootstrap_key(servers.clone())?)
-    } else {
+    let redemption =
+        provisioning::provide_certificate(&config, &dir, &advertised, genesis.is_some()).await?;
+    let bootstrap_key = match redemption {
+        _ if genesis.is_some() || !config.join.is_empty() => None,
+        None => Some(dir.bootstrap_key(servers.clone())?),
+        // The operator of the token's issuer bootstraps this coordinator too.
+        Some(Redemption { bootstrap_key: Some((key, path)), .. }) => {
+            Some(BootstrapKey { key, path, servers: servers.clone() })
+        }
+        Some(Redemption { issuer, .. }) => {
+            config.join = vec![issuer];
+            None
+        }
+    };
+    if bootstrap_key.is_none() {
         // A crash may have left the bootstrap key behind.
         dir.remove_bootstrap_key()?;
-        None
-    };
+    }
 
     let metrics = Arc::new(Metrics::new());
     let certificates =
         config.certificates(dir.signer().public_key()).map(Certificates::read).transpose()?;
+    let node = NodeAddresses {
+        key: hex::encode(dir.signer().public_key()),
+        grpc: servers[0].clone(),
+        web: servers[1].clone(),
+    };
+    let join_tokens = provisioning::start_issuer(&config, node.clone(), certificates.as_deref())?;
     let links = Links::new(dir.signer(), Dialer::new(certificates.clone()));
     let artifacts = ArtifactStore::open(
         &dir.artifacts(),
@@ -354,15 +380,15 @@ async fn serve(
     }
 
     let running = shared.running().ok();
-    let [grpc_server, web_server] = servers.clone();
     let ready_line = Ready {
         event: "ready",
-        node_key: hex::encode(shared.node_signer().public_key()),
-        grpc: grpc_server,
-        web: web_server,
+        node_key: node.key,
+        grpc: node.grpc,
+        web: node.web,
         cluster_id: running.map(|running| hex::encode(running.cluster_id)),
         node: running.map_or(0, |running| running.node),
         founding_key: shared.bootstrap_key().map(|founding| founding.path.display().to_string()),
+        join_tokens,
     };
     // The coordinator keeps serving even if nobody is waiting for its readiness notification any
     // more.

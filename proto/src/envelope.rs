@@ -20,6 +20,8 @@ pub const PEER: &str = "peer";
 pub const TRANSFER_LEADER: &str = "transfer_leader";
 /// Method of an envelope that carries a [`crate::v1::FoundingClaim`].
 pub const FOUND: &str = "found";
+/// Method of an envelope that carries a [`crate::v1::JoinClaim`].
+pub const JOIN: &str = "join";
 /// Method of an envelope in which a coordinator vouches for a closed [`crate::v1::Job`].
 pub const ATTESTATION: &str = "attestation";
 

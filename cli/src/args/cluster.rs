@@ -2,14 +2,15 @@
 
 use super::power::PowerPolicyArgs;
 use clap::{Args, Subcommand};
-use matrixai_client::duration::{milliseconds, seconds};
+use matrixai_client::duration::{milliseconds, seconds, some_seconds};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Bootstrap a new cluster from the running coordinators listed in --cluster.
     ///
-    /// The coordinators must not belong to a cluster yet.
+    /// The coordinators must not belong to a cluster yet. If they were started with join tokens,
+    /// run this command on the first one's machine with --data instead of --cluster.
     Init(Box<InitArgs>),
     /// Show the members, the leader, log positions and attested state roots.
     Status,
@@ -22,6 +23,13 @@ pub(crate) enum ClusterCommand {
     /// Back up the cluster's state, inspect a backup, or restore from one.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Print a join token for a further coordinator, and make that coordinator a voter.
+    ///
+    /// Run this command on the machine of the coordinator that was started with --new-cluster. It
+    /// prints a token that works once, and waits until a coordinator is started with it. The
+    /// command then adds and promotes that coordinator with the administrator's key in --key. Before
+    /// the cluster is bootstrapped, it only prints the token.
+    Invite(InviteArgs),
     /// Add a coordinator as a learner, which replicates the log but does not vote.
     Add {
         /// The coordinator, as printed in its startup ("ready") line:
@@ -98,7 +106,25 @@ pub(crate) enum SnapshotCommand {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct InviteArgs {
+    /// Data directory of the coordinator that was started with --new-cluster.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: PathBuf,
+    /// Validity period of the token, at most 7d.
+    #[arg(long = "valid", value_name = "TIME", default_value = "1h", value_parser = some_seconds)]
+    pub(crate) valid_s: u64,
+    /// Only print the token, which needs no key. An administrator must then run `cluster add` and
+    /// `cluster promote`.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct InitArgs {
+    /// Data directory of a coordinator that was started with --new-cluster. That coordinator and
+    /// those that used its join tokens become the initial members; replaces --cluster and --tls-ca.
+    #[arg(long, value_name = "DIR", conflicts_with = "nodes")]
+    pub(crate) data: Option<PathBuf>,
     /// An initial member, as printed in its startup ("ready") line:
     /// NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Repeat for each member; replaces the list in --cluster.
     #[arg(long = "node", value_name = "NODE")]

@@ -1,6 +1,7 @@
 //! The options of `coordinator` that say how it is reached and how it gets its certificate.
 
 use clap::Args;
+use matrixai_coordinator::tokens::TokenText;
 
 #[derive(Debug, Args)]
 pub(crate) struct AccessArgs {
@@ -8,6 +9,15 @@ pub(crate) struct AccessArgs {
     /// address, as behind a port forward. A port replaces that of --grpc.
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
+    /// Start the first coordinator of a new cluster of SIZE coordinators, or of three if SIZE is
+    /// omitted. The coordinator creates a certificate authority in its data directory, and prints a
+    /// join token for each of the others.
+    #[arg(long, value_name = "SIZE", num_args = 0..=1, default_missing_value = "3", value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) new_cluster: Option<u8>,
+    /// Join token from the first coordinator or from `cluster invite`, which this coordinator
+    /// exchanges for its TLS certificate. Needed only at the first start.
+    #[arg(long, value_parser = token_text)]
+    token: Option<TokenText>,
 }
 
 impl AccessArgs {
@@ -15,7 +25,15 @@ impl AccessArgs {
     pub(crate) fn settings(&self) -> Vec<(&'static str, String)> {
         let given = [
             ("advertise", self.advertise.clone()),
+            ("new_cluster", self.new_cluster.map(|size| size.to_string())),
+            ("token", self.token.clone().map(|text| text.0)),
         ];
         given.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
+}
+
+/// Accepts any text, because the parser's own error would quote a damaged token. The coordinator
+/// validates the token with its other settings.
+fn token_text(text: &str) -> Result<TokenText, std::convert::Infallible> {
+    Ok(TokenText(text.to_owned()))
 }

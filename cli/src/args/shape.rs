@@ -87,13 +87,13 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
 }
 
 /// Finds the options that have their defaults. `cluster init` never uses a known cluster, because
-/// it bootstraps a new one.
+/// it bootstraps a new one, and `cluster invite` finds its cluster in a data directory.
 fn defaulted_options(matches: &ArgMatches) -> Defaulted {
     let (mut path, mut subcommand, mut needs_cluster) = (Vec::new(), matches, true);
     while let Some((name, below)) = subcommand.subcommand() {
         path.push(name);
         subcommand = below;
-        needs_cluster &= path != ["cluster", "init"]
+        needs_cluster &= !matches!(path[..], ["cluster", "init" | "invite"])
             && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
     }
     let is_default = |option: &str| {
@@ -105,7 +105,7 @@ fn defaulted_options(matches: &ArgMatches) -> Defaulted {
         cluster: is_default("cluster"),
         key: is_default("key"),
         needs_cluster,
-        uses_current_context: needs_cluster || matches!(path[..], ["account", "key" | "backup"]),
+        uses_current_context: needs_cluster || matches!(path[..], ["account", "key" | "backup"] | ["cluster", "invite"]),
     }
 }
 

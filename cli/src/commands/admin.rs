@@ -7,7 +7,7 @@ use crate::{
     confirm, output,
 };
 use matrixai_client::{
-    Client, Error, Result,
+    Client, Error, Result, Signer,
     format::{count, short_id},
     ids::IdKind,
     money::{parse_mai, wire_mai},
@@ -155,15 +155,24 @@ async fn propose_payment(
 /// Submits an administrative action as a proposal and prints the proposal's status.
 pub(crate) async fn propose(context: &CliContext, action: admin_action::Kind) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
+    let id = submit_proposal(&client, &signer, action).await?;
+    print_status(context, &client, &id).await
+}
+
+/// Submits an administrative action as a proposal, and returns the proposal's id.
+pub(super) async fn submit_proposal(
+    client: &Client,
+    signer: &Signer,
+    action: admin_action::Kind,
+) -> Result<Vec<u8>> {
     let expires_ms = client.ledger_ms().await?.saturating_add(PROPOSAL_TTL_MS);
     let action = Some(v1::AdminAction { kind: Some(action) });
-    let id = client.submit_one(&signer, Kind::Propose(v1::Propose { action, expires_ms })).await?;
-    print_status(context, &client, &id).await
+    client.submit_one(signer, Kind::Propose(v1::Propose { action, expires_ms })).await
 }
 
 /// Prints whether a proposal was executed or still needs approvals. A proposal that is no longer
 /// open was executed.
-async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Result<()> {
+pub(super) async fn print_status(context: &CliContext, client: &Client, id: &[u8]) -> Result<()> {
     let policy = client.policy().await?;
     let open = policy.proposals.iter().find(|row| row.id == id);
     let value = match open {

@@ -1,6 +1,6 @@
 //! The `cluster` subcommands: bootstrap, status, membership changes and the event feed.
 
-use super::{CliContext, admin, bootstrap};
+use super::{CliContext, admin, bootstrap, join_tokens};
 use crate::{
     args::{ClusterCommand, InitArgs},
     output,
@@ -35,31 +35,8 @@ const FAUCET_TOTAL: u128 = 1_000_000_000_000_000;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Result<()> {
     match subcommand {
-        ClusterCommand::Init(mut args) => {
-            if args.nodes.is_empty() {
-                args.nodes = bootstrap::discover(&context.cluster, &context.dialer).await?;
-            }
-            if args.admins.is_empty() {
-                args.admins =
-                    vec![hex::encode(crate::keys::read_or_create(&context.key)?.public_key())];
-                output::note(&format!(
-                    "administrator: the account of the key file {}",
-                    context.key.display()
-                ));
-            }
-            let id = hex::encode(init(&args, &context.dialer).await?);
-            let elected = wait_for_leader(&args, &context.dialer).await;
-            output::show(context.format, &json!({ "cluster_id": id, "leader": elected }), || {
-                match elected {
-                    Some(leader) => format!("cluster {id} is bootstrapped; node {leader} leads"),
-                    None => format!(
-                        "cluster {id} is bootstrapped, but has no leader yet: see `matrixai \
-                         cluster status`"
-                    ),
-                }
-            });
-            Ok(())
-        }
+        ClusterCommand::Init(args) => bootstrap_cluster(context, *args).await,
+        ClusterCommand::Invite(args) => join_tokens::invite(context, &args).await,
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Economy { reference } => super::economy::show(context, reference).await,
         ClusterCommand::Snapshot(subcommand) => super::snapshot::run(context, subcommand).await,
@@ -80,6 +57,39 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
         ClusterCommand::TransferLeader { node } => transfer_leader(context, node).await,
         ClusterCommand::Watch { from } => watch(context, from).await,
     }
+}
+
+/// Runs `cluster init`: completes the members and administrators, and bootstraps the cluster.
+async fn bootstrap_cluster(context: &CliContext, mut args: InitArgs) -> Result<()> {
+    let (mut dialer, mut login) = (context.dialer.clone(), None);
+    if let Some(data) = &args.data {
+        let members = join_tokens::initial_members(data)?;
+        (args.nodes, dialer, login) = (members.nodes, members.dialer, Some(members.login));
+    } else if args.nodes.is_empty() {
+        args.nodes = bootstrap::discover(&context.cluster, &dialer).await?;
+    }
+    if args.admins.is_empty() {
+        args.admins = vec![hex::encode(crate::keys::read_or_create(&context.key)?.public_key())];
+        output::note(&format!(
+            "administrator: the account of the key file {}",
+            context.key.display()
+        ));
+    }
+    let id = hex::encode(init(&args, &dialer).await?);
+    let elected = wait_for_leader(&args, &dialer).await;
+    let mut value = json!({ "cluster_id": id, "leader": elected });
+    let mut text = match elected {
+        Some(leader) => format!("cluster {id} is bootstrapped; node {leader} leads"),
+        None => format!(
+            "cluster {id} is bootstrapped, but has no leader yet: see `matrixai cluster status`"
+        ),
+    };
+    if let Some(login) = login {
+        text.push_str(&format!("\nYou and your users connect with: matrixai login '{login}'"));
+        value["login"] = login.into();
+    }
+    output::show(context.format, &value, || text);
+    Ok(())
 }
 
 /// Bootstraps a cluster by sending the same genesis to every initial member.

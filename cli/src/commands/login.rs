@@ -8,14 +8,14 @@ use crate::{
     contexts::{self, ContextRecord, ContextStore, FILE_BYTES_MAX},
     keys,
     output::{self, Format},
-    pem, terminal,
+    terminal,
 };
 use address::LoginAddress;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, rpc, text};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
-use matrixai_transport::{HostPort, presented_certificates};
+use matrixai_transport::{HostPort, certificate_pem, presented_certificates};
 use serde_json::json;
 use std::path::Path;
 
@@ -99,7 +99,7 @@ async fn fetch_authority(coordinators: &[HostPort], fingerprint: &Hash) -> Resul
     while let Some((address, presented)) = attempts.next().await {
         match presented {
             Ok(chain) => match chain.iter().find(|der| sha256(&[der.as_slice()]) == *fingerprint) {
-                Some(der) => return Ok(pem::certificate(der)),
+                Some(der) => return Ok(certificate_pem(der)),
                 None => mismatch = Some(address),
             },
             Err(error) => failures.push(format!("{address}: {error}")),

@@ -2,7 +2,7 @@
 //! preserves the owner's later edits.
 
 use super::paths::InstallPaths;
-use crate::{args::ShareArgs, pem, serve::config_error};
+use crate::{args::ShareArgs, serve::config_error};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, text};
 use std::path::Path;
@@ -75,7 +75,7 @@ fn ca_pem(base64: Option<&str>, file: Option<&Path>) -> Result<Option<String>> {
         return file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose();
     };
     let der = STANDARD.decode(base64.trim()).map_err(|_| Error::usage(NO_CERTIFICATE))?;
-    Ok(Some(pem::certificate(&der)))
+    Ok(Some(matrixai_transport::certificate_pem(&der)))
 }
 
 /// Returns the new contents of the settings file; `None` if nothing changes.

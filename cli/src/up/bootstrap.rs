@@ -57,6 +57,7 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
     match members.iter().find(|member| member.cluster_id.is_some()) {
         None => {
             let args = InitArgs {
+                data: None,
                 nodes: members
                     .iter()
                     .map(|member| format!("{}@{}@{}", member.node_key, member.grpc, member.web))

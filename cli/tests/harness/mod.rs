@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod collector;
+pub mod founded;
 pub mod images;
 pub mod machine;
 pub mod namespaces;

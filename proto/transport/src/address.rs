@@ -43,6 +43,11 @@ impl HostPort {
         }
     }
 
+    /// Whether the host is `localhost` or a loopback address.
+    pub fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse().is_ok_and(crate::is_loopback)
+    }
+
     /// Whether the host is 0.0.0.0 or `::`, on which a server can listen but cannot be reached.
     pub fn is_wildcard(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())

@@ -1,10 +1,10 @@
 //! A minimal certificate authority, stored in two files, for development and for clusters whose
 //! operators have no CA of their own. Keys are ECDSA P-256, because browsers do not accept Ed25519.
 
-use crate::node_name;
+use crate::{HostPort, NODE_DOMAIN, node_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
 };
 use std::time::{Duration, SystemTime};
 
@@ -14,6 +14,9 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The maximum lifetime of a certificate, in days: a century, which the X.509 format can easily
 /// represent.
 pub const DAYS_MAX: u32 = 36_525;
+/// The length of an uncompressed P-256 point, and the byte with which it starts (SEC 1).
+const POINT_BYTES: usize = 65;
+const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The reason that a certificate could not be issued.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +30,25 @@ pub enum IssueError {
     /// The certificate's requested lifetime is zero or too long.
     #[error("a certificate's lifetime must be 1 to {DAYS_MAX} days, not {0}")]
     Days(u32),
+    /// A requested host is malformed, or is the name of a node key.
+    #[error("a certificate cannot be issued for the host {0:?}")]
+    Host(String),
+    /// The public key to certify has another type.
+    #[error("the public key must be an uncompressed P-256 point")]
+    PublicKey,
+}
+
+/// The public half of a P-256 key whose private half is on another machine.
+struct RemoteKey<'a>(&'a [u8]);
+
+impl PublicKeyData for RemoteKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
 }
 
 /// A certificate and its private key, in PEM.
@@ -93,11 +115,49 @@ impl Authority {
         hosts: &[String],
         days: u32,
     ) -> Result<IssuedCertificate, IssueError> {
+        let key = KeyPair::generate()?;
+        let certificate = self.sign(from, node_key, &key, hosts, days)?;
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
+    }
+
+    /// Issues a certificate (PEM) like [`Authority::issue`], but for a key from [`generate_key`]
+    /// that the coordinator keeps to itself. The hosts may come from an untrusted request.
+    ///
+    /// # Errors
+    /// Returns an [`IssueError`] if the public key, the hosts or the lifetime are invalid.
+    pub fn certify(
+        &self,
+        node_key: &[u8; 32],
+        public_key: &[u8],
+        hosts: &[String],
+        days: u32,
+    ) -> Result<String, IssueError> {
+        if public_key.len() != POINT_BYTES || public_key[0] != UNCOMPRESSED_POINT {
+            return Err(IssueError::PublicKey);
+        }
+        // A host in the node domain would let the requester pose as another coordinator.
+        let is_allowed = |host: &String| {
+            HostPort::parse_allowing_bare_ipv6(host, 0).is_some_and(|parsed| parsed.host == *host)
+                && !host.to_ascii_lowercase().contains(NODE_DOMAIN)
+        };
+        if let Some(host) = hosts.iter().find(|host| !is_allowed(host)) {
+            return Err(IssueError::Host(host.clone()));
+        }
+        self.sign(SystemTime::now(), node_key, &RemoteKey(public_key), hosts, days)
+    }
+
+    fn sign(
+        &self,
+        from: SystemTime,
+        node_key: &[u8; 32],
+        key: &impl PublicKeyData,
+        hosts: &[String],
+        days: u32,
+    ) -> Result<String, IssueError> {
         if hosts.is_empty() {
             return Err(IssueError::NoHost);
         }
         let name = node_name(node_key);
-        let key = KeyPair::generate()?;
         let mut params = CertificateParams::new([hosts, std::slice::from_ref(&name)].concat())?;
         params.distinguished_name =
             named(&format!("MatrixAI coordinator {}", hex::encode(&node_key[..4])));
@@ -107,9 +167,24 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(from, days)?;
-        let certificate = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
+}
+
+/// Generates the private key of a certificate, in PKCS #8 PEM.
+///
+/// # Errors
+/// Fails if the system has no random source.
+pub fn generate_key() -> Result<String, IssueError> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
+}
+
+/// Returns the public half of a private key (PEM), as [`Authority::certify`] takes it.
+///
+/// # Errors
+/// Returns [`IssueError::Certificate`] if the key is invalid.
+pub fn public_key(private_key: &str) -> Result<Vec<u8>, IssueError> {
+    Ok(KeyPair::from_pem(private_key)?.public_key_raw().to_vec())
 }
 
 /// Returns the parameters of the authority's certificate, without the validity period.

@@ -19,6 +19,7 @@ mod address;
 pub mod authority;
 mod certificates;
 mod dial;
+mod pem;
 mod presented;
 mod racing;
 pub mod settings;
@@ -36,18 +37,22 @@ pub use dial::{
     AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out,
     untrusted_certificate, was_reset,
 };
+pub use pem::certificate_pem;
 pub use presented::presented_certificates;
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 
 use std::net::IpAddr;
 
+/// The domain of the names that are derived from node keys.
+const NODE_DOMAIN: &str = "node.matrixai.internal";
+
 /// Returns the DNS name in the certificate of the coordinator with this node key. The key's 64 hex
 /// digits are split over two labels, because a label holds at most 63 characters. The `internal`
 /// domain is reserved for private use.
 pub fn node_name(key: &[u8; 32]) -> String {
     let (first, second) = key.split_at(16);
-    format!("{}.{}.node.matrixai.internal", hex::encode(first), hex::encode(second))
+    format!("{}.{}.{NODE_DOMAIN}", hex::encode(first), hex::encode(second))
 }
 
 /// Whether an address is local to this machine. The unspecified addresses (0.0.0.0 and ::) are not,
