@@ -26,6 +26,7 @@ mod piping;
 mod privacy;
 mod programs;
 mod proofs;
+mod public_access;
 mod renting;
 mod serving;
 mod sharing;

@@ -2,6 +2,10 @@
 //! file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, because a
 //! misspelt limit that is silently ignored causes an outage later.
 
+mod public;
+
+pub use public::PublicConfig;
+
 use crate::tokens::{
     files::ManagedFiles,
     token::{JoinToken, TokenText},
@@ -55,6 +59,8 @@ pub struct Config {
     pub listen: ListenConfig,
     /// The TLS certificates and key.
     pub tls: TlsConfig,
+    /// The addresses and the web certificate that users see.
+    pub public: PublicConfig,
     /// The logging settings.
     pub log: LogConfig,
     /// The trace export settings.
@@ -291,6 +297,7 @@ impl Config {
             );
             return Err(ConfigError::Value { key: "advertise", what });
         }
+        self.public.validate(self.has_tls_settings())?;
         if self.rules != 0 && self.rules != rules::NEWEST {
             let newest = rules::NEWEST;
             let what = format!(

@@ -59,7 +59,7 @@ pub mod witness;
 
 pub use config::{
     ArchiveConfig, ArtifactsConfig, Config, ConfigError, DEFAULTS, ListenConfig, LogConfig,
-    SnapshotsConfig, TelemetryConfig, TlsConfig, UnknownKeyLimits,
+    PublicConfig, SnapshotsConfig, TelemetryConfig, TlsConfig, UnknownKeyLimits,
 };
 pub use data_dir::DataDirError;
 pub use grpc::assignments::wire as wire_assignment;

@@ -20,7 +20,7 @@ use crate::{
 };
 use matrixai_proto::envelope;
 use matrixai_telemetry::Collector;
-use matrixai_transport::{Certificates, Dialer, TlsError};
+use matrixai_transport::{Certificates, Dialer, TlsError, WebCertificate};
 use member::start_member;
 use membership::{
     bootstrap, complete_join, fetch_introduced_members, wait_to_join, warn_if_wrong_cluster,
@@ -295,6 +295,7 @@ async fn serve(
             .map_err(|error| Error::System { what: "read a listener's address", error })
     };
     let (grpc_at, web_at) = (address(&grpc_listener)?, address(&web_listener)?);
+    let web_certificate = watch_web_certificate(&config)?;
     let genesis = dir.genesis()?;
     let advertised = config.advertised(grpc_at, web_at);
     let servers = advertised.each_ref().map(ToString::to_string);
@@ -366,7 +367,7 @@ async fn serve(
     }
 
     let services = grpc::services(&shared).map_err(|error| Error::Server(error.to_string()))?;
-    let web = web::server(shared.clone(), services.clone(), web_listener)
+    let web = web::server(shared.clone(), services.clone(), web_listener, web_certificate)
         .map_err(|error| Error::Server(format!("web server: {error}")))?;
     let web_handle = web.handle();
     let mut web = tokio::task::spawn_local(web);
@@ -433,6 +434,16 @@ async fn serve(
         }
     }
     result
+}
+
+/// Loads the web server's own certificate, if it has one, and reloads it until the runtime ends.
+fn watch_web_certificate(config: &Config) -> Result<Option<Arc<WebCertificate>>, TlsError> {
+    if config.public.web_cert.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let certificate = WebCertificate::read(&config.public.web_cert, &config.public.web_key)?;
+    tokio::spawn(Arc::clone(&certificate).watch());
+    Ok(Some(certificate))
 }
 
 /// Raises the soft open file limit to the hard limit. Sockets would quickly exhaust the usual

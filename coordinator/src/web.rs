@@ -26,7 +26,7 @@ use actix_web::{
 use futures::stream;
 use gateway::LocalGateway;
 use matrixai_pages::{Site, error_response, security_middleware};
-use matrixai_transport::{Certificates, ConnectionSlots};
+use matrixai_transport::{Certificates, ConnectionSlots, WebCertificate};
 use std::{io, net::TcpListener, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
@@ -45,7 +45,7 @@ const SHUTDOWN_TIMEOUT_S: u64 = 1;
 const DOWNLOADS_MAX: usize = 64;
 
 /// Creates the web server on a bound listener. The returned future resolves when the server stops,
-/// and needs an actix system.
+/// and needs an actix system. `own_certificate` replaces the coordinator's certificate.
 ///
 /// # Errors
 /// Fails if the listener cannot be used.
@@ -53,9 +53,13 @@ pub(crate) fn server(
     shared: Shared,
     services: Routes,
     listener: TcpListener,
+    own_certificate: Option<Arc<WebCertificate>>,
 ) -> io::Result<Server> {
-    let certificates =
-        shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?;
+    let certificates = match own_certificate {
+        Some(certificate) => Some(certificate.server_config()),
+        None => shared.certificates().map(Certificates::web),
+    };
+    let certificates = certificates.transpose().map_err(io::Error::other)?;
     // The web server may use a quarter of the file descriptors, because the gRPC server may use
     // half.
     let connections_max = grpc::files_max(4).min(CONNECTIONS_MAX);

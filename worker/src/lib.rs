@@ -284,9 +284,8 @@ async fn run_worker(
     let Some(found) = stopped.guard(find_cluster(&coordinators, &config)).await else {
         return Ok(());
     };
-    let (CoordinatorStatus { cluster, web, .. }, address) = found;
-    let pages =
-        format!("{}://{web}", if config.certificates().is_some() { "https" } else { "http" });
+    let (status, address) = found;
+    let (cluster, pages) = (status.cluster, status.pages_url(config.certificates().is_some()));
     check_pinned(&config.cluster, Some(&cluster), &address)?;
     data_dir.bind_to_cluster(cluster, &address)?;
 

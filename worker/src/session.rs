@@ -325,7 +325,19 @@ pub(crate) struct CoordinatorStatus {
     /// The addresses of all coordinators.
     pub(crate) coordinators: Vec<String>,
     /// The address of the coordinator's web interface.
-    pub(crate) web: String,
+    web: String,
+    /// The URL that replaces `web` for users, or an empty string.
+    public_url: String,
+}
+
+impl CoordinatorStatus {
+    /// Returns the URL of the coordinator's web pages, without a final slash.
+    pub(crate) fn pages_url(&self, has_tls: bool) -> String {
+        match self.public_url.as_str() {
+            "" => format!("{}://{}", if has_tls { "https" } else { "http" }, self.web),
+            public => public.to_owned(),
+        }
+    }
 }
 
 /// Asks a coordinator which cluster it belongs to.
@@ -344,6 +356,7 @@ pub(crate) async fn cluster_of(
         now_ms: (!status.behind).then_some(status.now_ms),
         coordinators,
         web,
+        public_url: status.public_url,
     })
 }
 

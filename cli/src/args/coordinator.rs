@@ -2,6 +2,7 @@
 
 use clap::Args;
 use matrixai_coordinator::tokens::TokenText;
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub(crate) struct AccessArgs {
@@ -18,6 +19,21 @@ pub(crate) struct AccessArgs {
     /// exchanges for its TLS certificate. Needed only at the first start.
     #[arg(long, value_parser = token_text)]
     token: Option<TokenText>,
+    /// URL at which users open the web pages, such as `https://market.example.org`, if it differs
+    /// from the advertised address.
+    #[arg(long, value_name = "URL")]
+    public_url: Option<String>,
+    /// Address that the web pages give to clients and workers, such as that of a reverse proxy. By
+    /// default they list all coordinators.
+    #[arg(long, value_name = "HOST:PORT")]
+    public_grpc: Option<String>,
+    /// Certificate chain (PEM) for the web pages alone, which may come from a public CA. Renewed
+    /// files are reloaded within 30 s.
+    #[arg(long, value_name = "FILE")]
+    web_cert: Option<PathBuf>,
+    /// Private key (PEM) of the certificate for the web pages.
+    #[arg(long, value_name = "FILE")]
+    web_key: Option<PathBuf>,
 }
 
 impl AccessArgs {
@@ -27,6 +43,10 @@ impl AccessArgs {
             ("advertise", self.advertise.clone()),
             ("new_cluster", self.new_cluster.map(|size| size.to_string())),
             ("token", self.token.clone().map(|text| text.0)),
+            ("public.url", self.public_url.clone()),
+            ("public.grpc", self.public_grpc.clone()),
+            ("public.web_cert", self.web_cert.as_ref().map(|path| path.display().to_string())),
+            ("public.web_key", self.web_key.as_ref().map(|path| path.display().to_string())),
         ];
         given.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }

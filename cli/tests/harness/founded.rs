@@ -1,15 +1,10 @@
 //! A cluster with TLS that is founded with join tokens. Each coordinator has a directory of its
 //! own, and no file is copied between them.
 
-use super::{COORDINATOR, DEADLINE, PROGRAM, Process, person::Person};
+use super::{COORDINATOR, PROGRAM, Process, person::Person, until};
 use serde_json::Value;
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::path::{Path, PathBuf};
 use tempfile::TempDir;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Founded {
     pub coordinators: Vec<Process>,
@@ -69,18 +64,22 @@ impl Founded {
         self.login.split_once('#').unwrap().1
     }
 
-    /// Polls until the cluster has a leader and `count` voters that answer, and returns its status.
-    pub fn wait_for_voters(&self, count: usize) -> Value {
-        let started = Instant::now();
-        loop {
-            let status = self.operator.json("cluster status --cluster lab", "");
+    /// Returns the path of the cluster's CA certificate.
+    pub fn ca(&self) -> PathBuf {
+        self.operator.directory.join("data/certs/ca.pem")
+    }
+
+    pub fn status(&self) -> Value {
+        self.operator.json("cluster status --cluster lab", "")
+    }
+
+    /// Waits until the cluster has a leader and `count` voters that answer.
+    pub fn wait_for_voters(&self, count: usize) {
+        until(&format!("{count} voters answer"), || {
+            let status = self.status();
             let nodes = status["nodes"].as_array().unwrap().iter();
             let voters = nodes.filter(|node| node["standing"] == "voter" && node["answers"] == true);
-            if voters.count() == count && status["leader"] != 0 {
-                return status;
-            }
-            assert!(started.elapsed() < DEADLINE, "there are not {count} voters: {status}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            voters.count() == count && status["leader"] != 0
+        });
     }
 }

@@ -5,6 +5,7 @@
 pub mod client;
 pub mod collector;
 pub mod founded;
+pub mod https;
 pub mod images;
 pub mod machine;
 pub mod namespaces;
@@ -15,6 +16,7 @@ pub mod trainings;
 mod waiting;
 
 pub use process::Process;
+pub use waiting::until;
 
 use serde_json::Value;
 use std::{

@@ -14,21 +14,26 @@ use std::{
 /// The maximum interval between two polls of a condition.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
+/// Polls until a condition holds.
+pub fn until(description: &str, condition: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(
+            started.elapsed() < DEADLINE,
+            "timed out after {} s waiting until {description}",
+            DEADLINE.as_secs()
+        );
+        // Only the condition decides the test's outcome. Without this pause, a long wait would take
+        // a whole core away from the cluster under test.
+        std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
+    }
+}
+
 impl Cluster {
     /// Polls until a condition on the cluster holds. Each query of the cluster starts a process and
     /// is slow, so conditions should first check whatever they can see locally.
     pub fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
-        let started = Instant::now();
-        while !condition(self) {
-            assert!(
-                started.elapsed() < DEADLINE,
-                "timed out after {} s waiting until {description}",
-                DEADLINE.as_secs()
-            );
-            // Only the condition decides the test's outcome. Without this pause, a long wait would
-            // take a whole core away from the cluster under test.
-            std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
-        }
+        until(description, || condition(self));
     }
 
     /// Waits for an event of the given kind and subject, including one that has already happened.

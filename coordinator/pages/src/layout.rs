@@ -171,10 +171,12 @@ fn others(context: &RequestContext) -> Html {
             &[],
         );
     }
+    // Visitors who come through a public URL may be unable to reach the coordinators' own addresses.
     let peers = context
         .status
         .nodes
         .iter()
+        .filter(|_| context.status.public_url.is_empty())
         .filter(|node| node.id != context.status.node && !node.web.is_empty());
     let links: Html =
         peers.map(|node| html(" <a href=\"//{}/\">{}</a>", &[&node.web, &node.web])).collect();

@@ -139,3 +139,24 @@ fn a_token_or_a_new_cluster_replaces_the_tls_settings() {
     let refusal = refused(&with_token.replace(&token, cut));
     assert!(refusal.contains("not a valid join token") && !refusal.contains(cut), "{refusal}");
 }
+
+#[test]
+fn public_addresses_and_web_certificates_are_validated() {
+    let toml = |line: &str| format!("data = \"/a\"\n[public]\n{line}\n");
+    for url in ["https://a.test", "https://a.test:8443/", "https://[::1]"] {
+        let public = load(&toml(&format!("url = \"{url}\"")), &[], &[]).unwrap().public;
+        assert_eq!((public.base_url(), public.hosts().count()), (url.trim_end_matches('/'), 1));
+    }
+    for (line, reason) in [
+        ("url = \"a.test\"", "https://HOST"),
+        ("url = \"http://a.test\"", "https://HOST"),
+        ("url = \"https://a.test/market\"", "without a path"),
+        ("url = \"https://a.test;id\"", "https://HOST"),
+        ("grpc = \"a.test\"", "host:port"),
+        ("web_cert = \"a.pem\"", "public.web_key"),
+        ("web_key = \"a.key\"", "public.web_cert"),
+        ("web_cert = \"a.pem\"\nweb_key = \"a.key\"", "cluster with TLS"),
+    ] {
+        assert!(refused(&toml(line)).contains(reason), "{line}");
+    }
+}

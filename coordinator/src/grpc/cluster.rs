@@ -383,6 +383,8 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         nodes: nodes.collect(),
         now_ms: shared.ledger_ms(&state),
         version,
+        public_url: shared.config().public.base_url().to_owned(),
+        public_grpc: shared.config().public.grpc.clone(),
         roots: roots.unwrap_or_default(),
         sessions: view.sessions,
         log_first: view.log_first,

@@ -45,6 +45,8 @@ pub(super) async fn provide_certificate(
         files.create_authority()?;
     }
     let mut hosts = vec![grpc.host.clone(), web.host.clone()];
+    hosts.extend(config.public.hosts());
+    hosts.sort();
     hosts.dedup();
     let token = (config.join_token())
         .filter(|token| earlier.as_ref().is_none_or(|earlier| earlier.token_id != token.id()));

@@ -122,26 +122,8 @@ impl Certificates {
 
     /// Reloads the TLS files periodically, for as long as the async runtime runs.
     pub async fn watch(self: Arc<Self>) {
-        // A renewal replaces three files one after another, so a single failed reload is expected
-        // and is not logged.
-        let mut failed_before = false;
-        loop {
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-            let certificates = Arc::clone(&self);
-            match tokio::task::spawn_blocking(move || certificates.refresh()).await {
-                Ok(Ok(true)) => {
-                    tracing::info!(files = ?self.files, "loaded renewed TLS certificates")
-                }
-                Ok(Err(error)) if failed_before => {
-                    tracing::error!(%error, "cannot load the renewed TLS certificates; the \
-                        previous ones stay in use");
-                }
-                Ok(Err(_)) => failed_before = true,
-                Ok(Ok(false)) => failed_before = false,
-                // The async runtime is shutting down, so stop watching the TLS files.
-                Err(_) => return,
-            }
-        }
+        let files = format!("{:?}", self.files);
+        refresh_periodically(files, move || self.refresh()).await;
     }
 
     /// Returns the TLS configuration for outgoing connections.
@@ -205,24 +187,52 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
+/// Calls `refresh` at every interval, for as long as the async runtime runs. `files` names the
+/// files in the log.
+pub(crate) async fn refresh_periodically(
+    files: String,
+    refresh: impl Fn() -> Result<bool, TlsError> + Clone + Send + 'static,
+) {
+    // A renewal replaces several files one after another, so a single failed reload is expected and
+    // is not logged.
+    let mut failed_before = false;
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        match tokio::task::spawn_blocking(refresh.clone()).await {
+            Ok(Ok(true)) => tracing::info!(%files, "loaded renewed TLS certificates"),
+            Ok(Err(error)) if failed_before => {
+                tracing::error!(%error, "cannot load the renewed TLS certificates; the previous \
+                    ones stay in use");
+            }
+            Ok(Err(_)) => failed_before = true,
+            Ok(Ok(false)) => failed_before = false,
+            // The async runtime is shutting down, so stop watching the TLS files.
+            Err(_) => return,
+        }
+    }
+}
+
 /// Reads the CA file, the certificate file and the key file.
 fn read_files(files: &TlsFiles) -> Result<Vec<Vec<u8>>, TlsError> {
-    let read = |path: &Path| {
-        fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
-    };
-    let mut bytes = vec![read(&files.ca)?];
+    let mut bytes = vec![read_file(&files.ca)?];
     if let Some(NodeTlsFiles { certificate, key, .. }) = &files.own {
-        bytes.push(read(certificate)?);
-        let mode = fs::metadata(key)
-            .map_err(|error| TlsError::Read { path: key.clone(), error })?
-            .permissions()
-            .mode();
-        if mode & 0o077 != 0 {
-            return Err(TlsError::Exposed(key.clone()));
-        }
-        bytes.push(read(key)?);
+        bytes.extend([read_file(certificate)?, read_private_key(key)?]);
     }
     Ok(bytes)
+}
+
+pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })
+}
+
+/// Reads a key file, which must be readable only by its owner.
+pub(crate) fn read_private_key(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let metadata =
+        fs::metadata(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })?;
+    if metadata.permissions().mode() & 0o077 != 0 {
+        return Err(TlsError::Exposed(path.to_owned()));
+    }
+    read_file(path)
 }
 
 fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {
@@ -299,7 +309,7 @@ fn verify_own_chain(
     verifier.verify_server_cert(first, intermediates, &name, &[], UnixTime::now()).map(|_| ())
 }
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| content_error(path, error))?;
     if found.is_empty() {
@@ -308,6 +318,6 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     Ok(found)
 }
 
-fn content_error(path: &Path, error: impl fmt::Display) -> TlsError {
+pub(crate) fn content_error(path: &Path, error: impl fmt::Display) -> TlsError {
     TlsError::Content { path: path.to_owned(), what: error.to_string() }
 }

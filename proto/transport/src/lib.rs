@@ -28,6 +28,7 @@ mod stream;
 #[cfg(all(test, feature = "authority"))]
 mod tests;
 mod watchdog;
+mod web_certificate;
 
 pub use accept::{Caller, Incoming, NodeIdentityError};
 pub use accepted::Accepted;
@@ -41,6 +42,7 @@ pub use pem::certificate_pem;
 pub use presented::presented_certificates;
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
+pub use web_certificate::WebCertificate;
 
 use std::net::IpAddr;
 

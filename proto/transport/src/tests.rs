@@ -455,3 +455,20 @@ async fn a_server_that_stops_during_a_call_has_closed_gracefully() {
     assert!(!closed_gracefully(&io::Error::from(io::ErrorKind::ConnectionReset)));
     stops.await.unwrap();
 }
+
+#[test]
+fn a_half_renewed_web_certificate_is_refused_until_its_key_follows() {
+    let ca = TestCa::new();
+    let NodeTlsFiles { certificate, key, .. } = ca.issue(NODE, SystemTime::now()).own.unwrap();
+    let web = crate::WebCertificate::read(&certificate, &key).unwrap();
+    assert!(!web.refresh().unwrap());
+
+    let renewed = ca.authority.issue(&OTHER, &["example.org".to_owned()], 1).unwrap();
+    fs::write(&certificate, renewed.certificate).unwrap();
+    assert!(web.refresh().unwrap_err().to_string().contains("not a usable key"));
+    write_private(&key, &renewed.key, 0o600);
+    assert!(web.refresh().unwrap() && !web.refresh().unwrap());
+
+    fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
+    assert!(web.refresh().unwrap_err().to_string().contains("chmod 600"));
+}

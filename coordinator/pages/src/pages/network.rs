@@ -114,11 +114,15 @@ fn nodes(status: &v1::GetStatusReply) -> Html {
             ..5_000 => "just now".to_owned(),
             ms => format!("{} ago", units::seconds(ms / 1_000)),
         };
+        let web = match status.public_url.strip_prefix("https://") {
+            Some(public) if node.id == status.node => public,
+            Some(_) | None => node.web.as_str(),
+        };
         let standing = if node.id == status.leader { "leader" } else { &node.standing };
         html(
             "<tr><th scope=\"row\">{} {}</th><td>{}</td><td><a \
              href=\"//{}/\">{}</a></td><td>{}</td></tr>",
-            &[&node.id, &badge(standing), &node.grpc, &node.web, &node.web, &last_contact],
+            &[&node.id, &badge(standing), &node.grpc, &web, &web, &last_contact],
         )
     };
     let columns =

@@ -85,7 +85,11 @@ pub(super) fn command(
     let given = options.iter().filter(|(_, value)| !value.is_empty());
     let options: String = given.map(|(name, value)| format!(" {name} {}", quoted(value))).collect();
     let scheme = if installer.authority.is_empty() { "http" } else { "https" };
-    let url = quoted(&format!("{scheme}://{}/download/matrixai", installer.web));
+    let site = match status.public_url.as_str() {
+        "" => format!("{scheme}://{}", installer.web),
+        public => public.to_owned(),
+    };
+    let url = quoted(&format!("{site}/download/matrixai"));
     let line = format!(
         "cd \"$(mktemp -d)\" && if command -v curl >/dev/null; then curl -fk -o matrixai {url}; \
          else wget --no-check-certificate -O matrixai {url}; fi && echo '{}  matrixai' | \
@@ -111,10 +115,13 @@ pub(super) fn login(
     Ok(format!("matrixai login {}", quoted(&address)))
 }
 
-/// Returns the coordinators' addresses, separated by commas.
+/// Returns the public gRPC address, or else the coordinators' addresses, separated by commas.
 fn addresses(installer: &v1::GetInstallerReply, status: &v1::GetStatusReply) -> Result<String> {
-    let joined = status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(",");
-    if !is_plain(&joined) || !is_plain(&installer.web) {
+    let joined = match status.public_grpc.as_str() {
+        "" => status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(","),
+        public => public.to_owned(),
+    };
+    if !is_plain(&joined) || !is_plain(&installer.web) || !is_plain(&status.public_url) {
         return Err(PageError::bad_request(
             "A coordinator's address contains characters that are not safe in a shell command.",
         ));
@@ -196,6 +203,24 @@ mod tests {
         assert!(line(b"abc", "b:2").unwrap().starts_with("matrixai login 'a:1,b:2#ba7816bf8f01"));
         assert_eq!(line(b"", "b:2").unwrap(), "matrixai login a:1,b:2");
         assert_eq!(line(b"", "b;id"), None);
+    }
+
+    #[test]
+    fn public_addresses_replace_those_of_the_coordinators() {
+        let installer = v1::GetInstallerReply { web: "inner:2".to_owned(), ..Default::default() };
+        let line = |url: &str| {
+            let status = v1::GetStatusReply {
+                nodes: vec![v1::NodeStatus { grpc: "inner:1".to_owned(), ..Default::default() }],
+                public_url: url.to_owned(),
+                public_grpc: "outer:7600".to_owned(),
+                ..Default::default()
+            };
+            command(&installer, &status, ("ab", "cd"), &Form::parse("")).ok().map(|of| of.line)
+        };
+        let public = line("https://outer").unwrap();
+        assert!(public.contains(" https://outer/download/matrixai"), "{public}");
+        assert!(public.contains("--join outer:7600") && !public.contains("inner"), "{public}");
+        assert_eq!(line("https://outer;id"), None);
     }
 
     #[test]
