@@ -1,4 +1,4 @@
-//! Forwards an envelope to the leader, on behalf of a worker's session or of this node itself. The
+//! Forwards an envelope to the leader, on behalf of a client, a worker's session or this node. The
 //! envelope is signed, so the relay adds and decides nothing, and the sender retries if it is lost.
 
 use crate::{links::Links, quorum::Peer};

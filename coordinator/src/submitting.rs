@@ -9,6 +9,7 @@ use crate::{
     verifier::Verified,
 };
 use matrixai_proto::v1::{Envelope, SubmitReply};
+use std::error::Error as _;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -56,6 +57,34 @@ impl Shared {
             ));
         };
         running.relay.submit(&peer, envelope).await
+    }
+
+    /// Submits a client's envelope like [`Shared::submit_anywhere`]. If the envelope cannot be sent
+    /// to a leader, the client gets the redirect of [`Shared::submit`] instead, from which it knows
+    /// that this attempt had no effect. The forwarded request does not ask for forwarding, so an
+    /// envelope never travels in a circle.
+    ///
+    /// # Errors
+    /// Fails like [`Shared::submit`], and returns UNAVAILABLE if the leader's reply was lost.
+    pub(crate) async fn forward_or_redirect(
+        &self,
+        envelope: Envelope,
+    ) -> Result<SubmitReply, Status> {
+        let running = self.running()?;
+        let leader = running.status.borrow().leader;
+        if leader == running.node || self.peer(leader).is_none() {
+            return self.submit(envelope).await;
+        }
+        match self.submit_anywhere(envelope.clone()).await {
+            Err(status) if is_connect_error(&status) => self.submit(envelope).await,
+            // A status with a source describes this coordinator's own connection. Its code, often
+            // INTERNAL, would tell the client not to retry.
+            Err(status) if status.source().is_some() => Err(Status::unavailable(format!(
+                "the connection to the leader failed: {}",
+                status.message()
+            ))),
+            reply => reply,
+        }
     }
 
     /// Queues an envelope for validation.
@@ -159,6 +188,12 @@ fn recheck_unknown_signers(shared: &Shared, unknown: Vec<(Envelope, Waiter)>) {
             running.replica.submit(submissions);
         }
     });
+}
+
+/// Whether a call failed before its request was sent.
+fn is_connect_error(status: &Status) -> bool {
+    std::iter::successors(status.source(), |&cause| cause.source())
+        .any(|cause| cause.is::<tonic::ConnectError>())
 }
 
 fn stopping() -> Status {

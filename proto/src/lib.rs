@@ -18,6 +18,8 @@ pub mod bounded;
 pub mod codec;
 pub mod convert;
 pub mod envelope;
+#[cfg(feature = "grpc")]
+pub mod forwarding;
 pub mod records;
 #[cfg(feature = "signing")]
 pub mod witness;

@@ -7,7 +7,8 @@ use crate::{
 };
 use matrixai_proto::{
     envelope::{SignatureError, random},
-    v1::{Batch, Command, SubmitRequest, command::Kind, ledger_client::LedgerClient},
+    forwarding,
+    v1::{Batch, Command, command::Kind, ledger_client::LedgerClient},
 };
 use prost::Message as _;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(crate) async fn submit(
     for _ in 0..ROUNDS_MAX {
         for coordinator in coordinators.preferred_first() {
             let mut client = LedgerClient::new(coordinator.channel.clone());
-            let call = client.submit(SubmitRequest { envelope: Some(envelope.clone()) });
+            let call = client.submit(forwarding::submit_request(envelope.clone()));
             match timeout(CALL_TIMEOUT, call).await {
                 Ok(Ok(reply)) => {
                     let refused =

@@ -21,6 +21,7 @@ use crate::{Error, ErrorKind, Observer, Result};
 use claims::CachedLedgerTime;
 use matrixai_proto::{
     envelope::{self, Signer},
+    forwarding,
     v1::{self, command::Kind},
 };
 use matrixai_transport::Dialer;
@@ -279,7 +280,8 @@ impl Client {
         if outcome.code == 0 { Ok(outcome.id) } else { Err(refusal(&outcome)) }
     }
 
-    /// Submits a signed envelope, following the leader, until it is answered.
+    /// Submits a signed envelope until it is answered. A follower forwards the envelope to the
+    /// leader, or else redirects the client to it.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Unknown`] if the envelope may have been accepted but no outcome was
@@ -296,7 +298,7 @@ impl Client {
                     [rotation.next().ok_or_else(|| unreachable_error("no address was given"))?]
                 .clone(),
             };
-            let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
+            let request = forwarding::submit_request(envelope.clone());
             let mut ledger = v1::ledger_client::LedgerClient::new(target);
             match tokio::time::timeout(CALL_TIMEOUT, ledger.submit(request)).await {
                 Ok(Ok(reply)) => {

@@ -5,7 +5,10 @@ mod streamed;
 
 use super::stopping::UntilShutdown;
 use crate::shared::Shared;
-use matrixai_proto::v1::{StreamReply, SubmitReply, SubmitRequest, ledger_server::Ledger};
+use matrixai_proto::{
+    forwarding,
+    v1::{StreamReply, SubmitReply, SubmitRequest, ledger_server::Ledger},
+};
 use std::pin::Pin;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
@@ -27,10 +30,16 @@ impl Ledger for LedgerService {
         &self,
         request: Request<SubmitRequest>,
     ) -> Result<Response<SubmitReply>, Status> {
+        let may_forward = forwarding::is_requested(&request);
         let envelope = request.into_inner().envelope;
         let envelope =
             envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
-        self.shared.submit(envelope).await.map(Response::new)
+        let reply = if may_forward {
+            self.shared.forward_or_redirect(envelope).await
+        } else {
+            self.shared.submit(envelope).await
+        };
+        reply.map(Response::new)
     }
 
     async fn submit_stream(

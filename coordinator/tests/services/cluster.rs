@@ -5,10 +5,11 @@ use crate::common::{Cluster, Member, eventually, init, now_ms, status, submit_to
 use matrixai_coordinator::{Config, start};
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, random},
+    forwarding,
     v1::{
         Batch, Command, CreateAccount, EnrolMachine, Envelope, ExportLogRequest, FaucetDraw,
         GetGenesisRequest, Inventory, RotateKey, WatchEventsRequest, cluster_client::ClusterClient,
-        command::Kind,
+        command::Kind, ledger_client::LedgerClient,
     },
 };
 use matrixai_state::ids::AccountId;
@@ -336,4 +337,32 @@ fn an_account_of_an_unknown_signer_is_named_so() {
         cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])),
         "unknown_account"
     );
+}
+
+#[test]
+fn a_follower_forwards_on_request_and_redirects_if_it_cannot() {
+    let mut cluster = Cluster::bootstrapped();
+    let (alice, alice_id) = cluster.account(1_000);
+    let (_, bob_id) = cluster.account(0);
+    let leader = cluster.leader();
+    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let forward = |cluster: &Cluster, envelope: &Envelope| {
+        let address = format!("http://{}", cluster.members[follower].grpc);
+        cluster.runtime.block_on(async {
+            let mut ledger = LedgerClient::connect(address).await.unwrap();
+            let reply = ledger.submit(forwarding::submit_request(envelope.clone())).await;
+            reply.map(tonic::Response::into_inner)
+        })
+    };
+    let envelope = cluster.seal(&alice, vec![transfer(&bob_id, 300)]);
+    let first = forward(&cluster, &envelope).unwrap();
+    assert_eq!(first.outcomes[0].name, "done");
+    assert_eq!(forward(&cluster, &envelope).unwrap(), first);
+    assert_eq!(cluster.balance(follower, &alice_id), "700");
+
+    // The refusal must tell the client that nothing was executed, which UNAVAILABLE would not.
+    let envelope = cluster.seal(&alice, vec![transfer(&bob_id, 1)]);
+    cluster.members[other].stop();
+    cluster.members[leader].stop();
+    assert_eq!(forward(&cluster, &envelope).unwrap_err().code(), Code::FailedPrecondition);
 }
