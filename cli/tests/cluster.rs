@@ -11,6 +11,7 @@ mod checkpoints;
 mod containers;
 mod everyday;
 mod harness;
+mod http_proxy;
 mod isolation;
 mod join_tokens;
 mod kills;

@@ -274,7 +274,7 @@ async fn run_worker(
     }
     let coordinators = Arc::new(Coordinators::new(
         &config.join,
-        &Dialer::new(certificates),
+        &Dialer::new(certificates).with_proxy_from_environment(),
         timeout,
         &config.data,
     )?);

@@ -90,9 +90,10 @@ fn default_name(address: &HostPort) -> String {
 /// Returns the certificate (PEM) with this fingerprint from the first coordinator that presents it.
 /// All later connections are verified against that certificate as usual.
 async fn fetch_authority(coordinators: &[HostPort], fingerprint: &Hash) -> Result<String> {
+    let dialer = &rpc::dialer(None)?;
     let mut attempts: FuturesUnordered<_> = (coordinators.iter())
         .map(|address| async move {
-            (address, presented_certificates(&address.host, address.port).await)
+            (address, presented_certificates(dialer, address).await)
         })
         .collect();
     let (mut mismatch, mut failures) = (None, Vec::new());

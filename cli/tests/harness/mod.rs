@@ -13,6 +13,7 @@ pub mod needs;
 pub mod person;
 mod process;
 pub mod trainings;
+pub mod tunnel;
 mod waiting;
 
 pub use process::Process;

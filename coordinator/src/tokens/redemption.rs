@@ -82,7 +82,7 @@ pub(crate) async fn redeem(
 
 /// Returns the CA certificate (PEM) that has the token's fingerprint.
 async fn fetch_authority(token: &JoinToken) -> Result<String, TokenError> {
-    let chain = presented_certificates(&token.issuer.host, token.issuer.port).await;
+    let chain = presented_certificates(&Dialer::default(), &token.issuer).await;
     let chain = chain.map_err(|error| {
         failed(token, &format_args!("{error}; check that it runs and can be reached from here"))
     })?;

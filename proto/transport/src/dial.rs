@@ -1,7 +1,11 @@
 //! Opens outgoing connections. Each uses the newest certificates, and a plaintext connection to
 //! another machine is refused before any data is sent.
 
-use crate::{Certificates, Stream, is_loopback, node_name, racing, watchdog::IdleTimeoutStream};
+use crate::{
+    Certificates, HostPort, Stream, is_loopback, node_name,
+    proxy::{self, InvalidProxy, ProxyServer, ProxySettings, TunnelError},
+    watchdog::IdleTimeoutStream,
+};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -37,6 +41,7 @@ const UNSENT_BYTES_MAX: u32 = 128 << 10;
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     certificates: Option<Arc<Certificates>>,
+    proxy: Option<Arc<ProxySettings>>,
 }
 
 /// The identity that the server's certificate must prove.
@@ -60,13 +65,28 @@ pub enum AddressError {
          (pass the cluster's CA with --tls-ca FILE)"
     )]
     Plaintext(String),
+    /// The address must be reached through a proxy, whose URL is unusable.
+    #[error(transparent)]
+    Proxy(#[from] InvalidProxy),
 }
 
 impl Dialer {
     /// Creates a dialer that uses TLS with these certificates, or plaintext on loopback without
     /// any.
     pub fn new(certificates: Option<Arc<Certificates>>) -> Self {
-        Self { certificates }
+        Self { certificates, proxy: None }
+    }
+
+    /// Connects through the HTTP proxy in `HTTPS_PROXY`, if that variable is set, except to
+    /// loopback and to the hosts in `NO_PROXY`.
+    #[must_use]
+    pub fn with_proxy_from_environment(self) -> Self {
+        Self { proxy: ProxySettings::read(|name| std::env::var(name).ok()).map(Arc::new), ..self }
+    }
+
+    /// Returns the proxy for a destination, or `None` if it is dialled directly.
+    pub(crate) fn proxy_for(&self, to: &HostPort) -> Result<Option<ProxyServer>, InvalidProxy> {
+        self.proxy.as_ref().map_or(Ok(None), |settings| settings.server_for(to))
     }
 
     /// Returns the URL scheme of this cluster's servers: "https" or "http".
@@ -110,9 +130,11 @@ impl Dialer {
                 (Some((Arc::clone(certificates), name)), endpoint.origin(origin))
             }
         };
+        let address = HostPort { host, port };
+        let proxy = self.proxy_for(&address)?;
         Ok(DialTarget {
             endpoint: origin.tcp_nodelay(true),
-            connector: Connector { host, port, tls, idle_timeout: None },
+            connector: Connector { address, proxy, tls, idle_timeout: None },
         })
     }
 }
@@ -123,6 +145,11 @@ pub fn untrusted_certificate(error: &(dyn Error + 'static)) -> Option<String> {
         Some(tls @ rustls::Error::InvalidCertificate(_)) => Some(tls.to_string()),
         _ => None,
     })
+}
+
+/// Whether a call failed because the proxy denied access, which a retry cannot change.
+pub fn denied_by_proxy(error: &(dyn Error + 'static)) -> bool {
+    causes(error).filter_map(|cause| cause.downcast_ref::<TunnelError>()).any(|of| of.is_denied)
 }
 
 /// Whether a call failed because the server closed the connection gracefully (GOAWAY), as it does
@@ -216,15 +243,15 @@ impl DialTarget {
 /// Opens the connections of one [`DialTarget`].
 #[derive(Debug, Clone)]
 pub(crate) struct Connector {
-    host: String,
-    port: u16,
+    address: HostPort,
+    proxy: Option<ProxyServer>,
     tls: Option<(Arc<Certificates>, ServerName<'static>)>,
     idle_timeout: Option<Duration>,
 }
 
 impl Connector {
     pub(crate) async fn connect(self) -> io::Result<Stream> {
-        let stream = racing::connect(&self.host, self.port).await?;
+        let stream = proxy::connect(self.proxy.as_ref(), &self.address).await?;
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
         if self.idle_timeout.is_some()

@@ -21,6 +21,7 @@ mod certificates;
 mod dial;
 mod pem;
 mod presented;
+mod proxy;
 mod racing;
 pub mod settings;
 mod slots;
@@ -35,11 +36,12 @@ pub use accepted::Accepted;
 pub use address::HostPort;
 pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
 pub use dial::{
-    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, timed_out,
+    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, denied_by_proxy, timed_out,
     untrusted_certificate, was_reset,
 };
 pub use pem::certificate_pem;
 pub use presented::presented_certificates;
+pub use proxy::InvalidProxy;
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 pub use web_certificate::WebCertificate;

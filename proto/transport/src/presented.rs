@@ -3,8 +3,9 @@
 //! exchanged with a server that has not been verified.
 
 use crate::{
+    Dialer, HostPort,
     certificates::{VERSIONS, provider},
-    racing,
+    proxy,
 };
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
@@ -27,11 +28,16 @@ const REFUSAL: Error = Error::InvalidCertificate(CertificateError::UnknownIssuer
 struct ChainRecorder(OnceLock<Vec<Vec<u8>>>);
 
 /// Returns the certificates (DER) that a TLS server presents. Anyone on the network path can forge
-/// them, so the caller must compare them with a fingerprint that it trusts.
+/// them, so the caller must compare them with a fingerprint that it trusts. Only the proxy settings
+/// of `dialer` are used.
 ///
 /// # Errors
 /// Fails if the server cannot be reached within five seconds, or does not speak TLS 1.3.
-pub async fn presented_certificates(host: &str, port: u16) -> io::Result<Vec<Vec<u8>>> {
+pub async fn presented_certificates(
+    dialer: &Dialer,
+    server: &HostPort,
+) -> io::Result<Vec<Vec<u8>>> {
+    let proxy = dialer.proxy_for(server).map_err(io::Error::other)?;
     let recorder = Arc::new(ChainRecorder::default());
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)
@@ -40,9 +46,9 @@ pub async fn presented_certificates(host: &str, port: u16) -> io::Result<Vec<Vec
         .with_custom_certificate_verifier(recorder.clone())
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
     let handshake = async {
-        let stream = racing::connect(host, port).await?;
+        let stream = proxy::connect(proxy.as_ref(), server).await?;
         TlsConnector::from(Arc::new(config)).connect(name, stream).await
     };
     let ended = tokio::time::timeout(TIMEOUT, handshake).await?;

@@ -8,7 +8,7 @@ use crate::{Error, ErrorKind, Result};
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use matrixai_transport::{
-    Certificates, Dialer, ServerIdentity, TlsFiles, closed_gracefully, timed_out,
+    Certificates, Dialer, ServerIdentity, TlsFiles, closed_gracefully, denied_by_proxy, timed_out,
     untrusted_certificate, was_reset,
 };
 use prost::Message as _;
@@ -47,17 +47,16 @@ pub fn channel(dialer: &Dialer, address: &str) -> Result<Channel> {
 }
 
 /// Builds the dialer for coordinators: TLS if a CA is given, and otherwise plaintext to this
-/// machine only.
+/// machine only. The dialer honours `HTTPS_PROXY` and `NO_PROXY`.
 ///
 /// # Errors
 /// Fails if the CA certificate cannot be read.
 pub fn dialer(ca: Option<&Path>) -> Result<Dialer> {
     let files = ca.map(|ca| TlsFiles { ca: ca.to_owned(), own: None });
     let certificates = files.map(Certificates::read).transpose();
-    Ok(Dialer::new(
-        certificates
-            .map_err(|error| Error::usage(format!("--tls-ca or MATRIXAI_TLS_CA: {error}")))?,
-    ))
+    let certificates = certificates
+        .map_err(|error| Error::usage(format!("--tls-ca or MATRIXAI_TLS_CA: {error}")))?;
+    Ok(Dialer::new(certificates).with_proxy_from_environment())
 }
 
 /// Converts a refused outcome into an error, with a hint for common refusals.
@@ -105,6 +104,9 @@ pub(crate) fn is_connection_error(status: &Status) -> bool {
 pub fn refused(status: &Status) -> Error {
     if std::error::Error::source(status).is_some_and(timed_out) {
         return Error::new(ErrorKind::Unreachable, "the connection timed out");
+    }
+    if is_denied_by_proxy(status) {
+        return Error::new(ErrorKind::Unreachable, status.message());
     }
     // HTTP/2 reports this error when a plaintext client reaches a TLS server.
     if status.message().contains("h2 protocol error") && !was_interrupted(status) {
@@ -159,6 +161,10 @@ pub(super) fn no_coordinator_error(addresses: &[String]) -> Error {
 /// Returns the TLS certificate verification error, if that caused the call to fail.
 pub(super) fn certificate_error(status: &Status) -> Option<String> {
     std::error::Error::source(status).and_then(untrusted_certificate)
+}
+
+pub(super) fn is_denied_by_proxy(status: &Status) -> bool {
+    std::error::Error::source(status).is_some_and(denied_by_proxy)
 }
 
 pub(super) fn unreachable_error(last: &str) -> Error {
