@@ -21,6 +21,7 @@ mod login;
 mod monitoring;
 mod neighbours;
 mod newcomer;
+mod nginx;
 mod open;
 mod outages;
 mod piping;

@@ -1,7 +1,7 @@
 //! Tests that this machine cannot run are reported as skipped. The checks use no code of the
 //! product, so a bug in it cannot skip a test.
 
-use std::{env, fs::OpenOptions, io::Write as _, process::Command};
+use std::{env, fs::OpenOptions, io::Write as _, path::PathBuf, process::Command};
 
 /// Reports that a test cannot run on this machine. `.ci/report.py` looks for the line.
 pub fn skip(reason: &str) {
@@ -9,14 +9,21 @@ pub fn skip(reason: &str) {
     std::io::stderr().write_all(format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
 }
 
+/// Returns the path of a program, or reports the test as skipped if it is not installed.
+pub fn program(name: &str) -> Option<PathBuf> {
+    let folders = env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    let mut paths = env::split_paths(&folders).map(|directory| directory.join(name));
+    let found = paths.find(|path| path.exists());
+    if found.is_none() {
+        skip(&format!("{name} is not installed"));
+    }
+    found
+}
+
 /// Returns true, and reports the test as skipped, if containers cannot run here or one of the given
 /// programs is missing.
 pub fn lacks_containers(programs: &[&str]) -> bool {
-    let folders = env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let is_missing =
-        |name: &&&str| !env::split_paths(&folders).any(|directory| directory.join(name).exists());
-    if let Some(name) = ["crun", "busybox"].iter().chain(programs).find(is_missing) {
-        skip(&format!("{name} is not installed"));
+    if ["crun", "busybox"].iter().chain(programs).any(|name| program(name).is_none()) {
         return true;
     }
     let namespaces =
