@@ -15,7 +15,8 @@ fn fingerprint(cluster: &Cluster) -> String {
 #[test]
 fn one_line_stores_a_cluster_that_later_commands_use() {
     let mut cluster = Cluster::bootstrap_with_tls();
-    let (user, named) = (Person::newcomer(cluster.home.path(), "newcomer"), (cluster.leader() + 1) % 3);
+    let (user, named) =
+        (Person::newcomer(cluster.home.path(), "newcomer"), (cluster.leader() + 1) % 3);
     let address = cluster.addresses()[named].clone();
 
     let wrong = user.run("login", &format!("{address}#{}", "0".repeat(64)));

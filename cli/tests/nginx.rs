@@ -33,7 +33,12 @@ struct Nginx(Child);
 impl Nginx {
     /// Starts nginx in front of the cluster's first coordinator. nginx cannot pick free ports, so
     /// it listens on the Unix sockets `web.sock` and `grpc.sock` in its directory.
-    fn start(program: &Path, directory: &Path, cluster: &Founded, [web, grpc]: [&Issued; 2]) -> Self {
+    fn start(
+        program: &Path,
+        directory: &Path,
+        cluster: &Founded,
+        [web, grpc]: [&Issued; 2],
+    ) -> Self {
         let read = |path: &Path| fs::read_to_string(path).unwrap();
         let write = |name: &str, text: &str| fs::write(directory.join(name), text).unwrap();
         write("ca.pem", &read(&cluster.ca()));
@@ -42,7 +47,8 @@ impl Nginx {
         write("grpc.pem", &(read(&grpc.certificate) + &read(&grpc.ca)));
         write("grpc.key", &read(&grpc.key));
 
-        let upstream = |server| cluster.coordinators[0].text(server).replace("localhost", "127.0.0.1");
+        let upstream =
+            |server| cluster.coordinators[0].text(server).replace("localhost", "127.0.0.1");
         let here = directory.display().to_string();
         let mut site = SITE.to_owned();
         for (documented, actual) in [
@@ -103,11 +109,13 @@ fn pages_clients_and_workers_work_through_nginx_in_front_of_a_follower() {
     let proxy = Person::newcomer(home.path(), "nginx");
     let [web, grpc] = ["web.sock", "grpc.sock"].map(|name| expose(proxy.directory.join(name)));
     let url = format!("https://{web}");
-    let line = format!("--new-cluster --advertise localhost --public-url {url} --public-grpc {grpc}");
+    let line =
+        format!("--new-cluster --advertise localhost --public-url {url} --public-grpc {grpc}");
     let cluster = Founded::first(&line.split(' ').collect::<Vec<_>>()).complete();
     cluster.wait_for_voters(3);
     cluster.operator.stdout_of("cluster transfer-leader 2", "");
-    let (public, own) = (https::issue(&proxy, "public"), https::issue(&cluster.operator, "data/certs"));
+    let (public, own) =
+        (https::issue(&proxy, "public"), https::issue(&cluster.operator, "data/certs"));
 
     let nginx = Nginx::start(&program, &proxy.directory, &cluster, [&public, &own]);
     let mut user = Person::newcomer(home.path(), "user");
@@ -129,7 +137,8 @@ fn pages_clients_and_workers_work_through_nginx_in_front_of_a_follower() {
     let status = user.json("cluster status", "");
     assert_eq!((&status["node"], &status["role"]), (&1.into(), &"follower".into()));
 
-    let line = format!("worker --data data --join {grpc} --tls-ca {ca} --owner {key} --programs owner");
+    let line =
+        format!("worker --data data --join {grpc} --tls-ca {ca} --owner {key} --programs owner");
     let _worker = Process::start(&home.path().join("worker"), &line.split(' ').collect::<Vec<_>>());
     until("the machine is online", || {
         user.json("machine list", "")[0]["status"].as_str().is_some_and(|of| of != "offline")

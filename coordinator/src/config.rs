@@ -211,7 +211,10 @@ impl Config {
             return invalid("new_cluster", &format!("a cluster has at most {NODES_MAX} members"));
         }
         if self.new_cluster > 0 && (has_token || !self.join.is_empty()) {
-            return invalid("new_cluster", "is for the first coordinator, which joins no other one");
+            return invalid(
+                "new_cluster",
+                "is for the first coordinator, which joins no other one",
+            );
         }
         if (has_token || self.new_cluster > 0) && self.has_tls_settings() {
             return invalid(
@@ -224,7 +227,9 @@ impl Config {
     }
 
     fn has_tls_settings(&self) -> bool {
-        [&self.tls.ca, &self.tls.cert, &self.tls.key].iter().any(|path| !path.as_os_str().is_empty())
+        [&self.tls.ca, &self.tls.cert, &self.tls.key]
+            .iter()
+            .any(|path| !path.as_os_str().is_empty())
     }
 
     /// Uses the certificates in the data directory if they exist or are about to, unless the

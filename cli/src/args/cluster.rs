@@ -27,8 +27,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// Run this command on the machine of the coordinator that was started with --new-cluster. It
     /// prints a token that works once, and waits until a coordinator is started with it. The
-    /// command then adds and promotes that coordinator with the administrator's key in --key. Before
-    /// the cluster is bootstrapped, it only prints the token.
+    /// command then adds and promotes that coordinator with the administrator's key in --key.
+    /// Before the cluster is bootstrapped, it only prints the token.
     Invite(InviteArgs),
     /// Add a coordinator as a learner, which replicates the log but does not vote.
     Add {

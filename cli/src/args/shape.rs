@@ -105,7 +105,8 @@ fn defaulted_options(matches: &ArgMatches) -> Defaulted {
         cluster: is_default("cluster"),
         key: is_default("key"),
         needs_cluster,
-        uses_current_context: needs_cluster || matches!(path[..], ["account", "key" | "backup"] | ["cluster", "invite"]),
+        uses_current_context: needs_cluster
+            || matches!(path[..], ["account", "key" | "backup"] | ["cluster", "invite"]),
     }
 }
 

@@ -141,12 +141,14 @@ async fn admit(
             return admin::print_status(context, client, &proposal).await;
         };
         // An unreachable voter would count against the majority for beacon rounds.
-        if member.rules_version >= policy.rules_version && is_replicating(client, member.id).await? {
+        if member.rules_version >= policy.rules_version && is_replicating(client, member.id).await?
+        {
             break member.id;
         }
         if started.elapsed() > REPLICATION_TIMEOUT {
             let node = member.id;
-            let reason = format!("node {node} was added as a learner, but does not receive the log");
+            let reason =
+                format!("node {node} was added as a learner, but does not receive the log");
             return Err(Error::new(ErrorKind::Unreachable, reason).with_hint(format!(
                 ": check that the other coordinators can reach {}, and then run `matrixai cluster \
                  promote {node}`",

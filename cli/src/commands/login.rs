@@ -92,9 +92,7 @@ fn default_name(address: &HostPort) -> String {
 async fn fetch_authority(coordinators: &[HostPort], fingerprint: &Hash) -> Result<String> {
     let dialer = &rpc::dialer(None)?;
     let mut attempts: FuturesUnordered<_> = (coordinators.iter())
-        .map(|address| async move {
-            (address, presented_certificates(dialer, address).await)
-        })
+        .map(|address| async move { (address, presented_certificates(dialer, address).await) })
         .collect();
     let (mut mismatch, mut failures) = (None, Vec::new());
     while let Some((address, presented)) = attempts.next().await {

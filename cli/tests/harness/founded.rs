@@ -57,6 +57,7 @@ impl Founded {
         let founded = self.operator.json("cluster init --data data --test --no-measuring", "");
         founded["login"].as_str().unwrap().clone_into(&mut self.login);
         self.operator.stdout_of("login --name lab", &self.login);
+        self.operator.env.push(("MATRIXAI_CLUSTER", "lab".to_owned()));
     }
 
     /// Returns the fingerprint of the cluster's CA certificate.
@@ -70,7 +71,7 @@ impl Founded {
     }
 
     pub fn status(&self) -> Value {
-        self.operator.json("cluster status --cluster lab", "")
+        self.operator.json("cluster status", "")
     }
 
     /// Waits until the cluster has a leader and `count` voters that answer.
@@ -78,7 +79,8 @@ impl Founded {
         until(&format!("{count} voters answer"), || {
             let status = self.status();
             let nodes = status["nodes"].as_array().unwrap().iter();
-            let voters = nodes.filter(|node| node["standing"] == "voter" && node["answers"] == true);
+            let voters =
+                nodes.filter(|node| node["standing"] == "voter" && node["answers"] == true);
             voters.count() == count && status["leader"] != 0
         });
     }

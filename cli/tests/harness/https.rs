@@ -20,7 +20,8 @@ pub fn issue(user: &Person, directory: &str) -> Issued {
     if !ca.exists() {
         user.stdout_of("certs ca --dir", directory);
     }
-    let issued = user.json(&format!("certs node {} --host 127.0.0.1 --dir", "ab".repeat(32)), directory);
+    let issued =
+        user.json(&format!("certs node {} --host 127.0.0.1 --dir", "ab".repeat(32)), directory);
     let path = |field: &str| user.directory.join(issued[field].as_str().unwrap());
     Issued { certificate: path("certificate"), key: path("key"), ca }
 }
@@ -39,6 +40,7 @@ pub fn get(ca: &Path, url: &str, cookies: &str) -> Result<String, String> {
 
 /// Returns the page "Share a device" at the site `url`, as the logged-in `user` sees it.
 pub fn share_page(ca: &Path, url: &str, user: &Person) -> String {
-    let (key, port) = (user.json("account key", "")["key"].clone(), url.rsplit_once(':').unwrap().1);
+    let (key, port) =
+        (user.json("account key", "")["key"].clone(), url.rsplit_once(':').unwrap().1);
     get(ca, &format!("{url}/share"), &format!("key{port}={}", key.as_str().unwrap())).unwrap()
 }

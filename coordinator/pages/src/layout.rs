@@ -171,7 +171,7 @@ fn others(context: &RequestContext) -> Html {
             &[],
         );
     }
-    // Visitors who come through a public URL may be unable to reach the coordinators' own addresses.
+    // Visitors of a public URL may be unable to reach the coordinators' own addresses.
     let peers = context
         .status
         .nodes

@@ -25,7 +25,8 @@ impl PublicConfig {
     pub(super) fn validate(&self, has_tls: bool) -> Result<(), ConfigError> {
         let invalid = |key, what: String| Err(ConfigError::Value { key, what });
         if !self.url.is_empty() && self.web_address().is_none() {
-            let what = format!("{:?} must have the form https://HOST[:PORT], without a path", self.url);
+            let what =
+                format!("{:?} must have the form https://HOST[:PORT], without a path", self.url);
             return invalid("public.url", what);
         }
         if !self.grpc.is_empty() && self.grpc_address().is_none() {

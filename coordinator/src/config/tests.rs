@@ -56,8 +56,7 @@ fn unknown_keys_are_refused_in_every_layer() {
 #[test]
 fn values_that_cannot_work_are_named() {
     assert!(refused("").contains("data"));
-    let twice =
-        "data = \"/a\"\n[listen]\ngrpc = \"127.0.0.1:7600\"\nweb = \"127.0.0.1:7600\"\n";
+    let twice = "data = \"/a\"\n[listen]\ngrpc = \"127.0.0.1:7600\"\nweb = \"127.0.0.1:7600\"\n";
     assert!(refused(twice).contains("port 7600"));
     assert!(refused("data = \"/a\"\n[listen]\ngrpc = \"nonsense\"\n").contains("host:port"));
     assert!(refused("data = \"/a\"\nrules = 77\n").contains("version 77"));
@@ -69,8 +68,7 @@ fn values_that_cannot_work_are_named() {
     assert!(refused("data = \"/a\"\n[artifacts]\nbytes_max = 0\n").contains("bytes_max"));
     assert!(refused("data = \"/a\"\n[strangers]\nburst = 0\n").contains("strangers.burst"));
     assert!(
-        refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n")
-            .contains("snapshots.log_entries")
+        refused("data = \"/a\"\n[snapshots]\nlog_entries = 0\n").contains("snapshots.log_entries")
     );
 }
 
@@ -113,12 +111,8 @@ fn plaintext_is_for_loopback() {
     for here in ["127.0.0.1:0", "[::1]:0", "localhost:0"] {
         assert!(listen(here, here, "").unwrap().certificates([1; 32]).is_none());
     }
-    let own = listen("0.0.0.0:0", "0.0.0.0:0", tls)
-        .unwrap()
-        .certificates([1; 32])
-        .unwrap()
-        .own
-        .unwrap();
+    let own =
+        listen("0.0.0.0:0", "0.0.0.0:0", tls).unwrap().certificates([1; 32]).unwrap().own.unwrap();
     assert_eq!((own.key.as_path(), own.node), (Path::new("node.key"), [1; 32]));
 }
 

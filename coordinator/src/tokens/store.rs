@@ -206,7 +206,8 @@ impl TokenStore {
             return Err(refused(format!("the join token has expired: {NEW_TOKEN_HINT}")));
         }
         let (node_key, JoinClaim { tls_key, grpc, web, hosts }) = verify_claim(claim, &id)?;
-        let (node, own) = (NodeAddresses { key: hex::encode(node_key), grpc, web }, &self.issuer.node);
+        let (node, own) =
+            (NodeAddresses { key: hex::encode(node_key), grpc, web }, &self.issuer.node);
         if node.key == own.key || node.grpc == own.grpc || node.web == own.web {
             return Err(refused(
                 "the new coordinator has the node key or an address of the token's issuer: give \

@@ -309,7 +309,10 @@ fn verify_own_chain(
     verifier.verify_server_cert(first, intermediates, &name, &[], UnixTime::now()).map(|_| ())
 }
 
-pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(
+    path: &Path,
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| content_error(path, error))?;
     if found.is_empty() {

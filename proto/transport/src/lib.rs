@@ -36,8 +36,8 @@ pub use accepted::Accepted;
 pub use address::HostPort;
 pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
 pub use dial::{
-    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, denied_by_proxy, timed_out,
-    untrusted_certificate, was_reset,
+    AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, denied_by_proxy,
+    timed_out, untrusted_certificate, was_reset,
 };
 pub use pem::certificate_pem;
 pub use presented::presented_certificates;

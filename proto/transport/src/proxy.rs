@@ -1,6 +1,6 @@
 //! Connects through the HTTP proxy that `HTTPS_PROXY` names, with the CONNECT method (RFC 9110,
-//! section 9.3.6). TLS runs inside the tunnel, so the proxy sees only the coordinator's address. The
-//! proxy's URL may hold a password, and therefore appears in no message.
+//! section 9.3.6). TLS runs inside the tunnel, so the proxy sees only the coordinator's address.
+//! The proxy's URL may hold a password, and therefore appears in no message.
 
 mod exclusions;
 #[cfg(test)]

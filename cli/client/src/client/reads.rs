@@ -3,8 +3,8 @@
 use super::{
     CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER,
     rpc::{
-        certificate_error, is_connection_refused, is_denied_by_proxy, is_transient, no_coordinator_error, refused,
-        unreachable_error,
+        certificate_error, is_connection_refused, is_denied_by_proxy, is_transient,
+        no_coordinator_error, refused, unreachable_error,
     },
 };
 use crate::{ErrorKind, Notice, Result};
