@@ -2,9 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
-    COORDINATOR, PROGRAM, Process,
+    COORDINATOR, Cluster, PROGRAM, Process,
     founded::Founded,
     person::{Person, files_with},
+    until,
 };
 use serde_json::Value;
 use std::{
@@ -149,4 +150,38 @@ fn the_setting_for_services_prints_no_token() {
     cluster.join(token.trim());
     cluster.init();
     cluster.wait_for_voters(2);
+}
+
+#[test]
+fn an_invitation_does_not_bypass_the_approval_threshold() {
+    let mut cluster = Founded::first(&["--new-cluster", "1"]).complete();
+    let second = cluster.operator.json("account new --key second.key", "")["account"].clone();
+    cluster.operator.stdout_of(&format!("admin role {} admin", second.as_str().unwrap()), "");
+    cluster.operator.stdout_of("admin threshold 2", "");
+
+    let proposed = invite(&mut cluster, Founded::join);
+    assert_eq!(proposed["result"], "open");
+    assert_eq!(cluster.status()["nodes"].as_array().unwrap().len(), 1);
+    let proposal = proposed["proposal"].as_str().unwrap();
+    cluster.operator.stdout_of("admin approve --key second.key", proposal);
+    until("the learner answers", || cluster.status()["nodes"][1]["answers"] == true);
+}
+
+#[test]
+fn a_cluster_that_was_founded_by_hand_issues_tokens_once_it_has_the_ca_key() {
+    let mut cluster = Cluster::bootstrap_with_tls_without_measuring();
+    let home = cluster.home.path().to_owned();
+    let certs = home.join("coordinator-1/data/certs");
+    fs::create_dir(&certs).unwrap();
+    fs::copy(home.join("certs/ca.key"), certs.join("ca.key")).unwrap();
+    cluster.coordinators[0].kill();
+    cluster.coordinators[0].restart();
+
+    let issued = cluster.run(&["cluster", "invite", "--data", "coordinator-1/data", "--no-wait"]);
+    let args = [&COORDINATOR[..], &["--token", issued["token"].as_str().unwrap()]].concat();
+    let joiner = Process::start(&home.join("joiner"), &args);
+    let node = ["node_key", "grpc", "web"].map(|field| joiner.text(field)).join("@");
+    cluster.run(&["cluster", "add", &node, "--key", "operator.key"]);
+    cluster
+        .until("the learner answers", |cluster| cluster.status(0)["nodes"][3]["answers"] == true);
 }

@@ -120,6 +120,7 @@ fn pages_clients_and_workers_work_through_nginx_in_front_of_a_follower() {
     let nginx = Nginx::start(&program, &proxy.directory, &cluster, [&public, &own]);
     let mut user = Person::newcomer(home.path(), "user");
     let login = user.json("login", &format!("{grpc}#{}", cluster.fingerprint()));
+    cluster.wait_for_installer();
     let page = https::share_page(&public.ca, &url, &user);
     assert!(page.contains(&format!("{url}/download/matrixai")), "{page}");
     assert!(page.contains(&format!("--join {grpc} ")), "{page}");

@@ -25,6 +25,7 @@ fn the_pages_have_their_own_renewable_certificate_and_name_the_public_addresses(
     let cluster = Founded::first(&line.split(' ').collect::<Vec<_>>()).complete();
     let site = format!("https://{}", cluster.coordinators[0].text("web"));
 
+    cluster.wait_for_installer();
     let page = https::share_page(ca, &site, &cluster.operator);
     assert!(page.contains("https://market.test/download/matrixai"), "{page}");
     assert!(page.contains("--join grpc.test:443 ") && !page.contains("127.0.0.1"), "{page}");

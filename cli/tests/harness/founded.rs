@@ -2,6 +2,9 @@
 //! own, and no file is copied between them.
 
 use super::{COORDINATOR, PROGRAM, Process, person::Person, until};
+use matrixai_client::rpc;
+use matrixai_proto::v1::{GetInstallerRequest, cluster_client::ClusterClient};
+use matrixai_transport::ServerIdentity;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
@@ -68,6 +71,18 @@ impl Founded {
     /// Returns the path of the cluster's CA certificate.
     pub fn ca(&self) -> PathBuf {
         self.operator.directory.join("data/certs/ca.pem")
+    }
+
+    /// Waits until the first coordinator has hashed its executable, which the page "Share a device"
+    /// needs. For a debug build on a busy machine, that takes longer than a page waits.
+    pub fn wait_for_installer(&self) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let dialer = rpc::dialer(Some(&self.ca())).unwrap();
+        runtime.block_on(async {
+            let target = dialer.target(&self.coordinators[0].text("grpc"), ServerIdentity::Host);
+            let mut cluster = ClusterClient::new(target.unwrap().lazy());
+            cluster.get_installer(GetInstallerRequest {}).await.unwrap();
+        });
     }
 
     pub fn status(&self) -> Value {
