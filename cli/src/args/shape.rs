@@ -101,11 +101,13 @@ fn defaulted_options(matches: &ArgMatches) -> Defaulted {
     };
     let is_here = path == ["train"] && subcommand.get_flag("here");
     needs_cluster &= !is_here;
+    // The addresses of `auditor --join` need not belong to the current context's cluster.
+    let has_own_addresses = path == ["auditor"] && !is_default("join");
     Defaulted {
         cluster: is_default("cluster"),
         key: is_default("key"),
         needs_cluster,
-        uses_current_context: needs_cluster
+        uses_current_context: (needs_cluster && !has_own_addresses)
             || matches!(path[..], ["account", "key" | "backup"] | ["cluster", "invite"]),
     }
 }
@@ -337,6 +339,13 @@ mod tests {
             typed("matrixai --key mine.key certs ca").unwrap().key.to_str(),
             Some("mine.key")
         );
+    }
+
+    #[test]
+    fn an_auditor_with_its_own_addresses_ignores_the_current_context() {
+        let uses_context = |line| typed(line).unwrap().defaulted.uses_current_context;
+        assert!(uses_context("matrixai auditor"));
+        assert!(!uses_context("matrixai auditor --join 127.0.0.1:1"));
     }
 
     #[test]
