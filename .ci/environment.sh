@@ -8,7 +8,7 @@ cache=${MATRIXAI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/matrixai-ci}
 venv=$cache/venv
 nextest_version=0.9.128
 system_packages=(
-    binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables openssh-client passt podman
+    binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client passt podman
     procps prometheus python3 python3-venv runc skopeo uidmap umoci util-linux wget
 )
 python_packages=(

@@ -6,6 +6,7 @@ mod admin;
 mod block;
 mod cluster;
 mod context;
+mod coordinator;
 mod drill;
 mod job;
 mod machine;
@@ -24,7 +25,7 @@ mod train_market;
 pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
-pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
+pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use drill::{Device, DrillCommand};
 pub(crate) use job::{
@@ -361,6 +362,8 @@ pub(crate) struct CoordinatorArgs {
     /// Private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) access: Box<coordinator::AccessArgs>,
     /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

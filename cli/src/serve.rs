@@ -55,7 +55,7 @@ pub(crate) fn coordinator(
         }
         None => {}
     }
-    let mut flags = Vec::new();
+    let mut flags = args.access.settings();
     push_path(&mut flags, "tls.cert", args.tls_cert.as_ref());
     push_path(&mut flags, "tls.key", args.tls_key.as_ref());
     push_path(&mut flags, "tls.ca", ca);
@@ -68,8 +68,9 @@ pub(crate) fn coordinator(
     if !args.introduce.is_empty() {
         push(&mut flags, "introduce", Some(args.introduce.join(",")));
     }
-    let config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
+    let mut config = matrixai_coordinator::Config::load(args.config.as_deref(), &flags)
         .map_err(|error| config_error(&error))?;
+    config.prints_tokens = args.access.new_cluster.is_some();
     if let Err(error) = matrixai_coordinator::memory::disable_purging() {
         output::note(&format!(
             "cannot restart with the allocator set to retain memory: {error}; continuing with \
@@ -168,7 +169,8 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
 }
 
 /// The command-line option for each setting that has one, sorted by setting name.
-const OPTIONS: [(&str, &str); 19] = [
+const OPTIONS: &[(&str, &str)] = &[
+    ("advertise", "--advertise"),
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
     ("data", "--data FOLDER"),
@@ -179,15 +181,21 @@ const OPTIONS: [(&str, &str); 19] = [
     ("join", "--join HOST:PORT"),
     ("listen.grpc", "--grpc"),
     ("listen.web", "--web"),
+    ("new_cluster", "--new-cluster"),
     ("owner_account", "--owner-account"),
     ("owner_key", "--owner"),
     ("programs", "--programs"),
+    ("public.grpc", "--public-grpc"),
+    ("public.url", "--public-url"),
+    ("public.web_cert", "--web-cert"),
+    ("public.web_key", "--web-key"),
     ("region", "--region"),
     ("resources", "--resources"),
     ("task_gpus", "--task-gpus"),
     ("tls.ca", "--tls-ca"),
     ("tls.cert", "--tls-cert"),
     ("tls.key", "--tls-key"),
+    ("token", "--token"),
 ];
 
 /// Converts a configuration error into one that names the command-line option to correct.

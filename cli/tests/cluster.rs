@@ -1,6 +1,7 @@
 //! Tests on clusters of real processes. They mostly wait, so they share one binary and run
 //! concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
 
+mod addresses;
 mod arrays;
 mod auditing;
 mod blocks;
@@ -10,7 +11,9 @@ mod checkpoints;
 mod containers;
 mod everyday;
 mod harness;
+mod http_proxy;
 mod isolation;
+mod join_tokens;
 mod kills;
 mod language_models;
 mod library;
@@ -18,12 +21,14 @@ mod login;
 mod monitoring;
 mod neighbours;
 mod newcomer;
+mod nginx;
 mod open;
 mod outages;
 mod piping;
 mod privacy;
 mod programs;
 mod proofs;
+mod public_access;
 mod renting;
 mod serving;
 mod sharing;

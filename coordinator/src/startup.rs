@@ -3,9 +3,11 @@
 
 mod member;
 mod membership;
+mod provisioning;
 
 use crate::{
     artifacts::ArtifactStore,
+    bootstrap::BootstrapKey,
     config::{self, Config, ConfigError},
     data_dir::{DataDir, DataDirError, Ports},
     grpc,
@@ -14,11 +16,12 @@ use crate::{
     shared::{BootstrapRequest, Shared, SharedParts},
     streams,
     telemetry::{Metrics, Telemetry, TelemetryError},
+    tokens::{files::TokenError, redemption::Redemption, store::NodeAddresses},
     web,
 };
 use matrixai_proto::envelope;
 use matrixai_telemetry::Collector;
-use matrixai_transport::{Certificates, Dialer, TlsError};
+use matrixai_transport::{Certificates, Dialer, TlsError, WebCertificate};
 use member::start_member;
 use membership::{
     bootstrap, complete_join, fetch_introduced_members, wait_to_join, warn_if_wrong_cluster,
@@ -60,7 +63,7 @@ pub enum Error {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// A listen address cannot be bound.
-    #[error("cannot listen on {address} ({key}): {error}")]
+    #[error("cannot listen on {address} ({key}): {error}{}", listen_hint(.error))]
     Listen {
         /// The name of the setting that holds the address.
         key: &'static str,
@@ -72,6 +75,9 @@ pub enum Error {
     /// The certificates cannot be used.
     #[error("cannot set up TLS: {0}")]
     Tls(#[from] TlsError),
+    /// The certificate cannot be obtained with the join token or from this coordinator's own CA.
+    #[error(transparent)]
+    Token(#[from] TokenError),
     /// The artifact store cannot be used.
     #[error("cannot open the artifact store: {0}")]
     Artifacts(String),
@@ -116,6 +122,9 @@ pub struct Ready {
     /// The path of the bootstrap key that `cluster init` must sign with, until a cluster exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding_key: Option<String>,
+    /// One join token for each coordinator that a new cluster still lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub join_tokens: Vec<String>,
 }
 
 /// Returns the public node key of a data directory, creating the directory and the key if
@@ -273,7 +282,7 @@ async fn print_ready(ready: oneshot::Receiver<Ready>) {
 /// Runs the coordinator's whole lifecycle: start-up, serving until `stopping` or a failure, and
 /// shutdown.
 async fn serve(
-    config: Config,
+    mut config: Config,
     ready: oneshot::Sender<Ready>,
     stopping: watch::Receiver<bool>,
 ) -> Result<(), Error> {
@@ -287,19 +296,38 @@ async fn serve(
             .map_err(|error| Error::System { what: "read a listener's address", error })
     };
     let (grpc_at, web_at) = (address(&grpc_listener)?, address(&web_listener)?);
+    let web_certificate = watch_web_certificate(&config)?;
     let genesis = dir.genesis()?;
-    let servers = [grpc_at, web_at].map(|at| config.advertised(at));
-    let bootstrap_key = if genesis.is_none() && config.join.is_empty() {
-        Some(dir.bootstrap_key(servers.clone())?)
-    } else {
+    let advertised = config.advertised(grpc_at, web_at);
+    let servers = advertised.each_ref().map(ToString::to_string);
+    let redemption =
+        provisioning::provide_certificate(&config, &dir, &advertised, genesis.is_some()).await?;
+    let bootstrap_key = match redemption {
+        _ if genesis.is_some() || !config.join.is_empty() => None,
+        None => Some(dir.bootstrap_key(servers.clone())?),
+        // The operator of the token's issuer bootstraps this coordinator too.
+        Some(Redemption { bootstrap_key: Some((key, path)), .. }) => {
+            Some(BootstrapKey { key, path, servers: servers.clone() })
+        }
+        Some(Redemption { issuer, .. }) => {
+            config.join = vec![issuer];
+            None
+        }
+    };
+    if bootstrap_key.is_none() {
         // A crash may have left the bootstrap key behind.
         dir.remove_bootstrap_key()?;
-        None
-    };
+    }
 
     let metrics = Arc::new(Metrics::new());
     let certificates =
         config.certificates(dir.signer().public_key()).map(Certificates::read).transpose()?;
+    let node = NodeAddresses {
+        key: hex::encode(dir.signer().public_key()),
+        grpc: servers[0].clone(),
+        web: servers[1].clone(),
+    };
+    let join_tokens = provisioning::start_issuer(&config, node.clone(), certificates.as_deref())?;
     let links = Links::new(dir.signer(), Dialer::new(certificates.clone()));
     let artifacts = ArtifactStore::open(
         &dir.artifacts(),
@@ -343,7 +371,7 @@ async fn serve(
     let relay = relay.map_err(|error| Error::System { what: "start the relay", error })?;
     let services =
         grpc::services(&shared, relay).map_err(|error| Error::Server(error.to_string()))?;
-    let web = web::server(shared.clone(), services.clone(), web_listener)
+    let web = web::server(shared.clone(), services.clone(), web_listener, web_certificate)
         .map_err(|error| Error::Server(format!("web server: {error}")))?;
     let web_handle = web.handle();
     let mut web = tokio::task::spawn_local(web);
@@ -357,15 +385,15 @@ async fn serve(
     }
 
     let running = shared.running().ok();
-    let [grpc_server, web_server] = servers;
     let ready_line = Ready {
         event: "ready",
-        node_key: hex::encode(shared.node_signer().public_key()),
-        grpc: grpc_server,
-        web: web_server,
+        node_key: node.key,
+        grpc: node.grpc,
+        web: node.web,
         cluster_id: running.map(|running| hex::encode(running.cluster_id)),
         node: running.map_or(0, |running| running.node),
         founding_key: shared.bootstrap_key().map(|founding| founding.path.display().to_string()),
+        join_tokens,
     };
     // The coordinator keeps serving even if nobody is waiting for its readiness notification any
     // more.
@@ -374,7 +402,7 @@ async fn serve(
     let mut stopping = stopping;
     let must_join = !shared.config().join.is_empty() && shared.running().is_err();
     let mut joining = std::pin::pin!(async {
-        if must_join { wait_to_join(&shared, grpc_at, web_at).await } else { pending().await }
+        if must_join { wait_to_join(&shared, &servers).await } else { pending().await }
     });
     let mut joined = false;
     let mut result = loop {
@@ -410,6 +438,16 @@ async fn serve(
         }
     }
     result
+}
+
+/// Loads the web server's own certificate, if it has one, and reloads it until the runtime ends.
+fn watch_web_certificate(config: &Config) -> Result<Option<Arc<WebCertificate>>, TlsError> {
+    if config.public.web_cert.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let certificate = WebCertificate::read(&config.public.web_cert, &config.public.web_key)?;
+    tokio::spawn(Arc::clone(&certificate).watch());
+    Ok(Some(certificate))
 }
 
 /// Raises the soft open file limit to the hard limit. Sockets would quickly exhaust the usual
@@ -450,4 +488,13 @@ fn listen(
         dir.save_ports(ports)?;
     }
     Ok((grpc, web))
+}
+
+/// Returns the remedy for an address that cannot be bound, or an empty string if none is known.
+fn listen_hint(error: &io::Error) -> &'static str {
+    if error.kind() != io::ErrorKind::AddrNotAvailable {
+        return "";
+    }
+    ". No interface of this machine has that address. If a router or a cloud provider forwards it \
+     to this machine, listen on 0.0.0.0 and give the public name with --advertise HOST[:PORT]"
 }

@@ -4,6 +4,8 @@
 
 pub mod client;
 pub mod collector;
+pub mod founded;
+pub mod https;
 pub mod images;
 pub mod machine;
 pub mod namespaces;
@@ -11,9 +13,11 @@ pub mod needs;
 pub mod person;
 mod process;
 pub mod trainings;
+pub mod tunnel;
 mod waiting;
 
 pub use process::Process;
+pub use waiting::until;
 
 use serde_json::Value;
 use std::{
