@@ -4,7 +4,7 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "matrixai/v1/language.proto",
     "matrixai/v1/steps.proto",
     "matrixai/v1/types.proto",
@@ -21,6 +21,7 @@ const FILES: [&str; 18] = [
     "matrixai/v1/sharing.proto",
     "matrixai/v1/cluster.proto",
     "matrixai/v1/witness.proto",
+    "matrixai/v1/streams.proto",
     "matrixai/v1/agent.proto",
     "matrixai/v1/gradients.proto",
 ];

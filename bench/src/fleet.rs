@@ -297,7 +297,7 @@ impl Machine {
                 self.worker.assigned(assignment, now)
             }
             Down::Withdraw(withdraw) => self.worker.withdrawn(withdraw.key, now),
-            Down::Welcome(_) | Down::Look(_) => Vec::new(),
+            Down::Welcome(_) | Down::Look(_) | Down::StreamOffer(_) => Vec::new(),
         }
     }
 

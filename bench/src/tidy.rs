@@ -18,7 +18,7 @@ const LINES_MAX: usize = 600;
 
 /// The licences allowed for dependencies. A licence expression passes if all terms of one of its
 /// alternatives are listed.
-const LICENCES: [&str; 14] = [
+const LICENCES: [&str; 15] = [
     "Apache-2.0",
     "MIT",
     "BSD-2-Clause",
@@ -32,6 +32,7 @@ const LICENCES: [&str; 14] = [
     "0BSD",
     "BSL-1.0",
     "MIT-0",
+    "CDLA-Permissive-2.0",
     "Apache-2.0 WITH LLVM-exception",
 ];
 
@@ -115,7 +116,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 12] = [
+    let forbidden: [(&str, &[&str]); 13] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -131,6 +132,7 @@ fn forbidden_edges_are_absent() {
                 "ratatui",
             ],
         ),
+        ("matrixai-streams", &["matrixai-proto", "matrixai-state", "portmapper"]),
         ("matrixai-views", &["matrixai-coordinator", "matrixai-client"]),
         ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
         ("matrixai-protocol", &["tokio", "tonic", "matrixai-proto", "raft", "sled"]),

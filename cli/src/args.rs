@@ -16,6 +16,7 @@ mod proof;
 mod serve;
 mod shape;
 mod share;
+mod ssh;
 mod table;
 mod train;
 mod train_market;
@@ -37,6 +38,7 @@ pub(crate) use proof::ProofCommand;
 pub(crate) use serve::ServeArgs;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
+pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 
@@ -132,6 +134,15 @@ pub(crate) enum Subcommands {
     },
     /// Print the output of a job's tasks, including running ones.
     Logs(LogsArgs),
+    /// Open a shell or run a command inside a running task.
+    ///
+    /// This works with any image, and the machine needs no open port. The command exits with the
+    /// status of the remote shell or COMMAND. Only the job's owner can connect.
+    Ssh(SshArgs),
+    /// Forward local ports to a running task.
+    ///
+    /// The ports are opened on 127.0.0.1, until Ctrl-C or the end of the task.
+    Port(PortArgs),
     /// Cancel jobs.
     Stop {
         /// Job ids, unique prefixes of the ids, or job names.

@@ -19,6 +19,7 @@ mod serve;
 mod share;
 mod stdin;
 mod tablefile;
+mod task_stream;
 mod terminal;
 mod trace_export;
 mod up;
@@ -159,12 +160,14 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 
 async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCode> {
     let result = match subcommand {
-        // `matrixai run` exits with the status of the remote program.
+        // `run` and `ssh` exit with the status of the remote program.
+        Subcommands::Ssh(args) => return commands::ssh::run(&context, args).await,
         Subcommands::Run(args) => return commands::foreground::run(&context, *args).await,
         Subcommands::Next => commands::next::run(&context).await,
         Subcommands::Ps { all } => commands::listing::ps(&context, all).await,
         Subcommands::Show { job } => commands::plan::explain(&context, &job).await,
         Subcommands::Logs(args) => commands::outputs::logs(&context, args).await,
+        Subcommands::Port(args) => commands::port::run(&context, args).await,
         Subcommands::Stop { jobs } => commands::job::cancel(&context, &jobs, "stopped").await,
         Subcommands::Fetch(args) => commands::fetch::run(&context, &args).await,
         Subcommands::Up(args) => up::run(args, context.format).await,

@@ -28,6 +28,7 @@ mod renting;
 mod serving;
 mod sharing;
 mod snapshots;
+mod ssh;
 mod steps;
 mod tables;
 mod texts;

@@ -43,6 +43,8 @@ pub struct Config {
     pub listen: ListenConfig,
     /// The TLS certificates and key.
     pub tls: TlsConfig,
+    /// The relay for streams to running tasks.
+    pub relay: RelayConfig,
     /// The logging settings.
     pub log: LogConfig,
     /// The trace export settings.
@@ -81,6 +83,16 @@ pub struct TlsConfig {
     pub cert: PathBuf,
     /// The private key of this coordinator's certificate.
     pub key: PathBuf,
+}
+
+/// The settings of the relay for streams to running tasks.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RelayConfig {
+    /// The relay's TCP and UDP port, on the gRPC server's interface.
+    pub port: u16,
+    /// The rate that all relayed streams of one account share, in Mbit/s; 0 disables the relay.
+    pub account_mbit_per_s: u32,
 }
 
 /// The logging settings.

@@ -27,6 +27,7 @@ mod sharing;
 pub(crate) mod snapshots;
 mod stdin;
 mod stopping;
+mod streams;
 mod transfer_slot;
 mod witness;
 
@@ -39,9 +40,11 @@ use matrixai_proto::{
         cluster_server::ClusterServer, drilling_server::DrillingServer,
         gradients_server::GradientsServer, jobs_server::JobsServer, ledger_server::LedgerServer,
         market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
-        sharing_server::SharingServer, stdin_server::StdinServer, witness_server::WitnessServer,
+        sharing_server::SharingServer, stdin_server::StdinServer, streams_server::StreamsServer,
+        witness_server::WitnessServer,
     },
 };
+use matrixai_streams::Relay;
 use matrixai_transport::{ConnectionSlots, Incoming};
 pub(crate) use routes::Routes;
 use std::{
@@ -81,8 +84,8 @@ pub(crate) enum GrpcError {
 }
 
 /// Builds the router of all services. The gRPC server uses it, and the web pages call it
-/// in-process.
-pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
+/// in-process. The relay runs for as long as the router exists.
+pub(crate) fn services(shared: &Shared, relay: Option<Relay>) -> Result<Routes, GrpcError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)
@@ -113,6 +116,7 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
         .add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
+        .add(service!(StreamsServer, streams::StreamsService, REQUEST_BYTES_MAX, relay: relay))
         .add(service!(GradientsServer, gradients::GradientsService, gradients::MESSAGE_BYTES_MAX))
         .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, pending: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))

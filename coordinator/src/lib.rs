@@ -49,6 +49,7 @@ pub mod snapshots;
 mod startup;
 pub mod state_machine;
 mod stdin;
+mod streams;
 mod submission;
 mod submitting;
 mod telemetry;

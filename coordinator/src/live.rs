@@ -1,7 +1,9 @@
-//! Soft state for live displays, which is neither replicated nor persisted.
+//! Soft state for live displays and for requests to connected workers, which is neither replicated
+//! nor persisted.
 
 use matrixai_proto::v1::{
-    CoordinatorMessage, Look, OutputPart, Seen, TaskRecord, coordinator_message::Kind,
+    CoordinatorMessage, Look, OutputPart, RelayAccess, Seen, StreamAnswer, StreamClaim,
+    StreamOffer, TaskRecord, coordinator_message::Kind,
 };
 use matrixai_state::ids::{JobId, MachineId};
 use std::{
@@ -19,18 +21,50 @@ const PROGRESS_MAX: usize = 10_000;
 /// The maximum length, in characters, of a worker's report about its container support.
 const REPORT_CHARS_MAX: usize = 1_000;
 
-/// The maximum number of outstanding task output requests to workers.
-const OUTPUT_REQUESTS_MAX: usize = 1_024;
+/// The maximum number of outstanding requests of one kind to workers.
+const REQUESTS_MAX: usize = 1_024;
 
 /// The channel for sending messages to a worker. Messages are boxed because a channel preallocates
 /// space for many, even when it is empty.
 pub(crate) type WorkerSender = mpsc::Sender<Box<Result<CoordinatorMessage, Status>>>;
 
-/// The task output requests that workers have not answered yet.
+/// The requests of one kind that workers have not answered yet.
 #[derive(Debug, Default)]
-struct OutputRequests {
+struct OpenRequests<Answer> {
     last: u64,
-    open: BTreeMap<u64, (MachineId, oneshot::Sender<Option<TaskRecord>>)>,
+    open: BTreeMap<u64, (MachineId, oneshot::Sender<Answer>)>,
+}
+
+impl<Answer> OpenRequests<Answer> {
+    /// Sends a machine the message that `request` makes from the request's number. Returns `None`
+    /// if it cannot be queued.
+    fn send(
+        &mut self,
+        machine: MachineId,
+        worker: &WorkerSender,
+        request: impl FnOnce(u64) -> Kind,
+    ) -> Option<oneshot::Receiver<Answer>> {
+        // Requests whose caller has stopped waiting are dropped.
+        self.open.retain(|_, (_, sender)| !sender.is_closed());
+        if self.open.len() >= REQUESTS_MAX {
+            return None;
+        }
+        let (sender, answer) = oneshot::channel();
+        self.last += 1;
+        self.open.insert(self.last, (machine, sender));
+        let message = CoordinatorMessage { kind: Some(request(self.last)) };
+        worker.try_send(Box::new(Ok(message))).ok().map(|()| answer)
+    }
+
+    /// Delivers an answer, if it comes from the machine that was asked.
+    fn deliver(&mut self, machine: MachineId, number: u64, answer: Answer) {
+        if self.open.get(&number).is_some_and(|(asked, _)| *asked == machine)
+            && let Some((_, sender)) = self.open.remove(&number)
+        {
+            // A send error is ignored because the caller may have stopped waiting.
+            sender.send(answer).ok();
+        }
+    }
 }
 
 /// A worker's latest progress report for its current assignment.
@@ -50,7 +84,8 @@ pub(crate) struct LiveState {
     container_reports: Mutex<BTreeMap<MachineId, String>>,
     heard_from: Mutex<BTreeMap<u64, Instant>>,
     senders: Mutex<BTreeMap<MachineId, WorkerSender>>,
-    requests: Mutex<OutputRequests>,
+    output_requests: Mutex<OpenRequests<Option<TaskRecord>>>,
+    stream_offers: Mutex<OpenRequests<StreamAnswer>>,
 }
 
 impl LiveState {
@@ -124,30 +159,37 @@ impl LiveState {
         part: Option<OutputPart>,
     ) -> Option<oneshot::Receiver<Option<TaskRecord>>> {
         let worker = lock(&self.senders).get(&machine).cloned()?;
-        let (sender, answer) = oneshot::channel();
-        let mut requests = lock(&self.requests);
-        // Requests whose caller has stopped waiting are dropped.
-        requests.open.retain(|_, (_, sender)| !sender.is_closed());
-        if requests.open.len() >= OUTPUT_REQUESTS_MAX {
-            return None;
-        }
-        requests.last += 1;
-        let number = requests.last;
-        requests.open.insert(number, (machine, sender));
-        let look = Kind::Look(Look { number, job: job.0.to_vec(), task, part });
-        worker.try_send(Box::new(Ok(CoordinatorMessage { kind: Some(look) }))).ok().map(|()| answer)
+        let look = |number| Kind::Look(Look { number, job: job.0.to_vec(), task, part });
+        lock(&self.output_requests).send(machine, &worker, look)
     }
 
     /// Delivers a machine's reply to a task output request.
     pub(crate) fn on_output(&self, machine: MachineId, Seen { number, task }: Seen) {
-        let mut requests = lock(&self.requests);
-        if requests.open.get(&number).is_some_and(|(asked, _)| *asked == machine)
-            && let Some((_, sender)) = requests.open.remove(&number)
-        {
-            // A send error is ignored because the caller may have stopped waiting for the task's
-            // output.
-            sender.send(task).ok();
-        }
+        lock(&self.output_requests).deliver(machine, number, task);
+    }
+
+    /// Whether a machine's session is on this coordinator.
+    pub(crate) fn is_connected(&self, machine: MachineId) -> bool {
+        lock(&self.senders).contains_key(&machine)
+    }
+
+    /// Asks a machine to accept a link of a stream. Returns `None` if the machine has no session
+    /// here or the offer cannot be queued.
+    pub(crate) fn offer_stream(
+        &self,
+        machine: MachineId,
+        claim: StreamClaim,
+        relay: RelayAccess,
+    ) -> Option<oneshot::Receiver<StreamAnswer>> {
+        let worker = lock(&self.senders).get(&machine).cloned()?;
+        let (claim, relay) = (Some(claim), Some(relay));
+        let offer = |number| Kind::StreamOffer(StreamOffer { number, claim, relay });
+        lock(&self.stream_offers).send(machine, &worker, offer)
+    }
+
+    /// Delivers a machine's answer to the offer of a stream.
+    pub(crate) fn on_stream_answer(&self, machine: MachineId, answer: StreamAnswer) {
+        lock(&self.stream_offers).deliver(machine, answer.number, answer);
     }
 
     /// Records that a message has just arrived from a coordinator.

@@ -12,6 +12,7 @@ use crate::{
     history::History,
     links::Links,
     shared::{BootstrapRequest, Shared, SharedParts},
+    streams,
     telemetry::{Metrics, Telemetry, TelemetryError},
     web,
 };
@@ -338,7 +339,10 @@ async fn serve(
         }
     }
 
-    let services = grpc::services(&shared).map_err(|error| Error::Server(error.to_string()))?;
+    let relay = streams::start_relay(&shared).await;
+    let relay = relay.map_err(|error| Error::System { what: "start the relay", error })?;
+    let services =
+        grpc::services(&shared, relay).map_err(|error| Error::Server(error.to_string()))?;
     let web = web::server(shared.clone(), services.clone(), web_listener)
         .map_err(|error| Error::Server(format!("web server: {error}")))?;
     let web_handle = web.handle();

@@ -12,6 +12,7 @@ pub(crate) mod scrape;
 
 pub(crate) use metrics::Metrics;
 
+use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, ExportError, Traces};
 use std::{
     io::{self, IsTerminal as _},
@@ -65,7 +66,8 @@ impl Telemetry {
         collector: Option<&Collector>,
         data: &Path,
     ) -> Result<Self, TelemetryError> {
-        let levels = EnvFilter::try_new(filter).map_err(|error| TelemetryError::Filter {
+        let levels = EnvFilter::try_new(format!("{QUIET_LIBRARIES},{filter}"));
+        let levels = levels.map_err(|error| TelemetryError::Filter {
             filter: filter.to_owned(),
             what: error.to_string(),
         })?;

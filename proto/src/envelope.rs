@@ -12,6 +12,10 @@ pub const ARTIFACT_PUT: &str = "artifact.put";
 pub const READ: &str = "read";
 /// Method of an envelope with which a job's owner writes the job's standard input.
 pub const STDIN_WRITE: &str = "stdin.write";
+/// The method of a claim with which a job's owner opens a stream to one of its tasks.
+pub const STREAM_OPEN: &str = "stream.open";
+/// The method of a ticket with which a coordinator admits the parties of a stream to its relay.
+pub const RELAY: &str = "relay";
 /// The method of a member's claim to exchange gradients with a training job's aggregator.
 pub const GRADIENTS: &str = "gradients";
 /// Method of an envelope that carries a [`crate::v1::PeerClaim`].

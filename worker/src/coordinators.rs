@@ -87,6 +87,10 @@ impl Coordinators {
         self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) const fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.known().all.len()
     }

@@ -19,6 +19,7 @@ mod output;
 pub(crate) mod process_tree;
 mod requests;
 mod selection;
+pub(crate) mod ssh;
 mod task;
 mod termination;
 pub(crate) mod wire;
@@ -47,9 +48,7 @@ pub(crate) use task::{
     EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT,
     TIMED_OUT, UNABLE, WANTS_INPUT, initial_record, not_started, substitute,
 };
-
-/// The hidden subcommand that makes a process a launcher, which starts array tasks for the worker.
-pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";
+pub(crate) use wire::LAUNCHER_SUBCOMMAND;
 
 /// The second argument of a launcher that runs programs of an account other than the machine's
 /// owner.

@@ -37,6 +37,7 @@ mod self_test;
 mod session;
 mod shell;
 mod shutdown;
+mod streams;
 mod submit;
 
 #[cfg(test)]
@@ -64,6 +65,7 @@ use journal::Journal;
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, ids::machine_id};
+use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
 use run::{
@@ -74,13 +76,14 @@ use self_test::tested_kernels;
 use serde::Serialize;
 use session::{CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
-use shutdown::GracePeriod;
+use shutdown::{GracePeriod, signals};
 use std::{
     io::{self, IsTerminal as _, Write as _},
     process::ExitCode,
     sync::{Arc, Mutex},
     time::Duration,
 };
+use streams::TaskStreams;
 use tokio::sync::watch;
 
 /// The file in the data directory that holds the latest ready line, for callers that run the worker
@@ -165,15 +168,18 @@ pub struct Ready {
     pub metrics: Option<String>,
 }
 
-/// Runs this process as a task launcher or container shim if its first argument requests that, and
-/// returns `None` otherwise. The worker re-executes its own program for these roles, so an
-/// embedding program must call this first and exit with the result.
+/// Runs this process as a task launcher, a container shim or an SSH or SFTP server if its first
+/// argument requests that, and returns `None` otherwise. The worker re-executes its own program for
+/// these roles, so an embedding program must call this first and exit with the result.
 pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
-    match std::env::args_os().nth(1)?.to_str()? {
-        launcher::LAUNCHER_SUBCOMMAND => Some(launcher::run().map(|()| ExitCode::SUCCESS)),
-        matrixai_container::HELPER_SUBCOMMAND => Some(matrixai_container::run()),
-        _ => None,
-    }
+    let ended = match std::env::args_os().nth(1)?.to_str()? {
+        launcher::LAUNCHER_SUBCOMMAND => launcher::run(),
+        launcher::ssh::SSH_SUBCOMMAND => launcher::ssh::run_server(),
+        launcher::ssh::SFTP_SUBCOMMAND => launcher::ssh::run_sftp_server(),
+        matrixai_container::HELPER_SUBCOMMAND => return Some(matrixai_container::run()),
+        _ => return None,
+    };
+    Some(ended.map(|()| ExitCode::SUCCESS))
 }
 
 /// Runs a worker in this process, with logs on standard error and the ready line on standard
@@ -184,7 +190,8 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
 /// Fails if the worker cannot start. A lost connection is not an error, because the worker
 /// reconnects indefinitely.
 pub fn run(config: Config) -> Result<(), Error> {
-    let filter = tracing_subscriber::EnvFilter::new(&config.log.level);
+    let filter =
+        tracing_subscriber::EnvFilter::new(format!("{QUIET_LIBRARIES},{}", config.log.level));
     // Ignore the error, because the embedding program may have set up logging already.
     tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -200,7 +207,7 @@ pub fn run(config: Config) -> Result<(), Error> {
             .expect("the system can create the runtime's threads and timer")
     });
     system.block_on(async {
-        let stop = signals()?;
+        let stop = signals().map_err(|error| Error::System("listen for signals", error))?;
         let collector =
             Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
         let traces = collector
@@ -397,6 +404,7 @@ async fn run_worker(
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
+    let streams = TaskStreams::new(env.workspace.running_tasks(), coordinators.dialer().clone());
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
     // as offline.
@@ -433,6 +441,7 @@ async fn run_worker(
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
             live_output: env.workspace.live_output(),
+            streams: Arc::clone(&streams),
             containers: Arc::clone(&arrays.containers),
             settings: config.session.clone(),
             welcomed: &welcomed,
@@ -553,29 +562,6 @@ async fn prune_periodically(journal: Arc<Journal>) {
             tracing::warn!(%error, "failed to prune the journal");
         }
     }
-}
-
-fn signals() -> Result<impl Future<Output = ()>, Error> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let failed = |error| Error::System("listen for signals", error);
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut next = async move || {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    Ok(async move {
-        next().await;
-        tokio::spawn(async move {
-            next().await;
-            // Exiting is safe: everything acknowledged is on disk, and launchers exit with this
-            // process.
-            tracing::info!("received a second shutdown signal; exiting immediately");
-            std::process::exit(0);
-        });
-    })
 }
 
 /// Writes [`READY_FILE`]. Failure is only logged, so that the worker also runs on a full disk.

@@ -17,8 +17,13 @@ mod tenants;
 mod train;
 
 pub(crate) use array::{
-    container::ContainerHost, env::ArrayEnv, leases::Leases, live_output::LiveOutput,
-    records::Recorder, workspace::Workspace,
+    access::{RunningTasks, TaskAccess, TaskKey},
+    container::ContainerHost,
+    env::ArrayEnv,
+    leases::Leases,
+    live_output::LiveOutput,
+    records::Recorder,
+    workspace::Workspace,
 };
 pub(crate) use job::RunnerEnv;
 pub(crate) use language::TrainingStore;

@@ -13,6 +13,7 @@ use crate::mailbox::Mailbox;
 use crate::run::{ContainerHost, LiveOutput};
 use crate::sealer::Sealer;
 use crate::shell::Outlet;
+use crate::streams::TaskStreams;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
@@ -85,6 +86,8 @@ pub(crate) struct Session<'a> {
     pub(crate) enrolment: &'a mut Enrolment,
     /// The live output of running tasks.
     pub(crate) live_output: LiveOutput,
+    /// The streams to running tasks, which outlive a session.
+    pub(crate) streams: Arc<TaskStreams>,
     /// The machine's container support, which keeps containers from reaching the worker's public
     /// address as coordinators report it.
     pub(crate) containers: Arc<ContainerHost>,
@@ -278,6 +281,14 @@ impl Session<'_> {
                             .ok();
                     });
                 }
+                Some(Kind::StreamOffer(offer)) => {
+                    let (answer, outgoing) = (self.streams.clone().answer(offer), outgoing.clone());
+                    tokio::spawn(async move {
+                        let kind = Some(Outgoing::StreamAnswer(answer.await));
+                        // The client reports a missing answer.
+                        outgoing.try_send(WorkerMessage { kind }).ok();
+                    });
+                }
                 Some(Kind::Withdraw(withdraw)) => {
                     self.mailbox.send(Event::Withdrawn { key: withdraw.key }).await
                 }
@@ -312,6 +323,7 @@ fn welcome(message: CoordinatorMessage) -> Result<Welcome, SessionError> {
         Some(Kind::Assignment(_)) => "an assignment",
         Some(Kind::Withdraw(_)) => "a withdrawal",
         Some(Kind::Look(_)) => "a request for task output",
+        Some(Kind::StreamOffer(_)) => "the offer of a stream",
         None => "an unknown message",
     }))
 }

@@ -62,3 +62,27 @@ impl GracePeriod {
         }
     }
 }
+
+/// Returns a future that completes at the first SIGTERM or Ctrl-C. A second signal ends the
+/// process.
+pub(crate) fn signals() -> std::io::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut next = async move || {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    Ok(async move {
+        next().await;
+        tokio::spawn(async move {
+            next().await;
+            // Exiting is safe: everything acknowledged is on disk, and launchers exit with this
+            // process.
+            tracing::info!("received a second shutdown signal; exiting immediately");
+            std::process::exit(0);
+        });
+    })
+}

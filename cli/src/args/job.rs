@@ -382,6 +382,10 @@ pub(crate) struct ForegroundArgs {
     /// Dry run: show where the job would run, what it would cost and which files would be uploaded.
     #[arg(long, help_heading = RENTAL_HEADING)]
     pub(crate) plan: bool,
+    /// Forward a port on 127.0.0.1 to the first task while this command runs; the local port 0
+    /// picks a free one. May be repeated.
+    #[arg(long = "port", value_name = "LOCAL:REMOTE", conflicts_with_all = ["detach", "plan"])]
+    pub(crate) ports: Vec<super::ssh::PortPair>,
 }
 
 #[derive(Debug, Args)]

@@ -2,7 +2,7 @@
 //! output and exit status.
 
 use super::{
-    CliContext, array, dry_run, fetch, outputs,
+    CliContext, array, dry_run, fetch, outputs, port,
     progress::describe_end,
     records, run_options,
     waiting::{self, WaitReasons, interruptible, with_wait_reasons},
@@ -32,7 +32,7 @@ const FAILED: u8 = 1;
 
 /// Implements `run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
-    let ForegroundArgs { detach, plan, run } = args;
+    let ForegroundArgs { detach, plan, ports, run } = args;
     if plan {
         return dry_run::run(context, run_options::prepare(context, run, false).await?)
             .await
@@ -43,6 +43,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             "--every submits the job repeatedly and never ends: add --detach",
         ));
     }
+    let ports = port::listen_on(&ports).await?;
     let (yes, no_stdin) = (run.yes, run.no_stdin);
     let offers_stdin = !no_stdin && !detach && stdin::is_piped();
     // Forwarding input needs a bundle. On a cluster without bundle support, a public job runs
@@ -105,6 +106,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         waiting::stop(context, &client, &ids).await.ok();
         Err(error)
     };
+    let with_ports = Box::pin(port::forward_during(context, id, &ports, with_stdin));
     let on_detach = async {
         if let Some(forwarder) = &forwarder {
             forwarder.leave().await;
@@ -114,7 +116,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         context,
         &client,
         &ids,
-        with_wait_reasons(context, &client, (id, rent), WaitReasons::All, with_stdin),
+        with_wait_reasons(context, &client, (id, rent), WaitReasons::All, with_ports),
         on_detach,
     )
     .await?;

@@ -407,6 +407,9 @@ impl StreamHandler<Result<WorkerMessage, Status>> for SessionActor {
                 }
             }
             Ok(Some(Up::Seen(seen))) => self.shared.live().on_output(self.machine, seen),
+            Ok(Some(Up::StreamAnswer(answer))) => {
+                self.shared.live().on_stream_answer(self.machine, answer)
+            }
             Ok(Some(Up::Hello(_))) => {
                 self.end(Status::invalid_argument("a session accepts only one Hello message"), ctx)
             }

@@ -180,6 +180,17 @@ impl Certificates {
         Some(certificates(&self.files.ca, self.current().bytes.first()?).ok()?.first()?.to_vec())
     }
 
+    /// Returns the certificates of all trusted authorities.
+    pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
+        let pem = self.current().bytes.into_iter().next().unwrap_or_default();
+        certificates(&self.files.ca, &pem).unwrap_or_default()
+    }
+
+    /// Returns the path of the file with the trusted authorities.
+    pub(crate) fn authority_file(&self) -> &Path {
+        &self.files.ca
+    }
+
     fn current(&self) -> Loaded {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

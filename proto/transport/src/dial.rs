@@ -69,6 +69,16 @@ impl Dialer {
         Self { certificates }
     }
 
+    /// Returns the certificates of the trusted authorities, which are none without TLS.
+    pub fn authorities(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
+        self.certificates.as_deref().map(Certificates::authorities).unwrap_or_default()
+    }
+
+    /// Returns the path of the file with the trusted authorities, if the dialer uses TLS.
+    pub fn authority_file(&self) -> Option<&std::path::Path> {
+        self.certificates.as_deref().map(Certificates::authority_file)
+    }
+
     /// Returns the URL scheme of this cluster's servers: "https" or "http".
     pub fn scheme(&self) -> &'static str {
         if self.certificates.is_some() { "https" } else { "http" }

@@ -1,7 +1,7 @@
-//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests and input,
-//! which are also read while a task runs.
+//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests, input and
+//! requests for SSH servers, which are also read while a task runs.
 
-use super::wire::{self, InputChunk, LaunchRequest, StopRequest};
+use super::wire::{self, InputChunk, LaunchRequest, SshRequest, StopRequest};
 use std::{
     collections::VecDeque,
     io::{self, Read as _},
@@ -22,17 +22,23 @@ pub(super) struct RequestQueue<'a> {
     stop: Option<StopRequest>,
     /// The chunk that the running task has requested, once it has arrived.
     input: Option<InputChunk>,
+    ssh: Vec<SshRequest>,
 }
 
 impl<'a> RequestQueue<'a> {
     pub(super) fn new(channel: &'a UnixStream) -> Self {
         let (chunk, received, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
-        Self { channel, chunk, received, waiting, stop: None, input: None }
+        Self { channel, chunk, received, waiting, stop: None, input: None, ssh: Vec::new() }
     }
 
     /// Takes the chunk of standard input that has arrived.
     pub(super) const fn take_input(&mut self) -> Option<InputChunk> {
         self.input.take()
+    }
+
+    /// Takes the requests for SSH servers that have arrived, and drops those for other tasks.
+    pub(super) fn take_ssh_requests(&mut self, index: u64) -> impl Iterator<Item = SshRequest> {
+        self.ssh.drain(..).filter(move |request| request.index == index)
     }
 
     /// Returns the next task, or `None` if the worker closed the channel. `before_reading` is
@@ -71,6 +77,7 @@ impl<'a> RequestQueue<'a> {
             match request.stop {
                 Some(stop) => self.stop = Some(stop),
                 None if request.input.is_some() => self.input = request.input,
+                None if request.ssh.is_some() => self.ssh.extend(request.ssh.map(|ssh| *ssh)),
                 None => self.waiting.push_back(request),
             }
         }

@@ -13,6 +13,7 @@ use super::{
     process_tree,
     requests::RequestQueue,
     selection::TaskDir,
+    ssh,
     termination::Termination,
     wire::{JobSetup, LaunchRequest},
 };
@@ -144,8 +145,9 @@ impl TaskExecutor {
         // Reset the pipes' status flags, which earlier programs shared and may have changed.
         fcntl_setfl(io::stdout(), OFlags::empty())?;
         fcntl_setfl(io::stderr(), OFlags::empty())?;
-        let mut child = match self.command(request).and_then(|mut command| command.spawn()) {
-            Ok(child) => child,
+        let spawned = self.command(request).and_then(|mut command| Ok((command.spawn()?, command)));
+        let (mut child, mut command) = match spawned {
+            Ok(spawned) => spawned,
             Err(error) => {
                 self.stdin = Input::default();
                 let program = self.setup.argv.first().map_or("", String::as_str);
@@ -158,12 +160,15 @@ impl TaskExecutor {
                 });
             }
         };
+        // Close the read end of the input pipe, which the command would otherwise keep open.
+        command.stdin(Stdio::null());
         let [limit_s, grace_s] =
             [self.setup.time_limit_s, self.setup.grace_s].map(|s| Duration::from_secs(s.into()));
         let limit = (!limit_s.is_zero()).then(|| start + limit_s);
         self.stdout.spill_path = Some(staged_path(request, "stdout").into());
         self.stderr.spill_path = Some(staged_path(request, "stderr").into());
-        let ended = self.supervise(&mut child, (limit, grace_s), requests, records, &record)?;
+        let ended =
+            self.supervise((&mut child, &command), (limit, grace_s), requests, records, &record)?;
         self.stdin = Input::default();
         let own = PathBuf::from(self.task_dir(request));
         let dir = self.container.as_ref().map_or(TaskDir::plain(&own), |container| {
@@ -273,7 +278,7 @@ impl TaskExecutor {
     /// and `record` is the task's record so far.
     fn supervise(
         &mut self,
-        process: &mut Child,
+        (process, command): (&mut Child, &Command),
         (limit, grace): (Option<Instant>, Duration),
         requests: &mut RequestQueue<'_>,
         records: &mut RecordWriter<'_>,
@@ -300,6 +305,10 @@ impl TaskExecutor {
                     && (!termination.has_started() || termination.group_has_exited())
             {
                 break;
+            }
+            for request in requests.take_ssh_requests(record.index) {
+                // The client reports a server that does not start, and the task is not affected.
+                ssh::start_server(request, command).ok();
             }
             if let Some(chunk) = requests.take_input() {
                 self.stdin.receive(chunk);

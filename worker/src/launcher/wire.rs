@@ -4,6 +4,9 @@ use matrixai_proto::v1;
 use prost::Message;
 use std::io::{self, BufRead};
 
+/// The hidden subcommand that makes a process a launcher, which starts array tasks for the worker.
+pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";
+
 /// The maximum message size, which must fit a task's inlined outputs, or a program's arguments and
 /// an input line.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
@@ -109,7 +112,28 @@ pub(crate) struct StopRequest {
     pub(crate) lowest_priority: bool,
 }
 
-/// A message to a launcher: a task to run, a stop request, or a chunk of input.
+/// A request to start an SSH server beside the running task.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct SshRequest {
+    /// The index of the task. The request is ignored if another task is running.
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    /// The name of the socket, in the launcher's directory, on which the worker waits.
+    #[prost(string, tag = "2")]
+    pub(crate) socket: String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) host_key_seed: Vec<u8>,
+}
+
+impl std::fmt::Debug for SshRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SshRequest").field("index", &self.index).finish_non_exhaustive()
+    }
+}
+
+/// A message to a launcher: a task to run, a stop request, a chunk of input, or a request for an
+/// SSH server.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LaunchRequest {
     #[prost(uint64, tag = "1")]
@@ -146,6 +170,9 @@ pub(crate) struct LaunchRequest {
     /// The task starts with the files of a checkpoint.
     #[prost(bool, tag = "21")]
     pub(crate) resumes: bool,
+    /// A request for an SSH server. No other field is set with it.
+    #[prost(message, optional, boxed, tag = "22")]
+    pub(crate) ssh: Option<Box<SshRequest>>,
 }
 
 impl LaunchRequest {

@@ -17,7 +17,7 @@
 //!               |    Downloads and uploads on behalf of one assignment.
 //! (run/job)     |    `Job` and `RunnerEnv`, which all runners use, contain the layer below.
 //! machine     workspace  leases  pending  records  cores  gpu_pool  limits  live_output
-//!             container/{resources, public_addresses}
+//!             access  container/{resources, public_addresses}
 //!               |    Shares the machine's resources among leases, and knows no `Job`.
 //! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_files  task_start
 //! ```
@@ -25,6 +25,7 @@
 //! State that outlives a lease belongs in `RunnerEnv` if it is in the machine layer, and in
 //! [`ArrayEnv`] otherwise. A feature that acts on running programs builds on the launcher layer.
 
+pub(super) mod access;
 mod bundle;
 mod checkpoint;
 pub(super) mod container;

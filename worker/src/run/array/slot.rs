@@ -2,6 +2,7 @@
 //! termination.
 
 use super::{
+    access::AccessPoint,
     checkpoint::PendingCheckpoint,
     container::{instance::ContainerInstance, plan::ContainerPlan},
     cores::CoreAllocation,
@@ -85,6 +86,7 @@ pub(super) struct Launcher {
     /// The ID of the array job whose tasks the launcher runs.
     job: [u8; 20],
     live_output: LiveOutput,
+    access: AccessPoint,
     /// The hosts of the current gang, if the job is one, followed by the job setup to send with the
     /// next task.
     hosts: String,
@@ -179,6 +181,7 @@ impl Launcher {
             unsent: Vec::new(),
             received: Vec::new(),
             process: Some(process),
+            access: AccessPoint::new(workspace.running_tasks(), &dir),
             dir: Some(dir),
             group,
             as_nobody: workspace.as_nobody() && container.is_none(),
@@ -370,6 +373,7 @@ impl Launcher {
             return LauncherResponse::HandedBack(dispatched.request);
         }
         self.clear_live_output();
+        self.access.close();
         (self.is_slow, self.wants_input) = (false, false);
         match response {
             Ok(mut record) => match self.dispatched.pop_front() {
@@ -476,6 +480,7 @@ impl Launcher {
 
     async fn record(&mut self) -> io::Result<TaskRecord> {
         self.wait_until_ready().await?;
+        self.access.open(self.dispatched.front().map(|task| (self.job, task.request.index)));
         loop {
             let record = self.next().await?;
             // Accept only records of dispatched tasks, because a program could have compromised the
@@ -563,6 +568,9 @@ impl Launcher {
                 Some(chunk) = async { Some(feed?.next().await) } => {
                     self.wants_input = false;
                     wire::frame(&LaunchRequest { input: Some(chunk), ..LaunchRequest::default() }, &mut self.unsent);
+                }
+                request = self.access.next_request(), if self.unsent.is_empty() => {
+                    wire::frame(&request, &mut self.unsent);
                 }
                 read = from.read_buf(&mut self.received) => {
                     if read? == 0 {

@@ -2,6 +2,7 @@
 //! resources that they share.
 
 use super::{
+    access::RunningTasks,
     cores::{CoreAllocation, CorePool},
     dirs::{OwnedDir, Owner, set_owner},
     gpu_pool::{GpuAllocation, GpuPool},
@@ -49,6 +50,7 @@ pub(crate) struct Workspace {
     /// The concurrency semaphores of array jobs that limit their tasks per machine.
     task_limits: Arc<Mutex<BTreeMap<[u8; 20], Weak<Semaphore>>>>,
     live_output: LiveOutput,
+    running_tasks: RunningTasks,
     /// Whether task directories of an earlier worker were found when the workspace was opened.
     has_leftovers: Arc<AtomicBool>,
     /// The budget in MiB for outputs waiting to be uploaded.
@@ -113,6 +115,7 @@ impl Workspace {
             free,
             task_limits,
             live_output,
+            running_tasks: RunningTasks::default(),
             has_leftovers,
             output_budget,
             as_nobody,
@@ -234,6 +237,11 @@ impl Workspace {
     /// Returns the registry of running tasks' live output.
     pub(crate) fn live_output(&self) -> LiveOutput {
         self.live_output.clone()
+    }
+
+    /// Returns the registry of the tasks to which streams can be opened.
+    pub(crate) fn running_tasks(&self) -> RunningTasks {
+        self.running_tasks.clone()
     }
 
     /// Returns an unused path that other accounts' programs cannot guess.

@@ -1,0 +1,165 @@
+//! The `ssh` subcommand: runs a shell or a command beside a running task, or connects OpenSSH to
+//! it.
+
+mod config;
+mod terminal;
+
+use super::CliContext;
+use crate::{
+    args::{SshArgs, TaskArgs},
+    task_stream::{RemoteTask, StreamDriver, lost},
+};
+use matrixai_client::{Error, JobState, Result, format::short_id, ids::IdKind};
+use matrixai_proto::v1;
+use matrixai_ssh::SshClient;
+use std::{
+    ffi::OsStr,
+    io::{self, IsTerminal as _, Read as _},
+    os::unix::ffi::OsStringExt as _,
+    process::ExitCode,
+};
+use terminal::RawMode;
+use tokio::{
+    io::{AsyncWriteExt as _, BufReader, copy_buf, split, stderr, stdout},
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+};
+
+/// The size in bytes of one read from the standard input or from a stream.
+pub(super) const READ_BYTES: usize = 64 << 10;
+/// The number of chunks of input that are read ahead.
+const CHUNKS_AHEAD: usize = 4;
+/// The exit status of a process that a signal has ended, less the signal's number.
+const SIGNALLED: u8 = 128;
+
+/// Implements `ssh JOB [-- COMMAND]`.
+pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode> {
+    let (task, job) = find_task(context, &args.target).await?;
+    if args.config {
+        return config::print(context, &task, &job).map(|()| ExitCode::SUCCESS);
+    }
+    if args.stdio {
+        return proxy(task, &job).await.map(|()| ExitCode::SUCCESS);
+    }
+    let command = (!args.command.is_empty()).then(|| args.command.join(OsStr::new(" ")).into_vec());
+    let has_terminal = args.tty || command.is_none() && io::stdin().is_terminal();
+    let (client, driver) = connect(task, &job).await?;
+    let terminal = has_terminal.then(terminal::request).transpose()?;
+    let interrupted = termination_signal()?;
+    let raw_mode = has_terminal.then(RawMode::enter);
+    let status = tokio::select! {
+        status = client.run(command, terminal, read_input(), (stdout(), stderr())) => status,
+        number = interrupted => Ok(Some((SIGNALLED + number).into())),
+    };
+    drop(raw_mode);
+    client.disconnect().await;
+    let closed = driver.close().await;
+    match status {
+        Ok(Some(status)) => Ok(ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))),
+        Ok(None) => Err(closed.err().unwrap_or_else(|| lost("the task has ended"))),
+        // The reader of the output has had enough, as `head` does.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+        Err(error) => Err(lost(error)),
+    }
+}
+
+/// Looks up the job, and refuses one that can have no running task.
+pub(super) async fn find_task(
+    context: &CliContext,
+    TaskArgs { job, task }: &TaskArgs,
+) -> Result<(RemoteTask, v1::Job)> {
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let id = client.resolve_id(IdKind::OpenJob, job, Some(&signer)).await?;
+    let job = client.job(&id).await?;
+    let short = short_id(&id);
+    if job.array.is_none() {
+        return Err(Error::usage(format!(
+            "job {short} is a training job; you can connect only to the tasks of `matrixai run`"
+        )));
+    }
+    if !JobState::of(&job).is_open() {
+        let text = format!("job {short} is {}, so it has no running task", job.state);
+        return Err(Error::refused(text).named("job_closed"));
+    }
+    Ok((RemoteTask { client, signer, dialer: context.dialer.clone(), job: id, task: *task }, job))
+}
+
+/// Whether a task that is not running is certain to start unless its job ends. In a larger job, the
+/// task may have finished already.
+fn is_worth_waiting_for(job: &v1::Job) -> bool {
+    job.array.as_ref().is_some_and(|array| array.tasks == 1)
+}
+
+/// Establishes an SSH connection to a task of `job`.
+pub(super) async fn connect(task: RemoteTask, job: &v1::Job) -> Result<(SshClient, StreamDriver)> {
+    let host_key = task.host_key();
+    let (stream, driver) = task.open(is_worth_waiting_for(job)).await?;
+    match SshClient::connect(stream, &host_key).await {
+        Ok(client) => Ok((client, driver)),
+        Err(error) => Err(driver.close().await.err().unwrap_or_else(|| {
+            lost(format_args!("its SSH server did not start or did not answer ({error})"))
+        })),
+    }
+}
+
+/// Copies between the standard streams and the task's SSH server, for OpenSSH's `ProxyCommand`.
+async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
+    let (stream, driver) = task.open(is_worth_waiting_for(job)).await?;
+    // OpenSSH sends SIGHUP when it exits. The worker would otherwise keep waiting for this client.
+    let interrupted = termination_signal()?;
+    let copy = async move {
+        let ((from_task, mut to_task), mut input) = (split(stream), read_input());
+        let upload = async {
+            while let Some(data) = input.recv().await {
+                to_task.write_all(&data).await?;
+            }
+            to_task.shutdown().await?;
+            std::future::pending::<io::Result<u64>>().await
+        };
+        let (mut from_task, mut output) =
+            (BufReader::with_capacity(READ_BYTES, from_task), stdout());
+        tokio::select! {
+            _ = upload => {}
+            _ = copy_buf(&mut from_task, &mut output) => {}
+        }
+    };
+    tokio::select! {
+        () = copy => {}
+        _ = interrupted => {}
+    }
+    driver.close().await
+}
+
+/// Returns a future that gives the number of the first signal that asks this process to end.
+pub(super) fn termination_signal() -> Result<impl Future<Output = u8>> {
+    let listen = |kind| signal(kind).map_err(|error| Error::local("listen for signals", error));
+    let (mut hangup, mut interrupt, mut terminate) = (
+        listen(SignalKind::hangup())?,
+        listen(SignalKind::interrupt())?,
+        listen(SignalKind::terminate())?,
+    );
+    Ok(async move {
+        tokio::select! {
+            _ = hangup.recv() => 1,
+            _ = interrupt.recv() => 2,
+            _ = terminate.recv() => 15,
+        }
+    })
+}
+
+/// Reads the standard input on a thread of its own, because a blocked read on one of the runtime's
+/// threads would keep the process from exiting.
+fn read_input() -> mpsc::Receiver<Vec<u8>> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; READ_BYTES];
+        loop {
+            match io::stdin().read(&mut buffer) {
+                Ok(count @ 1..) if sender.blocking_send(buffer[..count].to_vec()).is_ok() => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(_) | Err(_) => return,
+            }
+        }
+    });
+    chunks
+}

@@ -1,0 +1,237 @@
+//! Establishes a link between two endpoints. An endpoint has a fresh key and serves a single link,
+//! so an idle machine has no open UDP port and no connection to a relay.
+
+use crate::{resolver::SystemResolver, resumable::Carrier};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use iroh::{
+    EndpointAddr, NetReportConfig, PublicKey, RelayConfig, RelayMode, RelayUrl, SecretKey,
+    dns::DnsResolver,
+    endpoint::{Connection, QuicTransportConfig, RecvStream, SendStream, VarInt, presets},
+};
+use iroh_relay::{RelayQuicConfig, tls::CaTlsConfig};
+use matrixai_transport::{Dialer, is_loopback};
+use std::{
+    future::pending,
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+use tokio::time::timeout;
+
+/// The application protocol of a link, which carries the frames of `resumable.rs`.
+const ALPN: &[u8] = b"matrixai/stream/1";
+/// The time within which the two endpoints must find each other.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The keep-alive interval, and the silence in ms after which a link has failed. A short timeout is
+/// harmless, because the stream resumes on a new link.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT_MS: u32 = 6_000;
+/// The round-trip time that QUIC assumes at first. The first packet may reach the relay before its
+/// recipient does, and QUIC's default would resend it only after a second.
+const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(40);
+/// The flow control window in bytes, which allows 330 Mbit/s at a round-trip time of 100 ms.
+const WINDOW_BYTES: u32 = 4 << 20;
+/// The maximum number of concurrent handshakes, of which only the expected peer's can succeed.
+const HANDSHAKES_MAX: usize = 16;
+/// The maximum number of a peer's addresses that are tried.
+const ADDRESSES_MAX: usize = 16;
+/// The time for which the last frames of a stream may wait for their acknowledgement.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The relay at which two endpoints meet.
+#[derive(Clone)]
+pub struct RelayRoute {
+    /// The relay's URL, which has the scheme `http` only in a plaintext cluster on loopback.
+    pub url: String,
+    /// The UDP port on which the relay tells an endpoint its public address, or 0 if there is none.
+    pub discovery_port: u16,
+    /// The secret that admits an endpoint to the relay.
+    pub ticket: String,
+}
+
+impl std::fmt::Debug for RelayRoute {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RelayRoute").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// The Ed25519 key pair of one endpoint.
+#[derive(Debug)]
+pub struct EndpointKey(SecretKey);
+
+impl EndpointKey {
+    /// Generates a random key pair.
+    pub fn generate() -> Self {
+        Self(SecretKey::generate())
+    }
+
+    /// Returns the public key, which the peer needs in order to connect or to accept.
+    pub fn public(&self) -> [u8; 32] {
+        *self.0.public().as_bytes()
+    }
+}
+
+/// One end of a future link.
+#[derive(Debug)]
+pub struct Endpoint {
+    quic: iroh::Endpoint,
+    relay: RelayUrl,
+}
+
+impl Endpoint {
+    /// Opens an endpoint that trusts the same CA as `dialer`. If the relay is on loopback, so is
+    /// the endpoint.
+    ///
+    /// # Errors
+    /// Fails if the relay's URL is invalid or not as secure as `dialer` requires, or if no UDP
+    /// socket can be opened.
+    pub async fn bind(key: EndpointKey, route: &RelayRoute, dialer: &Dialer) -> io::Result<Self> {
+        let relay: RelayUrl = route.url.parse().map_err(io::Error::other)?;
+        let host = relay.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
+        let is_local = host == "localhost" || host.parse().is_ok_and(is_loopback);
+        if relay.scheme() != dialer.scheme() || relay.scheme() == "http" && !is_local {
+            return Err(io::Error::other("the relay does not use the cluster's TLS settings"));
+        }
+        let discovery = (route.discovery_port != 0).then_some(route.discovery_port);
+        let config = RelayConfig::new(relay.clone(), discovery.map(RelayQuicConfig::new));
+        let mut probes = NetReportConfig::default();
+        probes.captive_portal_check = false;
+        let mut builder = iroh::Endpoint::builder(presets::Minimal)
+            .secret_key(key.0)
+            .alpns(vec![ALPN.to_vec()])
+            .relay_mode(RelayMode::Custom(config.with_auth_token(route.ticket.clone()).into()))
+            .net_report_config(probes)
+            .dns_resolver(DnsResolver::custom(SystemResolver))
+            .transport_config(transport_config());
+        let authorities = dialer.authorities();
+        if !authorities.is_empty() {
+            builder = builder.ca_tls_config(CaTlsConfig::custom_roots(authorities));
+        }
+        if is_local {
+            let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+            builder =
+                builder.clear_ip_transports().bind_addr(loopback).map_err(io::Error::other)?;
+        }
+        Ok(Self { quic: builder.bind().await.map_err(io::Error::other)?, relay })
+    }
+
+    /// Returns the addresses at which this endpoint may be reachable without the relay.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.quic.addr().ip_addrs().copied().take(ADDRESSES_MAX).collect()
+    }
+
+    /// Connects to the endpoint with the public key `peer`, through the relay or at one of its
+    /// `addresses`.
+    ///
+    /// # Errors
+    /// Fails if the key is invalid, or if its owner does not answer within 15 s.
+    pub async fn connect(self, peer: &[u8], addresses: &[SocketAddr]) -> io::Result<Link> {
+        let addresses = addresses.iter().copied().take(ADDRESSES_MAX);
+        let peer = addresses.fold(self.at_relay(peer)?, EndpointAddr::with_ip_addr);
+        let connecting = async {
+            let connection = self.quic.connect(peer, ALPN).await.map_err(io::Error::other)?;
+            let streams = connection.open_bi().await?;
+            Ok::<_, io::Error>((connection, streams))
+        };
+        let (connection, (send, receive)) = timeout(CONNECT_TIMEOUT, connecting).await??;
+        Ok(Link { connection, send, receive, endpoint: self })
+    }
+
+    /// Waits for a link from the endpoint with the public key `peer`, and refuses all others.
+    ///
+    /// # Errors
+    /// Fails if the key is invalid, or if its owner does not connect within 15 s.
+    pub async fn accept(self, peer: &[u8]) -> io::Result<Link> {
+        let peer = self.at_relay(peer)?;
+        // An endpoint joins its relay only after probing the network, which takes seconds where UDP
+        // is blocked, or when it sends a packet. The peer ignores this attempt.
+        let join_relay = async {
+            drop(self.quic.connect(peer.clone(), ALPN).await);
+            pending().await
+        };
+        let accepting = async {
+            let connection = tokio::select! {
+                accepted = self.next_connection_from(peer.id) => accepted?,
+                never = join_relay => never,
+            };
+            let streams = connection.accept_bi().await?;
+            Ok::<_, io::Error>((connection, streams))
+        };
+        let (connection, (send, receive)) = timeout(CONNECT_TIMEOUT, accepting).await??;
+        Ok(Link { connection, send, receive, endpoint: self })
+    }
+
+    async fn next_connection_from(&self, peer: PublicKey) -> io::Result<Connection> {
+        let mut handshakes = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                incoming = self.quic.accept(), if handshakes.len() < HANDSHAKES_MAX => {
+                    handshakes.push(incoming.ok_or(io::ErrorKind::NotConnected)?.into_future());
+                }
+                Some(handshake) = handshakes.next() => match handshake {
+                    Ok(connection) if connection.remote_id() == peer => return Ok(connection),
+                    Ok(_) | Err(_) => {}
+                }
+            }
+        }
+    }
+
+    fn at_relay(&self, peer: &[u8]) -> io::Result<EndpointAddr> {
+        let key = peer.try_into().ok().and_then(|key| PublicKey::from_bytes(key).ok());
+        let key = key.ok_or_else(|| io::Error::other("the peer's public key is invalid"))?;
+        Ok(EndpointAddr::new(key).with_relay_url(self.relay.clone()))
+    }
+}
+
+impl Drop for Endpoint {
+    fn drop(&mut self) {
+        let quic = self.quic.clone();
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { quic.close().await });
+        }
+    }
+}
+
+fn transport_config() -> QuicTransportConfig {
+    QuicTransportConfig::builder()
+        .max_concurrent_bidi_streams(VarInt::from_u32(1))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(WINDOW_BYTES))
+        .keep_alive_interval(KEEP_ALIVE)
+        .max_idle_timeout(Some(VarInt::from_u32(IDLE_TIMEOUT_MS).into()))
+        .initial_rtt(INITIAL_ROUND_TRIP)
+        .build()
+}
+
+/// An authenticated and encrypted connection between two endpoints. Dropping it closes it.
+#[derive(Debug)]
+pub struct Link {
+    connection: Connection,
+    send: SendStream,
+    receive: RecvStream,
+    endpoint: Endpoint,
+}
+
+impl Link {
+    /// Carries a stream until both parties have ended it. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// Fails like [`Carrier::run`], after which the stream can resume on another link.
+    pub async fn carry(mut self, carrier: &Carrier) -> io::Result<()> {
+        // Connection attempts that are not answered would stay in the endpoint's queue.
+        let ignore_others = async {
+            while let Some(incoming) = self.endpoint.quic.accept().await {
+                incoming.ignore();
+            }
+        };
+        tokio::select! {
+            carried = carrier.run(&mut self.receive, &mut self.send) => carried?,
+            () = ignore_others => return Err(io::ErrorKind::NotConnected.into()),
+        }
+        // Closing a QUIC connection discards the data that is still in flight.
+        drop(timeout(FLUSH_TIMEOUT, self.send.stopped()).await);
+        self.connection.close(VarInt::from_u32(0), b"");
+        Ok(())
+    }
+}

@@ -1,0 +1,179 @@
+//! Serves the streams that a job's owner opens to a running task
+//! (`docs/decisions/0046-streams.md`).
+//!
+//! A coordinator has checked each offer against the ledger. A stream starts with the 32-byte seed
+//! of an SSH host key, and then carries SSH between the client and a server inside the task's
+//! sandbox. The worker only copies those bytes.
+
+use crate::run::{RunningTasks, TaskAccess, TaskKey};
+use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamOffer, StreamRefusal};
+use matrixai_streams::{
+    Carrier, Endpoint, EndpointKey, Link, RelayRoute, ResumableStream, resumable,
+};
+use matrixai_transport::Dialer;
+use std::{
+    collections::BTreeMap,
+    future::pending,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_buf, split},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::{sleep, timeout},
+};
+
+/// The time for which a stream without a link waits for its client to return.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time that a client has to read the rest of a stream whose server has exited.
+const LINGER: Duration = Duration::from_secs(30);
+/// The maximum number of endpoints that wait for a client at the same time.
+const WAITING_ENDPOINTS_MAX: usize = 128;
+/// The size in bytes of the buffers between a stream and its server.
+const COPY_BYTES: usize = 64 << 10;
+
+/// A stream's task and its ID, which the client has chosen.
+type StreamKey = (TaskKey, Vec<u8>);
+
+/// The streams to this machine's tasks.
+#[derive(Debug)]
+pub(crate) struct TaskStreams {
+    tasks: RunningTasks,
+    dialer: Dialer,
+    /// The channel through which each open stream gets its next link.
+    open: Mutex<BTreeMap<StreamKey, mpsc::Sender<Link>>>,
+    waiting_endpoints: Arc<Semaphore>,
+}
+
+/// What a link is for.
+enum LinkTarget {
+    New(Arc<TaskAccess>, OwnedSemaphorePermit),
+    Existing(mpsc::Sender<Link>),
+}
+
+impl TaskStreams {
+    pub(crate) fn new(tasks: RunningTasks, dialer: Dialer) -> Arc<Self> {
+        let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
+        Arc::new(Self { tasks, dialer, open: Mutex::default(), waiting_endpoints })
+    }
+
+    /// Answers an offer. If the answer is not a refusal, an endpoint waits for the client in the
+    /// background.
+    pub(crate) async fn answer(self: Arc<Self>, offer: StreamOffer) -> StreamAnswer {
+        let number = offer.number;
+        let refuse = |refusal: StreamRefusal| StreamAnswer {
+            refusal: refusal.into(),
+            ..StreamAnswer::default()
+        };
+        StreamAnswer { number, ..self.listen(offer).await.unwrap_or_else(refuse) }
+    }
+
+    async fn listen(self: Arc<Self>, offer: StreamOffer) -> Result<StreamAnswer, StreamRefusal> {
+        let (claim, relay) = offer.claim.zip(offer.relay).ok_or(StreamRefusal::Failed)?;
+        let StreamClaim { job, task, endpoint: client, stream, resumes } = claim;
+        let key = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
+        let target = self.target(&key, resumes)?;
+        let waiting = Arc::clone(&self.waiting_endpoints).try_acquire_owned();
+        let waiting = waiting.map_err(|_| StreamRefusal::TooMany)?;
+        let discovery_port = relay.discovery_port.try_into().unwrap_or(0);
+        let route = RelayRoute { url: relay.url, discovery_port, ticket: relay.ticket };
+        let endpoint_key = EndpointKey::generate();
+        let public_key = endpoint_key.public();
+        let endpoint =
+            Endpoint::bind(endpoint_key, &route, &self.dialer).await.map_err(|error| {
+                tracing::warn!(%error, "cannot open an endpoint for a stream to a task");
+                StreamRefusal::Failed
+            })?;
+        let addresses = endpoint.addresses().iter().map(ToString::to_string).collect();
+        tokio::spawn(async move {
+            let accepted = endpoint.accept(&client).await;
+            drop(waiting);
+            match (accepted, target) {
+                (Ok(link), LinkTarget::New(task, _permit)) => self.serve(key, &task, link).await,
+                (Ok(link), LinkTarget::Existing(links)) => drop(links.send(link).await),
+                (Err(error), _) => {
+                    tracing::debug!(%error, "the client of a stream did not connect")
+                }
+            }
+        });
+        Ok(StreamAnswer { endpoint: public_key.into(), addresses, ..StreamAnswer::default() })
+    }
+
+    fn target(&self, key: &StreamKey, resumes: bool) -> Result<LinkTarget, StreamRefusal> {
+        if resumes {
+            let links = self.open().get(key).cloned();
+            return links.map(LinkTarget::Existing).ok_or(StreamRefusal::Ended);
+        }
+        let task = self.tasks.find(&key.0).ok_or(StreamRefusal::NotRunning)?;
+        let permit = task.reserve_stream().ok_or(StreamRefusal::TooMany)?;
+        Ok(LinkTarget::New(task, permit))
+    }
+
+    /// Serves a stream from its first link until it ends.
+    async fn serve(&self, key: StreamKey, task: &TaskAccess, first: Link) {
+        let (sender, links) = mpsc::channel(1);
+        self.open().insert(key.clone(), sender);
+        let (job, index) = (hex::encode(key.0.0), key.0.1);
+        tracing::info!(job, task = index, "the owner of a job has connected to its task");
+        let (stream, carrier) = resumable();
+        let served = async {
+            if let Err(error) = connect_to_server(stream, task).await {
+                tracing::debug!(job, task = index, %error, "a stream to a task has failed");
+            }
+            sleep(LINGER).await;
+        };
+        // A client that stops reading must not keep a stream open after the task has ended.
+        let expired = async {
+            task.ended.wait().await;
+            sleep(LINGER).await;
+        };
+        tokio::select! {
+            () = carry(&carrier, first, links) => {}
+            () = served => {}
+            () = expired => {}
+        }
+        self.open().remove(&key);
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<StreamKey, mpsc::Sender<Link>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Carries a stream over the newest link, until it has ended or its client stays away.
+async fn carry(carrier: &Carrier, first: Link, mut links: mpsc::Receiver<Link>) {
+    let mut next = Some(first);
+    while let Some(link) = next {
+        next = tokio::select! {
+            carried = link.carry(carrier) => match carried {
+                Err(error) if error.kind() != io::ErrorKind::InvalidData => {
+                    tracing::info!(%error, "a stream has lost its link, and waits for its client");
+                    timeout(RESUME_TIMEOUT, links.recv()).await.ok().flatten()
+                }
+                Ok(()) | Err(_) => None,
+            },
+            newer = links.recv() => newer,
+        };
+    }
+}
+
+/// Starts an SSH server for a stream, and copies bytes between them until the server exits.
+async fn connect_to_server(mut stream: ResumableStream, task: &TaskAccess) -> io::Result<()> {
+    let mut host_key_seed = [0; 32];
+    stream.read_exact(&mut host_key_seed).await?;
+    let (from_server, mut to_server) = task.start_ssh_server(host_key_seed).await?.into_split();
+    let (from_client, mut to_client) = split(stream);
+    let mut from_client = BufReader::with_capacity(COPY_BYTES, from_client);
+    let mut from_server = BufReader::with_capacity(COPY_BYTES, from_server);
+    let upload = async {
+        // The server's last output must still be delivered if it has stopped reading.
+        copy_buf(&mut from_client, &mut to_server).await.ok();
+        to_server.shutdown().await.ok();
+        pending().await
+    };
+    tokio::select! {
+        downloaded = copy_buf(&mut from_server, &mut to_client) => downloaded.map(drop),
+        never = upload => never,
+    }
+}

@@ -1,0 +1,181 @@
+//! Serves one session channel: a shell, a command or SFTP (RFC 4254, section 6).
+
+use crate::{
+    process::{ProcessSettings, SessionProcess, SessionProgram},
+    terminal::{PseudoTerminal, WindowSize},
+};
+use russh::{Channel, ChannelMsg, ChannelReadHalf, ChannelWriteHalf, Sig, server::Msg};
+use rustix::process::{Pid, Signal, kill_process_group};
+use std::{
+    io, os::unix::process::ExitStatusExt as _, process::ExitStatus, sync::Arc, time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf},
+    process::Child,
+    time::timeout,
+};
+
+/// The name of the only subsystem.
+pub(crate) const SFTP: &str = "sftp";
+/// The type of extended data that carries the standard error.
+pub(crate) const STANDARD_ERROR: u32 = 1;
+/// The size of one read from a program, which is that of a pipe's buffer.
+pub(crate) const READ_BYTES: usize = 64 << 10;
+/// The maximum number of environment variables that a client may set.
+const VARIABLES_MAX: usize = 256;
+/// The exit statuses that shells use for a program that was not started or was killed.
+const NOT_STARTED: u32 = 127;
+const SIGNALLED: i32 = 128;
+/// A terminal is drained after its program has exited, until it is quiet for this long or has been
+/// read this often. Background programs may keep it open, so its end cannot be awaited.
+const DRAIN_QUIET: Duration = Duration::from_millis(50);
+const DRAIN_READS_MAX: usize = 64;
+
+/// Serves a channel until its program has ended or the client has closed it.
+pub(crate) async fn serve(channel: Channel<Msg>, settings: Arc<ProcessSettings>) {
+    let (mut requests, replies) = channel.split();
+    let status = match start(&mut requests, &settings).await {
+        Some(Ok(process)) => run(process, &mut requests, &replies).await,
+        Some(Err(error)) => {
+            let text = format!("matrixai: cannot start {error}\r\n");
+            replies.extended_data_bytes(STANDARD_ERROR, text).await.ok().map(|()| NOT_STARTED)
+        }
+        None => None,
+    };
+    // Sending fails only if the client is gone.
+    if let Some(status) = status {
+        replies.exit_status(status).await.ok();
+        replies.eof().await.ok();
+    }
+    replies.close().await.ok();
+}
+
+/// Collects the client's requests until it names a program, and starts that program. Returns `None`
+/// if the channel closes first.
+async fn start(
+    requests: &mut ChannelReadHalf,
+    settings: &ProcessSettings,
+) -> Option<io::Result<SessionProcess>> {
+    let (mut variables, mut size) = (Vec::new(), None);
+    let program = loop {
+        match requests.wait().await? {
+            ChannelMsg::RequestPty { term, col_width, row_height, .. } if size.is_none() => {
+                variables.push(("TERM".to_owned(), term));
+                size = Some(WindowSize { columns: col_width, rows: row_height });
+            }
+            ChannelMsg::SetEnv { variable_name, variable_value, .. }
+                if variables.len() < VARIABLES_MAX =>
+            {
+                variables.push((variable_name, variable_value));
+            }
+            ChannelMsg::RequestShell { .. } => break SessionProgram::Shell,
+            ChannelMsg::Exec { command, .. } => break SessionProgram::Command(command),
+            ChannelMsg::RequestSubsystem { name, .. } if name == SFTP => {
+                break SessionProgram::Sftp;
+            }
+            ChannelMsg::Close => return None,
+            _ => {}
+        }
+    };
+    Some(settings.start(&program, &variables, size))
+}
+
+/// Connects a program to its channel, and returns its exit status unless the client leaves first.
+async fn run(
+    SessionProcess { mut child, input, output, errors, terminal }: SessionProcess,
+    requests: &mut ChannelReadHalf,
+    replies: &ChannelWriteHalf<Msg>,
+) -> Option<u32> {
+    let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+    let (mut to_output, mut to_errors) =
+        (Box::pin(replies.make_writer()), Box::pin(replies.make_writer_ext(Some(STANDARD_ERROR))));
+    let finished = async {
+        if terminal.is_some() {
+            copy_terminal(output, &mut to_output, &mut child).await?;
+        } else {
+            let [mut output, mut errors] =
+                [output, errors].map(|from| BufReader::with_capacity(READ_BYTES, from));
+            tokio::try_join!(
+                copy_buf(&mut output, &mut to_output),
+                copy_buf(&mut errors, &mut to_errors)
+            )?;
+        }
+        child.wait().await
+    };
+    tokio::select! {
+        status = finished => status.ok().map(status_code),
+        () = handle_requests(requests, input, terminal.as_ref(), group) => None,
+    }
+}
+
+/// Passes the client's input, window sizes and signals on, until it closes the channel.
+async fn handle_requests(
+    requests: &mut ChannelReadHalf,
+    input: impl AsyncWrite + Unpin,
+    terminal: Option<&PseudoTerminal>,
+    group: Option<Pid>,
+) {
+    let mut input = Some(input);
+    while let Some(request) = requests.wait().await {
+        match request {
+            ChannelMsg::Data { data } => {
+                if let Some(to) = &mut input
+                    && to.write_all(&data).await.is_err()
+                {
+                    input = None;
+                }
+            }
+            ChannelMsg::Eof => input = None,
+            ChannelMsg::WindowChange { col_width: columns, row_height: rows, .. } => {
+                terminal.iter().for_each(|terminal| terminal.resize(WindowSize { columns, rows }));
+            }
+            ChannelMsg::Signal { signal } => {
+                if let Some((group, signal)) = group.zip(local_signal(&signal)) {
+                    kill_process_group(group, signal).ok();
+                }
+            }
+            ChannelMsg::Close => return,
+            _ => {}
+        }
+    }
+}
+
+/// Copies a terminal's output until its program has exited.
+async fn copy_terminal(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    child: &mut Child,
+) -> io::Result<()> {
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        tokio::select! {
+            read = from.read(&mut buffer) => match read {
+                Ok(count @ 1..) => to.write_all(&buffer[..count]).await?,
+                // Reading fails once no program has the terminal open.
+                Ok(0) | Err(_) => return Ok(()),
+            },
+            _ = child.wait() => break,
+        }
+    }
+    for _ in 0..DRAIN_READS_MAX {
+        let Ok(Ok(count @ 1..)) = timeout(DRAIN_QUIET, from.read(&mut buffer)).await else { break };
+        to.write_all(&buffer[..count]).await?;
+    }
+    Ok(())
+}
+
+fn status_code(status: ExitStatus) -> u32 {
+    status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or(0)).unsigned_abs()
+}
+
+const fn local_signal(signal: &Sig) -> Option<Signal> {
+    match signal {
+        Sig::HUP => Some(Signal::HUP),
+        Sig::INT => Some(Signal::INT),
+        Sig::KILL => Some(Signal::KILL),
+        Sig::QUIT => Some(Signal::QUIT),
+        Sig::TERM => Some(Signal::TERM),
+        Sig::USR1 => Some(Signal::USR1),
+        _ => None,
+    }
+}
