@@ -339,7 +339,8 @@ async fn serve(
         }
     }
 
-    let relay = streams::start_relay(&shared).await;
+    // The gRPC server and the web server may use three quarters of the file descriptors.
+    let relay = streams::start_relay(&shared, grpc::files_max(8)).await;
     let relay = relay.map_err(|error| Error::System { what: "start the relay", error })?;
     let services =
         grpc::services(&shared, relay).map_err(|error| Error::Server(error.to_string()))?;

@@ -1,7 +1,7 @@
 //! Runs this coordinator's relay for streams (`docs/decisions/0046-streams.md`), and issues the
 //! tickets that admit clients and workers to it.
 
-use crate::{config, grpc, ingress, shared::Shared};
+use crate::{config, ingress, shared::Shared};
 use matrixai_proto::{
     envelope::{self, RELAY},
     v1::{Envelope, RelayAccess, RelayTicket},
@@ -19,11 +19,11 @@ const TICKET_LIFETIME_MS: u64 = 300_000;
 const CONNECTIONS_MAX: usize = 8_192;
 const BYTES_PER_MBIT: u32 = 125_000;
 
-/// Starts the relay, unless the settings disable it.
+/// Starts the relay, unless the settings disable it. It uses at most `files_max` file descriptors.
 ///
 /// # Errors
 /// Fails if no port can be opened or no thread can be started.
-pub(crate) async fn start_relay(shared: &Shared) -> io::Result<Option<Relay>> {
+pub(crate) async fn start_relay(shared: &Shared, files_max: usize) -> io::Result<Option<Relay>> {
     let config = shared.config();
     let bytes_per_s = config.relay.account_mbit_per_s.saturating_mul(BYTES_PER_MBIT);
     let Some(account_bytes_per_s) = NonZeroU32::new(bytes_per_s) else { return Ok(None) };
@@ -31,9 +31,8 @@ pub(crate) async fn start_relay(shared: &Shared) -> io::Result<Option<Relay>> {
         listener: listen(config)?,
         tls: shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?,
         account_bytes_per_s,
-        // A connection holds two descriptors during its handshake, and gRPC and the pages may use
-        // three quarters of all.
-        connections_max: grpc::files_max(24).min(CONNECTIONS_MAX),
+        // Besides the admitted connections, as many may be in their handshake, with two descriptors.
+        connections_max: (files_max / 3).min(CONNECTIONS_MAX),
     };
     let shared = shared.clone();
     Relay::start(settings, move |ticket| grant(&shared, ticket)).await.map(Some)
