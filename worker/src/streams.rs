@@ -46,7 +46,7 @@ pub(crate) struct TaskStreams {
     waiting_endpoints: Arc<Semaphore>,
 }
 
-/// What a link is for.
+/// The stream that an accepted link will carry: a new one to a task, or one that resumes.
 enum LinkTarget {
     New(Arc<TaskAccess>, OwnedSemaphorePermit),
     Existing(mpsc::Sender<Link>),

@@ -86,7 +86,7 @@ impl std::fmt::Debug for Buffers {
     }
 }
 
-/// What has been sent on the current link.
+/// The data and control frames that this party has sent on the current link.
 #[derive(Debug, Default)]
 struct SendPosition {
     offset: u64,
