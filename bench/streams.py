@@ -103,7 +103,8 @@ class Internet:
 class Network:
     """A cluster whose single account owns every machine."""
 
-    def __init__(self, binary: str, home: pathlib.Path, internet: Internet) -> None:
+    def __init__(self, binary: str, home: pathlib.Path, internet: Internet, coordinator_settings: str = "") -> None:
+        (home / "coordinator.toml").write_text(coordinator_settings)
         self.binary, self.home, self.internet = binary, home, internet
         self.addresses = ",".join(f"{PUBLIC}.1:{port}" for port in COORDINATOR_PORTS)
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(home), "MATRIXAI_CLUSTER": self.addresses}
@@ -114,11 +115,11 @@ class Network:
         for port in COORDINATOR_PORTS:
             key = self.run("hub", f"coordinator key --data {port}")["node_key"]
             files = self.run("hub", f"certs node {key} --host {PUBLIC}.1")
-            self.coordinators[port] = f"coordinator --data {port} --grpc {PUBLIC}.1:{port} --web {PUBLIC}.1:{port + 80}"
+            self.coordinators[port] = f"coordinator --config coordinator.toml --data {port} --grpc {PUBLIC}.1:{port} --web {PUBLIC}.1:{port + 80}"
             self.coordinators[port] += f" --tls-cert {files['certificate']} --tls-key {files['key']}"
             nodes += f" --node {key}@{PUBLIC}.1:{port}@{PUBLIC}.1:{port + 80}"
         self.processes = {port: self.serve("hub", line)[0] for port, line in self.coordinators.items()}
-        self.run("hub", f"cluster init --test --no-measuring --admin {self.run('hub', 'account key --key admin.key')['key']}{nodes}")
+        self.run("hub", f"cluster init --test --no-measuring --stake 0 --beat-ms 200 --admin {self.run('hub', 'account key --key admin.key')['key']}{nodes}")
         self.run("hub", "account new")
 
     def start(self, host: str, words: list[str]) -> subprocess.Popen[bytes]:

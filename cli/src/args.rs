@@ -4,6 +4,7 @@
 mod account;
 mod admin;
 mod block;
+mod certs;
 mod cluster;
 mod context;
 mod coordinator;
@@ -14,6 +15,8 @@ mod market;
 mod power;
 mod predict;
 mod proof;
+mod relay;
+mod rent;
 mod serve;
 mod shape;
 mod share;
@@ -25,6 +28,7 @@ mod train_market;
 pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
+pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use drill::{Device, DrillCommand};
@@ -36,6 +40,8 @@ pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderC
 pub(crate) use power::{PowerCommand, PowerPolicyArgs};
 pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
+pub(crate) use relay::RelayArgs;
+pub(crate) use rent::RentArgs;
 pub(crate) use serve::ServeArgs;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
@@ -45,7 +51,6 @@ pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 
 use crate::output::Format;
 use clap::{Args, Parser, Subcommand};
-use matrixai_client::duration::days;
 use std::path::PathBuf;
 
 /// The help heading of the global options, which are listed after a subcommand's own options.
@@ -122,6 +127,11 @@ pub(crate) enum Subcommands {
     Serve(Box<ServeArgs>),
     /// Run a program on the cluster, stream its output and exit with its status.
     Run(Box<ForegroundArgs>),
+    /// Rent a machine as a workspace, and open a shell in it.
+    ///
+    /// The workspace is a container that keeps running until you stop it, it has been idle for too
+    /// long, or its budget is spent. `ssh` and `port` connect to it again.
+    Rent(Box<RentArgs>),
     /// List your running and waiting jobs.
     Ps {
         /// Include finished jobs.
@@ -160,6 +170,10 @@ pub(crate) enum Subcommands {
     Coordinator(CoordinatorArgs),
     /// Run a worker, or pause, resume or limit a running one.
     Worker(WorkerArgs),
+    /// Run a relay for shells, ports and gangs, apart from any coordinator.
+    ///
+    /// Coordinators use it instead of their own if their setting relay.address names it.
+    Relay(RelayArgs),
     /// Bootstrap a cluster, check its health and change its members.
     #[command(subcommand)]
     Cluster(ClusterCommand),
@@ -268,6 +282,7 @@ impl Subcommands {
             self,
             Self::Train(_)
                 | Self::Run(_)
+                | Self::Rent(_)
                 | Self::Open { .. }
                 | Self::Resend { .. }
                 | Self::Account(
@@ -529,36 +544,6 @@ pub(crate) struct ReplayArgs {
     /// Genesis file that the log must belong to; by default the genesis of the audited source.
     #[arg(long, requires = "from")]
     pub(crate) genesis: Option<PathBuf>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum CertsCommand {
-    /// Create a certificate authority (CA).
-    ///
-    /// This writes DIR/ca.pem, which every client and server needs, and the signing key DIR/ca.key,
-    /// which must stay on this machine.
-    Ca {
-        /// Directory in which to store the CA.
-        #[arg(long, default_value = "certs")]
-        dir: PathBuf,
-        /// Validity period of the CA certificate, e.g. 365d.
-        #[arg(long = "valid", alias = "days", value_name = "TIME", default_value = "3650d", value_parser = days)]
-        days: u32,
-    },
-    /// Create a coordinator's certificate, signed by the CA: DIR/node-….pem and DIR/node-….key.
-    Node {
-        /// Node key of the coordinator (64 hex digits), as printed by `matrixai coordinator key`.
-        node_key: String,
-        /// Host names and IP addresses of the coordinator, comma-separated.
-        #[arg(long = "host", required = true, value_delimiter = ',')]
-        hosts: Vec<String>,
-        /// Directory that contains the CA and receives the new certificate.
-        #[arg(long, default_value = "certs")]
-        dir: PathBuf,
-        /// Validity period of the certificate, e.g. 90d.
-        #[arg(long = "valid", alias = "days", value_name = "TIME", default_value = "365d", value_parser = days)]
-        days: u32,
-    },
 }
 
 #[derive(Debug, Subcommand)]

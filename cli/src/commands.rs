@@ -38,6 +38,8 @@ pub(crate) mod predict;
 pub(crate) mod progress;
 pub(crate) mod proof;
 mod records;
+pub(crate) mod relay;
+pub(crate) mod rent;
 pub(crate) mod retry;
 mod revoke;
 mod run_options;

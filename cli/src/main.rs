@@ -159,9 +159,11 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 
 async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCode> {
     let result = match subcommand {
-        // `run` and `ssh` exit with the status of the remote program.
+        // `run`, `rent` and `ssh` exit with the status of the remote program.
         Subcommands::Ssh(args) => return commands::ssh::run(&context, args).await,
         Subcommands::Run(args) => return commands::foreground::run(&context, *args).await,
+        Subcommands::Rent(args) => return commands::rent::run(&context, *args).await,
+        Subcommands::Relay(args) => commands::relay::run(&context, args).await,
         Subcommands::Next => commands::next::run(&context).await,
         Subcommands::Ps { all } => commands::listing::ps(&context, all).await,
         Subcommands::Show { job } => commands::plan::explain(&context, &job).await,

@@ -138,6 +138,7 @@ impl RemoteTask {
             endpoint: key.public().into(),
             stream: id.into(),
             resumes,
+            attempt: 0,
         };
         let claim = Some(self.client.seal(&self.signer, STREAM_OPEN, claim.encode_to_vec()).await?);
         let request = v1::OpenStreamRequest { claim };
@@ -158,8 +159,10 @@ impl RemoteTask {
         let addresses: Vec<_> = answer.addresses.iter().flat_map(|text| text.parse()).collect();
         endpoint.connect(&answer.endpoint, &addresses).await.map(Ok).map_err(|error| {
             let text = format!("cannot reach the task's machine ({error})");
-            Error::new(ErrorKind::Unreachable, text)
-                .with_hint(format!(": a firewall may block the relay at {}", route.url))
+            Error::new(ErrorKind::Unreachable, text).with_hint(match route.url.as_str() {
+                "" => ": its coordinator has no relay".to_owned(),
+                url => format!(": a firewall may block the relay at {url}"),
+            })
         })
     }
 

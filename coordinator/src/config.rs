@@ -104,13 +104,15 @@ pub struct TlsConfig {
 }
 
 /// The settings of the relay for streams to running tasks.
-#[derive(Debug, Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayConfig {
     /// The relay's TCP and UDP port, on the gRPC server's interface.
     pub port: u16,
     /// The rate that all relayed streams of one account share, in Mbit/s; 0 disables the relay.
     pub account_mbit_per_s: u32,
+    /// The `host:port` of a relay to use instead of this coordinator's own; empty for none.
+    pub address: String,
 }
 
 /// The logging settings.
@@ -270,6 +272,9 @@ impl Config {
                         data"
                 .to_owned();
             return Err(ConfigError::Value { key: "data", what });
+        }
+        if !self.relay.address.is_empty() {
+            validate_addresses("relay.address", std::slice::from_ref(&self.relay.address))?;
         }
         let grpc = resolve("listen.grpc", &self.listen.grpc)?;
         let web = resolve("listen.web", &self.listen.web)?;

@@ -104,6 +104,8 @@ pub(crate) struct DataDir {
     root: PathBuf,
     seed: [u8; 32],
     _lock: File,
+    /// A channel that closes once the lock has been released.
+    closed: Option<std::sync::mpsc::Sender<()>>,
 }
 
 impl DataDir {
@@ -154,7 +156,13 @@ impl DataDir {
             }
         }
         let seed = load_or_create_seed(&root.join(NODE_KEY))?;
-        Ok(Self { root: root.to_owned(), seed, _lock: lock })
+        Ok(Self { root: root.to_owned(), seed, _lock: lock, closed: None })
+    }
+
+    /// Keeps `closed` open for as long as this directory is locked.
+    pub(crate) fn notifying(mut self, closed: std::sync::mpsc::Sender<()>) -> Self {
+        self.closed = Some(closed);
+        self
     }
 
     /// Returns the public node key of a data directory, whether or not its coordinator is running.

@@ -2,8 +2,8 @@
 //! nor persisted.
 
 use matrixai_proto::v1::{
-    CoordinatorMessage, Look, OutputPart, RelayAccess, Seen, StreamAnswer, StreamClaim,
-    StreamOffer, TaskRecord, coordinator_message::Kind,
+    CoordinatorMessage, Look, OutputPart, Seen, StreamAnswer, StreamOffer, TaskRecord,
+    coordinator_message::Kind,
 };
 use matrixai_state::ids::{JobId, MachineId};
 use std::{
@@ -178,12 +178,10 @@ impl LiveState {
     pub(crate) fn offer_stream(
         &self,
         machine: MachineId,
-        claim: StreamClaim,
-        relay: RelayAccess,
+        offer: StreamOffer,
     ) -> Option<oneshot::Receiver<StreamAnswer>> {
         let worker = lock(&self.senders).get(&machine).cloned()?;
-        let (claim, relay) = (Some(claim), Some(relay));
-        let offer = |number| Kind::StreamOffer(StreamOffer { number, claim, relay });
+        let offer = |number| Kind::StreamOffer(StreamOffer { number, ..offer });
         lock(&self.stream_offers).send(machine, &worker, offer)
     }
 

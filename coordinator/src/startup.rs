@@ -167,7 +167,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         let telemetry = Telemetry::start(&level, collector.as_ref(), &config.data)?;
         let signals = tokio::spawn(watch_signals(stop)?);
         tokio::spawn(print_ready(is_ready));
-        let result = serve(config, ready, stopping).await;
+        let result = serve(config, ready, stopping, std::sync::mpsc::channel().0).await;
         signals.abort();
         if let Err(error) = &result {
             tracing::error!(%error, "the coordinator is stopping because of an error");
@@ -186,7 +186,14 @@ pub fn start(config: Config) -> Result<Handle, Error> {
     let (ready, is_ready) = oneshot::channel();
     let thread = thread::Builder::new()
         .name("coordinator".to_owned())
-        .spawn(move || block_on_system(serve(config, ready, stopping)))
+        .spawn(move || {
+            let (closed, is_closed) = std::sync::mpsc::channel();
+            let result = block_on_system(serve(config, ready, stopping, closed));
+            // The web server's threads release their share of the data directory after it has
+            // reported that it has stopped.
+            is_closed.recv_timeout(DRAIN_TIMEOUT).ok();
+            result
+        })
         .map_err(|error| Error::System { what: "start a thread", error })?;
     match is_ready.blocking_recv() {
         Ok(ready) => Ok(Handle { ready, stop, thread: Some(thread) }),
@@ -285,10 +292,11 @@ async fn serve(
     mut config: Config,
     ready: oneshot::Sender<Ready>,
     stopping: watch::Receiver<bool>,
+    closed: std::sync::mpsc::Sender<()>,
 ) -> Result<(), Error> {
     salt_tables()?;
     raise_open_files();
-    let dir = DataDir::open(&config.data)?;
+    let dir = DataDir::open(&config.data)?.notifying(closed);
     let (grpc_listener, web_listener) = listen(&config, &dir)?;
     let address = |listener: &std::net::TcpListener| {
         listener

@@ -8,31 +8,30 @@ use matrixai_proto::{
 };
 use matrixai_state::{State, ids::AccountId};
 use matrixai_streams::{Relay, RelayGrant, RelaySettings};
-use matrixai_transport::Certificates;
+use matrixai_transport::{Certificates, HostPort};
 use prost::Message as _;
 use std::{io, net::TcpListener, num::NonZeroU32};
 use tonic::Status;
 
 /// The lifetime of a ticket in ledger ms. A connection that was admitted in time stays open.
 const TICKET_LIFETIME_MS: u64 = 300_000;
-/// The maximum number of connections to the relay, if the open file limit allows.
-const CONNECTIONS_MAX: usize = 8_192;
 const BYTES_PER_MBIT: u32 = 125_000;
 
-/// Starts the relay, unless the settings disable it. It uses at most `files_max` file descriptors.
+/// Starts the relay, unless the settings disable it or name another one. It uses at most
+/// `files_max` file descriptors.
 ///
 /// # Errors
 /// Fails if no port can be opened or no thread can be started.
 pub(crate) async fn start_relay(shared: &Shared, files_max: usize) -> io::Result<Option<Relay>> {
     let config = shared.config();
     let bytes_per_s = config.relay.account_mbit_per_s.saturating_mul(BYTES_PER_MBIT);
-    let Some(account_bytes_per_s) = NonZeroU32::new(bytes_per_s) else { return Ok(None) };
+    let rate = NonZeroU32::new(bytes_per_s).filter(|_| config.relay.address.is_empty());
+    let Some(account_bytes_per_s) = rate else { return Ok(None) };
     let settings = RelaySettings {
         listener: listen(config)?,
         tls: shared.certificates().map(Certificates::web).transpose().map_err(io::Error::other)?,
         account_bytes_per_s,
-        // Besides the admitted connections, as many may be in their handshake, with two descriptors.
-        connections_max: (files_max / 3).min(CONNECTIONS_MAX),
+        files_max,
     };
     let shared = shared.clone();
     Relay::start(settings, move |ticket| grant(&shared, ticket)).await.map(Some)
@@ -52,17 +51,29 @@ fn listen(config: &config::Config) -> io::Result<TcpListener> {
     })
 }
 
-/// Returns the relay's address with a new ticket for one link of this account.
+/// Returns the relay's address with a new ticket for one link of this account. Without a relay the
+/// result is empty, and the two parties can only connect directly.
 pub(crate) fn relay_access(
     shared: &Shared,
     state: &State,
-    relay: &Relay,
+    own_relay: Option<&Relay>,
     account: AccountId,
 ) -> Result<RelayAccess, Status> {
-    let own = shared.peer(shared.node()?);
-    let own = own.ok_or_else(|| Status::unavailable("this coordinator is not a member"))?;
-    let host = own.grpc.rsplit_once(':').map_or(own.grpc.as_str(), |(host, _)| host);
-    let scheme = if shared.certificates().is_some() { "https" } else { "http" };
+    let has_tls = shared.certificates().is_some();
+    let (address, discovery_port) = match (own_relay, shared.config().relay.address.as_str()) {
+        (Some(relay), _) => {
+            let own = shared.peer(shared.node()?);
+            let own = own.ok_or_else(|| Status::unavailable("this coordinator is not a member"))?;
+            let host = own.grpc.rsplit_once(':').map_or(own.grpc.as_str(), |(host, _)| host);
+            (format!("{host}:{}", relay.port()), relay.discovery_port())
+        }
+        (None, "") => return Ok(RelayAccess::default()),
+        (None, address) => {
+            let port = HostPort::parse(address, 0).filter(|_| has_tls).map_or(0, |at| at.port);
+            (address.to_owned(), port)
+        }
+    };
+    let scheme = if has_tls { "https" } else { "http" };
     let ticket = shared.node_signer().seal(
         *state.cluster_id(),
         RELAY,
@@ -71,8 +82,8 @@ pub(crate) fn relay_access(
         RelayTicket { account: account.0.to_vec() }.encode_to_vec(),
     );
     Ok(RelayAccess {
-        url: format!("{scheme}://{host}:{}", relay.port()),
-        discovery_port: relay.discovery_port().into(),
+        url: format!("{scheme}://{address}"),
+        discovery_port: discovery_port.into(),
         ticket: hex::encode(ticket.encode_to_vec()),
     })
 }

@@ -12,7 +12,8 @@ pub const ARTIFACT_PUT: &str = "artifact.put";
 pub const READ: &str = "read";
 /// Method of an envelope with which a job's owner writes the job's standard input.
 pub const STDIN_WRITE: &str = "stdin.write";
-/// The method of a claim with which a job's owner opens a stream to one of its tasks.
+/// The method of a claim with which a job's owner opens a stream to one of its tasks, or a
+/// machine to another one of its gang.
 pub const STREAM_OPEN: &str = "stream.open";
 /// The method of a ticket with which a coordinator admits the parties of a stream to its relay.
 pub const RELAY: &str = "relay";

@@ -14,7 +14,7 @@ use matrixai_proto::{
     v1::{self, assignment::Task as Wire, command::Kind},
 };
 use matrixai_protocol::{
-    array::{ArrayError, Custody, Program, is_contained_path},
+    array::{ArrayError, Custody, GangNetwork, MESH_MACHINES_MAX, Program, is_contained_path},
     blocks::own_workload,
     drilling::{Workload, WorkloadError},
     spec::{SpecError, TrainingSpec},
@@ -241,6 +241,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let (job, owner) = (bytes("job", &wire.job)?, bytes("owner", &wire.owner)?);
     let custody = wire.custody.map(Custody::try_from).transpose()?.map(Box::new);
     let agreement = optional("agreement", &wire.agreement)?;
+    let mesh = wire.mesh.map(|mesh| gang_mesh(mesh, wire.end)).transpose()?.map(Box::new);
     let v1::ArrayTask {
         attempt,
         first,
@@ -280,12 +281,22 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         replaces: wire.replaces,
         accepts_cannot_start: wire.accepts_cannot_start,
         hosts,
+        mesh,
         guest,
         since_ms,
         checkpoint,
         custody,
         agreement,
     })
+}
+
+/// Validates the mesh of a gang, in which this machine's tasks end at `own_end`.
+fn gang_mesh(mesh: v1::GangMesh, own_end: u32) -> Result<(GangNetwork, Vec<u32>), BadAssignment> {
+    let is_valid = mesh.ends.len() <= MESH_MACHINES_MAX
+        && mesh.ends.contains(&own_end)
+        && std::iter::once(&0).chain(&mesh.ends).is_sorted_by(|one, next| one < next);
+    let network = GangNetwork::parse(&mesh.network).filter(|_| is_valid);
+    Ok((network.ok_or(BadAssignment::Field("mesh"))?, mesh.ends))
 }
 
 fn checkpoint(dir: &str, sets: &[v1::TaskCheckpoint]) -> Result<Option<Checkpoint>, BadAssignment> {

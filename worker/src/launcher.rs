@@ -12,6 +12,7 @@ mod contained;
 mod files;
 mod gang;
 mod input;
+mod interaction;
 pub(crate) mod isolation;
 mod masking;
 pub(crate) mod nobody;
@@ -43,6 +44,7 @@ use task::TaskExecutor;
 
 pub(crate) use contained::WORK_UPPER_DIR;
 pub(crate) use files::{ALL_CREATED, open, staged_path};
+pub(crate) use interaction::{HOLDER_SUBCOMMAND, run_holder};
 pub(crate) use selection::{OUTPUT_FILES_MAX, matches_pattern};
 pub(crate) use task::{
     EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT,

@@ -30,6 +30,7 @@ mod journal;
 mod keyed_locks;
 mod launcher;
 mod mailbox;
+mod mesh;
 mod metrics;
 mod run;
 mod sealer;
@@ -168,7 +169,7 @@ pub struct Ready {
     pub metrics: Option<String>,
 }
 
-/// Runs this process as a task launcher, a container shim or an SSH or SFTP server if its first
+/// Runs this process as one of the worker's helpers, such as a task launcher, if its first
 /// argument requests that, and returns `None` otherwise. The worker re-executes its own program for
 /// these roles, so an embedding program must call this first and exit with the result.
 pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
@@ -176,6 +177,7 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
         launcher::LAUNCHER_SUBCOMMAND => launcher::run(),
         launcher::ssh::SSH_SUBCOMMAND => launcher::ssh::run_server(),
         launcher::ssh::SFTP_SUBCOMMAND => launcher::ssh::run_sftp_server(),
+        launcher::HOLDER_SUBCOMMAND => return Some(launcher::run_holder()),
         matrixai_container::HELPER_SUBCOMMAND => return Some(matrixai_container::run()),
         _ => return None,
     };
@@ -318,7 +320,8 @@ async fn run_worker(
     let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
-    let arrays = Arc::new(ArrayEnv::new(containers));
+    let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));
+    let arrays = Arc::new(ArrayEnv::new(containers, meshes));
     let env = Arc::new(RunnerEnv {
         trainings,
         tenants,
@@ -403,7 +406,8 @@ async fn run_worker(
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
-    let streams = TaskStreams::new(env.workspace.running_tasks(), coordinators.dialer().clone());
+    let (tasks, meshes) = (env.workspace.running_tasks(), Arc::clone(&arrays.meshes));
+    let streams = TaskStreams::new(tasks, meshes, coordinators.dialer().clone());
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
     // as offline.

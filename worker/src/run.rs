@@ -212,6 +212,7 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
                 matches!(&assignment.task, Task::Array(array) if array.accepts_cannot_start);
             (if is_known { "cannot_start" } else { "internal" }, detail)
         }
+        Err(Failure::Unreachable(detail)) => ("unreachable", detail),
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => {
             ("crashed", "the worker process exited while it ran this task".to_owned())

@@ -4,8 +4,11 @@
 use crate::artifacts::Lease;
 use crate::clock::Clock;
 use matrixai_proto::{
-    envelope::{ARTIFACT_PUT, COMMANDS, GRADIENTS, READ, SESSION, SignatureError, Signer, random},
-    v1::{Envelope, PutClaim, ReadClaim, SessionClaim},
+    envelope::{
+        ARTIFACT_PUT, COMMANDS, GRADIENTS, READ, SESSION, STREAM_OPEN, SignatureError, Signer,
+        random,
+    },
+    v1::{Envelope, PutClaim, ReadClaim, SessionClaim, StreamClaim},
 };
 use matrixai_protocol::{
     Hash,
@@ -102,6 +105,12 @@ impl Sealer {
     pub(crate) fn gradients(&self, job: [u8; 20]) -> Result<Envelope, SignatureError> {
         let claim = ReadClaim { subject: job.to_vec(), job: job.to_vec() }.encode_to_vec();
         Ok(self.signer.seal(self.cluster_id, GRADIENTS, random()?, self.expires_ms(), claim))
+    }
+
+    /// Signs the claim with which this machine calls another one of its gang.
+    pub(crate) fn stream(&self, claim: &StreamClaim) -> Result<Envelope, SignatureError> {
+        let claim = claim.encode_to_vec();
+        Ok(self.signer.seal(self.cluster_id, STREAM_OPEN, random()?, self.expires_ms(), claim))
     }
 
     /// Returns this machine's lottery ticket, a VRF proof, for the election with input `alpha`.

@@ -1,15 +1,16 @@
 //! Serves the streams that a job's owner opens to a running task
-//! (`docs/decisions/0046-streams.md`).
+//! (`docs/decisions/0046-streams.md`), and accepts the links of a gang's other machines.
 //!
 //! A coordinator has checked each offer against the ledger. A stream starts with the 32-byte seed
 //! of an SSH host key, and then carries SSH between the client and a server inside the task's
 //! sandbox. The worker only copies those bytes.
 
-use crate::run::{RunningTasks, TaskAccess, TaskKey};
-use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamOffer, StreamRefusal};
-use matrixai_streams::{
-    Carrier, Endpoint, EndpointKey, Link, RelayRoute, ResumableStream, resumable,
+use crate::{
+    mesh::{LinkInbox, Meshes, relay_route},
+    run::{RunningTasks, TaskAccess, TaskKey},
 };
+use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamOffer, StreamRefusal};
+use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, ResumableStream, resumable};
 use matrixai_transport::Dialer;
 use std::{
     collections::BTreeMap,
@@ -40,22 +41,24 @@ type StreamKey = (TaskKey, Vec<u8>);
 #[derive(Debug)]
 pub(crate) struct TaskStreams {
     tasks: RunningTasks,
+    meshes: Arc<Meshes>,
     dialer: Dialer,
     /// The channel through which each open stream gets its next link.
     open: Mutex<BTreeMap<StreamKey, mpsc::Sender<Link>>>,
     waiting_endpoints: Arc<Semaphore>,
 }
 
-/// The stream that an accepted link will carry: a new one to a task, or one that resumes.
+/// The use of an accepted link: a new stream to a task, a stream that resumes, or a gang's mesh.
 enum LinkTarget {
     New(Arc<TaskAccess>, OwnedSemaphorePermit),
     Existing(mpsc::Sender<Link>),
+    Gang(LinkInbox),
 }
 
 impl TaskStreams {
-    pub(crate) fn new(tasks: RunningTasks, dialer: Dialer) -> Arc<Self> {
+    pub(crate) fn new(tasks: RunningTasks, meshes: Arc<Meshes>, dialer: Dialer) -> Arc<Self> {
         let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
-        Arc::new(Self { tasks, dialer, open: Mutex::default(), waiting_endpoints })
+        Arc::new(Self { tasks, meshes, dialer, open: Mutex::default(), waiting_endpoints })
     }
 
     /// Answers an offer. If the answer is not a refusal, an endpoint waits for the client in the
@@ -71,13 +74,18 @@ impl TaskStreams {
 
     async fn listen(self: Arc<Self>, offer: StreamOffer) -> Result<StreamAnswer, StreamRefusal> {
         let (claim, relay) = offer.claim.zip(offer.relay).ok_or(StreamRefusal::Failed)?;
-        let StreamClaim { job, task, endpoint: client, stream, resumes } = claim;
-        let key = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
-        let target = self.target(&key, resumes)?;
+        let StreamClaim { job, task, endpoint: client, stream, resumes, .. } = claim;
+        let key: StreamKey = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
+        let target = match offer.gang {
+            Some(caller) => {
+                let inbox = self.meshes.inbox(&(key.0.0, caller.attempt, caller.end));
+                LinkTarget::Gang(inbox.ok_or(StreamRefusal::NotRunning)?)
+            }
+            None => self.target(&key, resumes)?,
+        };
         let waiting = Arc::clone(&self.waiting_endpoints).try_acquire_owned();
         let waiting = waiting.map_err(|_| StreamRefusal::TooMany)?;
-        let discovery_port = relay.discovery_port.try_into().unwrap_or(0);
-        let route = RelayRoute { url: relay.url, discovery_port, ticket: relay.ticket };
+        let route = relay_route(relay);
         let endpoint_key = EndpointKey::generate();
         let public_key = endpoint_key.public();
         let endpoint =
@@ -90,6 +98,7 @@ impl TaskStreams {
             let accepted = endpoint.accept(&client).await;
             drop(waiting);
             match (accepted, target) {
+                (accepted, LinkTarget::Gang(inbox)) => drop(inbox.send(accepted).await),
                 (Ok(link), LinkTarget::New(task, _permit)) => self.serve(key, &task, link).await,
                 (Ok(link), LinkTarget::Existing(links)) => drop(links.send(link).await),
                 (Err(error), _) => {

@@ -51,7 +51,7 @@ pub use prepare::PreparedArray;
 pub use pricing::RentalForecast;
 pub use records::{TaskPages, succeeded, task_index};
 pub use spec::{
-    ArraySpec, DEFAULT_CRASH_LIMIT, Entrypoint, Layers, MARKET_PRICE, RENTERS, RentalSpec,
+    ArraySpec, DEFAULT_CRASH_LIMIT, Entrypoint, Layers, MARKET_PRICE, Network, RENTERS, RentalSpec,
     ResourceVariant, is_budget,
 };
 pub use streaming::{OutputEvent, StreamOptions};

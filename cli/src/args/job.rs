@@ -5,7 +5,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use matrixai_client::{
-    array::{DEFAULT_CRASH_LIMIT, Layers, ResourceVariant},
+    array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant},
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
@@ -20,6 +20,10 @@ const PLACEMENT_HEADING: &str = "Resources and placement";
 const RENTAL_HEADING: &str = "Renting machines";
 const FILES_HEADING: &str = "Files";
 const SCHEDULING_HEADING: &str = "Scheduling and time limits";
+
+/// The options of `run` that do not fit a single task to which this command stays connected.
+const NOT_INTERACTIVE: [&str; 9] =
+    ["detach", "tasks", "indices", "each_line", "from_json", "gang", "open", "every", "retries"];
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -178,6 +182,11 @@ pub(crate) struct RunArgs {
     /// MATRIXAI_HOSTS. If one task fails or loses its machine, all restart.
     #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = TASK_HEADING)]
     pub(crate) gang: bool,
+    /// Network of a gang. With `private`, the tasks run in containers that reach each other behind
+    /// any router. By default `host` is used where the machines reach each other and their owners
+    /// allow it, and otherwise containers get a private network.
+    #[arg(long, value_parser = network_parser(), requires = "gang", help_heading = TASK_HEADING)]
+    pub(crate) network: Option<Network>,
     /// Fail the job after machines have been lost this many times while running the same tasks; 0
     /// means no limit.
     #[arg(long, value_name = "TIMES", default_value_t = DEFAULT_CRASH_LIMIT, help_heading = TASK_HEADING)]
@@ -386,6 +395,13 @@ pub(crate) struct ForegroundArgs {
     /// picks a free one. May be repeated.
     #[arg(long = "port", value_name = "LOCAL:REMOTE", conflicts_with_all = ["detach", "plan"])]
     pub(crate) ports: Vec<super::ssh::PortPair>,
+    /// Connect this command's standard streams directly to a single task, as `ssh` does. The
+    /// output is not stored, and the task ends if the connection does.
+    #[arg(short, long, conflicts_with_all = NOT_INTERACTIVE)]
+    pub(crate) interactive: bool,
+    /// Give the task a terminal, as in `run -it --image ubuntu -- bash`; implies --interactive.
+    #[arg(short, long, conflicts_with_all = NOT_INTERACTIVE)]
+    pub(crate) tty: bool,
 }
 
 #[derive(Debug, Args)]
@@ -454,4 +470,9 @@ fn parse_env_var(text: &str) -> Result<(String, String), String> {
 fn layers_parser() -> impl TypedValueParser<Value = Layers> {
     PossibleValuesParser::new(["pull", "copy"])
         .map(|how| if how == "pull" { Layers::Pull } else { Layers::Copy })
+}
+
+fn network_parser() -> impl TypedValueParser<Value = Network> {
+    PossibleValuesParser::new(["host", "private"])
+        .map(|name| if name == "host" { Network::Host } else { Network::Private })
 }

@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 /// Implements `job run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: RunArgs) -> Result<()> {
     let (wait, yes, no_stdin) = (args.wait, args.yes, args.no_stdin);
-    let arrays = vec![run_options::prepare(context, args, false).await?];
+    let arrays = vec![run_options::prepare(context, args, run_options::Attachment::None).await?];
     submit_as(context, arrays, wait, yes, no_stdin).await
 }
 

@@ -1,4 +1,5 @@
-//! The `certs` subcommands, which create a certificate authority and coordinator certificates.
+//! The `certs` subcommands, which create a certificate authority and the certificates of
+//! coordinators and relays.
 //! Existing files are never overwritten.
 
 use crate::{
@@ -48,19 +49,7 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
                 .ok_or_else(|| {
                     Error::usage(format!("`{node_key}` is not a node key: expected 64 hex digits"))
                 })?;
-            if let Some(invalid) = hosts.iter().find(|host| !is_host(host)) {
-                return Err(Error::usage(format!(
-                    "--host `{invalid}` is neither a host name nor an address"
-                )));
-            }
-            let ca_key = dir.join("ca.key");
-            let pem = fs::read_to_string(&ca_key)
-                .map_err(|error| Error::local(&format!("read {}", ca_key.display()), error))?;
-            let authority = Authority::from_key(&pem).map_err(|error| {
-                Error::usage(format!("{} is not a private key: {error}", ca_key.display()))
-            })?;
-            let issued =
-                authority.issue(&node, hosts, *days).map_err(|error| issue_error(&error))?;
+            let issued = issue(dir, &node, hosts, *days)?;
             let name = format!("node-{}", hex::encode(node).get(..NAME_DIGITS).unwrap_or_default());
             let (certificate, key) =
                 (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
@@ -75,7 +64,7 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
                 let _ = fs::remove_file(&certificate).and_then(|()| fs::remove_file(&key));
                 return Err(Error::usage(format!(
                     "a certificate signed with {} cannot be used: {error}",
-                    ca_key.display()
+                    dir.join("ca.key").display()
                 )));
             }
             show(
@@ -86,8 +75,32 @@ pub(crate) fn run(subcommand: &CertsCommand, format: Format) -> Result<()> {
                  --tls-ca.",
             );
         }
+        CertsCommand::Relay { hosts, dir, days } => {
+            // No coordinator has this node key, so a relay cannot pose as one.
+            let issued = issue(dir, &[0; 32], hosts, *days)?;
+            let (certificate, key) = (dir.join("relay.pem"), dir.join("relay.key"));
+            write(&certificate, &key, &issued)?;
+            let usage = "Start `matrixai relay` with both files: --tls-cert and --tls-key.";
+            show(format, &certificate, &key, usage);
+        }
     }
     Ok(())
+}
+
+/// Issues a certificate with the CA's key in `dir`.
+fn issue(dir: &Path, node: &[u8; 32], hosts: &[String], days: u32) -> Result<IssuedCertificate> {
+    if let Some(invalid) = hosts.iter().find(|host| !is_host(host)) {
+        return Err(Error::usage(format!(
+            "--host `{invalid}` is neither a host name nor an address"
+        )));
+    }
+    let ca_key = dir.join("ca.key");
+    let pem = fs::read_to_string(&ca_key)
+        .map_err(|error| Error::local(&format!("read {}", ca_key.display()), error))?;
+    let authority = Authority::from_key(&pem).map_err(|error| {
+        Error::usage(format!("{} is not a private key: {error}", ca_key.display()))
+    })?;
+    authority.issue(node, hosts, days).map_err(|error| issue_error(&error))
 }
 
 /// Whether `host` is an IP address or a valid host name (RFC 1123).

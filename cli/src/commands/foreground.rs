@@ -4,7 +4,9 @@
 use super::{
     CliContext, array, dry_run, fetch, outputs, port,
     progress::describe_end,
-    records, run_options,
+    records,
+    run_options::{self, Attachment},
+    ssh,
     waiting::{self, WaitReasons, interruptible, with_wait_reasons},
 };
 use crate::{
@@ -18,6 +20,7 @@ use matrixai_client::{
     format::short_id,
 };
 use matrixai_proto::v1;
+use matrixai_ssh::SessionProgram;
 use std::process::ExitCode;
 use tokio::sync::watch;
 
@@ -32,9 +35,10 @@ const FAILED: u8 = 1;
 
 /// Implements `run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
-    let ForegroundArgs { detach, plan, ports, run } = args;
+    let ForegroundArgs { detach, plan, ports, run, interactive, tty } = args;
+    let interactive = interactive || tty;
     if plan {
-        return dry_run::run(context, run_options::prepare(context, run, false).await?)
+        return dry_run::run(context, run_options::prepare(context, run, Attachment::None).await?)
             .await
             .map(|()| ExitCode::SUCCESS);
     }
@@ -44,14 +48,19 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         ));
     }
     let ports = port::listen_on(&ports).await?;
-    let (yes, no_stdin) = (run.yes, run.no_stdin);
+    let (yes, no_stdin) = (run.yes, run.no_stdin || interactive);
     let offers_stdin = !no_stdin && !detach && stdin::is_piped();
     // Forwarding input needs a bundle. On a cluster without bundle support, a public job runs
     // without its input instead of failing.
     let too_old = offers_stdin
         && run.public
         && context.client().await?.require_private_jobs("").await.is_err();
-    let mut prepared = run_options::prepare(context, run, offers_stdin && !too_old).await?;
+    let attachment = match (interactive, offers_stdin && !too_old) {
+        (true, _) => Attachment::Stream,
+        (false, true) => Attachment::Stdin,
+        (false, false) => Attachment::None,
+    };
+    let mut prepared = run_options::prepare(context, run, attachment).await?;
     // An option such as `--each-line -` may have consumed the input by now.
     let takes_stdin = prepared.stdin_mut().is_some() && stdin::is_piped();
     let mut spool = takes_stdin.then(Spool::of_stdin).transpose()?;
@@ -86,6 +95,11 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     }
     let activity = watch::Sender::new(());
     let written = async {
+        if interactive {
+            // The job's own result says how its command has ended.
+            let attached = ssh::attach_to_new_job(context, id, SessionProgram::Job, tty).await;
+            return attached.map(drop);
+        }
         match context.format {
             Format::Table => outputs::foreground(&client, id, &activity).await,
             // In JSON mode the output is not streamed, but included in the final value.

@@ -86,7 +86,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: OrderCommand) -> Resul
         }
         OrderCommand::Renew { agreement, for_s } => {
             let agreement = context.resolve_id(IdKind::Agreement, &agreement).await?;
-            let renew = v1::RenewAgreement { agreement: agreement.clone(), duration_s: for_s };
+            let renew = v1::RenewAgreement {
+                agreement: agreement.clone(),
+                duration_s: for_s,
+                cost_limit: String::new(),
+            };
             let renewed =
                 change_agreement(context, &agreement, Kind::RenewAgreement(renew), |row| {
                     format!(

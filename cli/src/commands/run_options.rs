@@ -10,12 +10,24 @@ use matrixai_client::{
 use matrixai_proto::v1;
 use std::path::Path;
 
-/// Builds the array job that the options of `run` describe. With `offers_stdin`, a single task
-/// receives this process's standard input.
+/// The time for which an interactive task waits for a connection, in seconds.
+const ATTACH_WITHIN_S: u32 = 60;
+
+/// How a single task is connected to this process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attachment {
+    None,
+    /// The task receives this process's standard input through the coordinators.
+    Stdin,
+    /// This process starts the task's command over a stream.
+    Stream,
+}
+
+/// Builds the array job that the options of `run` describe.
 pub(super) async fn prepare(
     context: &CliContext,
     args: RunArgs,
-    offers_stdin: bool,
+    attachment: Attachment,
 ) -> Result<PreparedArray> {
     let does_something =
         args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
@@ -57,7 +69,9 @@ pub(super) async fn prepare(
         platform: args.platform,
         workdir: args.workdir,
         entrypoint: args.entrypoint.map(Entrypoint::Program),
-        offers_stdin,
+        offers_stdin: attachment == Attachment::Stdin,
+        interaction: (attachment == Attachment::Stream)
+            .then_some(v1::Interaction { idle_s: ATTACH_WITHIN_S, runs_command: true }),
         requirements: args.requirements,
         uv: args.uv,
         internet: args.internet,
@@ -98,6 +112,7 @@ pub(super) async fn prepare(
         weight: args.weight,
         per_machine: args.per_machine,
         gang: args.gang,
+        network: args.network,
         pin: args.pin,
         prefer: args.prefer.unwrap_or_default(),
         within: args.within.unwrap_or_default(),

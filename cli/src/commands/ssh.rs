@@ -2,16 +2,17 @@
 //! it.
 
 mod config;
+mod expiry;
 mod terminal;
 
-use super::CliContext;
+use super::{CliContext, progress::describe_end};
 use crate::{
     args::{SshArgs, TaskArgs},
     task_stream::{RemoteTask, StreamDriver, lost},
 };
 use matrixai_client::{Error, JobState, Result, format::short_id, ids::IdKind};
 use matrixai_proto::v1;
-use matrixai_ssh::SshClient;
+use matrixai_ssh::{SessionProgram, SshClient};
 use std::{
     ffi::OsStr,
     io::{self, IsTerminal as _, Read as _},
@@ -43,22 +44,56 @@ pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode>
     }
     let command = (!args.command.is_empty()).then(|| args.command.join(OsStr::new(" ")).into_vec());
     let has_terminal = args.tty || command.is_none() && io::stdin().is_terminal();
-    let (client, driver) = connect(task, &job).await?;
+    let program = command.map_or(SessionProgram::Shell, SessionProgram::Command);
+    attach(task, &job, program, has_terminal).await.map(ExitCode::from)
+}
+
+/// Waits until the only task of a new job has started, and runs a program in it.
+pub(super) async fn attach_to_new_job(
+    context: &CliContext,
+    job: &[u8],
+    program: SessionProgram,
+    has_terminal: bool,
+) -> Result<u8> {
+    let attached = async {
+        let (task, job) = find_task(context, &TaskArgs { job: hex::encode(job), task: 0 }).await?;
+        attach(task, &job, program, has_terminal).await
+    };
+    match attached.await {
+        Err(error) if error.name() == "job_closed" => {
+            let job = context.client().await?.job(job).await?;
+            let logs = format!("; `matrixai logs {}` may say more", short_id(&job.id));
+            Err(Error::refused(describe_end(&job)).named("job_closed").with_hint(logs))
+        }
+        attached => attached,
+    }
+}
+
+/// Connects the standard streams to a program in the task, and returns its exit status.
+async fn attach(
+    task: RemoteTask,
+    job: &v1::Job,
+    program: SessionProgram,
+    has_terminal: bool,
+) -> Result<u8> {
+    let cluster = task.client.clone();
+    let (client, driver) = connect(task, job).await?;
     let terminal = has_terminal.then(terminal::request).transpose()?;
     let interrupted = termination_signal()?;
     let raw_mode = has_terminal.then(RawMode::enter);
     let status = tokio::select! {
-        status = client.run(command, terminal, read_input(), (stdout(), stderr())) => status,
+        status = client.run(program, terminal, read_input(), (stdout(), stderr())) => status,
         number = interrupted => Ok(Some((SIGNALLED + number).into())),
+        never = expiry::warn_before_the_end(&cluster, job), if has_terminal => match never {},
     };
     drop(raw_mode);
     client.disconnect().await;
     let closed = driver.close().await;
     match status {
-        Ok(Some(status)) => Ok(ExitCode::from(u8::try_from(status).unwrap_or(u8::MAX))),
+        Ok(Some(status)) => Ok(u8::try_from(status).unwrap_or(u8::MAX)),
         Ok(None) => Err(closed.err().unwrap_or_else(|| lost("the task has ended"))),
         // The reader of the output has had enough, as `head` does.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
         Err(error) => Err(lost(error)),
     }
 }
@@ -104,6 +139,7 @@ pub(super) async fn connect(task: RemoteTask, job: &v1::Job) -> Result<(SshClien
 
 /// Copies between the standard streams and the task's SSH server, for OpenSSH's `ProxyCommand`.
 async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
+    let cluster = task.client.clone();
     let (stream, driver) = task.open(is_worth_waiting_for(job)).await?;
     // OpenSSH sends SIGHUP when it exits. The worker would otherwise keep waiting for this client.
     let interrupted = termination_signal()?;
@@ -126,6 +162,9 @@ async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
     tokio::select! {
         () = copy => {}
         _ = interrupted => {}
+        never = expiry::warn_before_the_end(&cluster, job), if io::stderr().is_terminal() => {
+            match never {}
+        }
     }
     driver.close().await
 }

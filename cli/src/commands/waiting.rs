@@ -12,7 +12,7 @@ use std::{future::Future, io::IsTerminal as _, time::Duration};
 use tokio::{signal::ctrl_c, time};
 
 /// How often to check whether a rented machine has started.
-const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often to check whether a job is still waiting.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long to wait for a second Ctrl-C.

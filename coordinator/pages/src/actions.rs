@@ -99,6 +99,7 @@ pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> 
         "end-rent" => {
             (Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? }), "/account")
         }
+        "extend-rent" => (Kind::RenewAgreement(renewal(form)?), "/account"),
         "stop-job" => (Kind::CancelJob(v1::CancelJob { job: form.id("job")? }), "/jobs"),
         "enrol" => (Kind::EnrolMachine(enrolment(context, form).await?), "/share"),
         "offer" => {
@@ -167,6 +168,14 @@ fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
         "" => v1::PlaceOrder { expires_ms: now_ms.saturating_add(DAY_MS), ..order },
         _ => v1::PlaceOrder { offer: form.id("offer")?, immediate: true, ..order },
     })
+}
+
+fn renewal(form: &Form) -> Result<v1::RenewAgreement> {
+    let chosen = form.text("extension").split_once(':');
+    let chosen = chosen.and_then(|(time, cost)| time.parse().ok().zip(cost.parse::<u128>().ok()));
+    let (duration_s, cost) = chosen.ok_or_else(|| PageError::bad_request("Choose a duration."))?;
+    let agreement = form.id("agreement")?;
+    Ok(v1::RenewAgreement { agreement, duration_s, cost_limit: cost.to_string() })
 }
 
 fn seconds(form: &Form, name: &str) -> Result<u64> {

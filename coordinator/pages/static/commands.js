@@ -39,6 +39,7 @@ const COMMANDS = {
   54: (of) => ({ words: `End a rental now (agreement ${of.id(1).slice(0, 10)}).` }),
   61: (of) => ({ words: `Give account ${of.id(1)} the new key ${of.id(2)}. The previous key is revoked permanently.` }),
   62: (of) => ({ words: `Have all earnings of your machines paid to ${of.id(1) ? `account ${of.id(1)}` : "this account"}.` }),
+  64: (of) => ({ words: `Extend a rental by ${time(of.number(2))} (agreement ${of.id(1).slice(0, 10)}).`, cost: of.money(3) }),
   92: (of) => ({ words: of.number(2) ? "Pause sharing a machine." : "Resume sharing a machine.", harmless: true }),
 };
 

@@ -87,6 +87,7 @@ fn wire_task(task: Task) -> Wire {
             copy,
             replaces,
             hosts,
+            mesh,
             since_ms,
             checkpoint,
             checkpoints,
@@ -105,6 +106,10 @@ fn wire_task(task: Task) -> Wire {
             owner: owner.0.to_vec(),
             guest,
             hosts,
+            mesh: mesh.map(|mesh| v1::GangMesh {
+                network: mesh.network.as_str().to_owned(),
+                ends: mesh.ends,
+            }),
             since_ms,
             grace_s: spec.notice_s(),
             custody: custody.as_ref().map(Into::into),

@@ -354,6 +354,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
             id,
             grpc: row.grpc.clone(),
             web: row.web.clone(),
+            key: row.key.to_vec(),
             heard_ms,
             standing: membership_status(row, &view.members).to_owned(),
             rules_version: row.rules_version,

@@ -1,7 +1,11 @@
 //! Forwards calls about soft state that only one coordinator holds. A call is forwarded at most
 //! once, with the caller's own claim, so a client needs to reach only one member of the cluster.
 
-use tonic::{Request, metadata::MetadataValue};
+use crate::shared::Shared;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_state::State;
+use std::time::Duration;
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
 /// The metadata key that marks a forwarded request, which is never forwarded again. It grants no
 /// rights.
@@ -16,4 +20,33 @@ pub(super) fn forward<T>(request: Request<T>) -> Request<T> {
     let mut forward = Request::new(request.into_inner());
     forward.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
     forward
+}
+
+/// Sends a request to all other coordinators, of which only the one with a machine's session can
+/// answer. Returns the first reply, or the first error with the code `final_error`, or `None` if
+/// neither arrives within `timeout`.
+pub(super) async fn ask_others<T: Clone, R, Call>(
+    (shared, state): (&Shared, &State),
+    request: &Request<T>,
+    (timeout, final_error): (Duration, Code),
+    call: impl Fn(Channel, Request<T>) -> Call,
+) -> Option<Result<Response<R>, Status>>
+where
+    Call: Future<Output = Result<Response<R>, Status>>,
+{
+    let mut replies = FuturesUnordered::new();
+    for node in state.nodes().filter(|_| !is_forwarded(request)) {
+        if let Some(channel) = shared.links().channel(node.id.0) {
+            let request = forward(Request::new(request.get_ref().clone()));
+            replies.push(tokio::time::timeout(timeout, call(channel, request)));
+        }
+    }
+    while let Some(reply) = replies.next().await {
+        match reply {
+            Ok(Ok(reply)) => return Some(Ok(Response::new(reply.into_inner()))),
+            Ok(Err(status)) if status.code() == final_error => return Some(Err(status)),
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+    None
 }

@@ -9,7 +9,6 @@ use super::{
     stopping::UntilShutdown,
 };
 use crate::shared::Shared;
-use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply,
     ListJobsRequest, ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply,
@@ -157,26 +156,14 @@ async fn ask_peers_for_output(
     state: &State,
     request: Request<LookAtTaskRequest>,
 ) -> Result<Response<TaskRecord>, Status> {
-    let others = state.nodes().filter(|_| !forwarding::is_forwarded(&request));
-    let ask = |channel| {
-        let request = forwarding::forward(Request::new(request.get_ref().clone()));
-        tokio::time::timeout(OUTPUT_TIMEOUT, async move {
-            JobsClient::new(channel).look_at_task(request).await
-        })
-    };
-    let mut answers: FuturesUnordered<_> =
-        others.filter_map(|node| shared.links().channel(node.id.0)).map(ask).collect();
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(Ok(record)) => return Ok(Response::new(record.into_inner())),
-            Ok(Err(status)) if status.code() == Code::NotFound => return Err(status),
-            Ok(Err(_)) | Err(_) => {}
-        }
-    }
-    Err(Status::unavailable(
-        "the task's machine has no session with this coordinator or with any coordinator that it \
-         can reach",
-    ))
+    let call = |to, request| async move { JobsClient::new(to).look_at_task(request).await };
+    let limits = (OUTPUT_TIMEOUT, Code::NotFound);
+    forwarding::ask_others((shared, state), &request, limits, call).await.unwrap_or_else(|| {
+        Err(Status::unavailable(
+            "the task's machine has no session with this coordinator or with any coordinator that \
+             it can reach",
+        ))
+    })
 }
 
 /// Sends the job as it is in `state`, then again after each change, until the job closes.

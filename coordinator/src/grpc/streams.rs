@@ -1,14 +1,13 @@
-//! The `Streams` service. It checks that the caller owns the job, and introduces the caller to the
-//! machine that runs the task.
+//! The `Streams` service. It checks that the caller owns the job or is a machine of the gang, and
+//! introduces the caller to the machine that runs the task.
 
 use super::{convert, forwarding};
 use crate::{ingress, shared::Shared, streams};
-use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::{
     envelope::STREAM_OPEN,
     v1::{
-        OpenStreamReply, OpenStreamRequest, StreamAnswer, StreamClaim, StreamRefusal,
-        streams_client::StreamsClient, streams_server::Streams,
+        GangCaller, OpenStreamReply, OpenStreamRequest, StreamAnswer, StreamClaim, StreamOffer,
+        StreamRefusal, streams_client::StreamsClient, streams_server::Streams,
     },
 };
 use matrixai_state::{
@@ -40,24 +39,32 @@ impl Streams for StreamsService {
     ) -> Result<Response<OpenStreamReply>, Status> {
         // A stale view could admit a key that has been replaced, or a rental that has ended.
         let state = self.shared.view().await?;
-        let (claim, job) = authorise(&state, request.get_ref())?;
+        let (claim, job, caller_end) = authorise(&state, request.get_ref())?;
         if claim.task >= job.spec.tasks {
             return Err(Status::invalid_argument(format!("the job has no task {}", claim.task)));
         }
         if job.state.closed() {
             return Ok(refuse(StreamRefusal::Ended));
         }
-        let Some(machine) = state.machine_of(job, claim.task) else {
-            return Ok(refuse(StreamRefusal::NotRunning));
+        let (machine, gang) = match caller_end {
+            None => match state.machine_of(job, claim.task) {
+                Some(machine) => (machine, None),
+                None => return Ok(refuse(StreamRefusal::NotRunning)),
+            },
+            Some(end) => {
+                let mut leases = state.array_leases(job.id);
+                match leases.find(|(_, lease)| u64::from(lease.end) == claim.task + 1) {
+                    Some((attempt, lease)) => (lease.machine, Some(GangCaller { attempt, end })),
+                    None => return Ok(refuse(StreamRefusal::Ended)),
+                }
+            }
         };
         if !self.shared.live().is_connected(machine) {
             return self.forward(&state, request).await;
         }
-        let relay = self.relay.as_ref().ok_or_else(|| {
-            Status::failed_precondition("the coordinator of the task's machine runs no relay")
-        })?;
-        let relay = streams::relay_access(&self.shared, &state, relay, job.owner)?;
-        let answer = self.shared.live().offer_stream(machine, claim, relay.clone());
+        let relay = streams::relay_access(&self.shared, &state, self.relay.as_ref(), job.owner)?;
+        let offer = StreamOffer { number: 0, claim: Some(claim), relay: Some(relay.clone()), gang };
+        let answer = self.shared.live().offer_stream(machine, offer);
         let answer = answer.ok_or_else(|| Status::unavailable("the task's machine is busy"))?;
         let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, answer).await else {
             return Ok(refuse(StreamRefusal::NoAnswer));
@@ -68,50 +75,43 @@ impl Streams for StreamsService {
 }
 
 impl StreamsService {
-    /// Asks the other coordinators, of which only the one with the machine's session can answer.
     async fn forward(
         &self,
         state: &State,
         request: Request<OpenStreamRequest>,
     ) -> Result<Response<OpenStreamReply>, Status> {
-        let others = state.nodes().filter(|_| !forwarding::is_forwarded(&request));
-        let ask = |channel| {
-            let request = forwarding::forward(Request::new(request.get_ref().clone()));
-            timeout(FORWARD_TIMEOUT, async move {
-                StreamsClient::new(channel).open_stream(request).await
-            })
-        };
-        let mut replies: FuturesUnordered<_> =
-            others.filter_map(|node| self.shared.links().channel(node.id.0)).map(ask).collect();
-        while let Some(reply) = replies.next().await {
-            match reply {
-                Ok(Ok(reply)) => return Ok(Response::new(reply.into_inner())),
-                Ok(Err(status)) if status.code() == Code::FailedPrecondition => return Err(status),
-                Ok(Err(_)) | Err(_) => {}
-            }
-        }
-        Err(Status::unavailable("the task's machine is not connected to any coordinator"))
+        let call = |to, request| async move { StreamsClient::new(to).open_stream(request).await };
+        let limits = (FORWARD_TIMEOUT, Code::Internal);
+        let reply = forwarding::ask_others((&self.shared, state), &request, limits, call).await;
+        reply.unwrap_or_else(|| {
+            Err(Status::unavailable("the task's machine is not connected to any coordinator"))
+        })
     }
 }
 
-/// Returns the request's claim and its job, if the job's owner has signed it. Accounts that may
+/// Returns the request's claim and its job, if the job's owner or a machine of the gang has signed
+/// it. For a machine, it also returns the end of that machine's range of tasks. Accounts that may
 /// only read the job's results are refused.
 fn authorise<'a>(
     state: &'a State,
     request: &OpenStreamRequest,
-) -> Result<(StreamClaim, &'a ArrayRow), Status> {
+) -> Result<(StreamClaim, &'a ArrayRow, Option<u32>), Status> {
     let unsigned = || Status::unauthenticated("the request needs a signed claim");
     let envelope = request.claim.as_ref().ok_or_else(unsigned)?;
     let claim: StreamClaim = ingress::verify_claim(envelope, STREAM_OPEN, state)?;
     ingress::check_lifetime(envelope, state)?;
-    if (claim.endpoint.len(), claim.stream.len()) != (32, 16) {
+    if claim.endpoint.len() != 32 || claim.stream.len() > 16 {
         return Err(Status::invalid_argument("an endpoint has 32 bytes, and a stream's id has 16"));
     }
     let id = JobId(convert::id("job", &claim.job)?);
     let job = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
     let signer = Key::try_from(envelope.key.as_slice()).ok().and_then(|key| state.key_role(&key));
     match signer {
-        Some(Signer::Account(account)) if account == job.owner => Ok((claim, job)),
+        Some(Signer::Account(account)) if account == job.owner => Ok((claim, job, None)),
+        Some(Signer::Machine(machine, _)) => match state.gang_member(id, claim.attempt, machine) {
+            Some(end) => Ok((claim, job, Some(end))),
+            None => Err(Status::permission_denied("this machine runs no task of the gang")),
+        },
         _ => Err(Status::permission_denied("only the owner of a job may connect to its tasks")),
     }
 }

@@ -45,7 +45,9 @@ mod explain;
 mod failed_starts;
 mod gang;
 mod gang_failures;
+mod gang_networks;
 pub(crate) mod grace;
+mod interactive;
 pub(crate) mod invariants;
 pub(crate) mod job_dependencies;
 mod lease;
@@ -78,8 +80,9 @@ pub(crate) mod views;
 
 pub use crate::rows::arrays::{
     AFTER_MAX, ArrayLease, ArrayMember, ArrayRow, ArrayState, CapacityRow, CheckpointRow,
-    FAILURES_IN_A_ROW_MAX, FAILURES_MAX, LeaseState, LoanRow, PartialReportRow, ReportRow,
-    ScheduleRow, SpareCapacity, SpeculativeTwin, TaskRequirements, TrialRow, TrialStatus,
+    FAILURES_IN_A_ROW_MAX, FAILURES_MAX, GangMesh, LeaseState, LoanRow, PartialReportRow,
+    ReportRow, ScheduleRow, SpareCapacity, SpeculativeTwin, TaskRequirements, TrialRow,
+    TrialStatus,
 };
 pub use explain::{CandidateMachine, TaskStatusGroup};
 pub use views::Eligibility;

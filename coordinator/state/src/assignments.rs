@@ -205,6 +205,8 @@ pub enum Task {
         replaces: bool,
         /// For a gang, the host name or address of each task, by index.
         hosts: Vec<String>,
+        /// For a gang, the machines that connect to each other before its tasks start.
+        mesh: Option<crate::rows::arrays::GangMesh>,
         /// The ledger time at which the lease was assigned or last reported, in ms. A worker that
         /// started later knows that it has not run the lease itself.
         since_ms: u64,

@@ -12,7 +12,7 @@ pub(crate) mod market;
 pub(crate) mod steps;
 
 pub use arrays::{
-    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
+    Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
     DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs, SaveCheckpoint,
     ShareJob, SubmitArray,
 };
@@ -401,6 +401,8 @@ pub enum FailureReason {
     Program,
     /// The machine could not start the program through its own fault, so a rental is refunded.
     CannotStart,
+    /// The machines of a gang cannot connect to each other, so this one's rental is refunded.
+    Unreachable,
 }
 
 /// Reports that a machine cannot run a task of a job.

@@ -21,7 +21,8 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
         "features": machine.features.as_ref().map(|of| json!({
             "containers": of.containers, "internet": of.internet, "arch": of.arch, "limits": of.limits, "gpus": of.gpus,
             "gpu_model": of.gpu_model, "gpu_ram_bytes": of.gpu_ram_bytes, "step_sync": of.step_sync,
-            "decoder_features": of.decoder_features, "provenance": "claimed",
+            "decoder_features": of.decoder_features, "streams": of.streams, "private_networks": of.private_networks,
+            "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),
         "class": machine.class,

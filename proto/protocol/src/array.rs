@@ -6,6 +6,7 @@
 //! running time are stored in an artifact.
 
 mod custody;
+mod network;
 mod program;
 mod resources;
 
@@ -18,6 +19,7 @@ pub use resources::{
     RESOURCES_MAX, ResourceVariant, Resources, VARIANTS_MAX, WEIGHT_MAX, check_resources, is_host,
 };
 
+pub use network::{GangNetwork, MESH_MACHINES_MAX};
 pub use program::{FilesOf, InputFile, Program, Work, is_contained_path, task_file_path};
 
 use crate::{ARTIFACT_BYTES_MAX, Hash, cron::CronError, sha256, training::merkle_root};

@@ -9,14 +9,17 @@ use iroh::{
     endpoint::{Connection, QuicTransportConfig, RecvStream, SendStream, VarInt, presets},
 };
 use iroh_relay::{RelayQuicConfig, tls::CaTlsConfig};
-use matrixai_transport::{Dialer, is_loopback};
+use matrixai_transport::{Dialer, HostPort, is_loopback};
 use std::{
     future::pending,
     io,
     net::{Ipv4Addr, SocketAddr},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
 
 /// The application protocol of a link, which carries the frames of `resumable.rs`.
 const ALPN: &[u8] = b"matrixai/stream/1";
@@ -41,7 +44,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The relay at which two endpoints meet.
 #[derive(Clone)]
 pub struct RelayRoute {
-    /// The relay's URL, which has the scheme `http` only in a plaintext cluster on loopback.
+    /// The relay's URL, which has the scheme `http` only in a plaintext cluster on loopback. If it
+    /// is empty, the endpoints can only connect directly.
     pub url: String,
     /// The UDP port on which the relay tells an endpoint its public address, or 0 if there is none.
     pub discovery_port: u16,
@@ -75,7 +79,7 @@ impl EndpointKey {
 #[derive(Debug)]
 pub struct Endpoint {
     quic: iroh::Endpoint,
-    relay: RelayUrl,
+    relay: Option<RelayUrl>,
 }
 
 impl Endpoint {
@@ -86,23 +90,34 @@ impl Endpoint {
     /// Fails if the relay's URL is invalid or not as secure as `dialer` requires, or if no UDP
     /// socket can be opened.
     pub async fn bind(key: EndpointKey, route: &RelayRoute, dialer: &Dialer) -> io::Result<Self> {
-        let relay: RelayUrl = route.url.parse().map_err(io::Error::other)?;
-        let host = relay.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
-        let is_local = host == "localhost" || host.parse().is_ok_and(is_loopback);
-        if relay.scheme() != dialer.scheme() || relay.scheme() == "http" && !is_local {
-            return Err(io::Error::other("the relay does not use the cluster's TLS settings"));
-        }
-        let discovery = (route.discovery_port != 0).then_some(route.discovery_port);
-        let config = RelayConfig::new(relay.clone(), discovery.map(RelayQuicConfig::new));
         let mut probes = NetReportConfig::default();
         probes.captive_portal_check = false;
         let mut builder = iroh::Endpoint::builder(presets::Minimal)
             .secret_key(key.0)
             .alpns(vec![ALPN.to_vec()])
-            .relay_mode(RelayMode::Custom(config.with_auth_token(route.ticket.clone()).into()))
+            .relay_mode(RelayMode::Disabled)
             .net_report_config(probes)
             .dns_resolver(DnsResolver::custom(SystemResolver))
             .transport_config(transport_config());
+        let relay = Some(&route.url).filter(|url| !url.is_empty()).map(|url| url.parse());
+        let relay: Option<RelayUrl> = relay.transpose().map_err(io::Error::other)?;
+        let mut is_local = dialer.scheme() == "http";
+        if let Some(relay) = &relay {
+            let host = relay.host_str().unwrap_or_default().trim_matches(['[', ']', '.']);
+            is_local = host == "localhost" || host.parse().is_ok_and(is_loopback);
+            if relay.scheme() != dialer.scheme() || relay.scheme() == "http" && !is_local {
+                return Err(io::Error::other("the relay does not use the cluster's TLS settings"));
+            }
+            let discovery = (route.discovery_port != 0).then_some(route.discovery_port);
+            let config = RelayConfig::new(relay.clone(), discovery.map(RelayQuicConfig::new));
+            let config = config.with_auth_token(route.ticket.clone());
+            builder = builder.relay_mode(RelayMode::Custom(config.into()));
+            let port = relay.port_or_known_default().unwrap_or_default();
+            let proxy = dialer.proxy_url(&HostPort { host: host.to_owned(), port });
+            if let Some(url) = proxy.map_err(io::Error::other)? {
+                builder = builder.proxy_url(url.parse().map_err(io::Error::other)?);
+            }
+        }
         let authorities = dialer.authorities();
         if !authorities.is_empty() {
             builder = builder.ca_tls_config(CaTlsConfig::custom_roots(authorities));
@@ -176,10 +191,18 @@ impl Endpoint {
         }
     }
 
+    /// Discards further connection attempts, which would otherwise stay in the endpoint's queue.
+    async fn ignore_others(&self) -> io::Error {
+        while let Some(incoming) = self.quic.accept().await {
+            incoming.ignore();
+        }
+        io::ErrorKind::NotConnected.into()
+    }
+
     fn at_relay(&self, peer: &[u8]) -> io::Result<EndpointAddr> {
         let key = peer.try_into().ok().and_then(|key| PublicKey::from_bytes(key).ok());
         let key = key.ok_or_else(|| io::Error::other("the peer's public key is invalid"))?;
-        Ok(EndpointAddr::new(key).with_relay_url(self.relay.clone()))
+        Ok(self.relay.iter().cloned().fold(EndpointAddr::new(key), EndpointAddr::with_relay_url))
     }
 }
 
@@ -214,20 +237,27 @@ pub struct Link {
 }
 
 impl Link {
+    /// Returns the two directions of the link, for a protocol that copes with its failure by
+    /// itself, and a future that keeps the link open. The caller of [`Endpoint::connect`] must
+    /// write first.
+    pub fn into_parts(
+        self,
+    ) -> (impl AsyncRead + Unpin, impl AsyncWrite + Unpin, impl Future<Output = io::Error>) {
+        let Self { connection, send, receive, endpoint } = self;
+        (receive, send, async move {
+            let _open = connection;
+            endpoint.ignore_others().await
+        })
+    }
+
     /// Carries a stream until both parties have ended it. Dropping the future loses nothing.
     ///
     /// # Errors
     /// Fails like [`Carrier::run`], after which the stream can resume on another link.
     pub async fn carry(mut self, carrier: &Carrier) -> io::Result<()> {
-        // Connection attempts that are not answered would stay in the endpoint's queue.
-        let ignore_others = async {
-            while let Some(incoming) = self.endpoint.quic.accept().await {
-                incoming.ignore();
-            }
-        };
         tokio::select! {
             carried = carrier.run(&mut self.receive, &mut self.send) => carried?,
-            () = ignore_others => return Err(io::ErrorKind::NotConnected.into()),
+            error = self.endpoint.ignore_others() => return Err(error),
         }
         // Closing a QUIC connection discards the data that is still in flight.
         drop(timeout(FLUSH_TIMEOUT, self.send.stopped()).await);

@@ -42,6 +42,8 @@ use tokio_rustls::TlsAcceptor;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed `accept`, which usually means that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The maximum number of admitted connections, if the open file limit allows.
+const CONNECTIONS_MAX: usize = 8_192;
 
 /// The settings of a relay.
 #[derive(Debug)]
@@ -52,8 +54,8 @@ pub struct RelaySettings {
     pub tls: Option<rustls::ServerConfig>,
     /// The rate in each direction that all streams of one account share, in bytes per second.
     pub account_bytes_per_s: NonZeroU32,
-    /// The maximum number of admitted connections, and also of those that are not yet admitted.
-    pub connections_max: usize,
+    /// The number of file descriptors that the relay may use, which limits its connections.
+    pub files_max: usize,
 }
 
 /// A running relay. Dropping it stops the relay and waits for its thread.
@@ -116,7 +118,7 @@ impl Relay {
 }
 
 async fn serve(
-    RelaySettings { listener, tls, account_bytes_per_s, connections_max }: RelaySettings,
+    RelaySettings { listener, tls, account_bytes_per_s, files_max }: RelaySettings,
     authorise: Authoriser,
     started: oneshot::Sender<u16>,
 ) -> io::Result<()> {
@@ -129,6 +131,8 @@ async fn serve(
     let discovery_port = discovery.as_ref().and_then(Server::quic_addr).map_or(0, |at| at.port());
     started.send(discovery_port).ok();
     let tls = tls.map(|tls| TlsAcceptor::from(Arc::new(tls)));
+    // Besides the admitted connections, as many may be in their handshake, with two descriptors.
+    let connections_max = (files_max / 3).min(CONNECTIONS_MAX);
     let accounts = Accounts::new(authorise, account_bytes_per_s, connections_max);
     let handshakes = ConnectionSlots::new(connections_max, 0);
     loop {

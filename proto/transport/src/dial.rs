@@ -89,6 +89,15 @@ impl Dialer {
         self.proxy.as_ref().map_or(Ok(None), |settings| settings.server_for(to))
     }
 
+    /// Returns the URL of the proxy for a destination, or `None` if it is dialled directly. The URL
+    /// may contain a password.
+    ///
+    /// # Errors
+    /// Fails if the destination needs a proxy whose URL is unusable.
+    pub fn proxy_url(&self, to: &HostPort) -> Result<Option<String>, InvalidProxy> {
+        Ok(self.proxy_for(to)?.map(|proxy| proxy.url))
+    }
+
     /// Returns the certificates of the trusted authorities, which are none without TLS.
     pub fn authorities(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
         self.certificates.as_deref().map(Certificates::authorities).unwrap_or_default()

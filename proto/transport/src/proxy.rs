@@ -40,6 +40,8 @@ pub(crate) struct ProxyServer {
     address: HostPort,
     /// The user name and password, encoded for Basic authentication (RFC 7617).
     credentials: Option<String>,
+    /// The URL with the scheme and any credentials, for libraries that connect by themselves.
+    pub(crate) url: String,
 }
 
 /// The error for a connection that needs a proxy whose URL is unusable.
@@ -98,7 +100,7 @@ impl ProxyServer {
             None => (None, rest),
         };
         let address = HostPort::parse(address.strip_suffix('/').unwrap_or(address), HTTP_PORT)?;
-        Some(Self { address, credentials })
+        Some(Self { address, credentials, url: format!("http://{rest}") })
     }
 
     async fn tunnel(&self, to: &HostPort) -> io::Result<TcpStream> {

@@ -1,7 +1,7 @@
 //! The container description that a shim reads. It is stored in a file on the host, so it contains
 //! neither the job's command line nor its secrets.
 
-use crate::{ContainerEdits, EngineJob, IdMap};
+use crate::{ContainerEdits, EngineJob, IdMap, PrivateNetwork};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -43,6 +43,8 @@ pub struct Blueprint {
     pub command_dir: String,
     /// The container's network access.
     pub networking: Networking,
+    /// The container's place in its gang's network, which it gets in addition to `networking`.
+    pub private_network: Option<PrivateNetwork>,
     /// A file that lists additional networks to block, one per line. The worker replaces the file
     /// when the list changes.
     pub closed_networks_file: PathBuf,
@@ -55,6 +57,13 @@ pub struct Blueprint {
     pub shm_bytes: u64,
     /// The disk quotas. The container is killed when it exceeds any of them.
     pub quotas: Vec<DiskQuota>,
+}
+
+impl Blueprint {
+    /// Whether the shim creates the container's network namespace, in order to connect it.
+    pub(crate) const fn has_prepared_network(&self) -> bool {
+        self.private_network.is_some() || matches!(self.networking, Networking::Internet(_))
+    }
 }
 
 /// A user in a container.

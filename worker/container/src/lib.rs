@@ -18,6 +18,7 @@ mod layer_cache;
 mod lookup;
 mod mount_points;
 mod network;
+mod private_network;
 mod quota;
 mod remedy;
 mod remove;
@@ -36,6 +37,10 @@ pub use helper::{run, shim_command};
 pub use ids::{HELPER_SUBCOMMAND, HostIds, IdMap};
 pub use layer_cache::{CachedLayer, LayerCache};
 pub use lookup::LayerStack;
+pub use private_network::{
+    INTERFACE, PACKET_BYTES_MAX, PrivateNetwork, address_of, has_tun_devices, listen_for_devices,
+    receive_device, task_at,
+};
 pub use quota::{DISK_FULL, OVER_QUOTA, disk_usage};
 pub use remedy::{remedy_for_containers, remedy_for_internet};
 pub use remove::remove;

@@ -6,6 +6,7 @@
 use crate::{
     error_context,
     ids::unshare,
+    private_network::INTERFACE,
     tools::{find_program, run_for_output},
 };
 use matrixai_images::{Network, blocked_networks};
@@ -48,6 +49,31 @@ pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
     )))
 }
 
+/// Creates the container's network namespace, in which the container has no capabilities.
+pub(crate) fn create_namespace() -> io::Result<()> {
+    File::create(NAMESPACE)?;
+    fs::create_dir(SYS)?;
+    run_on_thread(|| {
+        unshare(UnshareFlags::NEWNET)?;
+        mount_bind("/proc/thread-self/ns/net", NAMESPACE)?;
+        // Allow binding low ports, as Docker does.
+        fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+        let flags =
+            MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
+    })
+    .map_err(error_context("create a network namespace"))
+}
+
+/// Runs `work` on a thread in the container's network namespace.
+pub(crate) fn in_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    run_on_thread(|| {
+        let namespace = File::open(NAMESPACE)?;
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+        work()
+    })
+}
+
 /// The nftables firewall in a container's network namespace.
 #[derive(Debug)]
 pub(crate) struct Firewall {
@@ -60,23 +86,10 @@ pub(crate) struct Firewall {
 }
 
 impl Firewall {
-    /// Creates the network namespace, installs its rules and connects it. `allowed` lists the host
+    /// Installs the rules in the network namespace, and connects it. `allowed` lists the host
     /// networks that remain reachable.
     pub(crate) fn install(allowed: &[String], blocked_networks_file: &Path) -> io::Result<Self> {
         let (pasta, nft) = tools()?;
-        File::create(NAMESPACE)?;
-        fs::create_dir(SYS)?;
-        run_on_thread(|| {
-            unshare(UnshareFlags::NEWNET)?;
-            mount_bind("/proc/thread-self/ns/net", NAMESPACE)?;
-            // Allow binding low ports, as Docker does, because the container has no capabilities in
-            // this namespace.
-            fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
-            let flags =
-                MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-            Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
-        })
-        .map_err(error_context("create a network namespace"))?;
         let mut firewall = Self {
             nft,
             allowed: allowed.iter().filter_map(|text| text.parse().ok()).collect(),
@@ -102,13 +115,7 @@ impl Firewall {
             return Ok(());
         }
         fs::write("rules", rules(&blocked, &self.allowed))?;
-        run_on_thread(|| {
-            move_into_link_name_space(
-                File::open(NAMESPACE)?.as_fd(),
-                Some(LinkNameSpaceType::Network),
-            )?;
-            run_for_output(Command::new(&self.nft).arg("-f").arg(Path::new("rules")))
-        })?;
+        in_namespace(|| run_for_output(Command::new(&self.nft).arg("-f").arg(Path::new("rules"))))?;
         self.blocked = blocked;
         Ok(())
     }
@@ -181,8 +188,8 @@ fn rules(blocked: &[Network], allowed: &[Network]) -> String {
     };
     format!(
         "flush ruleset\ntable inet job {{\n chain out {{\n  type filter hook output priority 0; \
-         policy drop;\n  oif lo accept\n  ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th \
-         dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
+         policy drop;\n  oif lo accept\n  oifname {INTERFACE} accept\n  ip daddr {NAME_SERVER} \
+         meta l4proto {{ tcp, udp }} th dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
         lines(allowed, "accept"),
         lines(blocked, "reject"),
     )

@@ -7,7 +7,7 @@ use crate::{
     cgroup::{CGROUPS, HostCgroups},
     error_context,
     ids::{HELPER_SUBCOMMAND, unshare},
-    network::Firewall,
+    network::{self, Firewall},
     quota::{OVER_QUOTA, POLL_INTERVAL, QuotaMonitor},
     rootfs, specification,
 };
@@ -93,12 +93,18 @@ pub(crate) fn run_inner(file: &Path) -> io::Result<ExitCode> {
         .stage(&blueprint.worker_cgroups)
         .map_err(error_context("mount the container's cgroups"))?;
     let mut points = rootfs::assemble(&blueprint)?;
+    if blueprint.has_prepared_network() {
+        network::create_namespace()?;
+    }
     let firewall = match &blueprint.networking {
         Networking::Internet(open) => {
             Some(Firewall::install(open, &blueprint.closed_networks_file)?)
         }
         Networking::None | Networking::Host => None,
     };
+    if let Some(private) = &blueprint.private_network {
+        network::in_namespace(|| private.attach())?;
+    }
     fs::write(
         "config.json",
         specification::build(&blueprint, Path::new(STAGE), &mut points)?.to_string(),

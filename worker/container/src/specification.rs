@@ -8,6 +8,7 @@ use crate::{
     ids::IdMap,
     mount_points::{MountPoints, RUNTIME_DIRS},
     network::{NAME_SERVER, NAMESPACE, SYS},
+    private_network::PrivateNetwork,
     rootfs::ROOT,
     seccomp,
     shim::blame_image,
@@ -81,21 +82,17 @@ pub(crate) fn build(
             "maskedPaths": MASKED, "readonlyPaths": READ_ONLY, "seccomp": seccomp::filter(blueprint.crun_ignores_default_errno),
         },
     });
-    match networking {
-        Networking::None => {
-            namespaces.push(json!({ "type": "network" }));
-            specification["linux"]["sysctl"] =
-                json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
-        }
-        Networking::Internet(_) => {
-            namespaces.push(json!({ "type": "network", "path": stage.join(NAMESPACE) }))
-        }
-        Networking::Host => {}
+    if blueprint.has_prepared_network() {
+        namespaces.push(json!({ "type": "network", "path": stage.join(NAMESPACE) }));
+    } else if *networking == Networking::None {
+        namespaces.push(json!({ "type": "network" }));
+        specification["linux"]["sysctl"] = json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
     }
     // Host networking keeps the host's name, because the tasks of a gang exchange host names.
     if *networking != Networking::Host {
         namespaces.push(json!({ "type": "uts" }));
-        specification["hostname"] = HOST_NAME.into();
+        let in_gang = blueprint.private_network.as_ref().map(PrivateNetwork::host_name);
+        specification["hostname"] = in_gang.as_deref().unwrap_or(HOST_NAME).into();
     }
     specification["linux"]["namespaces"] = namespaces.into();
     Ok(specification)
@@ -168,9 +165,13 @@ fn mounts(blueprint: &Blueprint, stage: &Path) -> io::Result<Vec<Value>> {
         ),
         new("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
     ];
-    let own = format!("127.0.0.1 localhost {HOST_NAME}\n::1 localhost ip6-localhost\n");
+    let gang = blueprint.private_network.as_ref().map(PrivateNetwork::hosts).unwrap_or_default();
+    let own = format!("127.0.0.1 localhost {HOST_NAME}\n::1 localhost ip6-localhost\n{gang}");
     let read_host_file = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let (sys, hosts, names) = match blueprint.networking {
+        Networking::None if blueprint.has_prepared_network() => {
+            (bound("/sys", &stage.join(SYS)), own, String::new())
+        }
         Networking::None => {
             (new("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]), own, String::new())
         }

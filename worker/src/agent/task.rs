@@ -3,7 +3,7 @@
 
 use matrixai_protocol::{
     Hash,
-    array::{ArraySpec, Custody, Program, Vault},
+    array::{ArraySpec, Custody, GangNetwork, Program, Vault},
     blocks::BlockHeader,
     drilling::Workload,
 };
@@ -226,6 +226,9 @@ pub struct Array {
     pub accepts_cannot_start: bool,
     /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
+    /// For a gang whose machines connect to each other first, the network that it asks for and the
+    /// exclusive end of each machine's range of tasks, in ascending order.
+    pub mesh: Option<Box<(GangNetwork, Vec<u32>)>>,
     /// Whether the job's owner is a different account from the machine's owner.
     pub guest: bool,
     /// The ledger time in ms at which the lease was assigned or last reported.

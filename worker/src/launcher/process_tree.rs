@@ -8,6 +8,7 @@ use std::{
     fs,
     os::unix::process::ExitStatusExt as _,
     process::{Child, ExitStatus},
+    time::Duration,
 };
 use wait4::Wait4 as _;
 
@@ -16,6 +17,8 @@ use wait4::Wait4 as _;
 const ROUNDS_MAX: usize = 64;
 /// The maximum number of a task's processes whose memory is counted.
 const PROCESSES_MAX: usize = 256;
+/// The length of a clock tick in `/proc`, which Linux fixes at a hundredth of a second.
+const MS_PER_TICK: u64 = 10;
 
 /// A process as listed in `/proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +26,9 @@ struct ProcessInfo {
     id: Pid,
     parent: i32,
     session: i32,
+    /// The CPU time of the process itself, and of the children that it has reaped.
+    own_ticks: u64,
+    children_ticks: u64,
 }
 
 /// Whether a child has exited. The child is not reaped, because only the reaping wait reports its
@@ -123,6 +129,15 @@ pub(super) fn memory_kib(process: Pid) -> u64 {
     total_rss.max(highest_peak)
 }
 
+/// Returns the CPU time that the other processes in this PID namespace have used, including those
+/// that have exited and been reaped.
+pub(super) fn cpu_time() -> Duration {
+    let ticks: u64 = all_processes()
+        .map(|info| info.children_ticks + if info.id == getpid() { 0 } else { info.own_ticks })
+        .sum();
+    Duration::from_millis(ticks * MS_PER_TICK)
+}
+
 /// Kills all processes of a Unix session except the session leader.
 pub(crate) fn kill_session(leader: Pid) {
     kill(|info| info.session == leader.as_raw_pid() && info.id != leader);
@@ -147,10 +162,14 @@ fn all_processes() -> impl Iterator<Item = ProcessInfo> {
 fn parse(stat: &str) -> Option<ProcessInfo> {
     let (id, rest) = (stat.split_once(' ')?.0, stat.rsplit_once(") ")?.1);
     let number = |position: usize| rest.split(' ').nth(position)?.parse().ok();
+    let ticks =
+        |first: usize| rest.split(' ').skip(first).take(2).flat_map(str::parse::<u64>).sum();
     Some(ProcessInfo {
         id: Pid::from_raw(id.parse().ok()?)?,
         parent: number(1)?,
         session: number(3)?,
+        own_ticks: ticks(11),
+        children_ticks: ticks(13),
     })
 }
 
@@ -169,8 +188,9 @@ mod tests {
 
     #[test]
     fn a_command_name_may_contain_parentheses() {
-        let info = ProcessInfo { id: Pid::INIT, parent: 7, session: 9 };
-        assert_eq!(parse("1 (a) S 2 3) S 7 8 9 0 -1"), Some(info));
+        let info =
+            ProcessInfo { id: Pid::INIT, parent: 7, session: 9, own_ticks: 3, children_ticks: 30 };
+        assert_eq!(parse("1 (a) S 2 3) S 7 8 9 0 -1 0 0 0 0 0 1 2 10 20 5"), Some(info));
         assert_eq!(parse("1 (a"), None);
     }
 }

@@ -7,6 +7,7 @@ use super::{
     files::{self, staged_path},
     gang,
     input::Input,
+    interaction::InteractiveTask,
     is_machine_fault,
     masking::Masking,
     output::OutputCapture,
@@ -86,6 +87,8 @@ pub(super) struct TaskExecutor {
     stdout: OutputCapture,
     stderr: OutputCapture,
     stdin: Input,
+    /// The state of the running task, if it is interactive.
+    interactive: Option<InteractiveTask>,
 }
 
 /// The result of a task's process.
@@ -110,6 +113,7 @@ impl TaskExecutor {
             stdout,
             stderr,
             stdin: Input::default(),
+            interactive: None,
         }
     }
 
@@ -145,7 +149,8 @@ impl TaskExecutor {
         // Reset the pipes' status flags, which earlier programs shared and may have changed.
         fcntl_setfl(io::stdout(), OFlags::empty())?;
         fcntl_setfl(io::stderr(), OFlags::empty())?;
-        let spawned = self.command(request).and_then(|mut command| Ok((command.spawn()?, command)));
+        let spawned =
+            self.command(request).and_then(|mut command| Ok((self.spawn(&mut command)?, command)));
         let (mut child, mut command) = match spawned {
             Ok(spawned) => spawned,
             Err(error) => {
@@ -199,6 +204,15 @@ impl TaskExecutor {
             all_stderr,
             ..record
         })
+    }
+
+    /// Starts the task's process. An interactive task keeps its command for SSH servers.
+    fn spawn(&mut self, command: &mut Command) -> io::Result<Child> {
+        self.interactive = None;
+        let Some(settings) = self.setup.interaction else { return command.spawn() };
+        let (holder, task) = InteractiveTask::start(settings)?;
+        self.interactive = Some(task);
+        Ok(holder)
     }
 
     /// Returns the directory, relative to the launcher's, that receives a task's files.
@@ -308,7 +322,11 @@ impl TaskExecutor {
             }
             for request in requests.take_ssh_requests(record.index) {
                 // The client reports a server that does not start, and the task is not affected.
-                ssh::start_server(request, command).ok();
+                let status_pipe = self.interactive.as_ref().and_then(InteractiveTask::status_pipe);
+                let server = ssh::start_server(request, command, status_pipe).ok();
+                if let Some((task, server)) = self.interactive.as_mut().zip(server) {
+                    task.add_server(server);
+                }
             }
             if let Some(chunk) = requests.take_input() {
                 self.stdin.receive(chunk);
@@ -398,6 +416,7 @@ impl TaskExecutor {
                 }
                 peak_kib = peak_kib.max(process_tree::memory_kib(child));
                 process_tree::reap_orphans(child);
+                self.interactive.iter_mut().for_each(|task| task.check(Instant::now()));
             }
         }
         if self.container.is_some() {

@@ -62,6 +62,9 @@ pub(crate) struct JobSetup {
     /// Whether the task's standard input is a pipe, for which the launcher requests chunks.
     #[prost(bool, tag = "30")]
     pub(crate) has_input: bool,
+    /// The settings of a task that waits for its owner instead of running `argv`.
+    #[prost(message, optional, tag = "31")]
+    pub(crate) interaction: Option<v1::Interaction>,
 }
 
 /// A part of the standard input of the running task.

@@ -7,7 +7,7 @@
 //! A module imports only from its own layer and the layers below it, and no imports form a cycle.
 //!
 //! ```text
-//! lease       array  tasks  bundle  env  reporter  lines  range  noop
+//! lease       array  tasks  bundle  env  gang  reporter  lines  range  noop
 //!               |    Runs one lease from its bundle to its reports.
 //! containers  container  container/{planning, environment, probe}
 //!               |    Probes the runtime and builds a job's container, both by running launchers.
@@ -32,6 +32,7 @@ pub(super) mod container;
 mod cores;
 mod dirs;
 pub(super) mod env;
+mod gang;
 mod gpu_pool;
 mod inputs;
 mod launcher_pool;
@@ -72,6 +73,7 @@ use crate::{
     convert,
 };
 use env::ArrayEnv;
+use gang::LeaseNetwork;
 use inputs::Inputs;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::array::Work;
@@ -97,14 +99,15 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         Work::Command(_) | Work::Bundle => {}
     }
     let held = bundle::acquire(job, env, array).await?;
-    let (array, prepared) = (&held.prepared.apply_to(array), &held.prepared);
+    let (mut array, prepared) = (held.prepared.apply_to(array), &held.prepared);
     let job = &Job { as_nobody: job.as_nobody && prepared.container.is_none(), ..job.clone() };
-    let texts = TaskParameters::fetch(job, array).await?;
-    let inputs = Inputs::fetch(job, array, &texts, prepared.files.clone(), &env.inputs).await?;
-    let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
+    let texts = TaskParameters::fetch(job, &array).await?;
+    let inputs = Inputs::fetch(job, &array, &texts, prepared.files.clone(), &env.inputs).await?;
+    let network = LeaseNetwork::establish(job, env, &mut array, prepared).await?;
+    let (array, (done, records)) = (&array, mpsc::channel(RECORDS_WAITING_MAX));
     let known = parts::fetch(job, array).await;
-    let tasks =
-        TaskDispatcher::new((job, &env.launchers), array, prepared, texts, inputs, &known, done);
+    let machine = (job, &env.launchers, &network);
+    let tasks = TaskDispatcher::new(machine, array, prepared, texts, inputs, &known, done);
     let mut reporter = Reporter::new(job, array, chunks, &prepared.salt);
     known.into_iter().for_each(|record| reporter.add_reported(record));
     // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.

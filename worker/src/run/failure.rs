@@ -20,6 +20,8 @@ pub(super) enum Failure {
     /// A container or a launcher did not start through this machine's fault, before any code of the
     /// job had run here.
     CannotStart(String),
+    /// The machines of a gang cannot connect to each other, so none of its tasks has started here.
+    Unreachable(String),
     /// The lease started before this worker did, so a previous worker was interrupted while running
     /// it.
     Crashed,

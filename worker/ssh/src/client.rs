@@ -1,6 +1,11 @@
 //! An SSH client for one connection to a task's server.
 
-use crate::{host_key::HostKey, session::STANDARD_ERROR, terminal::WindowSize};
+use crate::{
+    host_key::HostKey,
+    process::SessionProgram,
+    session::{JOB_COMMAND, SFTP, STANDARD_ERROR},
+    terminal::WindowSize,
+};
 use futures::{StreamExt as _, stream::BoxStream};
 use russh::{
     ChannelMsg, Disconnect, cipher,
@@ -76,14 +81,14 @@ impl SshClient {
         Ok(Self(handle))
     }
 
-    /// Runs a command line, or a shell without one, and returns its exit status. The status is
+    /// Runs a program, and returns its exit status. The status is
     /// `None` if the connection ended before the program did.
     ///
     /// # Errors
     /// Fails if the program cannot be requested, or if its output cannot be written.
     pub async fn run(
         &self,
-        command: Option<Vec<u8>>,
+        program: SessionProgram,
         terminal: Option<TerminalRequest>,
         mut input: mpsc::Receiver<Vec<u8>>,
         (mut output, mut errors): (impl AsyncWrite + Unpin, impl AsyncWrite + Unpin),
@@ -94,9 +99,11 @@ impl SshClient {
             let requested = requests.request_pty(false, name, size.columns, size.rows, 0, 0, &[]);
             requested.await.map_err(io::Error::other)?;
         }
-        let requested = match command {
-            Some(command) => requests.exec(false, command).await,
-            None => requests.request_shell(false).await,
+        let requested = match program {
+            SessionProgram::Shell => requests.request_shell(false).await,
+            SessionProgram::Command(command) => requests.exec(false, command).await,
+            SessionProgram::Sftp => requests.request_subsystem(false, SFTP).await,
+            SessionProgram::Job => requests.request_subsystem(false, JOB_COMMAND).await,
         };
         requested.map_err(io::Error::other)?;
         // Sending fails once the channel has closed, which the loop over the replies handles.

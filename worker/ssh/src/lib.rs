@@ -15,7 +15,7 @@ mod terminal;
 
 pub use client::{SshClient, TerminalRequest};
 pub use host_key::HostKey;
-pub use process::ProcessSettings;
+pub use process::{JobCommand, ProcessSettings, SessionProgram};
 pub use server::serve;
 pub use sftp::serve_sftp;
 pub use terminal::WindowSize;

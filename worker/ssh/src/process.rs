@@ -7,6 +7,7 @@ use std::{
     os::unix::ffi::OsStrExt as _,
     path::Path,
     process::Stdio,
+    sync::{Arc, Mutex, PoisonError},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -24,6 +25,33 @@ pub struct ProcessSettings {
     pub environment: Vec<(OsString, OsString)>,
     /// The command line of a program that calls [`serve_sftp`](crate::serve_sftp).
     pub sftp_command: Vec<OsString>,
+    /// The job's own command, if a client may start it.
+    pub job_command: Option<Arc<JobCommand>>,
+}
+
+/// The command of an interactive job, which a client starts and the server's caller waits for.
+#[derive(Debug)]
+pub struct JobCommand {
+    words: Vec<OsString>,
+    status: Mutex<Option<u8>>,
+}
+
+impl JobCommand {
+    /// Creates a command from its program and arguments.
+    pub const fn new(words: Vec<OsString>) -> Self {
+        Self { words, status: Mutex::new(None) }
+    }
+
+    /// Returns the command's exit status, or `None` if no client has started it. A command that is
+    /// still running has the status of a hang-up.
+    pub fn status(&self) -> Option<u8> {
+        *self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_status(&self, status: u32) {
+        let status = Some(status.try_into().unwrap_or(u8::MAX));
+        *self.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
+    }
 }
 
 impl std::fmt::Debug for ProcessSettings {
@@ -35,10 +63,15 @@ impl std::fmt::Debug for ProcessSettings {
 
 /// The program that a client has asked for.
 #[derive(Debug)]
-pub(crate) enum SessionProgram {
+pub enum SessionProgram {
+    /// An interactive shell.
     Shell,
+    /// A command line for `/bin/sh -c`.
     Command(Vec<u8>),
+    /// The SFTP server.
     Sftp,
+    /// The [`JobCommand`].
+    Job,
 }
 
 /// A running program and its standard streams.
@@ -92,6 +125,12 @@ impl ProcessSettings {
                 vec![COMMAND_SHELL.as_ref(), "-c".as_ref(), OsStr::from_bytes(line)]
             }
             SessionProgram::Sftp => self.sftp_command.iter().map(OsString::as_os_str).collect(),
+            SessionProgram::Job => self
+                .job_command
+                .iter()
+                .flat_map(|job| &job.words)
+                .map(OsString::as_os_str)
+                .collect(),
         };
         let mut command = Command::new(words.first().copied().unwrap_or_default());
         command.args(words.iter().skip(1)).env_clear();

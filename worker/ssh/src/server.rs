@@ -3,7 +3,7 @@
 use crate::{
     host_key::HostKey,
     process::ProcessSettings,
-    session::{self, READ_BYTES, SFTP},
+    session::{self, JOB_COMMAND, READ_BYTES, SFTP},
 };
 use russh::{
     Channel, ChannelId, ChannelOpenFailure, Error, Pty,
@@ -132,7 +132,7 @@ impl Handler for Connection {
         name: &str,
         session: &mut Session,
     ) -> Result<(), Error> {
-        if name == SFTP {
+        if name == SFTP || name == JOB_COMMAND {
             session.channel_success(channel)
         } else {
             session.channel_failure(channel)

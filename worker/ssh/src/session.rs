@@ -15,8 +15,9 @@ use tokio::{
     time::timeout,
 };
 
-/// The name of the only subsystem.
+/// The names of the subsystems: SFTP, and the job's own command.
 pub(crate) const SFTP: &str = "sftp";
+pub(crate) const JOB_COMMAND: &str = "job-command@matrixai";
 /// The type of extended data that carries the standard error.
 pub(crate) const STANDARD_ERROR: u32 = 1;
 /// The size of one read from a program, which is that of a pipe's buffer.
@@ -26,6 +27,7 @@ const VARIABLES_MAX: usize = 256;
 /// The exit statuses that shells use for a program that was not started or was killed.
 const NOT_STARTED: u32 = 127;
 const SIGNALLED: i32 = 128;
+const HUNG_UP: u32 = 129;
 /// A terminal is drained after its program has exited, until it is quiet for this long or has been
 /// read this often. Background programs may keep it open, so its end cannot be awaited.
 const DRAIN_QUIET: Duration = Duration::from_millis(50);
@@ -34,11 +36,20 @@ const DRAIN_READS_MAX: usize = 64;
 /// Serves a channel until its program has ended or the client has closed it.
 pub(crate) async fn serve(channel: Channel<Msg>, settings: Arc<ProcessSettings>) {
     let (mut requests, replies) = channel.split();
-    let status = match start(&mut requests, &settings).await {
-        Some(Ok(process)) => run(process, &mut requests, &replies).await,
-        Some(Err(error)) => {
-            let text = format!("matrixai: cannot start {error}\r\n");
-            replies.extended_data_bytes(STANDARD_ERROR, text).await.ok().map(|()| NOT_STARTED)
+    let status = match read_request(&mut requests).await {
+        Some((program, variables, size)) => {
+            let job = settings.job_command.iter().find(|_| matches!(program, SessionProgram::Job));
+            job.inspect(|job| job.set_status(HUNG_UP));
+            let status = match settings.start(&program, &variables, size) {
+                Ok(process) => run(process, &mut requests, &replies).await,
+                Err(error) => {
+                    let text = format!("matrixai: cannot start {error}\r\n");
+                    let sent = replies.extended_data_bytes(STANDARD_ERROR, text).await;
+                    sent.ok().map(|()| NOT_STARTED)
+                }
+            };
+            job.zip(status).inspect(|(job, status)| job.set_status(*status));
+            status
         }
         None => None,
     };
@@ -50,12 +61,11 @@ pub(crate) async fn serve(channel: Channel<Msg>, settings: Arc<ProcessSettings>)
     replies.close().await.ok();
 }
 
-/// Collects the client's requests until it names a program, and starts that program. Returns `None`
-/// if the channel closes first.
-async fn start(
+/// Collects the client's requests until it names a program, and returns that with its variables and
+/// the size of its terminal. Returns `None` if the channel closes first.
+async fn read_request(
     requests: &mut ChannelReadHalf,
-    settings: &ProcessSettings,
-) -> Option<io::Result<SessionProcess>> {
+) -> Option<(SessionProgram, Vec<(String, String)>, Option<WindowSize>)> {
     let (mut variables, mut size) = (Vec::new(), None);
     let program = loop {
         match requests.wait().await? {
@@ -73,11 +83,14 @@ async fn start(
             ChannelMsg::RequestSubsystem { name, .. } if name == SFTP => {
                 break SessionProgram::Sftp;
             }
+            ChannelMsg::RequestSubsystem { name, .. } if name == JOB_COMMAND => {
+                break SessionProgram::Job;
+            }
             ChannelMsg::Close => return None,
             _ => {}
         }
     };
-    Some(settings.start(&program, &variables, size))
+    Some((program, variables, size))
 }
 
 /// Connects a program to its channel, and returns its exit status unless the client leaves first.

@@ -46,7 +46,8 @@ impl SimulatedUsers {
             7 if !running.is_empty() => {
                 let agreement = self.rng.pick(&running).0.to_vec();
                 let duration_s = self.rng.between(1, 60);
-                (buyer, Kind::RenewAgreement(v1::RenewAgreement { agreement, duration_s }))
+                let renewal = v1::RenewAgreement { agreement, duration_s, ..Default::default() };
+                (buyer, Kind::RenewAgreement(renewal))
             }
             9 => {
                 let (bytes, took_ms) = (1 << self.rng.below(30), self.rng.below(60_000));

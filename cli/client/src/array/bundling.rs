@@ -4,7 +4,7 @@
 use super::{
     directory::{self, parent_dirs},
     environment,
-    spec::{ArraySpec, Layers},
+    spec::{ArraySpec, Layers, Network},
 };
 use crate::{
     Error, Notice, Observer, Result, text,
@@ -79,11 +79,16 @@ pub(super) fn split_off_bundle(
         .map(|path| directory::input(path, base, observer.as_ref()))
         .collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
-    let in_container = spec.image.is_some() || spec.has_environment() || spec.internet;
+    let in_container = spec.image.is_some()
+        || spec.has_environment()
+        || spec.internet
+        || spec.network == Some(Network::Private);
     let plain = spec.inputs.iter().all(|path| !base.join(path).is_dir())
         && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
     let takes_stdin = spec.offers_stdin && tasks == 1 && !spec.open && spec.runs_program();
-    if spec.public && plain && !in_container && !takes_stdin && spec.secrets.is_empty() {
+    let needs_bundle =
+        in_container || takes_stdin || spec.interaction.is_some() || !spec.secrets.is_empty();
+    if spec.public && plain && !needs_bundle {
         for UploadEntry { path, source, executable, .. } in files {
             let bytes = match source {
                 Source::Explicit(path) | Source::Discovered(path) => text::bytes(&path)?,
@@ -155,8 +160,17 @@ pub(super) fn split_off_bundle(
         keeps_all: false,
     });
     let salt = transfer::random()?.to_vec();
-    let bundle =
-        v1::Bundle { salt, argv, env, outputs, checkpoint, container, ..v1::Bundle::default() };
+    let interaction = spec.interaction;
+    let bundle = v1::Bundle {
+        salt,
+        argv,
+        env,
+        outputs,
+        checkpoint,
+        container,
+        interaction,
+        ..v1::Bundle::default()
+    };
     let copied =
         found.filter(|(_, layers)| *layers == Layers::Copy).map(|(found, _)| Arc::new(found));
     Ok((
@@ -181,6 +195,10 @@ fn check_options(spec: &ArraySpec) -> Result<()> {
         "a drilling kernel cannot run in an image: give --drill or --image, not both"
     } else if of_program && !spec.runs_program() {
         "packages, secrets and internet access require a program: put it after --"
+    } else if spec.network.is_some() && !(spec.gang && spec.runs_program()) {
+        "only a gang that runs a program has a network: add --gang"
+    } else if spec.interaction.is_some() && !spec.runs_program() {
+        "an interactive task requires a program or an image: put the program after --"
     } else if spec
         .workdir
         .as_ref()

@@ -193,7 +193,7 @@ pub(super) fn assemble(
         each_of_command: each_of_commands.first().copied(),
         rent,
         held: spec.held,
-        no_copies: spec.no_copies,
+        no_copies: spec.no_copies || spec.interaction.is_some(),
         away_s: spec.away,
         every: schedule::to_numeric(&spec.every)?,
         open: spec.open,
@@ -211,6 +211,8 @@ pub(super) fn assemble(
         within_s: u32::try_from(spec.within).unwrap_or(u32::MAX),
         crashes_max: spec.crash_limit,
         gang: spec.gang,
+        network: spec.gang_network().as_str().to_owned(),
+        interactive: spec.interaction.is_some(),
         pinned: spec.pin,
         prefer: spec.prefer.clone(),
         ..v1::SubmitArray::default()

@@ -4,7 +4,7 @@
 use super::spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget};
 use crate::{Error, Result, money::parse_mai, sizes};
 use matrixai_proto::v1;
-use matrixai_protocol::array::GPU_E2;
+use matrixai_protocol::array::{GPU_E2, GangNetwork};
 
 /// The rental time if neither a time nor a budget is given, in seconds.
 const DEFAULT_RENTAL_S: u64 = 3_600;
@@ -53,7 +53,9 @@ pub(super) struct Requirements {
 
 impl Requirements {
     pub(super) fn of(spec: &ArraySpec, command: &v1::SubmitArray) -> Result<Self> {
-        let for_all = spec.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
+        let mut for_all =
+            spec.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
+        for_all.extend(command.interactive.then(|| "streams == \"yes\"".to_owned()));
         Ok(Self::with(for_all, command))
     }
 
@@ -85,6 +87,7 @@ impl Requirements {
             let needs = [
                 (command.custody.is_some(), "privacy == \"yes\"".to_owned()),
                 (custody.internet, format!("internet == \"{RENTERS}\"")),
+                (command.gang && custody.container, gang_network(&command.network)),
                 (!custody.arch.is_empty(), format!("arch == {:?}", custody.arch)),
                 (gpus > 0, format!("gpus >= {}", gpus.div_ceil(GPU_E2))),
                 (cores > 1, format!("cores >= {cores}")),
@@ -106,6 +109,16 @@ impl Requirements {
             order.away_s = command.away_s.map_or(0, |away_s| away_s.max(1).into());
             order.query = with(query, &[self.for_all.as_slice(), &self.for_rented].concat());
         }
+    }
+}
+
+/// Returns the condition that a rented machine can give the containers of a gang their network.
+fn gang_network(name: &str) -> String {
+    let (host, private) = (format!("programs == \"{RENTERS}\""), "private_networks == \"yes\"");
+    match GangNetwork::parse(name).unwrap_or_default() {
+        GangNetwork::Host => host,
+        GangNetwork::Private => private.to_owned(),
+        GangNetwork::Automatic => format!("({private} || {host})"),
     }
 }
 

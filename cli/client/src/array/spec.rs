@@ -5,7 +5,7 @@ use crate::{
     text,
 };
 use matrixai_proto::v1;
-use matrixai_protocol::array::Resources;
+use matrixai_protocol::array::{GangNetwork, Resources};
 use serde::{Deserialize, Deserializer};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,6 +67,10 @@ pub struct ArraySpec {
     /// bundle. Only a foreground `run` sets this; it is not a job file key.
     #[serde(skip)]
     pub offers_stdin: bool,
+    /// The settings of a job whose only task waits for its owner to connect. This is not a job file
+    /// key.
+    #[serde(skip)]
+    pub interaction: Option<v1::Interaction>,
     /// A requirements file whose Python packages each machine installs.
     pub requirements: Option<PathBuf>,
     /// Whether machines install the Python packages of `pyproject.toml` and `uv.lock`, instead of
@@ -126,6 +130,10 @@ pub struct ArraySpec {
     /// Whether all tasks start together or not at all (gang scheduling).
     #[serde(default)]
     pub gang: bool,
+    /// The network of a gang: `"host"`, or `"private"`, which runs the tasks in containers. By
+    /// default the hosts' network is used where it works and is allowed, and otherwise a private
+    /// one.
+    pub network: Option<Network>,
     /// Whether each task is pinned to its own CPU cores.
     #[serde(default)]
     pub pin: bool,
@@ -213,6 +221,14 @@ impl ArraySpec {
 
     pub(super) const fn runs_program(&self) -> bool {
         !self.command.is_empty() || self.image.is_some()
+    }
+
+    pub(super) const fn gang_network(&self) -> GangNetwork {
+        match self.network {
+            None => GangNetwork::Automatic,
+            Some(Network::Host) => GangNetwork::Host,
+            Some(Network::Private) => GangNetwork::Private,
+        }
     }
 
     pub(super) const fn has_environment(&self) -> bool {
@@ -303,6 +319,16 @@ pub enum Layers {
     Pull,
     /// The container image's layers are uploaded with the job.
     Copy,
+}
+
+/// The network over which the tasks of a gang reach each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Network {
+    /// The tasks use their machines' own networks.
+    Host,
+    /// The tasks' containers get a network of their own, which works behind any router.
+    Private,
 }
 
 /// An entrypoint override: a program, or in a job file also a program with leading arguments. An

@@ -124,6 +124,26 @@ pub(super) fn end_form(context: &RequestContext, agreement: &v1::Agreement) -> H
     ])
 }
 
+/// Renders the form that extends a rental. Each choice holds a duration and its maximum cost.
+fn extension_form(context: &RequestContext, agreement: &v1::Agreement) -> Html {
+    let option = |seconds: u64| {
+        // The reserved amount includes the fee. The rent and the fee are each rounded up.
+        let share = money::units(&agreement.held).saturating_mul(seconds.into());
+        let cost = share.div_ceil(agreement.duration_s.max(1).into()).saturating_add(2);
+        let label = format!("{} for {} MAI", units::seconds(seconds), money::rounded(cost));
+        (format!("{seconds}:{cost}"), label)
+    };
+    let options = widgets::RENTAL_DURATIONS_S.map(option);
+    let hidden = [("agreement", &*hex::encode(&agreement.id)), ("next", context.request.path())];
+    let fields = widgets::select("Additional time", ("extension", &options[1].0), &options);
+    widgets::form(
+        "/do/extend-rent",
+        &hidden,
+        &fields,
+        (ButtonStyle::Secondary, "Extend the rental"),
+    )
+}
+
 /// Renders an active rental as a list item.
 pub(super) fn rental_item(
     context: &RequestContext,
@@ -131,10 +151,11 @@ pub(super) fn rental_item(
     machine: &v1::Machine,
 ) -> Html {
     let (id, end) = (hex::encode(&agreement.id), end_form(context, agreement));
+    let extension = extension_form(context, agreement);
     html(
         "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Rented until {} at {} per hour. \
          You have used {} of the reserved {}. The machine supports {}.</p><p><a class=\"button\" \
-         href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
+         href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}{}</li>",
         &[
             &id,
             &super::hardware::link(machine),
@@ -145,6 +166,7 @@ pub(super) fn rental_item(
             &units::mai(&agreement.held),
             &super::hardware::capabilities(machine),
             &hex::encode(&machine.id),
+            &collapsible(&format!("extend{id}"), "Extend this rental", &extension),
             &collapsible(&format!("end{id}"), "End this rental", &end),
         ],
     )

@@ -5,6 +5,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::power::{ops_per_s, to_micro};
 use matrixai_state::{
     State,
+    command::Abilities,
     drilling::UnitState,
     ids::AccountId,
     machines::{Inventory, MachineRow, Quality, QualitySource},
@@ -107,6 +108,8 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     Some(v1::Features {
         decoder_features: state.supports_decoder_features(row.id),
         step_sync: state.supports_step_sync(row.id),
+        streams: state.abilities(row.id).contains(Abilities::STREAMS),
+        private_networks: state.abilities(row.id).contains(Abilities::PRIVATE_NETWORKS),
         containers: features.containers.as_str().to_owned(),
         internet: features.internet.as_str().to_owned(),
         arch: features.arch.clone(),

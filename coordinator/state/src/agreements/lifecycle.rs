@@ -10,7 +10,7 @@ use crate::{
     ledger::orders,
     market::{index_sync, pricing},
     money::{InMai, Money},
-    outcome::{Outcome, Refusal},
+    outcome::{Detail, Outcome, Refusal},
     power::effective,
     rows::{
         agreements::{AgreementRow, after},
@@ -164,7 +164,7 @@ pub(crate) fn machine_lost(state: &mut State, now_ms: u64, machine: MachineId, s
 }
 
 /// Extends an agreement at its original price. Refusals are checked in this order: the duration,
-/// the offer, the buyer's funds.
+/// the offer, the cost limit, the buyer's funds.
 pub(crate) fn renew(
     state: &mut State,
     ctx: &mut Context,
@@ -200,6 +200,9 @@ pub(crate) fn renew(
         return Refusal::InsufficientFunds.into();
     };
     let more = whole.saturating_sub(held);
+    if cmd.cost_limit.is_some_and(|limit| more > limit) {
+        return Refusal::BadAmount(Detail::new("cost_limit is below the cost")).into();
+    }
     if let Err(refusal) = orders::hold_more(state, ctx, account, cmd.agreement, more) {
         return refusal.into();
     }

@@ -1,7 +1,7 @@
 //! Builds the assignment messages that tell machines to run the tasks that they have leased from
 //! array jobs.
 
-use super::{gang, grace, partial_reports, remaining, trials};
+use super::{gang, gang_networks, grace, partial_reports, remaining, trials};
 use crate::{
     assignments::{Assignment, Task},
     ids::JobId,
@@ -56,6 +56,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         copy,
         replaces: state.replaces(job, lease),
         hosts,
+        mesh: row.spec.gang.then(|| gang_networks::mesh(state, job)).flatten(),
         since_ms,
         checkpoint,
         checkpoints,

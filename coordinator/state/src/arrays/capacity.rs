@@ -64,7 +64,9 @@ pub(crate) fn declare_capacity(
     let features_changed = state.machines.set_features(machine, features);
     let step_sync_changed = state.machines.set_step_sync(machine, cmd.step_sync);
     let decoders_changed = state.machines.set_decoder_features(machine, cmd.decoder_features);
-    if allowed != cmd.programs || features_changed || step_sync_changed || decoders_changed {
+    let abilities_changed = state.machines.set_abilities(machine, cmd.abilities);
+    let changes = [features_changed, step_sync_changed, decoders_changed, abilities_changed];
+    if allowed != cmd.programs || changes.contains(&true) {
         state.machines.set_programs(&machine, cmd.programs);
         machine_changed(state, ctx, machine);
     }
@@ -83,7 +85,7 @@ pub(crate) fn declare_capacity(
     // A machine that only pauses, without changing its capacity, keeps the tasks that it has
     // leased.
     let same = |previous: CapacityRow| (previous.room, allowed) == (room.clone(), cmd.programs);
-    if features_changed || !previous.is_some_and(same) {
+    if features_changed || abilities_changed || !previous.is_some_and(same) {
         parallel_leases::set_spare(state, machine, None);
         returns::on_user_changed(state, ctx, machine);
     }

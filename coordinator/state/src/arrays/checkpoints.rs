@@ -43,7 +43,8 @@ pub(crate) fn save(
 ) -> Outcome {
     let (job, task) = (cmd.job, cmd.task);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
-    if row.state.closed() {
+    // The last changes in a workspace are stored during the grace period after it has closed.
+    if row.state.closed() && !state.arrays.interactive.contains(&job) {
         return Refusal::JobClosed.into();
     }
     let holds = |lease: &&ArrayLease| {
@@ -267,6 +268,10 @@ pub(super) fn on_job_completed(state: &mut State, job: JobId) {
 }
 
 fn remove_checkpoints(state: &mut State, job: JobId, tasks: Range<u64>) {
+    // The checkpoint of an interactive job is the folder that its owner keeps for the next one.
+    if state.arrays.interactive.contains(&job) {
+        return;
+    }
     let retained: Vec<u64> = checkpoints_in(state, job, tasks).map(|(task, _)| task).collect();
     for task in retained {
         state.arrays.checkpoints.remove(&(job, task));

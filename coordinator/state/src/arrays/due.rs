@@ -1,6 +1,8 @@
 //! Timer handling for array jobs.
 
-use super::{close, failed_starts, gang_failures, job_dependencies, renting, schedule, trials};
+use super::{
+    close, failed_starts, gang_failures, interactive, job_dependencies, renting, schedule, trials,
+};
 use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
 /// Handles the timer of an array job: expires the job, runs its other time-based checks and looks
@@ -20,6 +22,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
             "It was not completed in the time that it had.",
         );
     }
+    interactive::on_due(state, ctx, job);
     if let Some(owner) =
         state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.owner)
     {

@@ -3,7 +3,8 @@
 //!
 //! Only the machine can report such a failure, and it only lowers its own pay by that. A rental in
 //! which the machine has not been of any use ends, and its money orders another machine
-//! (`agreements/ending.rs`). A job that finds none fails with the machine's reason.
+//! (`agreements/ending.rs`). A job that finds none fails with the machine's reason. A gang whose
+//! machines cannot connect to each other fails at once, and none of them is paid for the attempt.
 
 use super::{close, lease, parallel_leases, returns};
 use crate::{
@@ -11,8 +12,10 @@ use crate::{
     closing::CloseReason,
     context::Context,
     ids::{JobId, MachineId},
+    leases,
     rows::{
-        arrays::{TrialRow, TrialStatus},
+        arrays::{ArrayLease, ArrayRow, TrialRow, TrialStatus},
+        machines::Lease,
         time::Timer,
     },
     state::State,
@@ -64,6 +67,57 @@ pub(super) fn refund(
     returns::revoke(state, ctx, machine, vec![(job, attempt)]);
     ending::close(state, ctx, agreement, CloseReason::MachinesFailed);
     true
+}
+
+/// Handles a machine's report that the machines of a gang cannot connect to each other. Returns
+/// whether this has ended the lease.
+///
+/// At its first start the gang fails. A gang that has run before is restarted instead, because the
+/// fault may be temporary.
+pub(super) fn on_unreachable(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, attempt): (JobId, u32),
+    detail: &str,
+) -> bool {
+    let Some(row) = state.arrays.rows.get(&job).filter(|row| row.spec.gang) else { return false };
+    let running = state.array_leases(job).filter(|(_, lease)| lease.ends_ms().is_none()).count();
+    let is_first_start = row.done == 0 && row.attempts as usize == running;
+    if !is_first_start && !has_never_connected(row) {
+        return false;
+    }
+    end_unpaid(state, ctx, job, attempt);
+    let reason = format!("Its machines cannot connect to each other: {detail}.");
+    close::close(state, ctx, job, CloseReason::NeverStarted, &reason);
+    true
+}
+
+/// Returns whether a job is a gang that failed because its machines could not connect.
+pub(super) fn has_never_connected(row: &ArrayRow) -> bool {
+    row.closed == Some(CloseReason::NeverStarted)
+}
+
+/// Ends a lease of a gang whose machine says that it has started no task. A rental that was made
+/// for the gang ends too, and the time since the lease was granted is not paid.
+///
+/// Each machine speaks only for itself. Otherwise a buyer's own machine could cancel the pay of the
+/// others after they have done the work.
+pub(super) fn end_unpaid(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
+    let Some(ArrayLease { machine, since_ms, .. }) = lease::remove(state, job, attempt) else {
+        return;
+    };
+    lease::leave(state, job, machine);
+    let finished_ms = state.arrays.capacities.get(&machine).map_or(0, |row| row.finished_ms);
+    let unused = state.machines.get(&machine).and_then(|row| row.agreement).filter(|agreement| {
+        let started_ms = state.agreements.get(agreement).and_then(|row| row.started_ms);
+        state.arrays.rentals.contains(&(job, *agreement))
+            && started_ms.is_some_and(|started_ms| finished_ms <= started_ms)
+    });
+    leases::end(state, ctx, machine, Lease::Array { job, attempt });
+    if let Some(agreement) = unused {
+        agreements::waive(state, ctx.now_ms, agreement, ctx.now_ms.saturating_sub(since_ms));
+        ending::close(state, ctx, agreement, CloseReason::Undecided);
+    }
 }
 
 fn has_done_tasks(state: &State, job: JobId, machine: MachineId) -> bool {

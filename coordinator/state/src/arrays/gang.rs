@@ -12,6 +12,7 @@
 //! when a task fails, up to the job's retry limit.
 
 use super::{
+    gang_networks::NetworkKind,
     lease::{self, LeaseStart},
     lending,
     matching::{MachineRanking, concurrency, fits},
@@ -63,15 +64,21 @@ impl BorrowedCores {
     }
 }
 
-/// Returns the machines that a gang's owner has or borrows and that could run its tasks.
+/// Returns the machines that a gang's owner has or borrows and that could run its tasks on this
+/// kind of network.
 fn eligible_machines<'a>(
     state: &'a State,
-    row: &ArrayRow,
+    row: &'a ArrayRow,
+    network: NetworkKind,
 ) -> impl Iterator<Item = MachineId> + use<'a> {
-    let job = row.id;
-    lending::usable_machines(state, row.owner)
-        .take(SCANNED_MAX)
-        .filter(move |machine| fits(state, *machine, job))
+    lending::usable_machines(state, row.owner).take(SCANNED_MAX).filter(move |machine| {
+        provides(state, row, *machine, network) && fits(state, *machine, row.id)
+    })
+}
+
+fn provides(state: &State, row: &ArrayRow, machine: MachineId, network: NetworkKind) -> bool {
+    let machine = state.machines.get(&machine);
+    machine.is_some_and(|machine| network.is_provided(state, &row.requirements(), machine))
 }
 
 /// Returns whether a machine is idle or only running benchmark (drilling) work.
@@ -84,7 +91,18 @@ fn is_free(state: &State, machine: MachineId) -> bool {
 /// Selects the machines for a gang, including `machine`, if there is capacity for all of its tasks
 /// now.
 pub(super) fn place(state: &State, row: &ArrayRow, machine: MachineId) -> Option<GangPlacement> {
-    let mut others: Vec<MachineId> = eligible_machines(state, row)
+    let mut networks =
+        NetworkKind::ALL.into_iter().filter(|network| provides(state, row, machine, *network));
+    networks.find_map(|network| place_on(state, row, machine, network))
+}
+
+fn place_on(
+    state: &State,
+    row: &ArrayRow,
+    machine: MachineId,
+    network: NetworkKind,
+) -> Option<GangPlacement> {
+    let mut others: Vec<MachineId> = eligible_machines(state, row, network)
         .filter(|other| *other != machine && is_free(state, *other))
         .collect();
     others.sort_by_cached_key(|other| Reverse(concurrency(state, row.id, *other)));
@@ -100,14 +118,19 @@ pub(super) fn place(state: &State, row: &ArrayRow, machine: MachineId) -> Option
             left = left.saturating_sub(tasks);
         }
     }
-    (left == 0).then_some(GangPlacement { job: row.id, machines })
+    (left == 0 && machines.len() <= network.machines_max())
+        .then_some(GangPlacement { job: row.id, machines })
 }
 
 /// Estimates from the machines' remaining work the ledger time, in ms, at which there will be
 /// capacity for a gang. Returns `None` if their total capacity is too small.
 pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
+    NetworkKind::ALL.into_iter().filter_map(|network| start_ms_on(state, row, network)).min()
+}
+
+fn start_ms_on(state: &State, row: &ArrayRow, network: NetworkKind) -> Option<u64> {
     let mut lent = BorrowedCores::default();
-    let free = eligible_machines(state, row)
+    let free = eligible_machines(state, row, network)
         .filter(|machine| lent.admits(state, row.owner, *machine, false))
         .map(|machine| {
             let leases = parallel_leases::leases_of(state, machine);
@@ -123,7 +146,8 @@ pub(super) fn estimated_start_ms(state: &State, row: &ArrayRow) -> Option<u64> {
             (free_ms, concurrency(state, row.id, machine))
         });
     let mut free: Vec<(u64, u32)> = free.collect();
-    free.sort_unstable();
+    free.sort_unstable_by_key(|(free_ms, tasks)| (*free_ms, Reverse(*tasks)));
+    free.truncate(network.machines_max());
     let mut left = row.spec.chunks().count();
     free.into_iter().find_map(|(free_ms, tasks)| {
         left = left.saturating_sub(tasks);

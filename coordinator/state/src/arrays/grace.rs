@@ -84,6 +84,10 @@ fn notify_one(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32, at
         state.timers.cancel(notified_ms, Timer::Lease { job, attempt });
     }
     state.timers.set(at_ms, Timer::Lease { job, attempt });
+    if !closed && state.arrays.interactive.contains(&job) {
+        // The job's timer closes it (`interactive.rs`).
+        state.timers.set(ctx.now_ms, Timer::Job(job));
+    }
 }
 
 /// Returns how long before a lease's end its tasks are notified, in ms, given their grace period.

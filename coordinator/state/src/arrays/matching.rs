@@ -1,7 +1,7 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
 //! for which accounts it works.
 
-use super::{grace, lending};
+use super::{gang_networks::NetworkKind, grace, lending};
 use crate::{
     ids::{AccountId, JobId, MachineId},
     market::{attributes::MachineRows, query::preference::Preference},
@@ -147,9 +147,8 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     if !custody.container {
         return allowed_on_host;
     }
-    // A gang's containers use the host network, so they need the same permission as programs that
-    // run directly on the host.
-    let network = if needs.spec.gang { allowed_on_host } else { true };
+    let network = !needs.spec.gang
+        || NetworkKind::ALL.iter().any(|kind| kind.is_provided(state, needs, machine));
     features.containers.allows(own)
         && network
         && (features.gpus > 0 || needs.spec.variants().any(|form| form.gpus_e2 == 0))

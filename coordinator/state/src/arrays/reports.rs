@@ -195,6 +195,11 @@ pub(crate) fn lease_failed(
     if !held {
         return Refusal::StaleAttempt.into();
     }
+    if cmd.reason == FailureReason::Unreachable
+        && failed_starts::on_unreachable(state, ctx, (job, attempt), &cmd.detail)
+    {
+        return Outcome::DONE;
+    }
     let closed = state.arrays.rows.get(&job).is_some_and(|row| row.state.closed());
     if closed && cmd.block.is_none() {
         lease::remove(state, job, attempt);
@@ -235,7 +240,8 @@ pub(crate) fn lease_failed(
             FailureReason::Internal
             | FailureReason::Crashed
             | FailureReason::Program
-            | FailureReason::CannotStart => CloseReason::MachinesFailed,
+            | FailureReason::CannotStart
+            | FailureReason::Unreachable => CloseReason::MachinesFailed,
         };
         lease::remove(state, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });

@@ -33,6 +33,8 @@ impl State {
             custody: self.custodies.get(id).map(Into::into),
             no_copies: !copies,
             away_s: self.arrays.away.get(id).copied(),
+            network: self.gang_network(*id).as_str().to_owned(),
+            interactive: self.arrays.interactive.contains(id),
             urgent: *urgent,
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),

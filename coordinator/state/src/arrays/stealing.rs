@@ -8,7 +8,7 @@
 //! rules 3 and 4).
 
 use super::{
-    gang,
+    failed_starts, gang,
     lease::{self, LeaseStart},
     matching::{self, concurrency},
     outages, parallel_leases, remaining, returns, run_queue,
@@ -337,6 +337,10 @@ pub(crate) fn chunks_returned(
     }
     // The machine may have reported some of the requested chunks in the meantime.
     let end = cmd.end.clamp(lease.first, lease.end);
+    if failed_starts::has_never_connected(row) && end == lease.first {
+        failed_starts::end_unpaid(state, ctx, job, attempt);
+        return Outcome::DONE;
+    }
     if row.spec.gang && row.state.is_live() {
         if remaining::in_lease(state, job, attempt, lease.first, end).is_empty() {
             gang::on_lease_ended(state, ctx, job, attempt);

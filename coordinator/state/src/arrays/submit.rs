@@ -1,7 +1,8 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    checkpoints, job_dependencies, outages, renting, run_queue, schedule, task_dependencies, trials,
+    checkpoints, gang_networks, job_dependencies, outages, renting, run_queue, schedule,
+    task_dependencies, trials,
 };
 use crate::{
     command::{
@@ -20,7 +21,7 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::array::{
-    CHUNKS_MAX, Custody, FILES_MAX, FilesOf, OFFLINE_S_MAX, Program, Work,
+    CHUNKS_MAX, Custody, FILES_MAX, FilesOf, GangNetwork, OFFLINE_S_MAX, Program, Work,
 };
 use std::collections::BTreeSet;
 
@@ -55,6 +56,8 @@ pub(crate) fn submit(
         checkpoint,
         checkpoints_of,
         custody,
+        network,
+        interactive,
         ..
     } = cmd;
     if !is_valid_name(&name) {
@@ -113,6 +116,16 @@ pub(crate) fn submit(
         return bad(
             "the indices of a gang must start at 0, because its tasks use them to find each other",
         );
+    }
+    if network != GangNetwork::Automatic && !spec.gang {
+        return bad("only a gang has a network");
+    }
+    if network == GangNetwork::Private && custody.as_ref().is_none_or(|of| !of.container) {
+        return bad("a private network needs containers");
+    }
+    if interactive && (spec.tasks != 1 || is_open || spec.gang || copies || !every.is_empty()) {
+        return bad("an interactive job has a single task that runs once, without speculative \
+                    copies");
     }
     if !every.is_empty() && (is_open || !after.is_empty()) {
         return bad(
@@ -193,6 +206,10 @@ pub(crate) fn submit(
     result.map_or_else(Outcome::from, |()| {
         state.custodies.open(id, custody);
         outages::configure(state, id, away_s);
+        gang_networks::configure(state, id, network);
+        if interactive {
+            state.arrays.interactive.insert(id, ());
+        }
         if let Some(earlier) = again {
             trials::inherit(state, ctx, id, earlier);
         }

@@ -9,7 +9,7 @@ use crate::{
     },
     table::Table,
 };
-use matrixai_protocol::array::Program;
+use matrixai_protocol::array::{GangNetwork, Program};
 
 subsystem! {
     /// Array jobs, their leases and reports, and the machines that each account may use for them.
@@ -67,6 +67,10 @@ subsystem! {
         pub(super) suspended: Table<(JobId, u32), u64, 64> = "array_suspended",
         /// Rented machines whose workers have announced that they are shutting down.
         pub(super) departed: Table<MachineId, (), 64> = "departed",
+        /// The network of each gang that has asked for a particular one.
+        pub(super) gang_networks: Table<JobId, GangNetwork, 64> = "gang_networks",
+        /// The jobs in whose only task their owner works through streams.
+        pub(super) interactive: Table<JobId, (), 64> = "interactive",
     }
 }
 

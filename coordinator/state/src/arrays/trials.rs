@@ -53,7 +53,8 @@ impl State {
 /// another machine could run them.
 pub(super) fn is_unproven(state: &State, row: &ArrayRow, machine: MachineId) -> bool {
     let job = row.id;
-    if !row.runs_program || row.spec.gang || has_succeeded(state, job, machine) {
+    let runs_once = row.spec.gang || state.arrays.interactive.contains(&job);
+    if !row.runs_program || runs_once || has_succeeded(state, job, machine) {
         return false;
     }
     let others = state.array_trials(job).filter(|(other, _)| *other != machine).count();

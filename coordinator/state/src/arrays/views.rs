@@ -20,6 +20,7 @@ use crate::{
     state::State,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::array::GangNetwork;
 use std::collections::BTreeMap;
 
 impl State {
@@ -378,6 +379,9 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
         );
     }
     let (with, option) = match (row.spec.gang, custody.internet) {
+        (true, _) if state.gang_network(row.id) == GangNetwork::Private => {
+            (" with private networks", "")
+        }
         (true, _) => (" in gangs", " and `--programs`"),
         (false, true) => (" with internet access", " and `--internet`"),
         (false, false) if row.spec.variants().all(|form| form.gpus_e2 > 0) => (" with GPUs", ""),

@@ -5,7 +5,7 @@ use crate::{
     ids::{AccountId, Hash, JobId},
     market::query::{Query, preference::Preference},
 };
-use matrixai_protocol::array::{ArraySpec, Capacity, Custody, Program};
+use matrixai_protocol::array::{ArraySpec, Capacity, Custody, GangNetwork, Program};
 use serde::{Deserialize, Serialize};
 
 /// Submits an array job.
@@ -63,6 +63,10 @@ pub struct SubmitArray {
     pub custody: Option<Custody>,
     /// The time that an unreachable machine keeps the job's tasks, in seconds, not yet validated.
     pub away_s: u32,
+    /// The network of a gang.
+    pub network: GangNetwork,
+    /// Whether the owner works in the job's only task through streams.
+    pub interactive: bool,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.
@@ -304,6 +308,32 @@ pub struct DeclareCapacity {
     pub step_sync: bool,
     /// Whether the worker can train decoders with features, and GGUF base models.
     pub decoder_features: bool,
+    /// The worker's further abilities.
+    pub abilities: Abilities,
+}
+
+/// A set of things that a worker claims to be able to do. A new ability takes the next bit, and
+/// needs no migration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Abilities(u32);
+
+impl Abilities {
+    /// The worker serves shells, workspaces and the links between a gang's machines.
+    pub const STREAMS: Self = Self(1);
+    /// The worker can give the containers of a gang a private network.
+    pub const PRIVATE_NETWORKS: Self = Self(2);
+
+    /// Returns whether this set has all abilities of `other`.
+    #[must_use]
+    pub const fn contains(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// Returns this set, with the abilities of `other` added if `has_them` is true.
+    #[must_use]
+    pub const fn with(self, other: Self, has_them: bool) -> Self {
+        if has_them { Self(self.0 | other.0) } else { self }
+    }
 }
 
 /// The capabilities that a worker claims to have beyond running programs directly on its host.

@@ -133,6 +133,8 @@ pub struct RenewAgreement {
     pub agreement: AgreementId,
     /// The time by which the rental is extended, in seconds.
     pub duration_s: u64,
+    /// The most that the extension may cost, including the fee.
+    pub cost_limit: Option<Money>,
 }
 
 /// Submits a training job together with its order for machines.

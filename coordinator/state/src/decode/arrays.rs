@@ -3,9 +3,9 @@
 use super::{array, job, malformed, orders, preference, query};
 use crate::{
     command::arrays::{
-        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
-        DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines, Programs,
-        SaveCheckpoint, ShareJob, SubmitArray,
+        Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines,
+        DeclareCapacity, DeclareRoom, DependencyCondition, Features, HoldJob, LendMachines,
+        Programs, SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
     market::attributes::check_unoffered,
@@ -15,7 +15,9 @@ use matrixai_proto::{
     convert::{optional, resources},
     v1,
 };
-use matrixai_protocol::array::{Capacity, GRACE_S_DEFAULT, OFFLINE_S_DEFAULT, Program};
+use matrixai_protocol::array::{
+    Capacity, GRACE_S_DEFAULT, GangNetwork, OFFLINE_S_DEFAULT, Program,
+};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let mut spec = c.array_spec()?;
@@ -62,6 +64,9 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
             .transpose()?,
         custody: c.custody.map(TryInto::try_into).transpose()?,
         away_s: c.away_s.unwrap_or(OFFLINE_S_DEFAULT),
+        network: GangNetwork::parse(&c.network)
+            .ok_or_else(|| malformed("network must be host, private or empty"))?,
+        interactive: c.interactive,
     })
 }
 
@@ -159,6 +164,7 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
     let step_sync = c.features.as_ref().is_some_and(|features| features.step_sync);
     let decoder_features = c.features.as_ref().is_some_and(|features| features.decoder_features);
+    let abilities = c.features.as_deref().map(abilities).unwrap_or_default();
     let features =
         c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
     Ok(DeclareCapacity {
@@ -173,7 +179,14 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
         features,
         step_sync,
         decoder_features,
+        abilities,
     })
+}
+
+fn abilities(c: &v1::Features) -> Abilities {
+    Abilities::default()
+        .with(Abilities::STREAMS, c.streams)
+        .with(Abilities::PRIVATE_NETWORKS, c.streams && c.private_networks)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

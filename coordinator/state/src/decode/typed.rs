@@ -175,6 +175,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
                 "crashed" => FailureReason::Crashed,
                 "program" => FailureReason::Program,
                 "cannot_start" => FailureReason::CannotStart,
+                "unreachable" => FailureReason::Unreachable,
                 _ => return Err(malformed("the reason must be bad_data, lost_input or internal")),
             },
             detail: c.detail,
@@ -225,6 +226,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::RenewAgreement(c) => Command::RenewAgreement(RenewAgreement {
             agreement: AgreementId(array("agreement", &c.agreement)?),
             duration_s: c.duration_s,
+            cost_limit: orders::optional_money("cost_limit", &c.cost_limit)?,
         }),
         Kind::SubmitArray(c) => Command::SubmitArray(Box::new(arrays::submit(*c)?)),
         Kind::BlocksDone(c) => Command::BlocksDone(arrays::blocks_done(&c)?),

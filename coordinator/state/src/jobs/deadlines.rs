@@ -145,7 +145,8 @@ fn reduction_failed(
         | FailureReason::Internal
         | FailureReason::Crashed
         | FailureReason::Program
-        | FailureReason::CannotStart => {
+        | FailureReason::CannotStart
+        | FailureReason::Unreachable => {
             member_failed(state, ctx, cmd.job, machine, &cmd.detail);
             Outcome::DONE
         }

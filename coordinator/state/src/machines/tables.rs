@@ -1,7 +1,7 @@
 //! The tables of machines.
 
 use crate::{
-    command::arrays::{Features, Programs},
+    command::arrays::{Abilities, Features, Programs},
     ids::{AccountId, AgreementId, JobId, MachineId},
     part::subsystem,
     rows::machines::{MachineRow, Slot},
@@ -23,6 +23,8 @@ subsystem! {
         pub(super) step_sync: Table<MachineId, (), 64> = "step_sync",
         /// The machines whose workers can train decoders with features, and GGUF base models.
         pub(super) decoder_features: Table<MachineId, (), 64> = "decoder_features",
+        /// The abilities of the machines that have any.
+        pub(super) abilities: Table<MachineId, Abilities, 64> = "abilities",
     }
 }
 
@@ -76,6 +78,22 @@ impl Machines {
     /// Stores whether a worker supports decoder features, and returns whether that changed.
     pub(crate) fn set_decoder_features(&mut self, machine: MachineId, supported: bool) -> bool {
         set_membership(&mut self.decoder_features, machine, supported)
+    }
+
+    pub(crate) const fn abilities(&self) -> &Table<MachineId, Abilities, 64> {
+        &self.abilities
+    }
+
+    /// Stores a worker's abilities, and returns whether they changed.
+    pub(crate) fn set_abilities(&mut self, machine: MachineId, abilities: Abilities) -> bool {
+        if self.abilities.get(&machine).copied().unwrap_or_default() == abilities {
+            return false;
+        }
+        self.abilities.remove(&machine);
+        if abilities != Abilities::default() {
+            self.abilities.insert(machine, abilities);
+        }
+        true
     }
 
     /// Adds a new machine.

@@ -13,7 +13,7 @@ use super::{
     },
 };
 use crate::{
-    command::arrays::{Features, Programs},
+    command::arrays::{Abilities, Features, Programs},
     ids::{MachineId, OfferId},
     money::Money,
     outcome::Detail,
@@ -73,6 +73,7 @@ pub(crate) struct MachineRows<'a> {
     features: &'a Table<MachineId, Features, 64>,
     step_sync: &'a Table<MachineId, (), 64>,
     decoder_features: &'a Table<MachineId, (), 64>,
+    abilities: &'a Table<MachineId, Abilities, 64>,
 }
 
 impl<'a> MachineRows<'a> {
@@ -84,7 +85,13 @@ impl<'a> MachineRows<'a> {
             features: state.machines.features(),
             step_sync: state.machines.step_sync(),
             decoder_features: state.machines.decoder_features(),
+            abilities: state.machines.abilities(),
         }
+    }
+
+    fn has(&self, ability: Abilities) -> Option<Cow<'static, str>> {
+        let abilities = self.abilities.get(&self.machine?.id);
+        Some(yes_or_no(abilities.is_some_and(|all| all.contains(ability))))
     }
 
     fn features(&self) -> Option<&'a Features> {
@@ -176,6 +183,8 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::DecoderFeatures => {
                 Some(yes_or_no(self.decoder_features.contains(&self.machine?.id)))
             }
+            TextAttribute::Streams => self.has(Abilities::STREAMS),
+            TextAttribute::PrivateNetworks => self.has(Abilities::PRIVATE_NETWORKS),
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
             TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
@@ -230,8 +239,9 @@ impl<'a> OfferRows<'a> {
         back: Option<PreemptionCost>,
     ) -> Self {
         let (features, step_sync) = (state.machines.features(), state.machines.step_sync());
-        let decoder_features = state.machines.decoder_features();
-        let of = MachineRows { machine, power, features, step_sync, decoder_features };
+        let (decoder_features, abilities) =
+            (state.machines.decoder_features(), state.machines.abilities());
+        let of = MachineRows { machine, power, features, step_sync, decoder_features, abilities };
         Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
@@ -339,6 +349,8 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Limits
             | TextAttribute::Privacy
             | TextAttribute::StepSync
+            | TextAttribute::Streams
+            | TextAttribute::PrivateNetworks
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
             | TextAttribute::Region
@@ -373,6 +385,8 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Limits
         | TextAttribute::Privacy
         | TextAttribute::StepSync
+        | TextAttribute::Streams
+        | TextAttribute::PrivateNetworks
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os
         | TextAttribute::Region

@@ -7,7 +7,7 @@ use crate::{
     market::query::{Query, preference::Preference},
 };
 use matrixai_protocol::{
-    array::{ArraySpec, Capacity},
+    array::{ArraySpec, Capacity, GangNetwork},
     cron::Cron,
 };
 use serde::{Deserialize, Serialize};
@@ -540,6 +540,15 @@ pub struct TrialRow {
     pub detail: String,
     /// Whether the machine has reported failures that count against the job's tasks.
     pub(crate) counts: bool,
+}
+
+/// The machines of a gang that connect to each other before its tasks start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GangMesh {
+    /// The network that the gang has asked for.
+    pub network: GangNetwork,
+    /// The exclusive end of each machine's range of tasks, in ascending order.
+    pub ends: Vec<u32>,
 }
 
 /// The requirements that a job's tasks place on a machine.

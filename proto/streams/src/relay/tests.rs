@@ -27,7 +27,7 @@ async fn relay(account_bytes_per_s: u32) -> Relay {
         listener: TcpListener::bind("127.0.0.1:0").unwrap(),
         tls: None,
         account_bytes_per_s: account_bytes_per_s.try_into().unwrap(),
-        connections_max: 100,
+        files_max: 300,
     };
     let authorise = |ticket: &str| match *ticket.as_bytes() {
         [account, ticket] => Some(RelayGrant { account: [account; 20], ticket: [ticket; 16] }),

@@ -80,7 +80,7 @@ fn no_variable_can_inject_a_header_or_exclude_an_unrelated_host() {
     let (to, mut accepted) = (HostPort::parse("c1.test:1", 0).unwrap(), 0);
     for text in random_texts(&pieces) {
         assert!(!is_excluded(&text, &to), "{text:?}");
-        if let Some(ProxyServer { address, credentials }) = ProxyServer::parse(&text) {
+        if let Some(ProxyServer { address, credentials, .. }) = ProxyServer::parse(&text) {
             let sent = format!("{address}{}", credentials.unwrap_or_default());
             assert!(sent.bytes().all(|byte| byte.is_ascii_graphic()), "{text:?}");
             accepted += 1;

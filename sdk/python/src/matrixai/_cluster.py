@@ -61,6 +61,7 @@ class Cluster:
         each: Iterable[str] | None = None,
         keep: Sequence[str] = (),
         gang: bool = False,
+        network: str | None = None,
         stop_after_fails: int = 0,
         **options: Unpack[JobOptions],
     ) -> Job:
@@ -73,6 +74,7 @@ class Cluster:
             each: Single-line strings. One task runs for each string, and gets it as `{line}` and `MATRIXAI_LINE`.
             keep: The output files, directories or patterns to save from each task's directory, for `Job.fetch`.
             gang: Whether to use gang scheduling, in which all tasks run at the same time or not at all.
+            network: The network of a gang, `"host"` or `"private"`. By default it is chosen when the gang starts.
             stop_after_fails: The number of failed tasks after which the job stops. With 0 there is no limit.
             options: See `JobOptions`.
 
@@ -86,6 +88,7 @@ class Cluster:
         args += [f"--keep={path}" for path in _options.listed("keep", keep)]
         args += [] if tasks is None else [f"--tasks={tasks}"]
         args += ["--gang"] if gang else []
+        args += [] if network is None else [f"--network={network}"]
         lines = ""
         if each is not None:
             lines = json.dumps(_options.listed("each", each))

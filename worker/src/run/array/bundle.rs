@@ -93,12 +93,13 @@ async fn prepare(
     host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
     let program = program(&bundle).map_err(PrepareError::Tasks)?;
     let secrets = secrets(job, &bundle.secrets).await?;
-    let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
+    let v1::Bundle { salt, checkpoint, files, container, stdin, interaction, .. } = bundle;
     let stdin = stdin
         .filter(|_| array.spec.tasks == 1)
         .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
     let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
-    let prepared = PreparedJob { salt, secrets, collects_all, stdin, ..PreparedJob::default() };
+    let prepared =
+        PreparedJob { salt, secrets, collects_all, stdin, interaction, ..PreparedJob::default() };
     let (files, meter) = (files.filter(|pack| pack.entries() > 0), DownloadMeter::start(job));
     let packed =
         files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
@@ -109,8 +110,10 @@ async fn prepare(
             PreparedJob { files, ..prepared }
         }
         Some(container) => {
-            let has_files =
-                files.is_some() || !program.outputs.is_empty() || array.checkpoint.is_some();
+            let has_files = files.is_some()
+                || !program.outputs.is_empty()
+                || array.checkpoint.is_some()
+                || interaction.is_some_and(|of| !of.runs_command);
             let (mut plan, pulled) =
                 planning::plan(host, job, array, &container, has_files, files).await?;
             plan.checkpoint.clone_from(&checkpoint);

@@ -62,13 +62,14 @@ pub(super) struct PendingCheckpoint {
 }
 
 impl Checkpoints {
-    pub(super) fn new(job: &Job, array: &Array) -> Self {
+    pub(super) fn new(job: &Job, array: &Array, is_interactive: bool) -> Self {
         let lease = array.checkpoint.as_ref().map(|checkpoint| CheckpointLease {
             job: job.clone(),
             array: array.job,
             attempt: array.attempt,
             dir: checkpoint.dir.clone(),
             gang: array.spec.gang,
+            is_interactive,
             stores: !array.speculative || array.replaces,
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
         });
@@ -97,8 +98,9 @@ impl Checkpoints {
     pub(super) async fn end(&self, task: u64, record: &TaskRecord) {
         let Some(lease) = &self.lease else { return };
         let watch = lock(&self.watches).remove(&task);
-        // A successful task runs again only if another task of its gang fails.
-        if let Some(watch) = watch.filter(|_| lease.gang || !succeeded(record)) {
+        // A successful task is resumed only if its gang restarts, or by the next workspace.
+        let is_needed = lease.gang || lease.is_interactive || !succeeded(record);
+        if let Some(watch) = watch.filter(|_| is_needed) {
             // A failed task may have been in the middle of a write. A stopped task that exited by
             // itself has code 0.
             let finished = record.end != SIGNALLED && record.code == 0;

@@ -17,7 +17,7 @@ use crate::{
     config::{Config, Programs},
     hardware,
 };
-use matrixai_container::architecture;
+use matrixai_container::{architecture, has_tun_devices};
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1;
 use probe::{Capabilities, probe};
@@ -97,6 +97,9 @@ impl ContainerHost {
             limits: workspace.limits().are_enforced(),
             step_sync: true,
             decoder_features: true,
+            streams: true,
+            private_networks: resources.as_ref().is_some_and(|of| of.runtime.engine.is_none())
+                && has_tun_devices(),
             ..v1::Features::default()
         };
         let host = Arc::new(Self {
@@ -181,6 +184,16 @@ impl ContainerHost {
         }
     }
 
+    /// Whether the machine's owner lets the tasks of this job use the host's network.
+    pub(super) fn allows_host(&self, array: &Array) -> bool {
+        self.programs.allows(array.guest)
+    }
+
+    /// Whether the containers of a gang can get a private network.
+    pub(super) const fn has_private_networks(&self) -> bool {
+        self.features.private_networks
+    }
+
     /// Checks that the machine's owner allows everything that a job's bundle requires.
     pub(super) fn admit(
         &self,
@@ -188,10 +201,10 @@ impl ContainerHost {
         container: Option<&v1::Container>,
     ) -> Result<(), String> {
         let requirements = [
-            // The containers of a gang use the host's network, so they need the same permission as
+            // A gang without a mesh uses the host's network, which needs the same permission as
             // native programs.
             (
-                container.is_none() || array.spec.gang,
+                container.is_none() || array.spec.gang && array.mesh.is_none(),
                 self.programs,
                 "to run programs directly on the host",
             ),

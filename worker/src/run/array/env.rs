@@ -5,13 +5,15 @@ use super::{
     container::ContainerHost, inputs::LatestInputs, launcher_pool::LauncherPool,
     prepared::PreparedJob,
 };
-use crate::keyed_locks::KeyedLocks;
+use crate::{keyed_locks::KeyedLocks, mesh::Meshes};
 use std::{fmt, sync::Arc};
 
 /// The container runtime and the caches that outlive an array lease.
 pub(crate) struct ArrayEnv {
     /// The container runtime, and the accounts whose programs may run here.
     pub(crate) containers: Arc<ContainerHost>,
+    /// The links to the other machines of the gangs that run here.
+    pub(crate) meshes: Arc<Meshes>,
     pub(super) launchers: LauncherPool,
     pub(super) inputs: LatestInputs,
     /// The prepared bundles of the jobs that run here, by job ID.
@@ -19,9 +21,10 @@ pub(crate) struct ArrayEnv {
 }
 
 impl ArrayEnv {
-    pub(crate) fn new(containers: Arc<ContainerHost>) -> Self {
+    pub(crate) fn new(containers: Arc<ContainerHost>, meshes: Arc<Meshes>) -> Self {
         Self {
             containers,
+            meshes,
             launchers: LauncherPool::default(),
             inputs: LatestInputs::default(),
             prepared_jobs: Arc::default(),

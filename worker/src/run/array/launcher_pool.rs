@@ -1,7 +1,9 @@
 //! Keeps idle launchers for a short time, so that the next lease of the same account need not start
 //! new ones.
 
-use super::{prepared::PreparedJob, slot::Launcher, workspace::Workspace};
+use super::{
+    container::plan::ContainerPlan, prepared::PreparedJob, slot::Launcher, workspace::Workspace,
+};
 use crate::{agent::Array, artifacts::blocking};
 use std::{
     io,
@@ -28,13 +30,13 @@ pub(super) struct LauncherPool {
 }
 
 impl LauncherPool {
-    /// Returns a launcher for this job and these GPUs: an idle one of the same account, or a new
-    /// one.
+    /// Returns a launcher for this job, container and GPUs: an idle one of the same account, or a
+    /// new one.
     pub(super) async fn take(
         &self,
         workspace: &Workspace,
-        array: &Array,
-        prepared: &PreparedJob,
+        (array, prepared): (&Array, &PreparedJob),
+        plan: Option<Arc<ContainerPlan>>,
         gpus: &[u32],
     ) -> io::Result<Launcher> {
         let others: Vec<IdleLauncher>;
@@ -45,17 +47,13 @@ impl LauncherPool {
             (*idle, others) = std::mem::take(&mut *idle)
                 .into_iter()
                 .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
-            let fits = idle
-                .iter()
-                .rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
+            let fits = idle.iter().rposition(|idle| idle.launcher.matches(plan.as_ref(), gpus));
             fits.map(|at| idle.remove(at))
         };
         drop(others);
-        let mut launcher = match (found, &prepared.container) {
+        let mut launcher = match (found, plan) {
             (Some(found), _) => found.launcher,
-            (None, Some(plan)) => {
-                Launcher::start_in_container(workspace, Arc::clone(plan), gpus).await?
-            }
+            (None, Some(plan)) => Launcher::start_in_container(workspace, plan, gpus).await?,
             (None, None) => {
                 let (workspace, guest) = (workspace.clone(), array.guest);
                 // The blocking task registers the launcher's channel with the caller's runtime.

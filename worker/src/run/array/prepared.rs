@@ -25,6 +25,7 @@ pub(super) struct PreparedJob {
     /// Whether everything that tasks create is saved as output, so that no output can be missing.
     pub(super) collects_all: bool,
     pub(super) stdin: Option<StdinSource>,
+    pub(super) interaction: Option<v1::Interaction>,
     /// The reason why no task can start here, if any. It may quote the private bundle, so it goes
     /// into task records and not into the ledger.
     pub(super) obstacle: Option<String>,
@@ -55,6 +56,7 @@ impl PreparedJob {
                 .unwrap_or_default(),
             secrets: self.secrets.clone(),
             collects_all: self.collects_all,
+            interaction: self.interaction,
             has_input: self.stdin.is_some(),
             ..JobSetup::default()
         }

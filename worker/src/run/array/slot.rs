@@ -312,8 +312,8 @@ impl Launcher {
                 checkpoint.watch(&created).await;
             }
             if is_first {
-                self.single_use =
-                    has_own || self.container.as_ref().is_some_and(ContainerInstance::uses_engine);
+                self.single_use = has_own
+                    || self.container.as_ref().is_some_and(ContainerInstance::runs_one_task);
                 self.create_container(created);
             } else {
                 (dir, request.input_dir) = (Some(created), Some(name));

@@ -3,6 +3,7 @@
 use super::{
     checkpoint::Checkpoints,
     cores::CoreAllocation,
+    gang::LeaseNetwork,
     gpu_pool::GpuAllocation,
     inputs::Inputs,
     launcher_pool::LauncherPool,
@@ -54,6 +55,7 @@ const LAUNCHER_CRASHES_MAX: u32 = 3;
 pub(super) struct TaskDispatcher<'a> {
     job: &'a Job,
     launchers: &'a LauncherPool,
+    network: &'a LeaseNetwork,
     array: &'a Array,
     prepared: &'a PreparedJob,
     parameters: TaskParameters,
@@ -91,7 +93,7 @@ struct TaskAllocation {
 
 impl<'a> TaskDispatcher<'a> {
     pub(super) fn new(
-        (job, launchers): (&'a Job, &'a LauncherPool),
+        (job, launchers, network): (&'a Job, &'a LauncherPool, &'a LeaseNetwork),
         array: &'a Array,
         prepared: &'a PreparedJob,
         parameters: TaskParameters,
@@ -109,11 +111,12 @@ impl<'a> TaskDispatcher<'a> {
         Self {
             job,
             launchers,
+            network,
             array,
             prepared,
             parameters,
             inputs,
-            checkpoints: Checkpoints::new(job, array),
+            checkpoints: Checkpoints::new(job, array, prepared.interaction.is_some()),
             pending,
             changed: Notify::new(),
             has_run: AtomicBool::new(false),
@@ -179,10 +182,10 @@ impl<'a> TaskDispatcher<'a> {
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let started = self
-                            .launchers
-                            .take(workspace, self.array, self.prepared, allocation.gpus.indices())
-                            .await;
+                        let plan = self.prepared.container.as_ref();
+                        let plan = plan.map(|plan| self.network.plan_for(request.index, plan));
+                        let (job, gpus) = ((self.array, self.prepared), allocation.gpus.indices());
+                        let started = self.launchers.take(workspace, job, plan, gpus).await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.pin_to(&allocation.cores, self.array.spec.pinned);
                         none.insert(started)

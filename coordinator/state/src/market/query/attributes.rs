@@ -124,6 +124,11 @@ attributes! {
         /// Whether the machine's worker supports decoders with features and GGUF base models: `yes`
         /// or `no`.
         DecoderFeatures = "decoder_features",
+        /// Whether the machine's worker supports shells, forwarded ports and workspaces: `yes` or
+        /// `no`.
+        Streams = "streams",
+        /// Whether the machine can give the containers of a gang a private network: `yes` or `no`.
+        PrivateNetworks = "private_networks",
     }
 }
 

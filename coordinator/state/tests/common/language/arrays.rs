@@ -103,6 +103,8 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             within_s: args.number("within", 0) as u32,
             crashes_max: args.number("crashes", 0) as u32,
             gang: args.get("gang").is_some(),
+            network: args.get("network").unwrap_or_default().to_owned(),
+            interactive: args.get("interactive").is_some(),
             pinned: args.get("pinned").is_some(),
             prefer: args.get("prefer").unwrap_or_default().to_owned(),
             again: args.get("again").map(|name| world.named(name).to_vec()).unwrap_or_default(),
@@ -274,6 +276,8 @@ fn custody(args: &Args<'_>) -> Option<v1::Custody> {
 fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
         decoder_features: args.get("decoder_features") == Some("yes"),
+        streams: args.get("streams").is_some(),
+        private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),
         containers: args.get("containers")?.to_owned(),
         internet: args.get("internet").unwrap_or("none").to_owned(),

@@ -52,6 +52,7 @@ pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
         "renew" => Kind::RenewAgreement(v1::RenewAgreement {
             agreement: id("agreement"),
             duration_s: args.number("for", 3_600),
+            cost_limit: args.get("limit").unwrap_or_default().to_owned(),
         }),
         "fetched" => Kind::ReportFetching(v1::ReportFetching {
             bytes: args.number("bytes", 0),

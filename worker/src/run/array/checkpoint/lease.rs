@@ -17,6 +17,8 @@ pub(super) struct CheckpointLease {
     pub(super) dir: String,
     /// Whether the job is a gang, whose tasks all run at the same time.
     pub(super) gang: bool,
+    /// Whether the job is interactive, so that its checkpoint outlives it.
+    pub(super) is_interactive: bool,
     /// Whether this lease uploads checkpoints. A lease that runs a speculative copy of a task
     /// normally does not.
     pub(super) stores: bool,

@@ -111,6 +111,7 @@ impl ContainerInstance {
             command,
             command_dir: inside,
             networking: plan.networking.clone(),
+            private_network: plan.private_network.clone(),
             closed_networks_file: plan.resources.dir.0.join(BLOCKED_NETWORKS_FILE),
             worker_cgroups: fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
             devices,
@@ -144,8 +145,13 @@ impl ContainerInstance {
         self.plan.resources.settings.processes_max
     }
 
-    /// Whether Docker or Podman runs the container, in which case it runs only one task.
-    pub(in crate::run::array) fn uses_engine(&self) -> bool {
+    /// Whether the container cannot be reused, because an engine runs it or it has the address of a
+    /// particular task.
+    pub(in crate::run::array) fn runs_one_task(&self) -> bool {
+        self.uses_engine() || self.plan.private_network.is_some()
+    }
+
+    fn uses_engine(&self) -> bool {
         self.plan.resources.runtime.engine.is_some()
     }
 

@@ -6,7 +6,9 @@ use crate::run::{
     failure::Failure,
     tenants::Tenant,
 };
-use matrixai_container::{Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, Networking};
+use matrixai_container::{
+    Bind, CachedLayer, ContainerUser, DiskQuota, IdMap, Networking, PrivateNetwork,
+};
 use matrixai_proto::v1::Variable;
 use std::{
     fs::{self, Permissions},
@@ -40,7 +42,9 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) binds: Vec<Bind>,
     /// The disk quotas of the container directories that outlive tasks.
     pub(super) quotas: Vec<DiskQuota>,
-    pub(super) networking: Networking,
+    /// The containers' own network, which a gang replaces or adds to (`gang.rs`).
+    pub(in crate::run::array) networking: Networking,
+    pub(in crate::run::array) private_network: Option<PrivateNetwork>,
     /// The environment variables. Later entries override earlier ones.
     pub(super) env: Vec<Variable>,
     /// A task's memory limit (0 for none) and disk limit, in bytes.
@@ -68,6 +72,7 @@ impl ContainerPlan {
             binds: Vec::new(),
             quotas: Vec::new(),
             networking: Networking::None,
+            private_network: None,
             env: Vec::new(),
             memory_bytes: 0,
             disk_bytes: resources.settings.disk_bytes_max,
@@ -140,7 +145,7 @@ impl ContainerPlan {
             .map(|variable| variable.value.as_str())
     }
 
-    pub(super) fn set(&mut self, name: &str, value: &str) {
+    pub(in crate::run::array) fn set(&mut self, name: &str, value: &str) {
         self.env.push(Variable { name: name.to_owned(), value: value.to_owned() });
     }
 }

@@ -50,11 +50,7 @@ pub(in crate::run::array) async fn plan(
         return Err(Failure::CannotStart(reason.to_owned()).into());
     }
     plan.files = pack::unpack(job, files, pack::FileAccess::Overlaid(plan.owner())).await?;
-    plan.networking = match (array.spec.gang, container.internet) {
-        (true, _) => Networking::Host,
-        (false, true) => plan.internet(),
-        (false, false) => Networking::None,
-    };
+    plan.networking = if container.internet { plan.internet() } else { Networking::None };
     plan.memory_bytes = array.spec.memory_bytes;
     if let Some(gib) = array.spec.form.resources.get(DISK_GIB) {
         plan.disk_bytes = u64::from(*gib) << 30;

@@ -1,0 +1,55 @@
+//! Warns the user of an open session before the rental of its machine ends.
+
+use matrixai_client::{Client, Result, duration::format_approx, format::short_id};
+use matrixai_proto::v1;
+use std::{convert::Infallible, io::Write as _, time::Duration};
+
+/// The interval between two checks, because a rental can be extended or preempted at any time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// The remaining times, in seconds, at which a warning is printed.
+const WARNINGS_S: [u64; 2] = [600, 120];
+/// The time that the ledger allows for storing a task's outputs, in seconds. A task is stopped that
+/// much and its grace period before its rental ends, but within the rental's last quarter.
+const STORING_S: u64 = 30;
+
+/// Prints a warning whenever the task's remaining time falls below one of [`WARNINGS_S`].
+pub(super) async fn warn_before_the_end(client: &Client, job: &v1::Job) -> Infallible {
+    let mut given = 0;
+    loop {
+        // A failed read is repeated at the next check.
+        if let Ok(Some((rental, left_s))) = remaining_time(client, job).await {
+            let due = WARNINGS_S.iter().filter(|warning_s| left_s <= **warning_s).count();
+            if due > given {
+                // The terminal may be in raw mode, where a line feed does not return the cursor.
+                let text = format!(
+                    "\r\nmatrixai: the rental ends, and stops this task, in {}. `matrixai order \
+                     renew {} --for 1h` extends it.\r\n",
+                    format_approx(left_s),
+                    short_id(&rental)
+                );
+                std::io::stderr().write_all(text.as_bytes()).ok();
+            }
+            given = due;
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the first of the job's rentals to end, and the seconds until it stops its tasks.
+async fn remaining_time(client: &Client, job: &v1::Job) -> Result<Option<(Vec<u8>, u64)>> {
+    let request = v1::ExplainArrayRequest { job: job.id.clone() };
+    let leases = client.explain_array(&request).await?.leases;
+    let rentals = client.list_orders(job.owner.clone(), false).await?.agreements;
+    let grace_s = job.array.as_ref().map_or(0, |array| u64::from(array.grace_s));
+    let stop_ms = |rental: &v1::Agreement| {
+        rental.end_ms.saturating_sub((grace_s + STORING_S).min(rental.duration_s / 4) * 1_000)
+    };
+    let in_use = rentals.into_iter().filter(|rental| {
+        rental.buyer == job.owner
+            && rental.closed.is_empty()
+            && leases.iter().any(|lease| lease.machine == rental.machine)
+    });
+    let Some(rental) = in_use.min_by_key(stop_ms) else { return Ok(None) };
+    let left_s = stop_ms(&rental).saturating_sub(client.ledger_ms().await?) / 1_000;
+    Ok(Some((rental.id, left_s)))
+}
