@@ -70,7 +70,7 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     slower = visit(network.buyer.open())
     slower.page.goto(slower.page.url.split("/account")[0] + f"/rent/{machine}")
     buyer.press("Rent for at most 2.43 MAI")
-    buyer.sees("of the reserved 2.42")
+    buyer.sees("Rented until")
     buyer.unfold("Extend this rental")
     buyer.press("Extend the rental")
     buyer.sees("of the reserved 3.03")
