@@ -27,7 +27,8 @@ const EXCHANGE: &str = "if [ $RANK = 0 ]; then
         until got=$(head -c 5000000 /dev/zero | nc $MASTER_ADDR 700$RANK); do sleep 0.1; done
         echo $(hostname) $got
     fi 2> /dev/null";
-const GANG: &str = "run --gang --image box.tar --no-folder";
+/// The time limit is the deadline for a task that waits for the first one to listen.
+const GANG: &str = "run --gang --image box.tar --no-folder --time-limit 300";
 
 fn save_image(user: &Person) {
     images::save(&user.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));

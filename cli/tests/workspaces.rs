@@ -114,7 +114,7 @@ fn streams_use_a_relay_that_runs_alone_and_need_none_between_neighbours() {
     // The shell counts the connections that the relay has accepted and kept: its own two.
     let port: u16 = address.rsplit_once(':').unwrap().1.parse().unwrap();
     let count = format!("grep -cE '^ *[0-9]+: 0100007F:{port:04X} [0-9A-F:]+ 01' /proc/net/tcp");
-    let admitted = format!("until [ $({count}) -ge 2 ]; do sleep 0.1; done; echo admitted");
-    cluster.until("the worker is back", |_| me.run("ssh plain -- true", "").status == 0);
-    assert_eq!(me.stdout_of("ssh plain --", &admitted), "admitted\n");
+    cluster.until("a stream uses the relay", |_| {
+        me.run("ssh plain --", &count).stdout.trim().parse().is_ok_and(|open: u32| open >= 2)
+    });
 }
