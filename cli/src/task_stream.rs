@@ -8,10 +8,9 @@ use matrixai_proto::{
     v1::{self, StreamRefusal},
 };
 use matrixai_ssh::HostKey;
-use matrixai_streams::{
-    Carrier, Endpoint, EndpointKey, Link, RelayRoute, ResumableStream, resumable,
-};
+use matrixai_streams::{Carrier, Endpoint, EndpointKey, Link, ResumableStream, resumable};
 use matrixai_transport::Dialer;
+use matrixai_worker::relay_route;
 use prost::Message as _;
 use std::{io, time::Duration};
 use tokio::{
@@ -152,8 +151,7 @@ impl RemoteTask {
         )?;
         let answer = reply.answer.unwrap_or_default();
         let Some(relay) = reply.relay else { return Ok(Err(answer.refusal())) };
-        let discovery_port = relay.discovery_port.try_into().unwrap_or(0);
-        let route = RelayRoute { url: relay.url, discovery_port, ticket: relay.ticket };
+        let route = relay_route(relay);
         let endpoint = Endpoint::bind(key, &route, &self.dialer).await;
         let endpoint = endpoint.map_err(|error| Error::local("open a QUIC endpoint", error))?;
         let addresses: Vec<_> = answer.addresses.iter().flat_map(|text| text.parse()).collect();

@@ -7,7 +7,7 @@ use matrixai_proto::{
     v1::{Envelope, RelayAccess, RelayTicket},
 };
 use matrixai_state::{State, ids::AccountId};
-use matrixai_streams::{Relay, RelayGrant, RelaySettings};
+use matrixai_streams::{BYTES_PER_MBIT, Relay, RelayGrant, RelaySettings};
 use matrixai_transport::{Certificates, HostPort};
 use prost::Message as _;
 use std::{io, net::TcpListener, num::NonZeroU32};
@@ -15,7 +15,6 @@ use tonic::Status;
 
 /// The lifetime of a ticket in ledger ms. A connection that was admitted in time stays open.
 const TICKET_LIFETIME_MS: u64 = 300_000;
-const BYTES_PER_MBIT: u32 = 125_000;
 
 /// Starts the relay, unless the settings disable it or name another one. It uses at most
 /// `files_max` file descriptors.

@@ -51,6 +51,7 @@ pub use config::{Config, DEFAULTS};
 pub use hardware::free_bytes;
 pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
+pub use mesh::relay_route;
 pub use throttle::{LimitError, limit, set_limit};
 
 use artifacts::{Artifacts, Cache};

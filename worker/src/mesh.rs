@@ -11,7 +11,7 @@ mod reachability;
 mod switch;
 
 pub(crate) use choice::{Announcement, ChosenNetwork};
-pub(crate) use links::relay_route;
+pub use links::relay_route;
 
 use crate::{agent::Array, coordinators::Coordinators, sealer::Sealer};
 use futures::future::{join_all, try_join_all};

@@ -8,7 +8,7 @@ use matrixai_proto::{
     envelope::{self, RELAY},
     v1,
 };
-use matrixai_streams::{Relay, RelayGrant, RelaySettings};
+use matrixai_streams::{BYTES_PER_MBIT, Relay, RelayGrant, RelaySettings};
 use matrixai_transport::{WebCertificate, is_loopback};
 use prost::Message as _;
 use rustix::process::{Resource, getrlimit};
@@ -18,7 +18,6 @@ use tokio::{sync::watch, time::Instant};
 
 /// The interval at which the list of coordinators is read again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
-const BYTES_PER_MBIT: u32 = 125_000;
 
 /// Implements `relay`, which runs until it is interrupted.
 pub(crate) async fn run(context: &CliContext, args: RelayArgs) -> Result<()> {

@@ -54,6 +54,8 @@ pub const OFFLINE_S_MAX: u32 = 86_400;
 /// The longest grace period when a task is stopped for a reason other than preemption, in seconds.
 /// The limit is short because the machine has to wait for the task.
 pub const NOTICE_S_MAX: u32 = 300;
+/// The time that a machine has for storing a task's outputs after its grace period, in seconds.
+pub const STORING_S: u32 = 30;
 /// The maximum number of retries of a task.
 pub const RETRIES_MAX: u32 = 100;
 /// The highest priority that an array job may have.

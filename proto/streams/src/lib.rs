@@ -15,7 +15,7 @@ mod resolver;
 mod resumable;
 
 pub use endpoint::{Endpoint, EndpointKey, Link, RelayRoute};
-pub use relay::{Relay, RelayGrant, RelaySettings};
+pub use relay::{BYTES_PER_MBIT, Relay, RelayGrant, RelaySettings};
 pub use resumable::{Carrier, ResumableStream, resumable};
 
 /// Log filter directives for the QUIC libraries, which warn about routine events such as a blocked

@@ -38,6 +38,8 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
+/// The number of bytes in a megabit. Operators give a relay's rate limit in Mbit/s.
+pub const BYTES_PER_MBIT: u32 = 125_000;
 /// The time within which a new connection must complete its handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed `accept`, which usually means that no file descriptor is free.

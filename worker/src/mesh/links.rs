@@ -33,7 +33,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the route to the relay that a coordinator has named.
-pub(crate) fn relay_route(relay: RelayAccess) -> RelayRoute {
+pub fn relay_route(relay: RelayAccess) -> RelayRoute {
     let discovery_port = relay.discovery_port.try_into().unwrap_or(0);
     RelayRoute { url: relay.url, discovery_port, ticket: relay.ticket }
 }

@@ -2,15 +2,13 @@
 
 use matrixai_client::{Client, Result, duration::format_approx, format::short_id};
 use matrixai_proto::v1;
+use matrixai_protocol::array::{NOTICE_S_MAX, STORING_S};
 use std::{convert::Infallible, io::Write as _, time::Duration};
 
 /// The interval between two checks, because a rental can be extended or preempted at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// The remaining times, in seconds, at which a warning is printed.
 const WARNINGS_S: [u64; 2] = [600, 120];
-/// The time that the ledger allows for storing a task's outputs, in seconds. A task is stopped that
-/// much and its grace period before its rental ends, but within the rental's last quarter.
-const STORING_S: u64 = 30;
 
 /// Prints a warning whenever the task's remaining time falls below one of [`WARNINGS_S`].
 pub(super) async fn warn_before_the_end(client: &Client, job: &v1::Job) -> Infallible {
@@ -40,9 +38,12 @@ async fn remaining_time(client: &Client, job: &v1::Job) -> Result<Option<(Vec<u8
     let request = v1::ExplainArrayRequest { job: job.id.clone() };
     let leases = client.explain_array(&request).await?.leases;
     let rentals = client.list_orders(job.owner.clone(), false).await?.agreements;
-    let grace_s = job.array.as_ref().map_or(0, |array| u64::from(array.grace_s));
+    // The ledger stops a task early enough for its grace period and for storing its outputs, but
+    // within the rental's last quarter.
+    let notice_s = job.array.as_ref().map_or(0, |array| array.grace_s.min(NOTICE_S_MAX));
+    let lead_time_s = u64::from(notice_s + STORING_S);
     let stop_ms = |rental: &v1::Agreement| {
-        rental.end_ms.saturating_sub((grace_s + STORING_S).min(rental.duration_s / 4) * 1_000)
+        rental.end_ms.saturating_sub(lead_time_s.min(rental.duration_s / 4) * 1_000)
     };
     let in_use = rentals.into_iter().filter(|rental| {
         rental.buyer == job.owner

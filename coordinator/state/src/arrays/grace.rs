@@ -14,10 +14,10 @@ use crate::{
     rows::{arrays::LeaseState, machines::MachineRow, time::Timer},
     state::State,
 };
-use matrixai_protocol::array::ArraySpec;
+use matrixai_protocol::array::{ArraySpec, STORING_S};
 
 /// The time for storing outputs after tasks have exited, in ms.
-const STORING_MS: u64 = 30_000;
+const STORING_MS: u64 = STORING_S as u64 * MS_PER_S;
 /// A grace period takes at most a rental's duration divided by this number.
 const RENTAL_DIVISOR: u64 = 4;
 const MS_PER_S: u64 = 1_000;
