@@ -48,7 +48,8 @@ class Visitor:
         place.get_by_role("button", name=begins).or_(place.get_by_role("link", name=begins)).first.click()
 
     def unfold(self, name: str) -> None:
-        self.page.locator("summary", has_text=name).first.click()
+        # A plain string would ignore case, and find "End this rental" in "Extend this rental".
+        self.page.locator("summary", has_text=re.compile(re.escape(name))).first.click()
 
     def field(self, label: str) -> Locator:
         return self.page.get_by_label(re.compile(f"^{re.escape(label)}")).filter(visible=True).first
