@@ -93,6 +93,9 @@ class Internet:
     def bytes_sent(self, host: str) -> int:
         return int(self.shell(host, "cat /sys/class/net/wire/statistics/tx_bytes"))
 
+    def bytes_received(self, host: str) -> int:
+        return int(self.shell(host, "cat /sys/class/net/wire/statistics/rx_bytes"))
+
     def remove(self) -> None:
         for name in self.names:
             processes = subprocess.run(["ip", "netns", "pids", name], check=True, stdout=subprocess.PIPE, text=True).stdout.split()
@@ -172,10 +175,11 @@ def measure_pair(network: Network, client: str, machine: str) -> dict[str, Any]:
         started = time.monotonic()
         network.output(f"client-{client}", ["ssh", machine, "--", "true"])
         seconds.append(time.monotonic() - started)
-    before = network.internet.bytes_sent("hub")
+    # The bytes that the hub sends would include the 8 MiB with which a coordinator measures a new machine's bandwidth.
+    before = network.internet.bytes_received("hub")
     if len(network.output(f"client-{client}", ["ssh", machine, "--", DOWNLOAD])) != DOWNLOAD_BYTES:
         sys.exit("a download is incomplete")
-    is_direct = network.internet.bytes_sent("hub") - before < DOWNLOAD_BYTES / 2
+    is_direct = network.internet.bytes_received("hub") - before < DOWNLOAD_BYTES / 2
     return {"client": client, "machine": machine, "ssh_s": round(statistics.median(seconds), 2), "direct": is_direct}
 
 
