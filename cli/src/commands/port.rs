@@ -2,12 +2,11 @@
 
 use super::{
     CliContext,
-    ssh::{READ_BYTES, connect, find_task, termination_signal},
+    ssh::{READ_BYTES, connect, find_task, task_ended, termination_signal},
 };
 use crate::{
     args::{PortArgs, PortPair, TaskArgs},
     output,
-    task_stream::lost,
 };
 use futures::{
     StreamExt as _,
@@ -58,7 +57,7 @@ pub(crate) async fn run(context: &CliContext, args: PortArgs) -> Result<()> {
     output::hint("Ctrl-C stops forwarding, and leaves the job running.");
     tokio::select! {
         error = forward_all(&client, &ports) => return Err(error),
-        ended = driver.ended() => return ended.and(Err(lost("the task has ended"))),
+        ended = driver.ended() => return ended.and(Err(task_ended(&job))),
         _ = interrupted => {}
     }
     client.disconnect().await;

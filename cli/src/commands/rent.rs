@@ -41,7 +41,9 @@ pub(crate) async fn run(context: &CliContext, args: RentArgs) -> Result<ExitCode
     let shell = Box::pin(port::forward_during(context, id, &ports, shell));
     let shell = with_wait_reasons(context, &client, (id, order), WaitReasons::All, shell);
     let status = interruptible(context, &client, &ids, shell, async {}).await;
-    if client.job(id).await.is_ok_and(|job| JobState::of(&job).is_open()) {
+    // The ledger learns of a task's end later than its shell does.
+    let has_ended = status.as_ref().is_err_and(|error| error.name() == ssh::TASK_ENDED);
+    if !has_ended && client.job(id).await.is_ok_and(|job| JobState::of(&job).is_open()) {
         output::note(&describe_running(&short_id(id), args.idle));
     }
     status.map(ExitCode::from)
@@ -119,6 +121,10 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
     // A job that has just been stopped is still uploading its last changes.
     while client.job(&job.id).await?.array.is_some_and(|array| array.leased > 0) {
         tokio::time::sleep(waiting::START_POLL_INTERVAL).await;
+    }
+    let saved = client.job(&job.id).await?.array.and_then(|array| array.checkpoint);
+    if saved.is_none_or(|saved| saved.tasks == 0) {
+        output::note(&format!("Job {short} has no saved files, so the directory starts empty."));
     }
     let name = client.fetch_bundle(array).await?.checkpoint;
     let vault = array.custody.as_ref().map(|custody| custody.vault.clone()).unwrap_or_default();

@@ -28,6 +28,8 @@ use tokio::{
 
 /// The size in bytes of one read from the standard input or from a stream.
 pub(super) const READ_BYTES: usize = 64 << 10;
+/// The name of the error that [`task_ended`] returns.
+pub(super) const TASK_ENDED: &str = "task_ended";
 /// The number of chunks of input that are read ahead.
 const CHUNKS_AHEAD: usize = 4;
 /// The exit status of a process that a signal has ended, less the signal's number.
@@ -91,11 +93,17 @@ async fn attach(
     let closed = driver.close().await;
     match status {
         Ok(Some(status)) => Ok(u8::try_from(status).unwrap_or(u8::MAX)),
-        Ok(None) => Err(closed.err().unwrap_or_else(|| lost("the task has ended"))),
+        Ok(None) => Err(closed.err().unwrap_or_else(|| task_ended(job))),
         // The reader of the output has had enough, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(0),
         Err(error) => Err(lost(error)),
     }
+}
+
+/// Returns the error for a connection whose task has ended, for example because its disk was full.
+pub(super) fn task_ended(job: &v1::Job) -> Error {
+    let logs = format!("; `matrixai logs {}` may say why", short_id(&job.id));
+    lost("the task has ended").named(TASK_ENDED).with_hint(logs)
 }
 
 /// Looks up the job, and refuses one that can have no running task.
