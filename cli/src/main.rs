@@ -114,7 +114,10 @@ fn run(cli: Cli) -> Result<ExitCode> {
             runtime()?.block_on(commands::login::run(&args, files, cli.output))
         }
         subcommand => {
-            let runtime = runtime()?;
+            let runtime = match subcommand {
+                Subcommands::Port(_) | Subcommands::Ssh(_) => single_threaded_runtime()?,
+                _ => runtime()?,
+            };
             let given = Connection {
                 cluster: cli.cluster,
                 tls_ca: cli.tls_ca,
@@ -154,6 +157,13 @@ fn run(cli: Cli) -> Result<ExitCode> {
 fn runtime() -> Result<tokio::runtime::Runtime> {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.map_err(|error| Error::local("start the runtime", error))
+}
+
+/// Returns the runtime of subcommands that only carry a stream. Each packet passes through several
+/// tasks, and waking them on other threads costs more than the parallelism gains.
+fn single_threaded_runtime() -> Result<tokio::runtime::Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Error::local("start the runtime", error))
 }
 

@@ -1,8 +1,11 @@
 //! Establishes a link between two endpoints. An endpoint has a fresh key and serves a single link,
 //! so an idle machine has no open UDP port and no connection to a relay.
+//!
+//! The public methods return boxed futures, so that the QUIC code is compiled once, with this
+//! crate's optimisation settings. An `async fn` would be compiled in each crate that awaits it.
 
 use crate::{resolver::SystemResolver, resumable::Carrier};
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use iroh::{
     EndpointAddr, NetReportConfig, PublicKey, RelayConfig, RelayMode, RelayUrl, SecretKey,
     dns::DnsResolver,
@@ -89,7 +92,19 @@ impl Endpoint {
     /// # Errors
     /// Fails if the relay's URL is invalid or not as secure as `dialer` requires, or if no UDP
     /// socket can be opened.
-    pub async fn bind(key: EndpointKey, route: &RelayRoute, dialer: &Dialer) -> io::Result<Self> {
+    pub fn bind<'a>(
+        key: EndpointKey,
+        route: &'a RelayRoute,
+        dialer: &'a Dialer,
+    ) -> BoxFuture<'a, io::Result<Self>> {
+        Box::pin(Self::bind_unboxed(key, route, dialer))
+    }
+
+    async fn bind_unboxed(
+        key: EndpointKey,
+        route: &RelayRoute,
+        dialer: &Dialer,
+    ) -> io::Result<Self> {
         let mut probes = NetReportConfig::default();
         probes.captive_portal_check = false;
         let mut builder = iroh::Endpoint::builder(presets::Minimal)
@@ -140,7 +155,15 @@ impl Endpoint {
     ///
     /// # Errors
     /// Fails if the key is invalid, or if its owner does not answer within 15 s.
-    pub async fn connect(self, peer: &[u8], addresses: &[SocketAddr]) -> io::Result<Link> {
+    pub fn connect<'a>(
+        self,
+        peer: &'a [u8],
+        addresses: &'a [SocketAddr],
+    ) -> BoxFuture<'a, io::Result<Link>> {
+        Box::pin(self.connect_unboxed(peer, addresses))
+    }
+
+    async fn connect_unboxed(self, peer: &[u8], addresses: &[SocketAddr]) -> io::Result<Link> {
         let addresses = addresses.iter().copied().take(ADDRESSES_MAX);
         let peer = addresses.fold(self.at_relay(peer)?, EndpointAddr::with_ip_addr);
         let connecting = async {
@@ -156,7 +179,11 @@ impl Endpoint {
     ///
     /// # Errors
     /// Fails if the key is invalid, or if its owner does not connect within 15 s.
-    pub async fn accept(self, peer: &[u8]) -> io::Result<Link> {
+    pub fn accept(self, peer: &[u8]) -> BoxFuture<'_, io::Result<Link>> {
+        Box::pin(self.accept_unboxed(peer))
+    }
+
+    async fn accept_unboxed(self, peer: &[u8]) -> io::Result<Link> {
         let peer = self.at_relay(peer)?;
         // An endpoint joins its relay only after probing the network, which takes seconds where UDP
         // is blocked, or when it sends a packet. The peer ignores this attempt.
@@ -254,7 +281,11 @@ impl Link {
     ///
     /// # Errors
     /// Fails like [`Carrier::run`], after which the stream can resume on another link.
-    pub async fn carry(mut self, carrier: &Carrier) -> io::Result<()> {
+    pub fn carry(self, carrier: &Carrier) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(self.carry_unboxed(carrier))
+    }
+
+    async fn carry_unboxed(mut self, carrier: &Carrier) -> io::Result<()> {
         tokio::select! {
             carried = carrier.run(&mut self.receive, &mut self.send) => carried?,
             error = self.endpoint.ignore_others() => return Err(error),

@@ -18,9 +18,11 @@
 #[cfg(test)]
 mod tests;
 
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::BufMut as _;
 use std::{
+    collections::VecDeque,
     io,
+    ops::Range,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
@@ -64,11 +66,11 @@ impl SharedBuffers {
 #[derive(Default)]
 struct Buffers {
     /// The bytes that the peer has not acknowledged, and the offset of the first of them.
-    outgoing: BytesMut,
+    outgoing: VecDeque<u8>,
     acknowledged: u64,
     has_ended: bool,
     /// The bytes that the application has not read, and the offset of the first of them.
-    incoming: BytesMut,
+    incoming: VecDeque<u8>,
     consumed: u64,
     peer_has_ended: bool,
     /// Whether the application has dropped the stream, so that incoming data is discarded.
@@ -110,14 +112,17 @@ impl Buffers {
             sent.acknowledged = self.consumed;
             header(frames, ACKNOWLEDGEMENT, self.consumed);
         }
-        let unsent = (sent.offset.checked_sub(self.acknowledged))
-            .and_then(|start| self.outgoing.get(usize::try_from(start).ok()?..))
+        let start = (sent.offset.checked_sub(self.acknowledged))
+            .and_then(|start| usize::try_from(start).ok())
+            .filter(|start| *start <= self.outgoing.len())
             .ok_or_else(|| violation("claims to have received data that was not sent"))?;
-        let data = &unsent[..unsent.len().min(FRAME_BYTES_MAX)];
-        if !data.is_empty() {
-            header(frames, DATA, data.len() as u64);
-            frames.extend_from_slice(data);
-            sent.offset += data.len() as u64;
+        let count = (self.outgoing.len() - start).min(FRAME_BYTES_MAX);
+        if count > 0 {
+            header(frames, DATA, count as u64);
+            for part in slices(&self.outgoing, start..start + count) {
+                frames.extend_from_slice(part);
+            }
+            sent.offset += count as u64;
         }
         if self.has_ended && !sent.end && sent.offset == self.written() {
             sent.end = true;
@@ -137,7 +142,7 @@ impl Buffers {
         if self.is_abandoned {
             self.consumed += data.len() as u64;
         } else {
-            self.incoming.extend_from_slice(data);
+            self.incoming.extend(data);
         }
         wake(&mut self.reader);
         Ok(())
@@ -147,11 +152,21 @@ impl Buffers {
         if !(self.acknowledged..=self.written()).contains(&offset) {
             return Err(violation("acknowledged an impossible offset"));
         }
-        self.outgoing.advance((offset - self.acknowledged) as usize);
+        self.outgoing.drain(..(offset - self.acknowledged) as usize);
         self.acknowledged = offset;
         wake(&mut self.writer);
         Ok(())
     }
+}
+
+/// Returns a range of a ring buffer as the parts before and after the point where it wraps around.
+fn slices(ring: &VecDeque<u8>, Range { start, end }: Range<usize>) -> [&[u8]; 2] {
+    let (front, back) = ring.as_slices();
+    let wrap = front.len();
+    [
+        &front[start.min(wrap)..end.min(wrap)],
+        &back[start.saturating_sub(wrap)..end.saturating_sub(wrap)],
+    ]
 }
 
 fn wake(waker: &mut Option<Waker>) {
@@ -188,8 +203,10 @@ impl AsyncRead for ResumableStream {
             return Poll::Pending;
         }
         let count = buffers.incoming.len().min(into.remaining());
-        into.put_slice(&buffers.incoming[..count]);
-        buffers.incoming.advance(count);
+        for part in slices(&buffers.incoming, 0..count) {
+            into.put_slice(part);
+        }
+        buffers.incoming.drain(..count);
         buffers.consumed += count as u64;
         self.0.changed.notify_one();
         Poll::Ready(Ok(()))
@@ -215,7 +232,7 @@ impl AsyncWrite for ResumableStream {
             return Poll::Pending;
         }
         let count = data.len().min(room);
-        buffers.outgoing.extend_from_slice(&data[..count]);
+        buffers.outgoing.extend(&data[..count]);
         self.0.changed.notify_one();
         Poll::Ready(Ok(count))
     }

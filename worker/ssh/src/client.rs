@@ -6,7 +6,7 @@ use crate::{
     session::{JOB_COMMAND, SFTP, STANDARD_ERROR},
     terminal::WindowSize,
 };
-use futures::{StreamExt as _, stream::BoxStream};
+use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use russh::{
     ChannelMsg, Disconnect, cipher,
     client::{Config, Handle, Handler, connect_stream},
@@ -20,6 +20,8 @@ use tokio::{
 
 /// The user name, which the server ignores.
 const USER: &str = "task";
+/// The flow control window of a channel in bytes, which equals the window of the stream under it.
+const WINDOW_BYTES: u32 = 4 << 20;
 
 /// The terminal that a remote program should get.
 pub struct TerminalRequest {
@@ -46,6 +48,11 @@ impl fmt::Debug for SshClient {
     }
 }
 
+/// The byte stream under a connection.
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
+
 struct PinnedKey(PublicKey);
 
 impl Handler for PinnedKey {
@@ -69,7 +76,22 @@ impl SshClient {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         host_key: &HostKey,
     ) -> io::Result<Self> {
+        Self::connect_boxed(Box::new(stream), host_key).await
+    }
+
+    /// This function is neither generic nor `async`, so the library's packet loop is compiled in
+    /// this crate. In the CLI, which is optimised for size, that loop would call unoptimised
+    /// instances of generic functions such as `Vec::resize`.
+    fn connect_boxed(
+        stream: Box<dyn Transport>,
+        host_key: &HostKey,
+    ) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(Self::handshake(stream, host_key))
+    }
+
+    async fn handshake(stream: Box<dyn Transport>, host_key: &HostKey) -> io::Result<Self> {
         let mut config = Config::default();
+        config.window_size = WINDOW_BYTES;
         // CPUs accelerate AES, which makes it faster than the library's first choice.
         config.preferred.cipher = Cow::Borrowed(&[cipher::AES_256_GCM]);
         let pinned = PinnedKey(host_key.0.public_key().clone());
