@@ -40,6 +40,29 @@ pub fn find(
     wanted: Range<TensorId>,
     files: &[WeightFile],
 ) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
+    match_tensors(plan, wanted, files, true)
+}
+
+/// Works like [`find`], but reads only the headers, so the files may lack the values of any tensor.
+/// If the files store a tied matrix twice, the embedding is returned and the copies are not
+/// compared.
+///
+/// # Errors
+/// Fails if a header is damaged, or the files do not list exactly these tensors.
+pub fn find_in_headers(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    files: &[WeightFile],
+) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
+    match_tensors(plan, wanted, files, false)
+}
+
+fn match_tensors(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    files: &[WeightFile],
+    compares_tied_copies: bool,
+) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
     let mut all = Vec::new();
     for file in files {
         all.extend(tensors(file)?);
@@ -51,7 +74,9 @@ pub fn find(
         // A weight file may store a tied matrix under the name of the embedding, of the output
         // head, or of both.
         match (position_of(HEAD_NAME), position_of(&plan.tensors[plan.embedding].name)) {
-            (Some(head), Some(embedding)) if all[head].bytes() != all[embedding].bytes() => {
+            (Some(head), Some(embedding))
+                if compares_tied_copies && all[head].bytes() != all[embedding].bytes() =>
+            {
                 return Err(ModelLoadError::Untied);
             }
             (Some(head), Some(_)) => drop(all.remove(head)),
