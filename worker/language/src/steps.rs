@@ -1,8 +1,10 @@
 //! Step-synchronous training (protocol.md §2.10). A step's [`share`]s may be computed on any
 //! machines, and their total gives the same weights as a [`LocalTrainer`] gets on one. A
-//! [`checkpoint`] holds the weights and AdamW's state between two segments.
+//! [`checkpoint`] holds the weights and AdamW's state between two segments. A [`pipeline`] gets
+//! the same weights from machines that each hold only some of the layers.
 
 pub mod checkpoint;
+pub mod pipeline;
 pub mod share;
 #[cfg(test)]
 mod tests;
@@ -52,9 +54,7 @@ impl<'a> LocalTrainer<'a> {
         let units = self.share.loss();
         self.losses.push(units);
         let finite = apply(&self.training_run, model, step, self.share.sums_mut(), throttle)?;
-        let loss =
-            if units < EXAMPLE_LOSS_MAX { units as f64 / LOSS_UNITS as f64 } else { f64::NAN };
-        Ok(StepOutcome { loss, finite })
+        Ok(StepOutcome { loss: nats(units), finite })
     }
 
     /// Computes the segment that starts from the checkpoint after `round` segments, and returns the
@@ -96,4 +96,10 @@ pub fn apply(
 ) -> Result<bool, Stopped> {
     // The schedule depends only on the step's number in the job, as if it had a single round.
     model.apply_total((total, training_run.spec.batch), training_run.rate(0, step), throttle)
+}
+
+/// Converts a step's loss from [`LOSS_UNITS`] to nats, or to NaN if an example's loss is not
+/// finite.
+fn nats(units: u64) -> f64 {
+    if units < EXAMPLE_LOSS_MAX { units as f64 / LOSS_UNITS as f64 } else { f64::NAN }
 }

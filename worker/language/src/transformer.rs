@@ -13,10 +13,12 @@ mod pass;
 #[cfg(test)]
 mod reference;
 mod rounding;
+pub mod stage;
 mod store;
 mod synchronous;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod witness;
 
 pub use matrixai_model::{
     ModelLoadError, WeightFile,
@@ -42,6 +44,8 @@ use optimiser::Optimiser;
 use pass::{Activations, Pass};
 use rounding::{Rounder, TensorLevel};
 use store::{ParameterStore, UNTHROTTLED};
+
+const WRONG_FILES: &str = "the given files are not those that its spec names";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct StepOutcome {
@@ -135,9 +139,7 @@ impl Transformer {
         if spec.base.as_ref().map_or(0, |base| base.files.len()) != base.len()
             || (spec.adapter().is_some() && adapter.is_none())
         {
-            return Err(ModelLoadError::Spec(
-                "the given files are not those that its spec names".into(),
-            ));
+            return Err(ModelLoadError::Spec(WRONG_FILES.into()));
         }
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
         let store = ParameterStore::new(
@@ -147,7 +149,38 @@ impl Transformer {
             seed,
             &mut thread_pool.scope(&mut Unthrottled),
         )?;
-        Ok(Self {
+        Ok(Self::assemble(spec, plan, store, thread_pool))
+    }
+
+    /// Loads only a model's LoRA adapter and its optimiser. The result can apply a step's total,
+    /// and can be saved and restored, but panics in a forward pass.
+    pub(crate) fn without_base(
+        spec: &LanguageSpec,
+        adapter: Option<&WeightFile>,
+        seed: &Hash,
+        threads: usize,
+    ) -> Result<Self, ModelLoadError> {
+        let plan = lora_plan(spec)?;
+        if spec.adapter().is_some() && adapter.is_none() {
+            return Err(ModelLoadError::Spec(WRONG_FILES.into()));
+        }
+        let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), threads);
+        let store = ParameterStore::of_adapters(
+            &plan,
+            adapter.cloned(),
+            seed,
+            &mut thread_pool.scope(&mut Unthrottled),
+        )?;
+        Ok(Self::assemble(spec, plan, store, thread_pool))
+    }
+
+    fn assemble(
+        spec: &LanguageSpec,
+        plan: Plan,
+        store: ParameterStore,
+        thread_pool: ThreadPool,
+    ) -> Self {
+        Self {
             optimiser: Optimiser::new(spec.optimiser, store.trained().len()),
             rounder: Rounder::new(&plan, &store),
             attention: Attention::new(&plan),
@@ -156,7 +189,7 @@ impl Transformer {
             plan,
             store,
             thread_pool,
-        })
+        }
     }
 
     /// Returns the layout of the trainable tensors within [`Transformer::trained`]. They are named
@@ -286,4 +319,13 @@ pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<
         start = tensor.range.end;
     }
     (layout, numbers)
+}
+
+/// Validates a spec for training in pipeline stages, and returns its plan.
+fn lora_plan(spec: &LanguageSpec) -> Result<Plan, ModelLoadError> {
+    spec.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
+    let lora = spec.lora.as_ref().ok_or_else(|| {
+        ModelLoadError::Spec("only LoRA adapters can be trained in pipeline stages".into())
+    })?;
+    Ok(Plan::new(&spec.decoder, Some(lora)))
 }

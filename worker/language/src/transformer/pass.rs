@@ -1,6 +1,8 @@
 //! The forward pass of a micro-batch from token ids to the loss or logits, and the backward pass to
 //! the gradients.
 
+mod partial;
+
 use super::{
     attention::Attention,
     layers::{HEAVY, LIGHT, Layers, NormActivations, Normalised, shaped},
@@ -14,7 +16,7 @@ use matrixai_kernels::{
 use matrixai_model::plan::Plan;
 use matrixai_protocol::language::Family;
 use matrixai_training::math::detlog;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 /// A function that is called when a stage of the backward pass has completed its gradients.
 pub(super) type OnStage<'a> = dyn FnMut(usize, &mut Layers<'_>) -> Result<(), Stopped> + 'a;
@@ -112,7 +114,7 @@ impl Pass<'_> {
             for rows in &micro_batch.sequences {
                 let own = &losses
                     [micro_batch.targets_before(rows.start)..micro_batch.targets_before(rows.end)];
-                total += own.iter().fold(0.0, |sum, &loss| sum + f64::from(loss));
+                total += sequence_loss(own);
             }
             if with_gradients {
                 self.backward(&micro_batch, on_stage)?;
@@ -159,27 +161,44 @@ impl Pass<'_> {
         &mut self,
         micro_batch: &MicroBatch,
         saves_activations: bool,
+        kv_cache: Option<&mut KvCache>,
+    ) -> Result<(), Stopped> {
+        self.embed(micro_batch)?;
+        let all = 0..self.plan.sublayers.len();
+        self.sublayers_forward(micro_batch, all, saves_activations, kv_cache)?;
+        self.final_norm()
+    }
+
+    /// Starts the residual stream with the embeddings of the token ids.
+    fn embed(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
+        let Self { plan, layers, buffers, .. } = self;
+        let (rows, width) = (micro_batch.rows(), plan.width());
+        let (store, embedding_scale) = (layers.store, plan.embedding_scale());
+        let positions = plan.positions.map(|id| Matrix::new(store.values(id), width));
+        layers.scope.rows([shaped(&mut buffers.residual, rows, width)], LIGHT, &|simd, row, [x]| {
+            store.copy_row(simd, plan.embedding, micro_batch.ids[row] as usize, x);
+            if let Some(scale) = embedding_scale {
+                simd.scale(x, scale);
+            }
+            if let Some(positions) = positions {
+                simd.add(x, positions.row(micro_batch.positions[row]));
+            }
+        })
+    }
+
+    /// Adds the outputs of a range of sublayers to the residual stream.
+    fn sublayers_forward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        range: Range<usize>,
+        saves_activations: bool,
         mut kv_cache: Option<&mut KvCache>,
     ) -> Result<(), Stopped> {
         let Self { plan, layers, attention, buffers } = self;
         let (rows, width) = (micro_batch.rows(), plan.width());
-        let (store, embedding_scale) = (layers.store, plan.embedding_scale());
-        let positions = plan.positions.map(|id| Matrix::new(store.values(id), width));
-        layers.scope.rows(
-            [shaped(&mut buffers.residual, rows, width)],
-            LIGHT,
-            &|simd, row, [x]| {
-                store.copy_row(simd, plan.embedding, micro_batch.ids[row] as usize, x);
-                if let Some(scale) = embedding_scale {
-                    simd.scale(x, scale);
-                }
-                if let Some(positions) = positions {
-                    simd.add(x, positions.row(micro_batch.positions[row]));
-                }
-            },
-        )?;
         buffers.saved.resize_with(plan.sublayers.len(), SavedActivations::default);
-        for (index, sublayer) in plan.sublayers.iter().enumerate() {
+        for index in range {
+            let sublayer = &plan.sublayers[index];
             let saved = &mut buffers.saved[if saves_activations { index } else { 0 }];
             layers.norm(&sublayer.norm, &buffers.residual, &mut saved.normed)?;
             let mut projected = shaped(&mut saved.projected, rows, sublayer.projected_width());
@@ -230,7 +249,11 @@ impl Pass<'_> {
             }
             layers.add(&mut buffers.residual, Matrix::new(&buffers.side, width))?;
         }
-        layers.norm(&plan.norm, &buffers.residual, &mut buffers.final_norm)
+        Ok(())
+    }
+
+    fn final_norm(&mut self) -> Result<(), Stopped> {
+        self.layers.norm(&self.plan.norm, &self.buffers.residual, &mut self.buffers.final_norm)
     }
 
     /// Applies the output layer and returns the loss of each unmasked row. If `share`, each row's
@@ -320,19 +343,36 @@ impl Pass<'_> {
         micro_batch: &MicroBatch,
         on_stage: &mut OnStage<'_>,
     ) -> Result<(), Stopped> {
-        let Self { plan, layers, attention, buffers } = self;
-        let (rows, width, ends) = (micro_batch.rows(), plan.width(), &micro_batch.ends);
+        self.final_norm_backward(micro_batch)?;
+        self.sublayers_backward(micro_batch, 0..self.plan.sublayers.len(), on_stage)
+    }
+
+    /// Starts the gradient of the residual stream from that of the final norm's output.
+    fn final_norm_backward(&mut self, micro_batch: &MicroBatch) -> Result<(), Stopped> {
+        let Self { plan, layers, buffers, .. } = self;
         // −0 is the additive identity that preserves every bit, including the sign of a zero.
         buffers.residual.fill(-0.0);
         layers.norm_backward(
             &plan.norm,
             &buffers.final_norm,
             &mut buffers.side,
-            ends,
+            &micro_batch.ends,
             &mut buffers.residual,
-        )?;
-        let sublayers = plan.sublayers.iter().zip(&mut buffers.saved).enumerate();
-        for (stage, (index, (sublayer, saved))) in sublayers.rev().enumerate() {
+        )
+    }
+
+    /// Propagates the gradient of the residual stream from the end of a range of sublayers to its
+    /// start.
+    fn sublayers_backward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        range: Range<usize>,
+        on_stage: &mut OnStage<'_>,
+    ) -> Result<(), Stopped> {
+        let Self { plan, layers, attention, buffers } = self;
+        let (rows, width, ends) = (micro_batch.rows(), plan.width(), &micro_batch.ends);
+        for index in range.rev() {
+            let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[index]);
             let g = if let Some(norm) = &sublayer.output_norm {
                 buffers.side.copy_from_slice(&buffers.residual);
                 let g = (&mut *buffers.side, width, 0..width);
@@ -404,7 +444,7 @@ impl Pass<'_> {
                 ends,
                 &mut buffers.residual,
             )?;
-            on_stage(stage, layers)?;
+            on_stage(plan.sublayers.len() - 1 - index, layers)?;
         }
         Ok(())
     }
@@ -430,4 +470,9 @@ impl Pass<'_> {
             }
         }
     }
+}
+
+/// Adds the losses of one sequence's tokens in order.
+fn sequence_loss(losses: &[f32]) -> f64 {
+    losses.iter().fold(0.0, |sum, &loss| sum + f64::from(loss))
 }

@@ -12,7 +12,7 @@ use matrixai_model::plan::{Plan, TensorInfo};
 use matrixai_protocol::{
     Hash, Sha256,
     philox::mix64,
-    steps::{BLOCK_VALUES, gradient_limit},
+    steps::{BLOCK_VALUES, EXAMPLE_LOSS_MAX, LOSS_UNITS, gradient_limit},
 };
 use std::{
     ops::Range,
@@ -60,6 +60,13 @@ impl ExamplePlace {
         let loss_tokens = batch.iter().map(Example::loss_tokens).sum();
         Self { step, position, examples: batch.len() as u32, loss_tokens }
     }
+
+    /// Converts the sum of the example's token losses in nats to [`ExampleOutcome::loss`].
+    pub(crate) fn loss_units(&self, loss: f64) -> u64 {
+        let units = loss / self.loss_tokens as f64 * LOSS_UNITS as f64;
+        // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
+        units.min(EXAMPLE_LOSS_MAX as f64).round() as u64
+    }
 }
 
 /// The two values from which, with AdamW's second moment v, a tensor's scales are computed.
@@ -92,6 +99,9 @@ struct Block {
 #[derive(Debug, Clone)]
 pub(super) struct Rounder {
     pub(super) levels: Vec<TensorLevel>,
+    /// The position of the store's first trainable parameter among those of the whole model, on
+    /// which the dither depends. Only a pipeline stage starts elsewhere than at 0.
+    pub(super) offset: usize,
     blocks: Vec<Block>,
 }
 
@@ -131,7 +141,7 @@ impl Rounder {
                 start = end;
             }
         }
-        Self { levels: vec![TensorLevel::default(); store.layout.len()], blocks }
+        Self { levels: vec![TensorLevel::default(); store.layout.len()], offset: 0, blocks }
     }
 
     pub(super) fn begin_example<'a>(
@@ -217,7 +227,7 @@ impl ExampleRounding<'_> {
                     limit: gradient_limit(self.batch),
                     dither: self.dither,
                     key: self.key,
-                    first: run.range.start as u32,
+                    first: (self.rounder.offset + run.range.start) as u32,
                 };
                 let second = &self.second[run.range.clone()];
                 let digest =

@@ -16,6 +16,9 @@ use std::{ops::Range, sync::Arc};
 
 pub(super) const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
+/// A trainable tensor, with its initial values if a file provides them.
+type Source = (TensorId, Option<StoredTensor>);
+
 #[derive(Debug)]
 pub(super) struct ParameterStore {
     pub(super) layout: Vec<TensorInfo>,
@@ -37,6 +40,8 @@ enum Slot {
     Widened(Arc<[f32]>),
     /// A frozen linear layer or token embedding, in its file's format.
     Stored(StoredTensor),
+    /// A tensor that is not loaded, because the store holds only a part of the model.
+    Absent,
 }
 
 impl ParameterStore {
@@ -49,30 +54,60 @@ impl ParameterStore {
         seed: &Hash,
         scope: &mut PoolScope<'_>,
     ) -> Result<Self, ModelLoadError> {
-        let sources = |wanted: Range<TensorId>,
-                       files|
-         -> Result<Vec<(TensorId, Option<StoredTensor>)>, ModelLoadError> {
-            if <[_]>::is_empty(files) {
-                return Ok(wanted.map(|id| (id, None)).collect());
-            }
-            Ok(weights::find(plan, wanted, files)?
-                .into_iter()
-                .map(|(id, stored)| (id, Some(stored)))
-                .collect())
-        };
         let (frozen, trained) = if plan.base_tensors == plan.tensors.len() {
-            (Vec::new(), sources(0..plan.base_tensors, base)?)
+            (Vec::new(), sources(plan, 0..plan.base_tensors, base)?)
         } else {
-            let mut adapters = sources(plan.base_tensors..plan.tensors.len(), adapter.as_slice())?;
-            adapters.sort_unstable_by_key(|(id, _)| *id);
+            let adapters = adapter_sources(plan, adapter.as_slice())?;
             (weights::find(plan, 0..plan.base_tensors, base)?, adapters)
         };
+        Self::assemble(plan, frozen, trained, seed, scope)
+    }
+
+    /// Works like [`ParameterStore::new`], but loads only the LoRA adapters.
+    pub(super) fn of_adapters(
+        plan: &Plan,
+        adapter: Option<WeightFile>,
+        seed: &Hash,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<Self, ModelLoadError> {
+        Self::assemble(plan, Vec::new(), adapter_sources(plan, adapter.as_slice())?, seed, scope)
+    }
+
+    /// Loads the tensors that a range of layers uses, and reads the values of no others. The caller
+    /// must set the weights of the LoRA adapters. `scope` must be unthrottled.
+    pub(super) fn of_layers(
+        plan: &Plan,
+        base: &[WeightFile],
+        layers: &Range<usize>,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<Self, ModelLoadError> {
+        let (stages, sublayers) = (plan.backward_stages(), plan.sublayers.len());
+        // The backward pass counts the final norm and an untied output head as parts of the last
+        // sublayer, and reaches the embeddings after the first sublayer.
+        let is_used = |id: TensorId| {
+            let layer = (sublayers - 1).saturating_sub(stages[id]) / 2;
+            layers.contains(&layer) || (id == plan.head.weight && 2 * layers.end == sublayers)
+        };
+        let mut frozen = weights::find_in_headers(plan, 0..plan.base_tensors, base)?;
+        frozen.retain(|(id, _)| is_used(*id));
+        let mut trained = adapter_sources(plan, &[])?;
+        trained.retain(|(id, _)| is_used(*id));
+        Self::assemble(plan, frozen, trained, &[0; 32], scope)
+    }
+
+    fn assemble(
+        plan: &Plan,
+        frozen: Vec<(TensorId, StoredTensor)>,
+        trained: Vec<Source>,
+        seed: &Hash,
+        scope: &mut PoolScope<'_>,
+    ) -> Result<Self, ModelLoadError> {
         let count = trained.iter().map(|(id, _)| plan.tensors[*id].range.len()).sum();
         // A failed allocation would abort the process, so a fallible one is tried first.
         Vec::<f32>::new()
             .try_reserve_exact(count)
             .map_err(|_| ModelLoadError::Memory(count as u64))?;
-        let slots = vec![Slot::Trained(0..0); plan.tensors.len()];
+        let slots = vec![Slot::Absent; plan.tensors.len()];
         let mut store = Self {
             layout: Vec::new(),
             layout_ids: Vec::new(),
@@ -149,6 +184,7 @@ impl ParameterStore {
             Slot::Trained(range) => &self.trained[range.clone()],
             Slot::Widened(values) => values,
             Slot::Stored(stored) => unreachable!("{} is not kept as f32", stored.name),
+            Slot::Absent => unreachable!("tensor {id} is not loaded"),
         }
     }
 
@@ -168,7 +204,7 @@ impl ParameterStore {
     ) -> Option<&'g mut [f32]> {
         match &self.slots[id] {
             Slot::Trained(range) => Some(&mut gradients[range.clone()]),
-            Slot::Widened(_) | Slot::Stored(_) => None,
+            Slot::Widened(_) | Slot::Stored(_) | Slot::Absent => None,
         }
     }
 
@@ -246,6 +282,24 @@ impl ParameterStore {
         scope.instructions().add_scaled(weights, adapter.scale, &change);
         Ok(())
     }
+}
+
+fn sources(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    files: &[WeightFile],
+) -> Result<Vec<Source>, ModelLoadError> {
+    if files.is_empty() {
+        return Ok(wanted.map(|id| (id, None)).collect());
+    }
+    Ok(weights::find(plan, wanted, files)?.into_iter().map(|(id, one)| (id, Some(one))).collect())
+}
+
+/// Returns the tensors of the LoRA adapters in the order of their use.
+fn adapter_sources(plan: &Plan, files: &[WeightFile]) -> Result<Vec<Source>, ModelLoadError> {
+    let mut adapters = sources(plan, plan.base_tensors..plan.tensors.len(), files)?;
+    adapters.sort_unstable_by_key(|(id, _)| *id);
+    Ok(adapters)
 }
 
 const fn stored_columns(linear: &Linear) -> usize {

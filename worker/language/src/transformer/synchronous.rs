@@ -14,10 +14,7 @@ use matrixai_kernels::{
     Stopped, Throttle,
     exact::{InstructionSet, ThreadPool},
 };
-use matrixai_protocol::{
-    Hash,
-    steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS},
-};
+use matrixai_protocol::Hash;
 
 impl Transformer {
     /// Returns a second model that shares this one's frozen weights, and starts with a copy of its
@@ -72,9 +69,7 @@ impl Transformer {
         )?;
         let digest = rounding.digest();
         optimiser.gradients_consumed();
-        let units = loss / place.loss_tokens as f64 * LOSS_UNITS as f64;
-        // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
-        Ok(ExampleOutcome { loss: units.min(EXAMPLE_LOSS_MAX as f64).round() as u64, digest })
+        Ok(ExampleOutcome { loss: place.loss_units(loss), digest })
     }
 
     /// Takes one AdamW step with the total of the integer gradients of a batch of `examples`, and

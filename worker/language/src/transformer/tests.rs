@@ -5,6 +5,6 @@ mod features;
 mod gradients;
 mod operators;
 mod rounding;
-mod support;
+pub(crate) mod support;
 mod training;
 mod weights;

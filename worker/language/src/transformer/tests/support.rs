@@ -7,10 +7,10 @@ use crate::{
 use matrixai_protocol::{language::*, sha256};
 use safetensors::{Dtype, tensor::TensorView};
 
-pub(super) const SEED: [u8; 32] = [7; 32];
+pub(crate) const SEED: [u8; 32] = [7; 32];
 
 /// Returns pseudo-random numbers between −1 and 1.
-pub(super) fn noise(seed: u32, count: usize) -> Vec<f32> {
+pub(crate) fn noise(seed: u32, count: usize) -> Vec<f32> {
     let mut state = seed.wrapping_mul(2_654_435_761) | 1;
     let mut next = || {
         state ^= state << 13;
@@ -21,16 +21,16 @@ pub(super) fn noise(seed: u32, count: usize) -> Vec<f32> {
     (0..count).map(|_| next() as f32).collect()
 }
 
-pub(super) fn bytes(numbers: &[f32]) -> Vec<u8> {
+pub(crate) fn bytes(numbers: &[f32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
 /// Returns the SHA-256 of the values' bits in hex.
-pub(super) fn digest(numbers: &[f32]) -> String {
+pub(crate) fn digest(numbers: &[f32]) -> String {
     sha256(&[&bytes(numbers)]).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn llama() -> Decoder {
+pub(crate) fn llama() -> Decoder {
     Decoder {
         family: Family::Llama,
         vocabulary: 37,
@@ -49,7 +49,7 @@ pub(super) fn llama() -> Decoder {
     }
 }
 
-pub(super) fn gpt2() -> Decoder {
+pub(crate) fn gpt2() -> Decoder {
     let biased = Family::Gpt2.projections().to_vec();
     Decoder {
         family: Family::Gpt2,
@@ -64,7 +64,7 @@ pub(super) fn gpt2() -> Decoder {
 }
 
 /// Returns a decoder with Gemma 3's features, whose first layer has a sliding window.
-pub(super) fn gemma() -> Decoder {
+pub(crate) fn gemma() -> Decoder {
     let features = DecoderFeatures {
         head_norms: true,
         output_norms: true,
@@ -83,7 +83,7 @@ pub(super) fn gemma() -> Decoder {
 }
 
 /// Returns a window and a scaled RoPE that rotates four elements of each head.
-pub(super) fn scaled_kind() -> AttentionKind {
+pub(crate) fn scaled_kind() -> AttentionKind {
     AttentionKind {
         window: 3,
         period_factors_e12: vec![E12 / 10 * 11, 7 * E12],
@@ -93,7 +93,7 @@ pub(super) fn scaled_kind() -> AttentionKind {
 }
 
 /// Returns a decoder with Phi-3's features, whose second layer has no RoPE, as in SmolLM3.
-pub(super) fn phi() -> Decoder {
+pub(crate) fn phi() -> Decoder {
     let features = DecoderFeatures {
         fused_projections: true,
         attention_kinds: vec![scaled_kind(), AttentionKind::full(0, 100)],
@@ -104,7 +104,7 @@ pub(super) fn phi() -> Decoder {
 }
 
 /// Builds a spec with `files` base model files and rank-3 LoRA adapters on `targets`.
-pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> LanguageSpec {
+pub(crate) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> LanguageSpec {
     let file = ModelFile { name: "model.safetensors".into(), sha256: [0; 32], bytes: 1 };
     LanguageSpec {
         base: (files > 0).then(|| BaseModel { hub: None, files: vec![file; files] }),
@@ -132,21 +132,21 @@ pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> La
     }
 }
 
-pub(super) fn open(spec: &LanguageSpec, base: &[&[u8]]) -> Result<Transformer, ModelLoadError> {
+pub(crate) fn open(spec: &LanguageSpec, base: &[&[u8]]) -> Result<Transformer, ModelLoadError> {
     Transformer::new(spec, base, None, &SEED, 2)
 }
 
 #[derive(Clone)]
-pub(super) struct Tensor {
-    pub(super) name: String,
-    pub(super) shape: Vec<usize>,
-    pub(super) dtype: Dtype,
-    pub(super) bytes: Vec<u8>,
+pub(crate) struct Tensor {
+    pub(crate) name: String,
+    pub(crate) shape: Vec<usize>,
+    pub(crate) dtype: Dtype,
+    pub(crate) bytes: Vec<u8>,
 }
 
 /// Returns a base model's tensors in file order. Norms and biases are random too, because ones and
 /// zeros would hide mistakes.
-pub(super) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
+pub(crate) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
     let mut layout = initial_weights(decoder, &SEED).0;
     layout.sort_by(|a, b| a.name.cmp(&b.name));
     let tensors = layout.into_iter().zip(1..).map(|(tensor, seed)| Tensor {
@@ -159,19 +159,19 @@ pub(super) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
 }
 
 /// Serialises tensors with the safetensors library.
-pub(super) fn file(tensors: &[Tensor]) -> Vec<u8> {
+pub(crate) fn file(tensors: &[Tensor]) -> Vec<u8> {
     let views = tensors
         .iter()
         .map(|one| (&one.name, TensorView::new(one.dtype, one.shape.clone(), &one.bytes).unwrap()));
     safetensors::serialize(views, None).unwrap()
 }
 
-pub(super) struct Texts(Vec<(Vec<u32>, Vec<bool>)>);
+pub(crate) struct Texts(Vec<(Vec<u32>, Vec<bool>)>);
 
 impl Texts {
     /// Builds texts with the given input lengths. In every second text only the last tenth
     /// contributes to the loss, and in the others all but every 20th token.
-    pub(super) fn new(decoder: &Decoder, lengths: &[usize]) -> Self {
+    pub(crate) fn new(decoder: &Decoder, lengths: &[usize]) -> Self {
         let texts = lengths.iter().zip(0..).map(|(&length, text)| {
             let ids = noise(text + 50, length + 1)
                 .into_iter()
@@ -186,7 +186,7 @@ impl Texts {
         Self(texts.collect())
     }
 
-    pub(super) fn batch(&self) -> Vec<Example<'_>> {
+    pub(crate) fn batch(&self) -> Vec<Example<'_>> {
         self.0.iter().map(|(ids, counted)| Example { ids, loss_mask: counted }).collect()
     }
 }

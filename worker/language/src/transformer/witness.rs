@@ -1,0 +1,37 @@
+//! The witness of a pipeline stage's work, which is a hash of activations that the stage never
+//! sends. A verifier that is shown a call's inputs and outputs still has to compute the call to
+//! learn the witness.
+
+use matrixai_protocol::{Hash, Sha256};
+
+pub(super) struct Witness(Sha256);
+
+impl Witness {
+    pub(super) fn new() -> Self {
+        Self(Sha256::with_prefix(b"MatrixAI/stage/witness/v1"))
+    }
+
+    /// Adds a matrix, as the integer sum of each row's bit patterns. Such a sum depends on the
+    /// rounding of every value, and costs much less than hashing the row. Collisions do no harm,
+    /// because a verifier compares the outputs themselves.
+    pub(super) fn add_rows(&mut self, values: &[f32], columns: usize) {
+        for row in values.chunks(columns) {
+            let bits = row.iter().map(|&value| u64::from(canonical(value).to_bits()));
+            self.0.update(&bits.fold(0, u64::wrapping_add).to_le_bytes());
+        }
+    }
+
+    pub(super) fn add_digest(&mut self, digest: &Hash) {
+        self.0.update(digest);
+    }
+
+    pub(super) fn finish(self) -> Hash {
+        self.0.finish()
+    }
+}
+
+/// Replaces −0 with +0 and every NaN with the same one. The bits of both depend on the CPU, and
+/// do not affect a loss or an integer gradient.
+pub(super) fn canonical(value: f32) -> f32 {
+    if value.is_nan() { f32::from_bits(0x7FC0_0000) } else { value + 0.0 }
+}
