@@ -4,7 +4,9 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-const FILES: [&str; 20] = [
+const FILES: [&str; 22] = [
+    "matrixai/v1/inference.proto",
+    "matrixai/v1/verification.proto",
     "matrixai/v1/join.proto",
     "matrixai/v1/language.proto",
     "matrixai/v1/steps.proto",

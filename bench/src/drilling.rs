@@ -311,6 +311,7 @@ impl Run {
             | Task::Replay { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::CheckAnswer { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Begin { .. } => None,

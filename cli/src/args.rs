@@ -9,6 +9,7 @@ mod cluster;
 mod context;
 mod coordinator;
 mod drill;
+mod infer;
 mod job;
 mod machine;
 mod market;
@@ -32,6 +33,7 @@ pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use drill::{Device, DrillCommand};
+pub(crate) use infer::{InferArgs, ModelMarketArgs};
 pub(crate) use job::{
     AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs,
 };
@@ -120,7 +122,12 @@ pub(crate) enum Subcommands {
     Train(Box<TrainArgs>),
     /// Generate text from a prompt with a language model, on this machine.
     Generate(GenerateArgs),
-    /// Serve a language model with the OpenAI API, on this machine.
+    /// Answer a batch of requests to a language model, with a proof.
+    ///
+    /// Rented machines compute the answers and check a sample of each other's. A model that fits on
+    /// no machine is split over several. The same command continues a batch that was interrupted.
+    Infer(Box<InferArgs>),
+    /// Serve a language model with the OpenAI API, from rented machines or from this one.
     ///
     /// The server prints its base URL and the names of its models, and runs until Ctrl-C. It offers
     /// chat completions, text completions and embeddings.
@@ -283,6 +290,8 @@ impl Subcommands {
             Self::Train(_)
                 | Self::Run(_)
                 | Self::Rent(_)
+                | Self::Infer(_)
+                | Self::Serve(_)
                 | Self::Open { .. }
                 | Self::Resend { .. }
                 | Self::Account(

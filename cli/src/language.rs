@@ -6,9 +6,10 @@ pub(crate) mod conversation;
 pub(crate) mod generator;
 mod interrupt;
 pub(crate) mod local;
+pub(crate) mod market;
 mod memory;
 pub(crate) mod merge;
-mod resources;
+pub(crate) mod resources;
 pub(crate) mod served;
 
 pub(crate) use generator::generate_sample;

@@ -27,7 +27,9 @@ use args::{Cli, Subcommands};
 use clap::CommandFactory as _;
 use commands::CliContext;
 use connection::Connection;
+use matrixai_answers::text;
 use matrixai_client::{Error, ErrorKind, Result};
+use matrixai_server::offline::text_constraints;
 use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
@@ -53,6 +55,11 @@ fn main() -> ExitCode {
     }
     if std::env::args_os().nth(1).is_some_and(|subcommand| subcommand == tablefile::SUBCOMMAND) {
         return tablefile::serve();
+    }
+    if std::env::args_os().nth(1).is_some_and(|subcommand| subcommand == text::TEXT_SUBCOMMAND) {
+        let served =
+            text::serve((std::io::stdin().lock(), std::io::stdout().lock()), text_constraints);
+        return served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let mut args: Vec<OsString> = std::env::args_os().collect();
     if args.len() == 1 && std::io::stdout().is_terminal() {
@@ -98,7 +105,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
         }
         Subcommands::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
         Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
-        Subcommands::Serve(args) => commands::serve::run(&args, cli.output),
+        Subcommands::Serve(args) if args.here => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
         Subcommands::Completion { shell } => {
             let mut script = Vec::new();
@@ -144,6 +151,10 @@ fn run(cli: Cli) -> Result<ExitCode> {
             };
             if let Subcommands::Open { no_browser, port } = subcommand {
                 return open::run(runtime, context, (port, !no_browser))
+                    .map(|()| ExitCode::SUCCESS);
+            }
+            if let Subcommands::Serve(args) = &subcommand {
+                return commands::serve_rented::run(&runtime, &context, args)
                     .map(|()| ExitCode::SUCCESS);
             }
             return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(
@@ -194,6 +205,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Job(subcommand) => commands::job::run(&context, subcommand).await,
         Subcommands::Train(args) => commands::train::run(&context, *args).await,
         Subcommands::Generate(args) => commands::generate::run(&args, context.format),
+        Subcommands::Infer(args) => commands::infer::run(&context, &args).await,
         Subcommands::Predict(args) => commands::predict::run(&args, context.format),
         Subcommands::Proof(subcommand) => commands::proof::run(&context, subcommand).await,
         Subcommands::Verify(args) => commands::verify::run(&context, &args),

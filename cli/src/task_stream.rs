@@ -1,4 +1,4 @@
-//! Opens a stream to the SSH server of a running task, and resumes it whenever its link fails
+//! Opens a stream to a running task, and resumes it whenever its link fails
 //! (`docs/decisions/0046-streams.md`).
 
 use crate::output;
@@ -71,12 +71,33 @@ impl RemoteTask {
         matrixai_protocol::sha256(&[b"MatrixAI/ssh-host-key/v1", self.signer.seed(), &self.job])
     }
 
-    /// Opens a stream. With `waits`, a task that has not started is waited for.
+    /// Opens a stream to an SSH server. With `waits`, a task that has not started is waited for.
     ///
     /// # Errors
     /// Fails if the signer does not own the job, if the task is not running, or if its machine
     /// cannot be reached.
     pub(crate) async fn open(self, waits: bool) -> Result<(ResumableStream, StreamDriver)> {
+        let (job, seed) = (short_id(&self.job), self.host_key_seed());
+        let on_wait = || {
+            output::note(&format!(
+                "Waiting for the task to start; `matrixai show {job}` says what it waits for."
+            ));
+        };
+        let (mut stream, driver) = self.open_plain(waits, on_wait).await?;
+        let sent = stream.write_all(&seed).await;
+        sent.map(|()| (stream, driver)).map_err(|error| Error::local("write to the stream", error))
+    }
+
+    /// Opens a stream to a task that takes its streams itself. `on_wait` is called once if the task
+    /// is slow to start.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`].
+    pub(crate) async fn open_plain(
+        self,
+        waits: bool,
+        on_wait: impl Fn(),
+    ) -> Result<(ResumableStream, StreamDriver)> {
         let id = envelope::random().map_err(|error| Error::local("generate an id", error))?;
         let mut attempts = 0;
         let link = loop {
@@ -86,16 +107,11 @@ impl RemoteTask {
                 Err(refusal) => return Err(self.explain(refusal)),
             }
             if attempts == QUIET_ATTEMPTS {
-                let job = short_id(&self.job);
-                output::note(&format!(
-                    "Waiting for the task to start; `matrixai show {job}` says what it waits for."
-                ));
+                on_wait();
             }
             sleep(RETRY_PAUSE).await;
         };
-        let (mut stream, carrier) = resumable();
-        let sent = stream.write_all(&self.host_key_seed()).await;
-        sent.map_err(|error| Error::local("write to the stream", error))?;
+        let (stream, carrier) = resumable();
         Ok((stream, StreamDriver(tokio::spawn(self.carry(id, carrier, link)))))
     }
 

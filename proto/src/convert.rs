@@ -9,6 +9,7 @@ mod blocks;
 mod language;
 mod steps;
 mod training;
+mod verification;
 
 pub use array::resources;
 pub use blocks::writers;

@@ -29,6 +29,8 @@ pub const FOUND: &str = "found";
 pub const JOIN: &str = "join";
 /// Method of an envelope in which a coordinator vouches for a closed [`crate::v1::Job`].
 pub const ATTESTATION: &str = "attestation";
+/// The method of a coordinator's signature on the record of an inference job.
+pub const INFERENCE_ATTESTATION: &str = "attestation.inference";
 
 /// The maximum time by which an envelope's expiry may be ahead of ledger time, in ms.
 pub const EXPIRY_AHEAD_MS_MAX: u64 = 600_000;

@@ -17,9 +17,9 @@ mod tests;
 pub use messages::{Action, Event, LogEvent, TaskEnd};
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, BeginRental, BlockWork, Check, Checkpoint, Deliver, Drill, Open,
-    PartialChunk, PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, Steps,
-    Task, TaskPriority, Train, TrainingState,
+    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
+    Open, PartialChunk, PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge,
+    Steps, Task, TaskPriority, Train, TrainingState,
 };
 
 use crate::convert;
@@ -487,10 +487,11 @@ impl Agent {
     }
 
     fn start_next(&mut self, now: u64, actions: &mut Vec<Action>) {
-        // Checks only wait for their lease's idle time, and must not keep other tasks from
+        // Checks mostly wait for their turn on the cores, and must not keep other tasks from
         // starting.
         let counts = |running: &&Running| {
-            !running.has_slot() && !matches!(running.assignment.task, Task::Check(_))
+            !running.has_slot()
+                && !matches!(running.assignment.task, Task::Check(_) | Task::CheckAnswer(_))
         };
         let concurrent = self.running.iter().filter(counts).count();
         for _ in concurrent..CONCURRENT_ROW_CHALLENGES_MAX {

@@ -5,9 +5,9 @@
 //! from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, BeginRental, BlockWork, Check, Checkpoint, Deliver, Drill, Open,
-    PartialChunk, PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge,
-    Steps, Task, Train, TrainingState, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
+    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal,
+    RowChallenge, Steps, Task, Train, TrainingState, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -118,6 +118,18 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             round: check.round,
             prover: bytes("prover", &check.prover)?,
             rho: bytes("rho", &check.rho)?,
+        }),
+        Wire::CheckAnswer(wire) => Task::CheckAnswer(CheckAnswer {
+            job: bytes("job", &wire.job)?,
+            owner: bytes("owner", &wire.owner)?,
+            agreement: bytes("agreement", &wire.agreement)?,
+            bundle: bytes("bundle", &wire.bundle)?,
+            check: wire.check,
+            attempt: wire.attempt,
+            commitment: (&wire.commitment.unwrap_or_default()).try_into()?,
+            task: wire.task,
+            streamed: wire.streamed,
+            decides: wire.decides,
         }),
         Wire::Deliver(v1::DeliverTask { job, attempt, artifacts }) => Task::Deliver(Deliver {
             job: bytes("job", &job)?,

@@ -13,6 +13,7 @@ use matrixai_proto::{
 use matrixai_protocol::{
     Hash,
     blocks::{self, BlockHeader},
+    verification::AnswerCommitment,
     vrf,
 };
 use prost::Message as _;
@@ -111,6 +112,11 @@ impl Sealer {
     pub(crate) fn stream(&self, claim: &StreamClaim) -> Result<Envelope, SignatureError> {
         let claim = claim.encode_to_vec();
         Ok(self.signer.seal(self.cluster_id, STREAM_OPEN, random()?, self.expires_ms(), claim))
+    }
+
+    /// Signs the commitment to an answer that this machine sends over a stream.
+    pub(crate) fn receipt(&self, job: &[u8; 20], commitment: &AnswerCommitment) -> [u8; 64] {
+        self.signer.sign_raw(&commitment.statement(&self.cluster_id, job))
     }
 
     /// Returns this machine's lottery ticket, a VRF proof, for the election with input `alpha`.

@@ -3,7 +3,8 @@
 //!
 //! A coordinator has checked each offer against the ledger. A stream starts with the 32-byte seed
 //! of an SSH host key, and then carries SSH between the client and a server inside the task's
-//! sandbox. The worker only copies those bytes.
+//! sandbox. The worker only copies those bytes. A task that serves a model takes the whole stream
+//! instead.
 
 use crate::{
     mesh::{LinkInbox, Meshes, relay_route},
@@ -169,6 +170,10 @@ async fn carry(carrier: &Carrier, first: Link, mut links: mpsc::Receiver<Link>) 
 
 /// Starts an SSH server for a stream, and copies bytes between them until the server exits.
 async fn connect_to_server(mut stream: ResumableStream, task: &TaskAccess) -> io::Result<()> {
+    if let Some(streams) = task.own_streams() {
+        streams.send(stream).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        return pending().await;
+    }
     let mut host_key_seed = [0; 32];
     stream.read_exact(&mut host_key_seed).await?;
     let (from_server, mut to_server) = task.start_ssh_server(host_key_seed).await?.into_split();

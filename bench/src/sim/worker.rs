@@ -423,6 +423,7 @@ impl SimWorker {
             | Task::PublishArtifacts(_)
             | Task::Steps(_)
             | Task::Check(_)
+            | Task::CheckAnswer(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)

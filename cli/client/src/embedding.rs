@@ -20,9 +20,9 @@ use std::{fmt, io};
 /// config and tokenizer files.
 #[derive(Debug)]
 pub struct PretrainedEncoder {
-    source: ModelSource,
+    pub(crate) source: ModelSource,
     config: EncoderConfig,
-    texts: ModelTextFiles,
+    pub(crate) texts: ModelTextFiles,
 }
 
 impl PretrainedEncoder {

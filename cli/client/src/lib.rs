@@ -39,6 +39,7 @@ mod error;
 mod follow;
 pub mod format;
 pub mod ids;
+pub mod inference;
 pub mod keys;
 pub mod model;
 pub mod money;

@@ -17,7 +17,7 @@ mod settlement;
 mod transcript;
 mod verify;
 
-pub use attestation::TrustAnchor;
+pub use attestation::{RecordKind, SignedRecord, TrustAnchor};
 pub use claims::ProofClaims;
 pub use make::{SavedProof, job_of, make, make_with_local_weights};
 pub use plot::Plot;

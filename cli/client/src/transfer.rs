@@ -240,7 +240,10 @@ impl Client {
 
     /// Downloads an artifact of an array job. A machine chooses its content, so the limit is lower
     /// than that of a model.
-    pub(crate) async fn download_part(&self, hash: &[u8]) -> Result<Vec<u8>> {
+    ///
+    /// # Errors
+    /// Fails like [`Self::download`].
+    pub async fn download_part(&self, hash: &[u8]) -> Result<Vec<u8>> {
         self.download_at_most(hash, ARTIFACT_BYTES_MAX).await
     }
 

@@ -8,6 +8,8 @@ use crate::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use matrixai_inference::Encoder;
 use matrixai_kernels::{Unthrottled, exact::ThreadPool};
+use matrixai_model::encoder::EncoderConfig;
+use matrixai_proto::v1;
 use matrixai_texts::encoder::EncoderTokenizer;
 use serde_json::{Value, json};
 use std::{collections::VecDeque, sync::mpsc::Receiver};
@@ -32,8 +34,7 @@ pub(crate) struct EmbeddingJob {
 }
 
 impl EncoderFrontend {
-    pub(crate) fn new(tokenizer: EncoderTokenizer, encoder: &Encoder) -> Self {
-        let config = encoder.config();
+    pub(crate) fn new(tokenizer: EncoderTokenizer, config: &EncoderConfig) -> Self {
         Self { tokenizer, context: config.sequence_max as usize, width: config.width }
     }
 
@@ -88,6 +89,19 @@ pub(crate) fn run(
             // Sending fails only if the client has disconnected.
             let _ = job.reply.send(embedded.map(|()| vectors));
         }
+    }
+}
+
+/// Returns the request to another machine for the embedding of a text.
+pub(crate) fn sequence(prompt: Vec<u32>) -> v1::InferenceRequest {
+    v1::InferenceRequest { prompt, ..v1::InferenceRequest::default() }
+}
+
+/// Returns the embedding in an answer from another machine.
+pub(crate) fn vector(answer: &v1::Answer) -> ApiResult<Vec<f32>> {
+    match answer.end() {
+        v1::AnswerEnd::Stop => Ok(answer.embedding.clone()),
+        _ => Err(ApiError::internal(&answer.error)),
     }
 }
 

@@ -22,7 +22,7 @@ pub enum ServerError {
 /// A refused or failed request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct ApiError {
+pub struct ApiError {
     /// The HTTP status code.
     pub(crate) status: u16,
     pub(crate) code: &'static str,
@@ -34,7 +34,8 @@ pub(crate) struct ApiError {
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
 impl ApiError {
-    pub(crate) fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
+    /// Creates an error with an HTTP status and a code, which names no parameter.
+    pub fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into(), param: None }
     }
 

@@ -5,4 +5,5 @@ pub(crate) mod driver;
 pub(crate) mod frontend;
 mod grammar;
 pub(crate) mod response;
+pub(crate) mod rules;
 mod stop;

@@ -1,7 +1,7 @@
 //! The HTTP layer: access control, routes, and the threads of the models.
 
 mod access;
-mod fingerprint;
+pub(crate) mod fingerprint;
 mod generate;
 mod registry;
 mod routes;

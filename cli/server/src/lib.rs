@@ -11,18 +11,23 @@
 //!
 //! `embedding` does the same for encoders. Only `http` knows actix-web, the clock and the source of
 //! random numbers, so the other modules can answer requests that arrive in any other way.
+//! [`offline`] does so for batches, and `remote` replaces step 3 with rented machines.
 #![forbid(unsafe_code)]
 
+pub mod batch_lines;
 mod embedding;
 mod error;
 mod generation;
 mod http;
 mod limits;
+pub mod offline;
+mod remote;
 mod request;
 mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use error::ServerError;
-pub use http::server::serve;
+pub use error::{ApiError, ServerError};
+pub use http::{fingerprint::system_fingerprint, server::serve};
+pub use remote::{RemoteEvent, RemoteModel};
 pub use settings::{Fingerprint, ServedAdapter, ServedModel, ServerSettings};

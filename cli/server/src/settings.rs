@@ -1,10 +1,11 @@
 //! The models and settings with which a server starts.
 
+use crate::{offline::ModelFrontend, remote::RemoteModel};
 use matrixai_inference::{AdapterId, Encoder, InferenceEngine};
 use matrixai_kernels::exact::ThreadPool;
 use matrixai_protocol::Hash;
 use matrixai_texts::{encoder::EncoderTokenizer, tokenizer::ModelTokenizer};
-use std::{fmt, io};
+use std::{fmt, io, sync::Arc};
 
 /// Computes the hash of a model's files. The server calls it once, on a background thread.
 pub type Fingerprint = Box<dyn FnOnce() -> io::Result<Hash> + Send>;
@@ -32,6 +33,14 @@ pub enum ServedModel {
         tokenizer: EncoderTokenizer,
         fingerprint: Fingerprint,
     },
+    /// A model of either kind that runs on other machines.
+    Remote {
+        name: String,
+        frontend: ModelFrontend,
+        model: Arc<dyn RemoteModel>,
+        /// The hash of the model's files.
+        fingerprint: Hash,
+    },
 }
 
 /// A further name of a decoder, under which it answers with another adapter.
@@ -58,7 +67,8 @@ pub struct ServerSettings {
 
 impl fmt::Debug for ServedModel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Decoder { name, .. } | Self::Encoder { name, .. }) = self;
+        let (Self::Decoder { name, .. } | Self::Encoder { name, .. } | Self::Remote { name, .. }) =
+            self;
         f.debug_struct("ServedModel").field("name", name).finish_non_exhaustive()
     }
 }

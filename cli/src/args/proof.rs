@@ -20,17 +20,25 @@ pub(crate) enum ProofCommand {
         /// Model directory that contains the proof.
         folder: PathBuf,
     },
-    /// Check every claim of a model's receipt, and replay the challenged training segments. Needs
-    /// no cluster.
+    /// Check the proof of a trained model or of a batch of answers. Needs no cluster.
+    ///
+    /// For a model, this checks every claim of its receipt and replays the challenged training
+    /// segments. For a batch, it traces every answer to its machine's commitment and recomputes 16.
     Verify {
-        /// Model directory that contains the proof.
+        /// Directory of the model or the batch.
         folder: PathBuf,
-        /// Skip replaying the challenged segments.
+        /// Skip replaying segments and recomputing answers.
         #[arg(long, conflicts_with = "all")]
         quick: bool,
-        /// Also recompute the whole training job.
+        /// Also recompute the whole training job, or all answers.
         #[arg(long)]
         all: bool,
+        /// Recompute the answer to the request with this `custom_id`. May be repeated.
+        #[arg(long = "answer", value_name = "ID", conflicts_with_all = ["quick", "all"])]
+        answers: Vec<String>,
+        /// Path or name of the model that answered the batch, if it has moved.
+        #[arg(long, value_name = "MODEL", conflicts_with = "quick")]
+        model: Option<String>,
         /// Require the proof to come from the cluster with this id (64 hex digits).
         #[arg(long, value_name = "ID", value_parser = hex_32)]
         cluster_id: Option<Hash>,

@@ -1,7 +1,8 @@
 //! The options of `serve`.
 
+use super::infer::{MACHINES, ModelMarketArgs};
 use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
-use matrixai_client::sizes::mebibytes;
+use matrixai_client::{duration, sizes::mebibytes};
 use std::path::PathBuf;
 
 const MODELS: &str = "Models";
@@ -10,8 +11,8 @@ const LIMITS: &str = "Limits";
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Serve on this machine. This needs no cluster and no account, and is the only mode so far.
-    #[arg(long)]
+    /// Serve on this machine. This needs no cluster and no account.
+    #[arg(long, help_heading = MACHINES)]
     pub(crate) here: bool,
     /// Model to serve: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face
     /// model name. An embedding model (BERT) serves embeddings only.
@@ -25,11 +26,11 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = MODELS)]
     pub(crate) name: Option<String>,
     /// Also serve this LoRA adapter of the same base model, under NAME or the name of its
-    /// directory. May be repeated.
-    #[arg(long = "adapter", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter, help_heading = MODELS)]
+    /// directory. May be repeated. Needs --here.
+    #[arg(long = "adapter", requires = "here", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter, help_heading = MODELS)]
     pub(crate) adapters: Vec<AdapterArg>,
-    /// Also serve this embedding model: a directory or a Hugging Face model name.
-    #[arg(long, value_name = "MODEL", help_heading = MODELS)]
+    /// Also serve this embedding model: a directory or a Hugging Face model name. Needs --here.
+    #[arg(long, value_name = "MODEL", requires = "here", help_heading = MODELS)]
     pub(crate) embedding_model: Option<String>,
     /// Listen address, as host:port. Port 0 picks a free port. An address other than loopback
     /// requires an API key.
@@ -44,14 +45,15 @@ pub(crate) struct ServeArgs {
     #[arg(long = "allow-host", value_name = "HOST", value_parser = NonEmptyStringValueParser::new(), help_heading = NETWORK)]
     pub(crate) allowed_hosts: Vec<String>,
     /// Maximum number of tokens in a prompt and its answer together; by default the model's context
-    /// length, up to 32768 and to what the KV cache holds.
+    /// length, up to 8192 on other machines, and with --here up to 32768 and to what the KV cache
+    /// holds.
     #[arg(long, value_name = "TOKENS", value_parser = value_parser!(u32).range(2..), help_heading = LIMITS)]
     pub(crate) context: Option<u32>,
     /// Memory that the KV cache may grow to, e.g. 512MiB; by default 2 GiB or one full context,
     /// whichever is more, up to half of the free memory.
-    #[arg(long = "kv-cache", value_name = "SIZE", value_parser = mebibytes, help_heading = LIMITS)]
+    #[arg(long = "kv-cache", requires = "here", value_name = "SIZE", value_parser = mebibytes, help_heading = LIMITS)]
     pub(crate) kv_cache_mib: Option<u64>,
-    /// Maximum number of answers that are generated at the same time.
+    /// Maximum number of answers that are generated at the same time on a machine.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = value_parser!(u16).range(1..=256), help_heading = LIMITS)]
     pub(crate) batch: u16,
     /// Maximum number of requests that are running or waiting. Further requests
@@ -59,8 +61,18 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u16).range(1..), help_heading = LIMITS)]
     pub(crate) queue: u16,
     /// Number of threads; by default one per CPU core. Answers do not depend on it.
-    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024), help_heading = LIMITS)]
+    #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024), help_heading = LIMITS)]
     pub(crate) threads: Option<u16>,
+    #[command(flatten)]
+    pub(crate) market: ModelMarketArgs,
+    /// Maximum number of copies of the model on other machines. A copy is added when requests have
+    /// been waiting for two seconds.
+    #[arg(long, value_name = "N", default_value_t = 4, conflicts_with = "here", value_parser = value_parser!(u16).range(1..=64), help_heading = MACHINES)]
+    pub(crate) replicas: u16,
+    /// Time without requests after which a copy's machines are released. The next request rents
+    /// machines again, and waits for them.
+    #[arg(long = "idle", value_name = "TIME", default_value = "5m", conflicts_with = "here", value_parser = duration::some_seconds, help_heading = MACHINES)]
+    pub(crate) idle_s: u64,
 }
 
 /// A value of `--adapter`.

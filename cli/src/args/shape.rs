@@ -25,11 +25,10 @@ const ALIASES: [(&str, &[&str]); 8] = [
 ];
 /// The subcommands that do not contact a cluster, each with the global options that still apply to
 /// it.
-const OFFLINE_COMMANDS: [(&str, &[&str]); 28] = [
+const OFFLINE_COMMANDS: [(&str, &[&str]); 27] = [
     ("up", &["output"]),
     ("context", &["output"]),
     ("generate", &["output"]),
-    ("serve", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
     ("coordinator settings", &[]),
     ("coordinator key", &["output"]),
@@ -99,7 +98,7 @@ fn defaulted_options(matches: &ArgMatches) -> Defaulted {
     let is_default = |option: &str| {
         subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue)
     };
-    let is_here = path == ["train"] && subcommand.get_flag("here");
+    let is_here = matches!(path[..], ["train" | "infer" | "serve"]) && subcommand.get_flag("here");
     needs_cluster &= !is_here;
     // The addresses of `auditor --join` need not belong to the current context's cluster.
     let has_own_addresses = path == ["auditor"] && !is_default("join");

@@ -1,20 +1,46 @@
-//! The `proof` subcommands, which download, show and verify proofs of training.
+//! The `proof` subcommands, which download, show and verify proofs of training, and verify those of
+//! inference.
 
-use super::CliContext;
-use crate::{args::ProofCommand, output, proof, terminal::Terminal};
+use super::{CliContext, infer::open_source};
+use crate::{args::ProofCommand, language::resources, output, proof, terminal::Terminal};
 use matrixai_client::{
     Error, Result,
     format::short_id,
     ids::IdKind,
     proof::{ReplayDepth, TrustAnchor, Verification},
 };
+use matrixai_infer::{Recomputation, is_batch_directory};
 use std::path::Path;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
     match subcommand {
         ProofCommand::Make { folder, job } => make(context, &folder, job.as_deref()).await,
         ProofCommand::Show { folder } => proof::show(existing(&folder)?, context.format),
-        ProofCommand::Verify { folder, quick, all, cluster_id, coordinators } => {
+        ProofCommand::Verify { folder, quick, all, answers, model, cluster_id, coordinators }
+            if is_batch_directory(&folder) =>
+        {
+            let recomputation = match (quick, all) {
+                (true, _) => Recomputation::Nothing,
+                (_, true) => Recomputation::Everything,
+                _ if answers.is_empty() => Recomputation::Sample,
+                _ => Recomputation::Requests(answers),
+            };
+            let anchor = TrustAnchor { cluster_id, coordinators };
+            let work = (&recomputation, resources::thread_pool(None));
+            let (found, verdict) = matrixai_infer::verify(&folder, &anchor, work, |settings| {
+                open_source(settings, model.as_deref()).map_err(|error| {
+                    error.with_hint("; --model names the model's files, and --quick needs none")
+                })
+            });
+            context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
+        }
+        ProofCommand::Verify { folder, answers, model, .. }
+            if !answers.is_empty() || model.is_some() =>
+        {
+            let folder = existing(&folder)?.display();
+            Err(Error::usage(format!("--answer and --model need a batch, and {folder} holds none")))
+        }
+        ProofCommand::Verify { folder, quick, all, cluster_id, coordinators, .. } => {
             let depth = match (quick, all) {
                 (true, _) => ReplayDepth::Nothing,
                 (_, true) => ReplayDepth::Everything,

@@ -1,4 +1,5 @@
-//! `serve`: runs language models on this machine behind the OpenAI API.
+//! `serve`: offers language models with the OpenAI API. `serve_rented.rs` provides the models that
+//! run on other machines.
 
 use crate::{
     args::ServeArgs,
@@ -11,6 +12,7 @@ use matrixai_client::{Error, Result};
 use matrixai_server::ServerSettings;
 use serde_json::json;
 use std::{
+    future::pending,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
 };
@@ -18,23 +20,30 @@ use tokio::signal::unix::{SignalKind, signal};
 
 const API_KEY_BYTES_MAX: usize = 1024;
 
-/// Serves the models until the process receives SIGINT or SIGTERM.
+/// Serves models on this machine until the process receives SIGINT or SIGTERM.
 pub(crate) fn run(args: &ServeArgs, format: Format) -> Result<()> {
-    if !args.here {
-        return Err(Error::usage(
-            "models cannot be served on rented machines yet: add --here to serve this one on your \
-             own computer",
-        ));
-    }
-    // The address is claimed first, because loading a model may begin with a long download.
+    let listener = listen(args)?;
+    serve(listener, ServedModels::load(args)?, (args, format), pending())
+}
+
+/// Claims the server's address. This comes first, because loading a model may begin with a long
+/// download.
+pub(super) fn listen(args: &ServeArgs) -> Result<TcpListener> {
     let addresses = listen_addresses(&args.listen, args.api_key.as_deref())?;
-    let failed = |error| {
+    TcpListener::bind(addresses.as_slice()).map_err(|error| {
         Error::local(&format!("listen at {}", args.listen), error)
             .with_hint("; choose another address with --listen")
-    };
-    let listener = TcpListener::bind(addresses.as_slice()).map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    let ServedModels { models, names, limits } = ServedModels::load(args)?;
+    })
+}
+
+/// Prints the server's address, and answers requests until a signal arrives or `failure` completes.
+pub(super) fn serve(
+    listener: TcpListener,
+    ServedModels { models, names, context, kv_cache_bytes }: ServedModels,
+    (args, format): (&ServeArgs, Format),
+    failure: impl Future<Output = Error>,
+) -> Result<()> {
+    let address = listener.local_addr().map_err(|error| Error::local("listen", error))?;
     let settings = ServerSettings {
         api_key: args.api_key.clone(),
         queue_max: args.queue.into(),
@@ -46,14 +55,14 @@ pub(crate) fn run(args: &ServeArgs, format: Format) -> Result<()> {
         "base_url": base_url,
         "address": address.to_string(),
         "models": names,
-        "context": limits.as_ref().map(|limits| limits.context),
-        "kv_cache_bytes": limits.as_ref().map(|limits| limits.kv_cache_bytes),
+        "context": context,
+        "kv_cache_bytes": kv_cache_bytes,
     });
     let mut page = vec![line("Base URL", &base_url), line("Models", &names.join(", "))];
-    page.extend(limits.map(|limits| {
-        let (context, kv_cache) = (limits.context, HumanBytes(limits.kv_cache_bytes));
-        line("Context", &format!("{context} tokens, with a KV cache of up to {kv_cache}"))
-    }));
+    let kv_cache =
+        kv_cache_bytes.map(|bytes| format!(", with a KV cache of up to {}", HumanBytes(bytes)));
+    let kv_cache = kv_cache.unwrap_or_default();
+    page.extend(context.map(|context| line("Context", &format!("{context} tokens{kv_cache}"))));
     page.push(line("API key", if args.api_key.is_some() { "required" } else { "not required" }));
 
     System::new().block_on(async {
@@ -72,15 +81,16 @@ pub(crate) fn run(args: &ServeArgs, format: Format) -> Result<()> {
             ));
         }
         output::hint("Ctrl-C stops the server.");
-        let handle = server.handle();
-        actix_web::rt::spawn(async move {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-            handle.stop(false).await;
-        });
-        server.await.map_err(failed)
+        let (handle, mut running) = (server.handle(), actix_web::rt::spawn(server));
+        let verdict = tokio::select! {
+            ended = &mut running => return ended.map_err(io::Error::other).flatten().map_err(failed),
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+            error = failure => Err(error),
+        };
+        // After a failure, the requests that it has failed still get their error responses.
+        handle.stop(verdict.is_err()).await;
+        verdict
     })
 }
 

@@ -9,7 +9,7 @@ use std::{fs, path::Path};
 pub(super) const BATCH_TOKENS: usize = 256;
 
 /// Returns a thread pool, by default with one thread per CPU core.
-pub(super) fn thread_pool(threads: Option<u16>) -> ThreadPool {
+pub(crate) fn thread_pool(threads: Option<u16>) -> ThreadPool {
     let threads = threads
         .map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
     ThreadPool::new(InstructionSet::fastest(), threads)

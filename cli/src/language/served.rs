@@ -27,14 +27,17 @@ pub(crate) struct ServedModels {
     pub(crate) models: Vec<ServedModel>,
     /// The names by which requests select the models and their adapters.
     pub(crate) names: Vec<String>,
-    /// The limits of the engine, unless only embeddings are served.
-    pub(crate) limits: Option<EngineLimits>,
+    /// The context length, unless only embeddings are served, and the size of the KV cache if it is
+    /// on this machine.
+    pub(crate) context: Option<usize>,
+    pub(crate) kv_cache_bytes: Option<u64>,
 }
 
 impl ServedModels {
     pub(crate) fn load(args: &ServeArgs) -> Result<Self> {
         let reader = inputs::reader();
-        let mut served = Self { models: Vec::new(), names: Vec::new(), limits: None };
+        let mut served =
+            Self { models: Vec::new(), names: Vec::new(), context: None, kv_cache_bytes: None };
         let name = served.add_name(args.name.clone(), &args.model)?;
         let adapter_names = args
             .adapters
@@ -65,7 +68,8 @@ impl ServedModels {
             None => {
                 let (model, limits) = load_decoder(name, adapter_names, args, &reader)?;
                 served.models.push(model);
-                served.limits = Some(limits);
+                (served.context, served.kv_cache_bytes) =
+                    (Some(limits.context), Some(limits.kv_cache_bytes));
             }
         }
         served.models.extend(embedding);
@@ -87,7 +91,7 @@ impl ServedModels {
 
 /// Returns a Hugging Face name unchanged, and the last component of a local path, so that clients
 /// do not learn this machine's directories.
-fn default_name(source: &Path) -> String {
+pub(crate) fn default_name(source: &Path) -> String {
     let Ok(canonical) = source.canonicalize() else { return source.display().to_string() };
     // A symbolic link keeps its own name. Only a path such as `.` has none.
     let name = source.file_name().or(canonical.file_name()).unwrap_or(source.as_os_str());

@@ -103,43 +103,11 @@ impl DataFile {
     /// # Errors
     /// Fails if the table lacks the required columns or a row has the wrong number of cells.
     pub fn of_table(bytes: &[u8]) -> Result<Self> {
-        let mut text = matrixai_tables::plain_text(bytes).map_err(TextError::new)?;
-        // Excel's `sep=` line is blanked rather than removed, so that line numbers stay correct.
-        if let Some(end) =
-            text.find('\n').filter(|end| *end == "sep=;".len() && text.starts_with("sep="))
-        {
-            text.drain(..end);
-        }
-        let mut table = csv::ReaderBuilder::new()
-            .delimiter(separator(header(&text)))
-            .flexible(true)
-            .from_reader(text.as_bytes());
-        let names: Vec<String> = table
-            .headers()
-            .map_err(TextError::new)?
-            .iter()
-            .map(|name| name.trim().to_owned())
-            .collect();
         let mut file = Self::default();
-        for row in table.records() {
-            let row = row.map_err(TextError::new)?;
-            let place = ExamplePosition::Line(
-                row.position().map_or(0, |position| position.line() as usize),
-            );
-            if row.iter().all(|cell| cell.trim().is_empty()) {
-                continue;
-            }
-            if row.len() != names.len() {
-                let (cells, columns) = (row.len(), names.len());
-                let description = format!(
-                    "this row has {cells} cells, but the table has {columns} columns (is a \
-                     quotation mark missing?)"
-                );
-                return Err(TextError::new(description).at(place));
-            }
-            let cells = row.iter().map(|cell| Json::String(cell.to_owned()));
-            file.add_row(Json::Object(names.iter().cloned().zip(cells).collect()), place)?;
-        }
+        for_each_row(bytes, |cells, position| {
+            let cells = cells.into_iter().map(|(name, cell)| (name, Json::String(cell)));
+            file.add_row(Json::Object(cells.collect()), position)
+        })?;
         file.finish()
     }
 
@@ -225,6 +193,52 @@ pub fn is_json(text: &str) -> bool {
 pub fn is_table(text: &str) -> bool {
     let header = header(text);
     !is_json(header) && formats::are_chat_columns(header.split(char::from(separator(header))))
+}
+
+/// Passes each row of a table with a header to `take`, as the names and texts of its cells. The
+/// table may have any separator and encoding that spreadsheets save.
+///
+/// # Errors
+/// Fails if a row has the wrong number of cells, or if `take` fails.
+pub fn for_each_row(
+    bytes: &[u8],
+    mut take: impl FnMut(Vec<(String, String)>, ExamplePosition) -> Result<()>,
+) -> Result<()> {
+    let mut text = matrixai_tables::plain_text(bytes).map_err(TextError::new)?;
+    // Excel's `sep=` line is blanked rather than removed, so that line numbers stay correct.
+    if let Some(end) =
+        text.find('\n').filter(|end| *end == "sep=;".len() && text.starts_with("sep="))
+    {
+        text.drain(..end);
+    }
+    let mut table = csv::ReaderBuilder::new()
+        .delimiter(separator(header(&text)))
+        .flexible(true)
+        .from_reader(text.as_bytes());
+    let names: Vec<String> = table
+        .headers()
+        .map_err(TextError::new)?
+        .iter()
+        .map(|name| name.trim().to_owned())
+        .collect();
+    for row in table.records() {
+        let row = row.map_err(TextError::new)?;
+        let place =
+            ExamplePosition::Line(row.position().map_or(0, |position| position.line() as usize));
+        if row.iter().all(|cell| cell.trim().is_empty()) {
+            continue;
+        }
+        if row.len() != names.len() {
+            let (cells, columns) = (row.len(), names.len());
+            let description = format!(
+                "this row has {cells} cells, but the table has {columns} columns (is a \
+                     quotation mark missing?)"
+            );
+            return Err(TextError::new(description).at(place));
+        }
+        take(names.iter().cloned().zip(row.iter().map(str::to_owned)).collect(), place)?;
+    }
+    Ok(())
 }
 
 fn header(text: &str) -> &str {

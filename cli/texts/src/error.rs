@@ -14,7 +14,8 @@ pub struct TextError(String);
 pub(crate) type Result<T> = std::result::Result<T, TextError>;
 
 impl TextError {
-    pub(crate) fn new(description: impl fmt::Display) -> Self {
+    /// Creates an error with this description.
+    pub fn new(description: impl fmt::Display) -> Self {
         Self(description.to_string())
     }
 

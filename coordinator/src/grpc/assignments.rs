@@ -151,6 +151,29 @@ fn wire_task(task: Task) -> Wire {
         }
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
         Task::Member(task) => member_task(task),
+        Task::CheckAnswer {
+            job,
+            owner,
+            agreement,
+            bundle,
+            check,
+            attempt,
+            commitment,
+            task,
+            streamed,
+            decides,
+        } => Wire::CheckAnswer(v1::CheckAnswerTask {
+            job: job.0.to_vec(),
+            owner: owner.0.to_vec(),
+            agreement: agreement.0.to_vec(),
+            bundle: bundle.to_vec(),
+            check,
+            attempt,
+            commitment: Some(commitment.into()),
+            task,
+            streamed,
+            decides,
+        }),
     }
 }
 

@@ -1,9 +1,9 @@
-//! A coordinator's signature on the ledger's record of a closed training job, which lets its
+//! A coordinator's signature on the ledger's record of a closed job, which lets its
 //! receipt be verified without the cluster.
 
 use crate::shared::Shared;
 use matrixai_proto::{envelope::ATTESTATION, v1};
-use prost::Message as _;
+use prost::Message;
 use tonic::Status;
 
 /// Signs a training job's record without the values that keep changing, so that all coordinators
@@ -20,13 +20,15 @@ pub(super) fn signed(shared: &Shared, mut job: v1::Job) -> Result<v1::Envelope, 
     for share in &mut job.shares {
         (share.speed, share.micro_ut) = (0, String::new());
     }
-    // The envelope is already expired and uses a method that nothing accepts, so it can never serve
-    // as a command or a claim.
-    Ok(shared.node_signer().seal(
-        shared.cluster_id()?,
-        ATTESTATION,
-        [0; 16],
-        0,
-        job.encode_to_vec(),
-    ))
+    sign(shared, ATTESTATION, &job)
+}
+
+/// Signs a record. The envelope is already expired and uses a method that nothing accepts, so it can
+/// never serve as a command or a claim.
+pub(super) fn sign(
+    shared: &Shared,
+    method: &str,
+    record: &impl Message,
+) -> Result<v1::Envelope, Status> {
+    Ok(shared.node_signer().seal(shared.cluster_id()?, method, [0; 16], 0, record.encode_to_vec()))
 }

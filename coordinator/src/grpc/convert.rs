@@ -16,6 +16,7 @@ mod power;
 mod requests;
 #[cfg(test)]
 pub(crate) mod tests;
+mod verification;
 
 pub(crate) use admin::policy;
 pub(crate) use arrays::{explained, part, planned, reports};
@@ -29,6 +30,7 @@ pub(crate) use market::{
 };
 pub(crate) use power::{leaders, power};
 pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown};
+pub(crate) use verification::inference_record;
 
 use crate::history::MovementRecord;
 use matrixai_proto::v1;

@@ -9,6 +9,7 @@ use super::{
     stopping::UntilShutdown,
 };
 use crate::shared::Shared;
+use matrixai_proto::envelope::INFERENCE_ATTESTATION;
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply,
     ListJobsRequest, ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply,
@@ -63,6 +64,25 @@ impl Jobs for JobsService {
     ) -> Result<Response<Envelope>, Status> {
         attestation::signed(&self.shared, self.get_job(request).await?.into_inner())
             .map(Response::new)
+    }
+
+    async fn attest_inference(
+        &self,
+        request: Request<GetJobRequest>,
+    ) -> Result<Response<Envelope>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        let id = JobId(convert::id("job", &request.into_inner().job)?);
+        let record = query_blocking(state, move |state| {
+            state.array(id).and_then(|row| {
+                let is_final = row.state.closed() && state.verification(id)?.open == 0;
+                Some((convert::inference_record(state, row)?, is_final))
+            })
+        });
+        let (record, is_final) = record.await?.ok_or_else(|| convert::unknown("job", &id))?;
+        if !is_final {
+            return Err(Status::failed_precondition("the job is open, or has open checks"));
+        }
+        attestation::sign(&self.shared, INFERENCE_ATTESTATION, &record).map(Response::new)
     }
 
     async fn list_reports(

@@ -33,6 +33,9 @@
 //! 6. **Recorded**: the report's row refers to the artifact with the task records. Machines that
 //!    find nothing more to lease steal work from those that will finish last (`stealing.rs`), and
 //!    the job closes when its last chunk is reported (`close.rs`).
+//!
+//! An inference job completes only once a sample of its answers has been checked
+//! (`verification.rs`, `verdicts.rs`).
 
 pub(crate) mod append;
 pub(crate) mod assignments;
@@ -76,6 +79,8 @@ pub(crate) mod tables;
 mod task_dependencies;
 pub(crate) mod trials;
 mod unavailable;
+pub(crate) mod verdicts;
+pub(crate) mod verification;
 pub(crate) mod views;
 
 pub use crate::rows::arrays::{
@@ -84,5 +89,6 @@ pub use crate::rows::arrays::{
     ReportRow, ScheduleRow, SpareCapacity, SpeculativeTwin, TaskRequirements, TrialRow,
     TrialStatus,
 };
+pub use crate::rows::verification::{AnswerCheck, CheckVerdict, ProverStanding, VerificationRow};
 pub use explain::{CandidateMachine, TaskStatusGroup};
 pub use views::Eligibility;

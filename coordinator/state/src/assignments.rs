@@ -19,6 +19,7 @@ use matrixai_protocol::{
     blocks::BlockHeader,
     drilling::Workload,
     spec::TrainingSpec,
+    verification::AnswerCommitment,
 };
 
 /// A piece of work that a machine must do.
@@ -246,6 +247,29 @@ pub enum Task {
     Block(BlockTask),
     /// The machine works as a member of a step-synchronous training job.
     Member(MemberTask),
+    /// Recompute one sampled answer of an inference job, and report the finding.
+    CheckAnswer {
+        /// The inference job.
+        job: JobId,
+        /// The job's owner.
+        owner: AccountId,
+        /// The agreement under which that owner rents the verifier.
+        agreement: AgreementId,
+        /// The artifact that names the job's model and requests.
+        bundle: Hash,
+        /// The number of the check within the job.
+        check: u32,
+        /// The fencing token of the election.
+        attempt: u32,
+        /// The commitment that contains the answer.
+        commitment: AnswerCommitment,
+        /// The task whose answer is checked.
+        task: u32,
+        /// Whether the answer was sent over a stream.
+        streamed: bool,
+        /// Whether another verifier has contradicted the answer.
+        decides: bool,
+    },
 }
 
 /// The work of a member of a step-synchronous training job.

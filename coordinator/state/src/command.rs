@@ -10,6 +10,7 @@ pub(crate) mod drilling;
 pub(crate) mod keys;
 pub(crate) mod market;
 pub(crate) mod steps;
+pub(crate) mod verification;
 
 pub use arrays::{
     Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity,
@@ -24,6 +25,7 @@ pub use market::{
     RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
 pub use steps::{MemberReport, StepCommand};
+pub use verification::{AnswerChecked, AnswerFinding, SampleAnswer};
 
 use crate::{
     ids::{AccountId, Hash, HoldId, JobId, Key, MachineId, NodeId, ProposalId},
@@ -162,6 +164,10 @@ pub enum Command {
     Block(Box<BlockCommand>),
     /// Commands 130 to 133 are the reports of the members of a step-synchronous training job.
     Step(Box<StepCommand>),
+    /// Command 140 asks for a check of an answer that was sent over a stream.
+    SampleAnswer(Box<SampleAnswer>),
+    /// Command 141 reports the check of an answer.
+    AnswerChecked(Box<AnswerChecked>),
 }
 
 impl Command {
@@ -227,6 +233,8 @@ impl Command {
             Command::ReportFetching(_) => 112,
             Command::Block(command) => command.number(),
             Command::Step(command) => command.number(),
+            Command::SampleAnswer(_) => 140,
+            Command::AnswerChecked(_) => 141,
         }
     }
 }

@@ -13,7 +13,7 @@
 pub(crate) mod tables;
 
 use crate::{
-    arrays::parallel_leases,
+    arrays::{parallel_leases, verification},
     command::arrays::ShareJob,
     ids::{AccountId, JobId, MachineId},
     outcome::{Detail, Outcome, Refusal},
@@ -21,6 +21,7 @@ use crate::{
     state::{Signer, State},
 };
 use matrixai_protocol::array::{Custody, Vault};
+use std::collections::BTreeSet;
 
 /// The maximum number of accounts with which one job may be shared.
 const READERS_MAX: usize = 256;
@@ -126,10 +127,11 @@ impl State {
             Lease::Drill { .. } | Lease::Train { .. } | Lease::Array { .. } => None,
         });
         let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
+        let checked: BTreeSet<JobId> =
+            verification::elected(self, machine).map(|(job, _)| job).collect();
+        let jobs = arrays.chain(row.job).chain(replayed).chain(checked);
         let mut scopes = Vec::new();
-        for job in
-            arrays.chain(row.job).chain(replayed).filter(|job| only.is_none_or(|only| only == *job))
-        {
+        for job in jobs.filter(|job| only.is_none_or(|only| only == *job)) {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {
                 scopes.extend(Contents::ALL.map(|contents| AccessScope {
                     owner,

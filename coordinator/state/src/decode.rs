@@ -9,6 +9,7 @@ pub(crate) mod blocks;
 mod orders;
 mod steps;
 pub(crate) mod typed;
+mod verification;
 
 pub use typed::command;
 

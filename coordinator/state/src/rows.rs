@@ -18,3 +18,4 @@ pub(crate) mod reliability;
 pub(crate) mod replays;
 pub(crate) mod steps;
 pub(crate) mod time;
+pub(crate) mod verification;

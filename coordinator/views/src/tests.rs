@@ -115,7 +115,8 @@ fn machines_keep_their_fields() {
          owner_reliability.completed owner_reliability.failed owner_reliability.share enrolled_ms \
          features features.containers features.internet features.arch features.limits \
          features.gpus features.gpu_model features.gpu_ram_bytes features.provenance \
-         features.step_sync features.decoder_features features.streams features.private_networks",
+         features.step_sync features.decoder_features features.streams features.private_networks \
+         features.inference",
     );
 }
 

@@ -30,6 +30,7 @@ pub mod spec;
 pub mod split;
 pub mod steps;
 pub mod training;
+pub mod verification;
 pub mod vrf;
 
 use ring::digest::{Context, SHA256};

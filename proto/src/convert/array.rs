@@ -199,8 +199,10 @@ impl v1::Program {
 /// message.
 fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<Work, BadMessage> {
     match drill {
-        None if argv.is_empty() && kind == Work::Bundle.kind() => Ok(Work::Bundle),
-        None if argv.is_empty() => Ok(Work::Nothing),
+        None if argv.is_empty() => {
+            let mut named = [Work::Bundle, Work::Inference, Work::Serving].into_iter();
+            Ok(named.find(|work| work.kind() == kind).unwrap_or_default())
+        }
         None => Ok(Work::Command(argv)),
         Some(drill) if argv.is_empty() => {
             Ok(Work::Drill(Workload::named(&drill.kernel, &drill.params)?))
@@ -223,7 +225,7 @@ impl From<&Program> for v1::Program {
         };
         let of = |of: &FilesOf| v1::FilesOf { job: of.job.to_vec(), tasks: of.tasks };
         let (argv, drill) = match work {
-            Work::Nothing | Work::Bundle => (Vec::new(), None),
+            Work::Nothing | Work::Bundle | Work::Inference | Work::Serving => (Vec::new(), None),
             Work::Command(argv) => (argv.clone(), None),
             Work::Drill(workload) => {
                 let (kernel, params) =
@@ -332,6 +334,8 @@ mod tests {
             Work::Command(vec!["echo".to_owned(), String::new()]),
             Work::Drill(drill),
             Work::Bundle,
+            Work::Inference,
+            Work::Serving,
         ] {
             let program = program(work);
             assert_eq!(Program::try_from(v1::Program::from(&program)).unwrap(), program);

@@ -117,19 +117,8 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
         let decline = decline_name(decline).to_owned();
         Self {
             decoder: Some((&spec.decoder).into()),
-            base: spec.base.as_ref().map(|base| v1::BaseModel {
-                hub: base
-                    .hub
-                    .clone()
-                    .map(|HubModel { name, revision }| v1::HubModel { name, revision }),
-                files: base.files.iter().map(Into::into).collect(),
-            }),
-            lora: spec.lora.as_ref().map(|lora| v1::Lora {
-                rank: lora.rank,
-                alpha_e12: lora.alpha_e12,
-                targets: projection_names(&lora.targets),
-                start: lora.start.as_ref().map(Into::into),
-            }),
+            base: spec.base.as_ref().map(Into::into),
+            lora: spec.lora.as_ref().map(Into::into),
             optimiser: Some(v1::AdamW {
                 beta1_e12,
                 beta2_e12,
@@ -258,6 +247,25 @@ impl TryFrom<v1::BaseModel> for BaseModel {
             hub: wire.hub.map(|v1::HubModel { name, revision }| HubModel { name, revision }),
             files: wire.files.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         })
+    }
+}
+
+impl From<&BaseModel> for v1::BaseModel {
+    fn from(base: &BaseModel) -> Self {
+        let hub =
+            base.hub.clone().map(|HubModel { name, revision }| v1::HubModel { name, revision });
+        Self { hub, files: base.files.iter().map(Into::into).collect() }
+    }
+}
+
+impl From<&Lora> for v1::Lora {
+    fn from(lora: &Lora) -> Self {
+        Self {
+            rank: lora.rank,
+            alpha_e12: lora.alpha_e12,
+            targets: projection_names(&lora.targets),
+            start: lora.start.as_ref().map(Into::into),
+        }
     }
 }
 

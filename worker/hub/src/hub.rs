@@ -9,12 +9,15 @@ use crate::{
     revision::{HubRevision, check_names},
 };
 use matrixai_protocol::{
+    Hash,
     language::{HubModel, ModelFile},
     sha256,
 };
 use std::{
     fs::{self, File},
     io::{self, Read as _},
+    ops::Range,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::SystemTime,
@@ -161,6 +164,38 @@ impl Hub {
             model_cache.file(&model_cache.snapshot(&model.revision), &file.name),
         ];
         candidates.iter().find_map(|path| read(path, file, open).ok())
+    }
+
+    /// Returns a range of a file, from the cache if the whole file is there and otherwise from the
+    /// Hub. Nothing is stored, and the range must have the SHA-256 hash `expected`.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Hub::pinned`].
+    pub fn pinned_range(
+        &self,
+        (model, file): (&HubModel, &ModelFile),
+        range: Range<u64>,
+        expected: &Hash,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<u8>, HubError> {
+        check_names(model, &file.name)?;
+        let mut bytes = vec![0; range.end.saturating_sub(range.start) as usize];
+        let blob = ModelCache::new(&self.cache, &model.name).blob(&hex::encode(file.sha256));
+        let cached = File::open(blob).and_then(|blob| blob.read_exact_at(&mut bytes, range.start));
+        if cached.is_ok() && sha256(&[&bytes]) == *expected {
+            return Ok(bytes);
+        }
+        let url = self.remote.url(model, &file.name);
+        let mut tail = self.remote.tail(&url, range.start, should_continue)?;
+        if tail.end.is_some_and(|end| end != file.bytes) {
+            return Err(HubError::HashMismatch);
+        }
+        // A server that ignores ranges sends the file from its start.
+        let mut before = (&mut tail.body).take(range.start - tail.start);
+        let read =
+            io::copy(&mut before, &mut io::sink()).and_then(|_| tail.body.read_exact(&mut bytes));
+        read.map_err(|error| HubError::Unreachable(error.to_string()))?;
+        if sha256(&[&bytes]) == *expected { Ok(bytes) } else { Err(HubError::HashMismatch) }
     }
 
     /// Evicts the least recently used files until the cache has at most `bytes_max` bytes.

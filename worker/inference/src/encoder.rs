@@ -6,6 +6,7 @@ use crate::{
     cpu::{CpuBackend, CpuBuffer, HEAVY},
     error::{InferenceError, check_input},
     layers::widened,
+    sequence::hash_floats,
 };
 use matrixai_kernels::{
     Stopped,
@@ -20,6 +21,7 @@ use matrixai_model::{
     plan::fraction,
     weights::{self, StoredTensor},
 };
+use matrixai_protocol::{Hash, Sha256};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
@@ -139,10 +141,31 @@ impl Encoder {
     pub fn embed(
         &mut self,
         scope: &mut PoolScope<'_>,
-        mut texts: &[Vec<u32>],
+        texts: &[Vec<u32>],
     ) -> Result<Vec<Vec<f32>>, InferenceError> {
-        let EncoderConfig { sequence_max, vocabulary, .. } = self.config;
-        texts.iter().try_for_each(|text| check_input(text, sequence_max as usize, vocabulary))?;
+        let all = self.embed_with_witnesses(scope, texts)?;
+        Ok(all.into_iter().map(|(embedding, _)| embedding).collect())
+    }
+
+    /// Checks that a text can be embedded.
+    ///
+    /// # Errors
+    /// Refuses a text that is empty, is longer than `sequence_max` or has an unknown token.
+    pub fn check(&self, text: &[u32]) -> Result<(), InferenceError> {
+        check_input(text, self.config.sequence_max as usize, self.config.vocabulary)
+    }
+
+    /// Works like [`Encoder::embed`], and also returns the hash of each text's last row before the
+    /// final norm, which cannot be derived from its embedding.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Encoder::embed`].
+    pub fn embed_with_witnesses(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        mut texts: &[Vec<u32>],
+    ) -> Result<Vec<(Vec<f32>, Hash)>, InferenceError> {
+        texts.iter().try_for_each(|text| self.check(text))?;
         let mut embeddings = Vec::with_capacity(texts.len());
         while !texts.is_empty() {
             let mut tokens = 0;
@@ -156,8 +179,10 @@ impl Encoder {
             let (hidden, mut top) = (self.buffers[0].matrix(), 0);
             for text in batch {
                 let rows = hidden.part(top..top + text.len(), 0..hidden.columns());
-                embeddings.push(self.pool(scope.instructions(), rows)?);
                 top += text.len();
+                let mut witness = Sha256::new();
+                hash_floats(&mut witness, self.buffers[3].matrix().row(top - 1));
+                embeddings.push((self.pool(scope.instructions(), rows)?, witness.finish()));
             }
         }
         Ok(embeddings)

@@ -11,6 +11,12 @@ pub enum InferenceError {
     KvCacheTooSmall { bytes: u64, needed: u64 },
     #[error("the engine needs all layers of the model, but only some of them are loaded")]
     PartialModel,
+    #[error("a stage must have only some of the model's layers")]
+    WholeModel,
+    #[error("the stage has no such sequence, or cannot take this input for it")]
+    UnexpectedInput,
+    #[error("the KV cache is full")]
+    KvCacheFull,
     #[error("the input has no tokens")]
     EmptyInput,
     #[error("the input has {tokens} tokens, but at most {max} fit in the context")]

@@ -12,7 +12,8 @@
 //!    events. The caller repeats it until [`InferenceEngine::is_idle`], and may submit or cancel
 //!    between steps.
 //!
-//! [`Model::forward`] is the level below the engine. It runs a range of layers on a [`Backend`].
+//! A [`StageEngine`] does the same for a range of the layers, with hidden states as its input or
+//! output. [`Model::forward`] is the level below the engine. It runs a range of layers on a [`Backend`].
 
 pub mod backend;
 mod cpu;
@@ -23,11 +24,13 @@ mod error;
 mod layers;
 mod logits;
 mod model;
+mod outputs;
 mod page_pool;
 mod request;
 mod sampling;
 mod scheduler;
 mod sequence;
+mod stage;
 
 pub use backend::{AdapterId, Backend, SequenceChunk};
 pub use cpu::{CpuBackend, kv_cache_bytes};
@@ -39,6 +42,7 @@ pub use model::Model;
 pub use request::{EngineEvent, FinishReason, GenerationRequest, RequestId};
 pub use sampling::{Sampling, TokenConstraint};
 pub use scheduler::EngineLimits;
+pub use stage::{StageEngine, StageEvent};
 
 /// The version of the engine's arithmetic and sampling. It must change whenever the logits or the
 /// tokens of any request change, because fingerprints of answers include it.

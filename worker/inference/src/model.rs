@@ -3,7 +3,9 @@
 use crate::{
     backend::{ActivationFunction, AdapterId, Backend, EmbeddingWeights, KvShape, SequenceChunk},
     cpu::CpuBackend,
+    error::{InferenceError, check_input, check_token},
     layers::{AdaptedLinear, HeadWeights, LayerLoader, SublayerWeights},
+    request::GenerationRequest,
 };
 use matrixai_kernels::{Stopped, exact::PoolScope};
 use matrixai_model::{ModelLoadError, WeightFile, plan::Plan};
@@ -245,8 +247,24 @@ impl<B: Backend> Model<B> {
         Ok(self.backend.read(logits))
     }
 
-    pub(crate) const fn has_adapter(&self, adapter: AdapterId) -> bool {
-        adapter.0 < self.adapters
+    /// Returns the output of the last sublayer of the last forward pass, before it was added to the
+    /// residual stream. These values cannot be derived from the hidden states before and after.
+    pub(crate) fn last_update(&mut self) -> &[f32] {
+        self.backend.read(&self.buffers.update)
+    }
+
+    pub(crate) fn check_request(
+        &self,
+        request: &GenerationRequest,
+        context: usize,
+    ) -> Result<(), InferenceError> {
+        let vocabulary = self.decoder.vocabulary;
+        check_input(&request.prompt, context, vocabulary)?;
+        request.draft.iter().try_for_each(|id| check_token(*id, vocabulary))?;
+        if request.adapter.is_some_and(|adapter| adapter.0 >= self.adapters) {
+            return Err(InferenceError::UnknownAdapter);
+        }
+        request.sampling.validate(vocabulary)
     }
 
     fn kv_shape(&self) -> KvShape {

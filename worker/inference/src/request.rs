@@ -15,6 +15,10 @@ pub struct RequestId(pub(crate) u64);
 #[derive(Debug, Default)]
 pub struct GenerationRequest {
     pub prompt: Vec<u32>,
+    /// The tokens that the request is expected to generate first. They are processed like the
+    /// prompt, many in one pass, and each is compared with the token that is sampled in its place.
+    /// A correct draft changes nothing but the speed.
+    pub draft: Vec<u32>,
     pub adapter: Option<AdapterId>,
     /// The maximum number of tokens to generate, which may be 0. Generation also ends with the
     /// token that is predicted from a full context.
@@ -58,6 +62,8 @@ pub enum FinishReason {
     Stop,
     /// The request reached `tokens_max` or the end of the context.
     Length,
+    /// The last token differs from the draft.
+    Diverged,
     /// The logits were not finite, no token was allowed, or the constraint returned an error.
     Failed(String),
 }

@@ -13,6 +13,7 @@
 //! the sequences by age serves those that are decoding first.
 
 use crate::{
+    error::InferenceError,
     page_pool::PagePool,
     request::{EngineEvent, FinishReason, RequestId},
     sequence::Sequence,
@@ -34,6 +35,27 @@ pub struct EngineLimits {
     pub batch_tokens: usize,
     /// Whether requests share the pages of a common prefix, also with requests that have ended.
     pub reuses_prefixes: bool,
+}
+
+impl EngineLimits {
+    /// Lowers the context to what a model and its KV cache hold, and returns the number of pages.
+    pub(crate) fn fit(&mut self, page_bytes: u64, positions: u32) -> Result<usize, InferenceError> {
+        let counts = [
+            ("context", self.context),
+            ("batch_sequences", self.batch_sequences),
+            ("batch_tokens", self.batch_tokens),
+        ];
+        if let Some((name, _)) = counts.into_iter().find(|(_, count)| *count == 0) {
+            return Err(InferenceError::ZeroLimit(name));
+        }
+        let pages = usize::try_from(self.kv_cache_bytes / page_bytes).unwrap_or(usize::MAX);
+        if pages == 0 {
+            let bytes = self.kv_cache_bytes;
+            return Err(InferenceError::KvCacheTooSmall { bytes, needed: page_bytes });
+        }
+        self.context = self.context.min(positions as usize).min(pages.saturating_mul(PAGE_TOKENS));
+        Ok(pages)
+    }
 }
 
 #[derive(Debug)]

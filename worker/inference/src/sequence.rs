@@ -13,8 +13,11 @@ use std::{fmt, ops::Range};
 pub(crate) struct Sequence {
     pub(crate) id: RequestId,
     pub(crate) adapter: Option<AdapterId>,
-    /// The prompt, followed by the generated tokens.
+    /// The prompt, followed by the generated tokens and the rest of the draft.
     pub(crate) tokens: Vec<u32>,
+    pub(crate) prompt_length: usize,
+    /// The number of tokens of the prompt and of those that have been generated.
+    settled: usize,
     /// The number of tokens in the KV cache.
     pub(crate) computed: usize,
     pub(crate) pages: Vec<usize>,
@@ -30,15 +33,15 @@ pub(crate) struct Sequence {
     page_keys: Vec<Hash>,
     stop_ids: Vec<u32>,
     sampler: Sampler,
-    /// The token that was sampled in this step and has not been reported yet.
-    sampled: Option<ScoredToken>,
+    /// The tokens that were sampled in this step and have not been reported yet.
+    sampled: Vec<ScoredToken>,
     logits_hasher: Option<Sha256>,
 }
 
 impl Sequence {
     /// Starts a request that has been validated for this context length.
     pub(crate) fn new(id: RequestId, request: GenerationRequest, context: usize) -> Self {
-        let GenerationRequest { prompt, mut stop_ids, .. } = request;
+        let GenerationRequest { prompt, draft, mut stop_ids, .. } = request;
         stop_ids.sort_unstable();
         let needs_logits = request.tokens_max > 0 || request.scores_prompt && prompt.len() > 1;
         Self {
@@ -55,9 +58,11 @@ impl Sequence {
             page_keys: Vec::new(),
             stop_ids,
             sampler: Sampler::new(request.sampling, request.constraint),
-            sampled: None,
+            sampled: Vec::new(),
             logits_hasher: request.hashes_logits.then(Sha256::new),
-            tokens: prompt,
+            prompt_length: prompt.len(),
+            settled: prompt.len(),
+            tokens: [prompt, draft].concat(),
         }
     }
 
@@ -69,7 +74,7 @@ impl Sequence {
 
     /// Returns the first position whose logits are still needed.
     pub(crate) fn first_output(&self) -> usize {
-        self.prompt_scores.as_ref().map_or(self.tokens.len(), Vec::len) - 1
+        self.prompt_scores.as_ref().map_or(self.settled, Vec::len) - 1
     }
 
     /// Returns the positions among the next `count` whose logits are needed.
@@ -115,27 +120,29 @@ impl Sequence {
         if let Some(hasher) = &mut self.logits_hasher {
             hash_floats(hasher, logits);
         }
-        self.finish = if self.stop_ids.binary_search(&token.id).is_ok() {
+        let drafted = self.tokens.get(self.settled).copied();
+        self.tokens.extend(drafted.is_none().then_some(token.id));
+        self.settled += 1;
+        self.finish = if drafted.is_some_and(|drafted| drafted != token.id) {
+            Some(FinishReason::Diverged)
+        } else if self.stop_ids.binary_search(&token.id).is_ok() {
             Some(FinishReason::Stop)
         } else if let Err(message) = self.sampler.accept(token.id) {
             Some(FinishReason::Failed(message))
         } else {
             None
         };
-        self.sampled = Some(token);
+        self.sampled.push(token);
     }
 
     /// Appends the events of this step, and returns whether the request has ended.
     pub(crate) fn report(&mut self, events: &mut Vec<EngineEvent>) -> bool {
         let request = self.id;
-        if let Some(tokens) = self.prompt_scores.take_if(|all| all.len() == self.tokens.len()) {
+        if let Some(tokens) = self.prompt_scores.take_if(|all| all.len() == self.prompt_length) {
             events.push(EngineEvent::Prompt { request, tokens });
         }
-        if let Some(token) = self.sampled.take() {
-            self.tokens.push(token.id);
-            events.push(EngineEvent::Token { request, token });
-        }
-        if self.tokens.len() == self.length_max && self.prompt_scores.is_none() {
+        events.extend(self.sampled.drain(..).map(|token| EngineEvent::Token { request, token }));
+        if self.settled == self.length_max && self.prompt_scores.is_none() {
             self.finish.get_or_insert(FinishReason::Length);
         }
         let Some(reason) = self.finish.clone() else { return false };
@@ -156,7 +163,7 @@ impl fmt::Debug for Sequence {
     }
 }
 
-fn hash_floats(hasher: &mut Sha256, values: &[f32]) {
+pub(crate) fn hash_floats(hasher: &mut Sha256, values: &[f32]) {
     let mut bytes = [[0; 4]; 1024];
     for values in values.chunks(bytes.len()) {
         for (to, value) in bytes.iter_mut().zip(values) {

@@ -5,6 +5,7 @@ pub mod encoder;
 mod error;
 mod file;
 pub mod gguf;
+pub mod pieces;
 pub mod plan;
 pub mod rope;
 pub mod weights;

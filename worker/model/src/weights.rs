@@ -132,6 +132,11 @@ impl StoredTensor {
         if finite { Ok(()) } else { Err(ModelLoadError::NotFinite(self.name.clone())) }
     }
 
+    /// Returns the position of the tensor's values in its file.
+    pub(crate) fn range(&self) -> Range<usize> {
+        self.range.clone()
+    }
+
     fn bytes(&self) -> &[u8] {
         &self.file.bytes()[self.range.clone()]
     }
@@ -213,7 +218,7 @@ fn parse_safetensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadEr
 }
 
 /// Strips the name prefixes that depend on which class saved the tensor.
-fn stem(name: &str) -> &str {
+pub(crate) fn stem(name: &str) -> &str {
     ["base_model.model.", "transformer.", "model."]
         .iter()
         .fold(name, |name, prefix| name.strip_prefix(prefix).unwrap_or(name))

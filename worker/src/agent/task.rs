@@ -6,6 +6,7 @@ use matrixai_protocol::{
     array::{ArraySpec, Custody, GangNetwork, Program, Vault},
     blocks::BlockHeader,
     drilling::Workload,
+    verification::AnswerCommitment,
 };
 use matrixai_training::Context;
 use std::{ops::Range, sync::Arc};
@@ -28,6 +29,7 @@ pub enum Task {
     Replay(Replay),
     Steps(Steps),
     Check(Check),
+    CheckAnswer(CheckAnswer),
     Deliver(Deliver),
     PublishArtifacts(PublishArtifacts),
     /// Reveal the result of a benchmark (drilling) work unit, which opens the machine's commitment
@@ -142,6 +144,26 @@ pub struct Check {
     pub prover: [u8; 20],
     /// The segment's challenge seed.
     pub rho: Hash,
+}
+
+/// An assignment to recompute one sampled answer of an inference job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckAnswer {
+    pub job: [u8; 20],
+    /// The job's owner, and the agreement under which it rents this machine.
+    pub owner: [u8; 20],
+    pub agreement: [u8; 20],
+    pub bundle: Hash,
+    /// The number of the check within the job, and the fencing token of this machine's election.
+    pub check: u32,
+    pub attempt: u32,
+    pub commitment: AnswerCommitment,
+    pub task: u32,
+    /// Whether the answer was sent over a stream.
+    pub streamed: bool,
+    /// Whether another verifier has contradicted the answer, so that this one reveals its hashes
+    /// whatever they are.
+    pub decides: bool,
 }
 
 /// An assignment to make sure that a quorum stores the result of a step-synchronous training job.
@@ -328,6 +350,7 @@ impl Task {
             Self::RowChallenge(_)
             | Self::PublishArtifacts(_)
             | Self::Check(_)
+            | Self::CheckAnswer(_)
             | Self::Deliver(_) => TaskPriority::Concurrent,
             Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
             Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,

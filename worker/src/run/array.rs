@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! lease       array  tasks  bundle  env  gang  reporter  lines  range  noop
+//!             inference  serving
 //!               |    Runs one lease from its bundle to its reports.
 //! containers  container  container/{planning, environment, probe}
 //!               |    Probes the runtime and builds a job's container, both by running launchers.
@@ -34,6 +35,7 @@ mod dirs;
 pub(super) mod env;
 mod gang;
 mod gpu_pool;
+mod inference;
 mod inputs;
 mod launcher_pool;
 pub(super) mod leases;
@@ -52,6 +54,7 @@ mod process;
 mod range;
 pub(super) mod records;
 mod reporter;
+mod serving;
 mod slot;
 mod sources;
 mod stdin;
@@ -96,6 +99,8 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         }
         Work::Nothing => return noop::run(job, array, chunks).await,
         Work::Drill(workload) => return range::run(job, array, *workload).await,
+        Work::Inference => return inference::run(job, env, array).await,
+        Work::Serving => return serving::run(job, env, array).await,
         Work::Command(_) | Work::Bundle => {}
     }
     let held = bundle::acquire(job, env, array).await?;

@@ -11,6 +11,7 @@ mod trainer;
 
 pub(crate) use store::TrainingStore;
 pub(super) use store::ledger_job;
+pub(super) use trainer::{base_files, hub_failure};
 
 use super::{
     failure::Failure,

@@ -45,6 +45,9 @@ impl<'a> AssignmentTelemetry<'a> {
                 &[("round", inner.round.into()), ("attempt", inner.attempt.into())],
             ),
             Task::Check(inner) => ("check", Some(inner.job), &[("round", inner.round.into())]),
+            Task::CheckAnswer(inner) => {
+                ("check", Some(inner.job), &[("check", inner.check.into())])
+            }
             Task::Deliver(inner) => ("deliver", Some(inner.job), &[]),
             Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
             Task::Array(inner) => (

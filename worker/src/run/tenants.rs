@@ -96,6 +96,7 @@ impl Tenants {
             Task::Array(array) => {
                 (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent))
             }
+            Task::CheckAnswer(task) => (task.job, task.owner, Retention::Rent(task.agreement)),
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),

@@ -159,6 +159,7 @@ fn exclusive_work(assignment: &Assignment) -> Vec<Vec<u8>> {
         | Task::Reduce { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::CheckAnswer { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::Begin { .. } => Vec::new(),

@@ -324,7 +324,9 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
                 ..Default::default()
             })
         }
-        Task::Show { .. } | Task::Block(_) | Task::Member(_) => return None,
+        Task::Show { .. } | Task::Block(_) | Task::CheckAnswer { .. } | Task::Member(_) => {
+            return None;
+        }
         Task::Open { job, segment, .. } => Kind::TraceOpened(v1::TraceOpened {
             job: job.0.to_vec(),
             segment,

@@ -1,4 +1,4 @@
-//! The ledger's record of a training job, signed by the coordinators.
+//! The ledger's record of a training job or an inference job, signed by the coordinators.
 //!
 //! A cluster's id is the hash of its genesis, and the genesis lists the initial coordinators' keys,
 //! so signatures from a majority of them tie a record to the cluster id. Coordinators that joined
@@ -9,17 +9,19 @@ use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
 use crate::{Client, Result, ask, rpc::MESSAGE_BYTES_MAX};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::{
-    envelope::{self, ATTESTATION},
+    bounded::Described,
+    envelope::{self, ATTESTATION, INFERENCE_ATTESTATION},
     v1::{self, jobs_client::JobsClient},
 };
 use matrixai_protocol::Hash;
 use matrixai_state::ids::cluster_id;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
+use tonic::{Request, Response, Status, transport::Channel};
 
 const GENESIS: &str = "proof/genesis.pb";
 const RECORD: &str = "proof/job.pb";
@@ -42,11 +44,21 @@ pub struct TrustAnchor {
     pub coordinators: Vec<Hash>,
 }
 
+/// The kind of job that a record describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    /// The record is a [`v1::Job`].
+    Training,
+    /// The record is a [`v1::InferenceRecord`].
+    Inference,
+}
+
+/// A job's record with the coordinators' signatures.
 #[derive(Debug)]
-pub(super) struct SignedRecord {
+pub struct SignedRecord {
+    kind: RecordKind,
     genesis: Vec<u8>,
-    /// The ledger's record of the training job as an encoded `v1::Job`, exactly as the coordinators
-    /// signed it.
+    /// The ledger's record of the job, exactly as the coordinators signed it.
     record: Vec<u8>,
     /// Each coordinator's signature on the record, by its public key. Both are hex-encoded.
     signatures: BTreeMap<String, String>,
@@ -55,21 +67,26 @@ pub(super) struct SignedRecord {
 impl SignedRecord {
     /// Collects signatures from all coordinators. It skips those that do not answer in time or that
     /// sign a different record than the first.
-    pub(super) async fn collect(client: &Client, job: &[u8]) -> Result<Self> {
+    ///
+    /// # Errors
+    /// Fails if the job is not closed, or the cluster is unreachable.
+    pub async fn collect(client: &Client, job: &[u8], kind: RecordKind) -> Result<Self> {
         let request = v1::GetJobRequest { job: job.to_vec() };
         let genesis =
             ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?
                 .genesis;
-        let first = ask!(client, jobs_client::JobsClient.attest_training, request.clone())?;
+        let first = client
+            .read(|channel| attest(channel, client.read_request(request.clone()), kind))
+            .await?;
         let mut signed =
-            Self { genesis, record: first.payload.clone(), signatures: BTreeMap::new() };
+            Self { kind, genesis, record: first.payload.clone(), signatures: BTreeMap::new() };
         signed.add(&first);
         let members = client.status().await?.nodes.into_iter().map(|node| node.grpc);
         let addresses: BTreeSet<String> =
             members.chain(client.addresses().iter().cloned()).collect();
         let channels = addresses.iter().filter_map(|address| client.channel(address).ok());
         let mut answers: FuturesUnordered<_> =
-            channels.map(|channel| request_attestation(channel, &request)).collect();
+            channels.map(|channel| request_attestation(channel, &request, kind)).collect();
         let mut deadline = Instant::now() + SIGNING_WAIT;
         while let Ok(Some(envelope)) = timeout_at(deadline, answers.next()).await {
             signed.add(&envelope);
@@ -80,34 +97,52 @@ impl SignedRecord {
         Ok(signed)
     }
 
-    pub(super) fn read(directory: &ModelDirectory) -> Result<Self> {
+    /// Reads the record from the subdirectory `proof` of a directory.
+    ///
+    /// # Errors
+    /// Fails with the name `unproven` if a file is missing or malformed.
+    pub fn read(directory: &Path, kind: RecordKind) -> Result<Self> {
+        let directory = ModelDirectory(directory.to_owned());
         let (genesis, record) =
             (directory.read(GENESIS, SMALL_BYTES_MAX)?, directory.read(RECORD, RECORD_BYTES_MAX)?);
         let signatures = serde_json::from_slice(&directory.read(SIGNATURES, SMALL_BYTES_MAX)?);
         let signatures = signatures
             .map_err(|error| unproven(format!("`{SIGNATURES}` is malformed: {error}")))?;
-        Ok(Self { genesis, record, signatures })
+        Ok(Self { kind, genesis, record, signatures })
     }
 
-    pub(super) fn write(&self, directory: &ModelDirectory) -> Result<()> {
+    /// Writes the record into the subdirectory `proof` of a directory.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn write(&self, directory: &Path) -> Result<()> {
+        let directory = ModelDirectory(directory.to_owned());
         directory.write(GENESIS, &self.genesis)?;
         directory.write(RECORD, &self.record)?;
         let signatures = matrixai_views::sorted(serde_json::json!(self.signatures));
         directory.write(SIGNATURES, format!("{signatures:#}\n").as_bytes())
     }
 
-    pub(super) fn cluster_id(&self) -> Hash {
+    /// Returns the id of the cluster whose genesis comes with the record.
+    pub fn cluster_id(&self) -> Hash {
         cluster_id(&self.genesis)
     }
 
-    pub(super) fn job(&self) -> Result<v1::Job> {
+    /// Decodes the record, whose type its [`RecordKind`] gives.
+    ///
+    /// # Errors
+    /// Fails with the name `unproven` if the record is malformed.
+    pub fn job<M: Described>(&self) -> Result<M> {
         matrixai_proto::bounded::decode(&self.record)
             .map_err(|error| unproven(format!("`{RECORD}` is malformed: {error}")))
     }
 
     /// Checks that every signature is valid and that a majority of the trusted keys have signed.
     /// Returns a description of the signers.
-    pub(super) fn check(&self, anchor: &TrustAnchor) -> Result<String> {
+    ///
+    /// # Errors
+    /// Fails with the name `unproven` otherwise.
+    pub fn check(&self, anchor: &TrustAnchor) -> Result<String> {
         if let Some(expected) = anchor.cluster_id.filter(|expected| *expected != self.cluster_id())
         {
             let [found, expected] = [self.cluster_id(), expected].map(hex::encode);
@@ -151,7 +186,11 @@ impl SignedRecord {
         let envelope = v1::Envelope {
             cluster_id: self.cluster_id().to_vec(),
             key: hex::decode(key).unwrap_or_default(),
-            method: ATTESTATION.to_owned(),
+            method: match self.kind {
+                RecordKind::Training => ATTESTATION,
+                RecordKind::Inference => INFERENCE_ATTESTATION,
+            }
+            .to_owned(),
             command_id: vec![0; 16],
             expires_ms: 0,
             payload: self.record.clone(),
@@ -163,12 +202,27 @@ impl SignedRecord {
 
 /// Requests an attestation from one coordinator, retrying because it does not answer during an
 /// election. The caller enforces the timeout.
-async fn request_attestation(channel: Channel, request: &v1::GetJobRequest) -> v1::Envelope {
-    let mut jobs = JobsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+async fn request_attestation(
+    channel: Channel,
+    request: &v1::GetJobRequest,
+    kind: RecordKind,
+) -> v1::Envelope {
     loop {
-        match jobs.attest_training(request.clone()).await {
+        match attest(channel.clone(), Request::new(request.clone()), kind).await {
             Ok(reply) => return reply.into_inner(),
             Err(_) => sleep(RETRY_DELAY).await,
         }
+    }
+}
+
+async fn attest(
+    channel: Channel,
+    request: Request<v1::GetJobRequest>,
+    kind: RecordKind,
+) -> Result<Response<v1::Envelope>, Status> {
+    let mut jobs = JobsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    match kind {
+        RecordKind::Training => jobs.attest_training(request).await,
+        RecordKind::Inference => jobs.attest_inference(request).await,
     }
 }

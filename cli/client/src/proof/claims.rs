@@ -1,7 +1,7 @@
 //! Reads the claims of a model directory without verifying them.
 
 use super::{
-    attestation::SignedRecord,
+    attestation::{RecordKind, SignedRecord},
     directory::{ModelDirectory, PICTURE},
     plot::Plot,
     receipt, transcript,
@@ -37,8 +37,9 @@ impl ProofClaims {
     /// Fails with the name `unproven` if a file is missing or malformed.
     pub fn read(path: &Path) -> Result<Self> {
         let directory = ModelDirectory(path.to_owned());
-        let (receipt, signed) = (receipt::read(&directory)?, SignedRecord::read(&directory)?);
-        let job = signed.job()?;
+        let (receipt, signed) =
+            (receipt::read(&directory)?, SignedRecord::read(&directory.0, RecordKind::Training)?);
+        let job: v1::Job = signed.job()?;
         let transcript = transcript::of(signed.cluster_id(), &job)?;
         let curves = audit::curves(&transcript, &directory.evidence())?;
         Ok(Self { receipt, job, transcript, curves, directory })

@@ -1,7 +1,7 @@
 //! Downloads the model and proof of a settled training job into a directory.
 
 use super::{
-    attestation::{SignedRecord, TrustAnchor},
+    attestation::{RecordKind, SignedRecord, TrustAnchor},
     directory::{ModelDirectory, PICTURE, RECEIPT, evidence_path},
     initial_weights,
     model::{HubAccess, ProvenModel, metadata_evidence},
@@ -63,8 +63,10 @@ pub async fn make_with_local_weights(
         );
         return Err(Error::refused(reason).named("no_proof"));
     }
-    let (directory, signed) =
-        (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);
+    let (directory, signed) = (
+        ModelDirectory(directory.to_owned()),
+        SignedRecord::collect(client, &job.id, RecordKind::Training).await?,
+    );
     if let Err(error) = signed.check(&TrustAnchor::default()) {
         client.observer().notice(Notice::TooFewSignatures(error));
     }
@@ -81,7 +83,7 @@ pub async fn make_with_local_weights(
     if let Some(language) = language {
         initial_weights::store(client, &directory, language, local_weights).await?;
     }
-    signed.write(&directory)?;
+    signed.write(&directory.0)?;
     let writing = tokio::task::spawn_blocking({
         let (directory, job) = (directory.clone(), job.clone());
         move || write_model(&directory, &job, &transcript)

@@ -2,7 +2,7 @@
 //! and stops at the first false one.
 
 use super::{
-    attestation::{SignedRecord, TrustAnchor},
+    attestation::{RecordKind, SignedRecord, TrustAnchor},
     directory::{EVIDENCE, ModelDirectory, RECEIPT, unproven},
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
@@ -91,7 +91,8 @@ impl Verification {
         observer: &dyn Observer,
     ) -> Result<()> {
         let claimed = receipt::read(directory)?;
-        let (job, transcript) = self.check_ledger(&SignedRecord::read(directory)?, anchor)?;
+        let (job, transcript) =
+            self.check_ledger(&SignedRecord::read(&directory.0, RecordKind::Training)?, anchor)?;
         let evidence = directory.evidence();
         for evidence_file in audit::evidence_files(&transcript, &evidence)? {
             evidence_file.read(&evidence)?;
@@ -137,7 +138,7 @@ impl Verification {
     ) -> Result<(v1::Job, Transcript)> {
         self.cluster_id = Some(hex::encode(signed.cluster_id()));
         self.confirm("signatures", signed.check(anchor)?);
-        let job = signed.job()?;
+        let job: v1::Job = signed.job()?;
         if !settlement::is_accepted(&job) {
             return Err(unproven("the cluster did not accept the training"));
         }

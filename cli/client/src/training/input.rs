@@ -92,6 +92,14 @@ impl InputReader {
         self.base_dir.join(path)
     }
 
+    /// Decodes a Parquet file or a workbook into one JSON object per row.
+    ///
+    /// # Errors
+    /// Fails like [`TableDecoder::json_rows`].
+    pub fn json_rows(&self, bytes: &[u8]) -> Result<Result<JsonRows, String>> {
+        self.decoder.json_rows(bytes)
+    }
+
     /// Reads a table of any format.
     pub(super) fn table(&self, path: &Path) -> Result<TableText> {
         let bytes = text::bytes(&self.resolve(path))?;

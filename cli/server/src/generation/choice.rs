@@ -3,10 +3,12 @@
 //! A stream and a whole response are built from the same deltas, so they always agree.
 
 use crate::{
-    error::{ApiError, ApiResult},
-    generation::stop::StopScanner,
+    error::{ApiError, ApiResult, excerpt},
+    generation::{grammar::generation_error, stop::StopScanner},
 };
-use matrixai_inference::{ScoredToken, TokenConstraint};
+use matrixai_answers::convert::scored_token;
+use matrixai_inference::{FinishReason, ScoredToken, TokenConstraint};
+use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_texts::{
     stream::TextStream,
     tokenizer::ModelTokenizer,
@@ -114,6 +116,68 @@ impl ChoiceDecoder {
         self.scanner.constrain(grammar)
     }
 
+    /// Returns a copy of a decoder that has not received any token.
+    pub(crate) fn fork(&self) -> Self {
+        Self {
+            rules: self.rules.clone(),
+            stream: self.stream.clone(),
+            scanner: self.scanner.restarted(),
+            parser: self.parser.clone(),
+            prompt_offsets: self.prompt_offsets.clone(),
+            withheld: Vec::new(),
+            delta: self.delta.clone(),
+            ..*self
+        }
+    }
+
+    /// Decodes the next part of an answer from another machine.
+    pub(crate) fn push_part(
+        &mut self,
+        tokenizer: &ModelTokenizer,
+        part: &v1::Answer,
+    ) -> ApiResult<()> {
+        if !part.prompt_scores.is_empty() {
+            self.push_prompt(part.prompt_scores.iter().map(scored_token).collect());
+        }
+        part.tokens.iter().try_for_each(|token| self.push(tokenizer, scored_token(token)))
+    }
+
+    /// Ends the choice as the last part of an answer from another machine says.
+    pub(crate) fn end_with(
+        self,
+        tokenizer: &ModelTokenizer,
+        last: &v1::Answer,
+        cached_tokens: usize,
+    ) -> ApiResult<ChoiceDelta> {
+        let reason = match last.end() {
+            AnswerEnd::Stop => FinishReason::Stop,
+            AnswerEnd::Length => FinishReason::Length,
+            AnswerEnd::Failed => FinishReason::Failed(excerpt(&last.error)),
+            AnswerEnd::Diverged | AnswerEnd::None => FinishReason::Diverged,
+        };
+        self.end_for(tokenizer, reason, cached_tokens)
+    }
+
+    /// Ends the choice for the engine's reason, and returns its last delta.
+    pub(super) fn end_for(
+        self,
+        tokenizer: &ModelTokenizer,
+        reason: FinishReason,
+        cached_tokens: usize,
+    ) -> ApiResult<ChoiceDelta> {
+        match reason {
+            FinishReason::Stop => self.finish(tokenizer, false, cached_tokens),
+            FinishReason::Length => self.finish(tokenizer, true, cached_tokens),
+            FinishReason::Failed(_) if self.is_stopped() => {
+                self.finish(tokenizer, false, cached_tokens)
+            }
+            FinishReason::Failed(cause) => Err(generation_error(cause)),
+            FinishReason::Diverged => {
+                Err(ApiError::internal("two machines gave different answers"))
+            }
+        }
+    }
+
     pub(super) fn push_prompt(&mut self, tokens: Vec<ScoredToken>) {
         self.delta.logprobs.extend(tokens.into_iter().zip(mem::take(&mut self.prompt_offsets)));
     }
@@ -141,13 +205,13 @@ impl ChoiceDecoder {
         self.scanner.has_matched()
     }
 
-    pub(super) fn take_delta(&mut self) -> ChoiceDelta {
+    pub(crate) fn take_delta(&mut self) -> ChoiceDelta {
         let empty = ChoiceDelta { index: self.delta.index, ..ChoiceDelta::default() };
         mem::replace(&mut self.delta, empty)
     }
 
     /// Ends the choice and returns its last delta. `is_cut` tells whether the token limit ended it.
-    pub(super) fn finish(
+    fn finish(
         mut self,
         tokenizer: &ModelTokenizer,
         is_cut: bool,

@@ -3,10 +3,7 @@
 
 use crate::{
     error::{ApiError, ApiResult},
-    generation::{
-        choice::{ChoiceDecoder, ChoiceDelta},
-        grammar::generation_error,
-    },
+    generation::choice::{ChoiceDecoder, ChoiceDelta},
 };
 use matrixai_inference::{
     EngineEvent, FinishReason, GenerationRequest, InferenceEngine, RequestId,
@@ -101,14 +98,7 @@ impl Driver {
         };
         // The slot is freed first, so that a client can always send its next request at once.
         drop(slot);
-        let delta = match reason {
-            FinishReason::Stop => decoder.finish(&self.tokenizer, false, cached_tokens),
-            FinishReason::Length => decoder.finish(&self.tokenizer, true, cached_tokens),
-            FinishReason::Failed(_) if decoder.is_stopped() => {
-                decoder.finish(&self.tokenizer, false, cached_tokens)
-            }
-            FinishReason::Failed(cause) => Err(generation_error(cause)),
-        };
+        let delta = decoder.end_for(&self.tokenizer, reason, cached_tokens);
         self.send(&deltas, delta);
     }
 

@@ -15,7 +15,9 @@ use crate::{
         options::GenerationOptions,
     },
 };
+use matrixai_answers::convert::wire_request;
 use matrixai_inference::{AdapterId, GenerationRequest, Sampling};
+use matrixai_proto::v1;
 use matrixai_texts::{
     TextError, conversation::ConversationRenderer, stream::TextStream, tokenizer::ModelTokenizer,
     tool_calls::ToolCallParser,
@@ -43,10 +45,25 @@ pub(crate) struct PreparedGeneration {
     /// The choices in the order of the response: all choices of the first prompt come first.
     pub(crate) choices: Vec<(GenerationRequest, ChoiceDecoder)>,
     pub(crate) summary: RequestSummary,
+    /// The grammar in the form in which another machine can apply it.
+    grammar: v1::TextRules,
+}
+
+impl PreparedGeneration {
+    /// Returns the choices as requests to another machine, which builds their constraints itself.
+    pub(crate) fn into_sequences(
+        self,
+    ) -> (Vec<(v1::InferenceRequest, ChoiceDecoder)>, RequestSummary) {
+        let (stops, is_chat) = (self.summary.options.stops.clone(), self.summary.is_chat);
+        let rules = v1::TextRules { stops, is_chat, ..self.grammar };
+        let rules = Some(rules).filter(|of| !of.grammar.is_empty() || !of.stops.is_empty());
+        let wire = |(request, decoder)| (wire_request(&request, rules.clone()), decoder);
+        (self.choices.into_iter().map(wire).collect(), self.summary)
+    }
 }
 
 /// The properties of a request that its response needs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RequestSummary {
     pub(crate) options: GenerationOptions,
     pub(crate) is_chat: bool,
@@ -87,14 +104,17 @@ impl Frontend {
         if let Some(parser) = &mut parser {
             parser.push(prefill);
         }
-        let grammar = source.map(|source| self.compile(&source)).transpose()?;
+        let grammar = source.as_ref().map(|source| self.compile(source)).transpose()?;
         let rules = ChoiceRules {
             is_chat: true,
             parser,
             is_parallel: tools.is_parallel,
             ..common_rules(&options)
         };
-        self.assemble(options, rules, vec![(ids, Echo::default())], grammar.as_ref(), adapter)
+        let prompts = vec![(ids, Echo::default())];
+        let prepared = self.assemble(options, rules, prompts, grammar.as_ref(), adapter)?;
+        let grammar = source.map(GrammarSource::into_rules).unwrap_or_default();
+        Ok(PreparedGeneration { grammar, ..prepared })
     }
 
     pub(crate) fn prepare_completion(
@@ -162,7 +182,7 @@ impl Frontend {
         Ok(offsets)
     }
 
-    fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
+    pub(super) fn compile(&self, source: &GrammarSource) -> ApiResult<Grammar> {
         let build = || GrammarCompiler::new(&self.tokenizer, self.vocabulary, &self.stop_ids);
         self.compiler.get_or_init(build).as_ref().map_err(ApiError::clone)?.compile(source)
     }
@@ -223,6 +243,7 @@ impl Frontend {
                 let decoder = ChoiceDecoder::new(choices.len(), rules.clone(), &ids, echo.clone());
                 let request = GenerationRequest {
                     prompt: ids.clone(),
+                    draft: Vec::new(),
                     adapter,
                     tokens_max: options.tokens_max.unwrap_or(default as u32),
                     stop_ids: self.stop_ids.clone(),
@@ -236,7 +257,7 @@ impl Frontend {
             }
         }
         let summary = RequestSummary { options, is_chat, choices: choices.len(), prompt_tokens };
-        Ok(PreparedGeneration { choices, summary })
+        Ok(PreparedGeneration { choices, summary, grammar: v1::TextRules::default() })
     }
 }
 

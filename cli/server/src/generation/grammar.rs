@@ -11,6 +11,7 @@ use llguidance::{
     toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie},
 };
 use matrixai_inference::TokenConstraint;
+use matrixai_proto::v1;
 use matrixai_texts::{
     tokenizer::ModelTokenizer,
     tool_calls::{CALL_MARKERS, CallFormat},
@@ -54,10 +55,25 @@ pub(super) struct GrammarSource {
     /// generate it, and sees it in its usual tokenization.
     pub(super) prefill: String,
     /// The text from which the grammar applies, if the model may write free text before it.
-    trigger: Option<&'static str>,
+    trigger: Option<Arc<str>>,
 }
 
 impl GrammarSource {
+    /// Returns the grammar of a request's text rules, if they have one.
+    pub(super) fn of_rules(rules: &v1::TextRules) -> Option<Self> {
+        (!rules.grammar.is_empty()).then(|| Self {
+            lark: rules.grammar.clone(),
+            param: "response_format",
+            prefill: rules.prefill.clone(),
+            trigger: (!rules.trigger.is_empty()).then(|| rules.trigger.as_str().into()),
+        })
+    }
+
+    pub(super) fn into_rules(self) -> v1::TextRules {
+        let trigger = self.trigger.as_deref().unwrap_or_default().to_owned();
+        v1::TextRules { grammar: self.lark, prefill: self.prefill, trigger, ..Default::default() }
+    }
+
     /// Returns the grammar that a chat request needs, if it needs one.
     pub(super) fn new(
         answer: Option<&Schema>,
@@ -78,7 +94,7 @@ impl GrammarSource {
             }
             (None, functions) if tools.is_required || has_strict => {
                 match functions {
-                    _ if !tools.is_required => trigger = Some(format.trigger),
+                    _ if !tools.is_required => trigger = Some(format.trigger.into()),
                     [only] => prefill = format!("{}{}", format.start, format.head(&only.name)),
                     _ => prefill = format!("{}{{\"name\":", format.start),
                 }
@@ -147,7 +163,7 @@ impl GrammarCompiler {
             let mut grammar = Grammar {
                 matcher: Matcher::new(Ok(self.parser(&source.lark)?)),
                 tokens: self.0.tok_env().clone(),
-                trigger: source.trigger,
+                trigger: source.trigger.clone(),
                 free_text: Vec::new(),
             };
             consume(&mut grammar.matcher, &grammar.tokens, source.prefill.as_bytes())?;
@@ -185,7 +201,7 @@ pub(super) struct Grammar {
     matcher: Matcher,
     tokens: TokEnv,
     /// The text that activates the grammar. It is `None` once the grammar is active.
-    trigger: Option<&'static str>,
+    trigger: Option<Arc<str>>,
     /// The end of the text that has been generated while the grammar is inactive.
     free_text: Vec<u8>,
 }
@@ -197,7 +213,7 @@ impl Grammar {
         Box::new(Self {
             matcher: self.matcher.deep_clone(),
             tokens: self.tokens.clone(),
-            trigger: self.trigger,
+            trigger: self.trigger.clone(),
             free_text: self.free_text.clone(),
         })
     }
@@ -231,7 +247,7 @@ impl TokenConstraint for Grammar {
     }
 
     fn accept(&mut self, id: u32) -> Result<(), String> {
-        match self.trigger {
+        match self.trigger.clone() {
             Some(trigger) => self.watch(trigger.as_bytes(), id),
             None => self.matcher.consume_token(id).map_err(failure)?,
         }
@@ -246,6 +262,11 @@ pub(super) fn generation_error(cause: String) -> ApiError {
         return ApiError::new(400, "invalid_json_schema", cause);
     }
     ApiError::internal(cause)
+}
+
+/// Returns the message with which a grammar that cannot be compiled fails its request.
+pub(super) fn refusal_during_generation(error: ApiError) -> String {
+    failure(error.message)
 }
 
 fn failure(error: impl Display) -> String {

@@ -32,6 +32,11 @@ impl StopScanner {
         Self { stops, withheld: String::new(), has_matched: Arc::default() }
     }
 
+    /// Returns a scanner for the same stop sequences that has seen no text.
+    pub(super) fn restarted(&self) -> Self {
+        Self::new(self.stops.clone())
+    }
+
     /// Extends a request's constraint, so that the request ends when this scanner has matched.
     pub(super) fn constrain(
         &self,

@@ -2,6 +2,7 @@
 //! delay the first token.
 
 use crate::settings::Fingerprint;
+use matrixai_answers::TEXT_RULES_VERSION;
 use matrixai_inference::ARITHMETIC_VERSION;
 use matrixai_protocol::{Hash, sha256};
 use std::{io, thread, time::Duration};
@@ -13,9 +14,14 @@ use tokio::{
 /// The time after the start of the server until which a finished answer waits for the fingerprint.
 /// A small model is hashed within it, so that all its responses have the field.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The version of the rules between a request and the engine: the rendering of tools, the grammars
-/// and the parsing of calls. It must change whenever they, or llguidance, change an answer.
-const TEXT_RULES_VERSION: u32 = 1;
+
+/// Returns the `system_fingerprint` of the model whose files have this hash.
+#[must_use]
+pub fn system_fingerprint(files: &Hash) -> String {
+    let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].map(u32::to_le_bytes);
+    let hash = sha256(&[b"MatrixAI/fingerprint/v1", files, versions.as_flattened()]);
+    format!("fp_{}", hex::encode(&hash[..16]))
+}
 
 #[derive(Clone)]
 pub(super) struct PendingFingerprint {
@@ -45,9 +51,7 @@ impl PendingFingerprint {
     pub(super) fn get(&self) -> Option<String> {
         let files = (*self.files.borrow())?;
         let files = self.adapter.map_or(files, |adapter| sha256(&[&files, &adapter]));
-        let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].map(u32::to_le_bytes);
-        let hash = sha256(&[b"MatrixAI/fingerprint/v1", &files, versions.as_flattened()]);
-        Some(format!("fp_{}", hex::encode(&hash[..16])))
+        Some(system_fingerprint(&files))
     }
 
     /// Waits until the fingerprint is ready, hashing has failed, or the deadline has passed.

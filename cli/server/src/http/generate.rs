@@ -8,10 +8,11 @@ use crate::{
     },
     http::{
         fingerprint::PendingFingerprint,
-        registry::{DecoderHandle, Registry},
+        registry::{Computer, DecoderHandle, Registry},
         transport::{offload, receive, respond},
     },
     limits::UNREAD_CHUNKS_MAX,
+    remote,
     request::{chat::ChatRequest, completion::CompletionRequest, fields::Fields},
 };
 use actix_web::{
@@ -65,16 +66,33 @@ async fn generate(
     let (slot, body) = receive(&registry, payload).await?;
     let (seed, nonce) = (u64::from_le_bytes(random()?), hex::encode(random::<12>()?));
     // The slot travels with the work, which continues even if the client disconnects meanwhile.
-    let (slot, (model, PreparedGeneration { choices, summary })) =
+    let (slot, (model, prepared)) =
         offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await?;
 
-    let (streams, count) = (summary.options.streams, summary.choices);
+    let (streams, count) = (prepared.summary.options.streams, prepared.summary.choices);
     // Without streaming, the handler itself takes each delta at once, whatever the client does.
     let capacity = if streams { UNREAD_CHUNKS_MAX } else { Semaphore::MAX_PERMITS };
     let (sender, deltas) = mpsc::channel(capacity);
-    let job = GenerationJob { choices, deltas: sender, slot };
-    model.jobs.send(job).map_err(|_| ApiError::model_stopped())?;
     let (tokenizer, created) = (model.frontend.tokenizer.clone(), chrono::Utc::now().timestamp());
+    let summary = match model.computer {
+        Computer::Local(jobs) => {
+            let job = GenerationJob { choices: prepared.choices, deltas: sender, slot };
+            jobs.send(job).map_err(|_| ApiError::model_stopped())?;
+            prepared.summary
+        }
+        Computer::Remote(model) => {
+            let (choices, summary) = prepared.into_sequences();
+            let (tokenizer, nonce) = (tokenizer.clone(), nonce.clone());
+            actix_web::rt::spawn(async move {
+                tokio::select! {
+                    () = remote::generate((&*model, &tokenizer), &nonce, choices, &sender) => {}
+                    () = sender.closed() => {}
+                }
+                drop(slot);
+            });
+            summary
+        }
+    };
     let writer = ResponseWriter::new(summary, tokenizer, nonce, created);
     let mut running = Running { deltas, writer, fingerprint: model.fingerprint };
     // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
@@ -135,7 +153,7 @@ fn events(chunks: &[Value]) -> String {
     chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
 }
 
-fn random<const N: usize>() -> ApiResult<[u8; N]> {
+pub(super) fn random<const N: usize>() -> ApiResult<[u8; N]> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map(|()| bytes).map_err(|_| ApiError::internal("the system gave no random numbers"))

@@ -8,6 +8,8 @@ use crate::{
         frontend::Frontend,
     },
     http::fingerprint::PendingFingerprint,
+    offline::FrontendKind,
+    remote::RemoteModel,
     settings::{ServedAdapter, ServedModel},
 };
 use matrixai_inference::AdapterId;
@@ -20,6 +22,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(super) struct Registry {
     models: Vec<(String, Backend)>,
+    /// The models that run on other machines.
+    remote: Vec<Arc<dyn RemoteModel>>,
     /// The threads of the models. Each ends after the registry has been dropped.
     threads: Vec<JoinHandle<()>>,
     /// The free slots of the queue. Every job holds a slot, which bounds the channels of jobs.
@@ -31,20 +35,36 @@ pub(super) struct Registry {
 
 enum Backend {
     Decoder(DecoderHandle),
-    Encoder(Box<EncoderHandle>),
+    Encoder(EncoderHandle),
 }
 
 #[derive(Clone)]
 pub(super) struct DecoderHandle {
     pub(super) frontend: Arc<Frontend>,
     pub(super) adapter: Option<AdapterId>,
-    pub(super) jobs: mpsc::Sender<GenerationJob>,
+    pub(super) computer: Computer<GenerationJob>,
     pub(super) fingerprint: PendingFingerprint,
 }
 
 pub(super) struct EncoderHandle {
-    pub(super) frontend: EncoderFrontend,
-    pub(super) jobs: mpsc::Sender<EmbeddingJob>,
+    pub(super) frontend: Arc<EncoderFrontend>,
+    pub(super) computer: Computer<EmbeddingJob>,
+}
+
+/// The place where a model's requests are computed.
+pub(super) enum Computer<Job> {
+    /// The model's thread, which takes its jobs from this channel.
+    Local(mpsc::Sender<Job>),
+    Remote(Arc<dyn RemoteModel>),
+}
+
+impl<Job> Clone for Computer<Job> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Local(jobs) => Self::Local(jobs.clone()),
+            Self::Remote(model) => Self::Remote(Arc::clone(model)),
+        }
+    }
 }
 
 impl Registry {
@@ -52,6 +72,7 @@ impl Registry {
         let queue_max = queue_max.min(Semaphore::MAX_PERMITS);
         let mut registry = Self {
             models: Vec::new(),
+            remote: Vec::new(),
             threads: Vec::new(),
             slots: Arc::new(Semaphore::new(queue_max)),
             queue_max,
@@ -80,7 +101,7 @@ impl Registry {
                 let main = DecoderHandle {
                     frontend: Arc::new(frontend),
                     adapter: default_adapter,
-                    jobs,
+                    computer: Computer::Local(jobs),
                     fingerprint: PendingFingerprint::start(fingerprint)?,
                 };
                 self.insert(name, Backend::Decoder(main.clone()))?;
@@ -93,11 +114,28 @@ impl Registry {
             }
             // The OpenAI API has no fingerprint in the response for embeddings.
             ServedModel::Encoder { name, encoder, thread_pool, tokenizer, fingerprint: _ } => {
-                let frontend = EncoderFrontend::new(tokenizer, &encoder);
+                let frontend = Arc::new(EncoderFrontend::new(tokenizer, encoder.config()));
                 let (jobs, receiver) = mpsc::channel();
                 let run = move || embedding::run(encoder, thread_pool, &receiver);
                 self.threads.push(thread.spawn(run)?);
-                self.insert(name, Backend::Encoder(Box::new(EncoderHandle { frontend, jobs })))
+                let handle = EncoderHandle { frontend, computer: Computer::Local(jobs) };
+                self.insert(name, Backend::Encoder(handle))
+            }
+            ServedModel::Remote { name, frontend, model, fingerprint } => {
+                self.remote.push(Arc::clone(&model));
+                let backend = match frontend.0 {
+                    FrontendKind::Decoder(frontend) => Backend::Decoder(DecoderHandle {
+                        frontend,
+                        adapter: None,
+                        computer: Computer::Remote(model),
+                        fingerprint: PendingFingerprint::start(Box::new(move || Ok(fingerprint)))?,
+                    }),
+                    FrontendKind::Encoder(frontend) => Backend::Encoder(EncoderHandle {
+                        frontend,
+                        computer: Computer::Remote(model),
+                    }),
+                };
+                self.insert(name, backend)
             }
         }
     }
@@ -124,6 +162,15 @@ impl Registry {
             return Err(ApiError::model_stopped());
         }
         Ok(json!({ "status": "ok", "requests": self.queue_max - self.slots.available_permits() }))
+    }
+
+    /// Returns the receipts of the response with this id.
+    pub(super) fn receipt(&self, id: &str) -> ApiResult<Value> {
+        let nonce = id.rsplit('-').next().unwrap_or(id);
+        self.remote.iter().find_map(|model| model.receipt(nonce)).ok_or_else(|| {
+            let message = "No recent response from rented machines has this id.";
+            ApiError::new(404, "receipt_not_found", message)
+        })
     }
 
     /// Returns the `model` objects of the OpenAI API.

@@ -5,9 +5,10 @@ use crate::{
     error::{ApiError, ApiResult, excerpt},
     http::{
         generate,
-        registry::Registry,
+        registry::{Computer, Registry},
         transport::{offload, receive, respond},
     },
+    remote,
     request::{embedding::EmbeddingRequest, fields::Fields},
 };
 use actix_web::{
@@ -32,6 +33,7 @@ pub(super) fn configure(config: &mut ServiceConfig) {
         ("/v1/chat/completions", Method::POST, web::to(generate::chat)),
         ("/v1/completions", Method::POST, web::to(generate::complete)),
         ("/v1/embeddings", Method::POST, web::to(embed)),
+        ("/v1/receipts/{id}", Method::GET, web::to(get_receipt)),
         ("/tokenize", Method::POST, web::to(tokenize)),
         ("/detokenize", Method::POST, web::to(detokenize)),
         ("/tokenizer_info", Method::GET, web::to(tokenizer_info)),
@@ -56,19 +58,37 @@ async fn get_model(registry: Data<Registry>, id: Path<String>) -> ApiResult<Http
 
 async fn embed(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
     let (slot, body) = receive(&registry, payload).await?;
-    let (reply, vectors) = oneshot::channel();
-    let submit = move || {
+    let prepare = move || {
         let request = EmbeddingRequest::read(Fields::parse(&body)?)?;
         let model = registry.encoder(&request.model)?;
-        let texts = model.frontend.prepare(&request)?;
-        let tokens = texts.iter().map(Vec::len).sum();
-        let job = EmbeddingJob { texts, reply, slot };
-        model.jobs.send(job).map_err(|_| ApiError::model_stopped())?;
-        Ok((request, tokens))
+        Ok((model.frontend.prepare(&request)?, request, model.computer.clone(), slot))
     };
-    let (request, tokens) = offload(submit).await?;
-    let vectors = vectors.await.map_err(|_| ApiError::model_stopped())??;
-    respond(move || Ok(embedding::response(&request, tokens, &vectors))).await
+    let (texts, request, computer, slot) = offload(prepare).await?;
+    let (tokens, mut id) = (texts.iter().map(Vec::len).sum(), None);
+    let vectors = match computer {
+        Computer::Local(jobs) => {
+            let (reply, vectors) = oneshot::channel();
+            jobs.send(EmbeddingJob { texts, reply, slot })
+                .map_err(|_| ApiError::model_stopped())?;
+            vectors.await.map_err(|_| ApiError::model_stopped())??
+        }
+        Computer::Remote(model) => {
+            let nonce = id.insert(hex::encode(generate::random::<12>()?));
+            remote::embed(&*model, nonce, texts).await?
+        }
+    };
+    respond(move || {
+        let mut response = embedding::response(&request, tokens, &vectors);
+        if let Some(nonce) = id {
+            response["id"] = json!(format!("embd-{nonce}"));
+        }
+        Ok(response)
+    })
+    .await
+}
+
+async fn get_receipt(registry: Data<Registry>, id: Path<String>) -> ApiResult<HttpResponse> {
+    Ok(HttpResponse::Ok().json(registry.receipt(&id)?))
 }
 
 async fn tokenize(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {

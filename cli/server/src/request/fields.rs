@@ -27,6 +27,12 @@ impl Fields {
         Ok(Self { prefix: String::new(), entries })
     }
 
+    /// Sets a parameter, whatever value the request has given it.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
+        self.entries.insert(name.to_owned(), value.into());
+        self
+    }
+
     pub(crate) fn take(&mut self, name: &str) -> Option<Param> {
         let value = self.entries.remove(name).filter(|value| !value.is_null())?;
         Some(Param { path: self.path(name), value })

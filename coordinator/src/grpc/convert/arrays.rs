@@ -98,6 +98,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             left_out: schedule.skipped,
         }),
         custody: state.custody(row.id).map(Into::into),
+        verification: super::verification::summary(state, row.id),
         again: whole.then(|| state.resubmit_command(row)),
         ..v1::Array::with_array_spec(&row.spec)
     }

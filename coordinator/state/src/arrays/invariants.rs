@@ -2,6 +2,7 @@
 
 use super::{
     lending, matching, outages, parallel_leases, partial_reports, schedule, task_dependencies,
+    verification,
 };
 use crate::{
     invariants::ensure,
@@ -22,6 +23,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     lending::check(state)?;
     parallel_leases::check(state)?;
     outages::check(state)?;
+    verification::check(state)?;
     for ((job, agreement), ()) in state.arrays.rentals.iter() {
         let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
         let has_timer = || state.timers.has(Timer::Job(*job));

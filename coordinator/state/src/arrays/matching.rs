@@ -3,11 +3,13 @@
 
 use super::{gang_networks::NetworkKind, grace, lending};
 use crate::{
+    command::arrays::Abilities,
     ids::{AccountId, JobId, MachineId},
     market::{attributes::MachineRows, query::preference::Preference},
     rows::{
         arrays::{CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
         machines::MachineRow,
+        verification::ProverStanding,
     },
     state::State,
 };
@@ -144,6 +146,11 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     // A worker that declares no features would treat a bundle as no-op tasks, and would publish
     // their outputs.
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
+    if state.verification(needs.job).is_some() {
+        return state.abilities(machine.id).contains(Abilities::INFERENCE)
+            && state.arrays.provers.get(&(needs.job, machine.id))
+                != Some(&ProverStanding::Rejected);
+    }
     if !custody.container {
         return allowed_on_host;
     }
@@ -188,6 +195,9 @@ pub(super) fn concurrency_on(
 
 /// Returns how many tasks of a job a machine runs concurrently, at least 1.
 pub(super) fn concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
+    if let Some(row) = state.verification(job) {
+        return row.terms.at_once;
+    }
     let tasks = || {
         let (capacity, array) =
             (state.arrays.capacities.get(&machine)?, state.arrays.rows.get(&job)?);

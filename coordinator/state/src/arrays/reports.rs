@@ -2,7 +2,7 @@
 
 use super::{
     checkpoints, close, failed_starts, gang_failures, lease, lost_leases, partial_reports,
-    remaining, returns, stealing, task_dependencies, trials,
+    remaining, returns, stealing, task_dependencies, trials, verdicts, verification,
 };
 use crate::{
     closing::CloseReason,
@@ -81,7 +81,9 @@ pub(crate) fn chunks_done(
         .into_iter()
         .any(|chunk| (cmd.first..end).contains(&chunk));
     let whole = cmd.count == 1 || aligned && !is_copy;
-    if cmd.count == 0 || end > lease.end || cmd.failed > tasks || given_back || !whole {
+    // A request that fails has an answer too, which says so and can be checked.
+    let failed_max = if state.verification(job).is_some() { 0 } else { tasks };
+    if cmd.count == 0 || end > lease.end || cmd.failed > failed_max || given_back || !whole {
         return Refusal::BadBlocks.into();
     }
     let (twin, first, lease_end) = (lease.copy().or(lease.original()), lease.first, lease.end);
@@ -93,6 +95,7 @@ pub(crate) fn chunks_done(
             remaining::remove_reports(state, job, cmd.first..end);
         }
         record_report(state, ctx.now_ms, machine, cmd, tasks);
+        verification::on_reported(state, machine, cmd);
         if cmd.failed == 0 {
             checkpoints::on_chunks_succeeded(state, job, cmd.first..end);
         }
@@ -146,6 +149,14 @@ pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
     if failures_max > 0 && failed >= failures_max {
         let reason = format!("{failed} tasks failed, and it was to stop after {failures_max}.");
         close::close(state, ctx, job, CloseReason::BadInput, &reason);
+    } else if all && verification::is_pending(state, job) {
+        // A check may still send answers back to be computed again.
+    } else if let Some(machine) = all.then(|| verdicts::disputed_prover(state, job)).flatten() {
+        let reason = format!(
+            "A verifier contradicts an answer of machine {machine}, and no machine of a third \
+             owner has agreed with either."
+        );
+        close::close(state, ctx, job, CloseReason::Undecided, &reason);
     } else if all && failed > 0 {
         close::close(
             state,

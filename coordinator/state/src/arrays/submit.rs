@@ -2,7 +2,7 @@
 
 use super::{
     checkpoints, gang_networks, job_dependencies, outages, renting, run_queue, schedule,
-    task_dependencies, trials,
+    task_dependencies, trials, verification,
 };
 use crate::{
     command::{
@@ -58,6 +58,7 @@ pub(crate) fn submit(
         custody,
         network,
         interactive,
+        verification: terms,
         ..
     } = cmd;
     if !is_valid_name(&name) {
@@ -126,6 +127,17 @@ pub(crate) fn submit(
     if interactive && (spec.tasks != 1 || is_open || spec.gang || copies || !every.is_empty()) {
         return bad("an interactive job has a single task that runs once, without speculative \
                     copies");
+    }
+    if terms.map(|terms| terms.is_valid()) != program.work.runs_model().then_some(true) {
+        return bad("a job must have valid terms of verification if and only if it runs a model");
+    }
+    let is_serving = program.work == Work::Serving;
+    let has_lists = program.lines.is_some() || program.indices.is_some() || !checkpoint.is_empty();
+    let has_inputs = each_of.is_some() || each_of_command.is_some() || !files_of.is_empty();
+    let repeats = is_open || spec.gang || !every.is_empty();
+    if terms.is_some() && (spec.tasks > CHUNKS_MAX || has_lists || has_inputs || repeats) {
+        return bad("a job that runs a model has at most 65,536 tasks, takes all input from its \
+                    bundle, and is neither open, recurring nor a gang");
     }
     if !every.is_empty() && (is_open || !after.is_empty()) {
         return bad(
@@ -210,6 +222,9 @@ pub(crate) fn submit(
         if interactive {
             state.arrays.interactive.insert(id, ());
         }
+        if let Some(terms) = terms {
+            verification::configure(state, id, terms, is_serving);
+        }
         if let Some(earlier) = again {
             trials::inherit(state, ctx, id, earlier);
         }
@@ -221,7 +236,7 @@ pub(crate) fn submit(
 /// Checks that a job has a bundle exactly if its program says so, and that a private job exposes no
 /// command line in the log.
 fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'static str> {
-    let has_bundle = program.work == Work::Bundle;
+    let has_bundle = program.work == Work::Bundle || program.work.runs_model();
     if has_bundle != custody.is_some_and(|custody| custody.bundle.is_some()) {
         return Err("a job must have a bundle if and only if its program's kind is \"bundle\"");
     }
@@ -231,7 +246,7 @@ fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'s
     if matches!(program.work, Work::Command(_)) || has_bundle && exposes_details {
         return Err("the command line, environment and files of this job must be in its bundle");
     }
-    if custody.container && !has_bundle {
+    if custody.container && program.work != Work::Bundle {
         return Err("a container needs a bundle");
     }
     // The architecture name is validated because it is shown to users in explanations.

@@ -7,9 +7,13 @@ use crate::{
         ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow,
         ReportRow, RunQueueKey, ScheduleRow, TrialRow,
     },
+    rows::verification::{AnswerCheck, ProverStanding, VerificationRow},
     table::Table,
 };
-use matrixai_protocol::array::{GangNetwork, Program};
+use matrixai_protocol::{
+    array::{GangNetwork, Program},
+    verification::AnswerCommitment,
+};
 
 subsystem! {
     /// Array jobs, their leases and reports, and the machines that each account may use for them.
@@ -71,6 +75,16 @@ subsystem! {
         pub(super) gang_networks: Table<JobId, GangNetwork, 64> = "gang_networks",
         /// The jobs in whose only task their owner works through streams.
         pub(super) interactive: Table<JobId, (), 64> = "interactive",
+        /// The terms and totals of the checks of each inference job.
+        pub(super) verifications: Table<JobId, VerificationRow, 16> = "verifications",
+        /// The reports that wait for their sample, by job, beacon round and first task.
+        pub(super) unsampled: Table<(JobId, u64, u32), AnswerCommitment, 32> = "unsampled",
+        pub(super) checks: Table<(JobId, u32), AnswerCheck, 16> = "answer_checks",
+        /// The checks that have no verdict.
+        pub(super) open_checks: Table<(JobId, u32), (), 64> = "open_checks",
+        /// The open checks that have a verifier, indexed by that machine.
+        pub(super) elected: Table<(MachineId, JobId, u32), (), 64> = "elected",
+        pub(super) provers: Table<(JobId, MachineId), ProverStanding, 64> = "provers",
     }
 }
 

@@ -1,7 +1,8 @@
 //! Read-only views of array jobs, and the explanations that users get when a job is waiting.
 
 use super::{
-    gang, lending, matching, outages, preemption, remaining, renting, schedule, trials, unavailable,
+    gang, lending, matching, outages, preemption, remaining, renting, schedule, trials,
+    unavailable, verification,
 };
 use crate::{
     arrays,
@@ -233,6 +234,11 @@ impl State {
                 "All its tasks are done, and it accepts more until `job append --last`.".to_owned(),
             );
         }
+        if row.done == row.spec.tasks && verification::is_pending(self, row.id) {
+            return Some(
+                "All its answers are in, and a sample of them is being checked.".to_owned(),
+            );
+        }
         if self.array_leases(row.id).next().is_some() {
             return outages::describe(self, row.id);
         }
@@ -365,6 +371,11 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
     {
         return "private jobs or bundles: their workers are of an earlier version. Upgrade them, \
                 or submit with `--public`"
+            .to_owned();
+    }
+    if state.verification(row.id).is_some() {
+        return "inference for this job: their workers are of an earlier version, or their answers \
+                were rejected"
             .to_owned();
     }
     if !custody.container {

@@ -21,7 +21,7 @@ impl State {
     /// several array leases with their return requests, or a set of drilling leases), as many
     /// reveals and row challenges as drilling leases may be queued, one reduction, one opening or
     /// upload per challenged segment, the checks and uploads of a step-synchronous job,
-    /// one agreement to start, and the work for blocks.
+    /// the checks of answers, one agreement to start, and the work for blocks.
     pub fn assignments(&self, machine: MachineId) -> Vec<Assignment> {
         let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else {
             return Vec::new();
@@ -67,6 +67,7 @@ impl State {
             .chain(rows)
             .chain(of_jobs)
             .chain(steps::alongside(self, row))
+            .chain(arrays::verification::assignments(self, row))
             .chain(blocks::assignments(self, row))
             .collect()
     }

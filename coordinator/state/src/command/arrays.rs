@@ -5,7 +5,10 @@ use crate::{
     ids::{AccountId, Hash, JobId},
     market::query::{Query, preference::Preference},
 };
-use matrixai_protocol::array::{ArraySpec, Capacity, Custody, GangNetwork, Program};
+use matrixai_protocol::{
+    array::{ArraySpec, Capacity, Custody, GangNetwork, Program},
+    verification::VerificationTerms,
+};
 use serde::{Deserialize, Serialize};
 
 /// Submits an array job.
@@ -67,6 +70,8 @@ pub struct SubmitArray {
     pub network: GangNetwork,
     /// Whether the owner works in the job's only task through streams.
     pub interactive: bool,
+    /// The terms on which an inference job's answers are checked, not yet validated.
+    pub verification: Option<VerificationTerms>,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.
@@ -322,6 +327,8 @@ impl Abilities {
     pub const STREAMS: Self = Self(1);
     /// The worker can give the containers of a gang a private network.
     pub const PRIVATE_NETWORKS: Self = Self(2);
+    /// The worker answers and checks requests to language models.
+    pub const INFERENCE: Self = Self(4);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

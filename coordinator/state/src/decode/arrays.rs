@@ -67,6 +67,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         network: GangNetwork::parse(&c.network)
             .ok_or_else(|| malformed("network must be host, private or empty"))?,
         interactive: c.interactive,
+        verification: c.verification.map(Into::into),
     })
 }
 
@@ -187,6 +188,7 @@ fn abilities(c: &v1::Features) -> Abilities {
     Abilities::default()
         .with(Abilities::STREAMS, c.streams)
         .with(Abilities::PRIVATE_NETWORKS, c.streams && c.private_networks)
+        .with(Abilities::INFERENCE, c.streams && c.inference)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -252,6 +252,8 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::SharesChecked(c) => steps::shares_checked(c)?,
         Kind::AggregatorLost(c) => steps::aggregator_lost(&c)?,
         Kind::ModelDelivered(c) => steps::model_delivered(&c)?,
+        Kind::SampleAnswer(c) => Command::SampleAnswer(super::verification::sample(&c)?.into()),
+        Kind::AnswerChecked(c) => Command::AnswerChecked(super::verification::checked(&c)?.into()),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),

@@ -185,6 +185,7 @@ impl AttributeSource for MachineRows<'_> {
             }
             TextAttribute::Streams => self.has(Abilities::STREAMS),
             TextAttribute::PrivateNetworks => self.has(Abilities::PRIVATE_NETWORKS),
+            TextAttribute::Inference => self.has(Abilities::INFERENCE),
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
             TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
@@ -351,6 +352,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::StepSync
             | TextAttribute::Streams
             | TextAttribute::PrivateNetworks
+            | TextAttribute::Inference
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
             | TextAttribute::Region
@@ -387,6 +389,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::StepSync
         | TextAttribute::Streams
         | TextAttribute::PrivateNetworks
+        | TextAttribute::Inference
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os
         | TextAttribute::Region

@@ -70,6 +70,8 @@ pub(crate) enum Timer {
     Machine(MachineId),
     /// A machine's weight in the election of block writers is due for its hourly update.
     Weight(MachineId),
+    /// The open checks of an inference job are reconsidered.
+    Checks(JobId),
 }
 
 impl Timer {
@@ -86,6 +88,7 @@ impl Timer {
             | Timer::Job(_)
             | Timer::Inquiry(_)
             | Timer::Machine(_) => 32,
+            Timer::Checks(_) => 128,
         }
     }
 }

@@ -18,6 +18,8 @@ pub(crate) enum Fraud {
     Training(JobId),
     /// The machine's result for a benchmark work unit differs from the kernel's correct output.
     Drilling(UnitId),
+    /// The machine's answer, or its check of one, differs from what two other machines computed.
+    Inference(JobId),
 }
 
 /// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses
@@ -38,7 +40,7 @@ pub(crate) fn slash(
     }
     ledger::burn(state, ctx, row.owner, machine, row.locked);
     let reason = match fraud {
-        Fraud::Training(job) => {
+        Fraud::Training(job) | Fraud::Inference(job) => {
             format!("its part of job {job} differs from what other machines computed")
         }
         Fraud::Drilling(unit) => format!("its digest for unit {unit} is wrong"),

@@ -262,7 +262,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             }
             Task::Block(task) => blocks::answer(world, name, task),
             Task::Member(task) => steps::answer(world, task),
-            Task::Show { .. } => Vec::new(),
+            Task::Show { .. } | Task::CheckAnswer { .. } => Vec::new(),
             Task::Open { job, segment, .. } => {
                 world.names.insert("owed".into(), job.0);
                 vec![format!("opened job=owed segment={segment}")]

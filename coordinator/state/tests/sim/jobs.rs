@@ -171,6 +171,7 @@ pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
             | Task::Replay { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::CheckAnswer { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

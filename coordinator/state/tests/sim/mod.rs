@@ -416,6 +416,7 @@ impl Sim {
             | Task::Reduce { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::CheckAnswer { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

@@ -19,6 +19,7 @@ pub fn needs_slot(task: &Task) -> bool {
         | Task::Reduce { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::CheckAnswer { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::ReturnBlocks { .. }
@@ -139,7 +140,9 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             let root = lie(root, behaviour.lie_trace);
             trace_opened(name, *job, *segment, (*round, *virtual_worker), root)
         }
-        Task::Show { .. } | Task::Block(_) | Task::Member(_) => return None,
+        Task::Show { .. } | Task::Block(_) | Task::CheckAnswer { .. } | Task::Member(_) => {
+            return None;
+        }
         // The machines of this simulation run no array jobs.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
         Task::Begin { agreement } => {

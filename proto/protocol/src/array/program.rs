@@ -22,6 +22,12 @@ pub enum Work {
     /// The task runs the command in a bundle. The ledger stores only the bundle's hash
     /// ([`super::Custody::bundle`]).
     Bundle,
+    /// The task answers one request to a language model. The job's bundle names the model and the
+    /// requests.
+    Inference,
+    /// The task holds the model in the job's bundle, or some of its layers, and answers the requests
+    /// that the job's owner sends over a stream.
+    Serving,
 }
 
 /// The work, environment, inputs and outputs of an array job's tasks.
@@ -97,6 +103,8 @@ impl Work {
             Self::Command(_) => "command",
             Self::Drill(_) => "drill",
             Self::Bundle => "bundle",
+            Self::Inference => "inference",
+            Self::Serving => "serving",
         }
     }
 
@@ -106,13 +114,19 @@ impl Work {
     pub const fn runs_program(&self) -> bool {
         match self {
             Self::Command(_) | Self::Bundle => true,
-            Self::Nothing | Self::Drill(_) => false,
+            Self::Nothing | Self::Drill(_) | Self::Inference | Self::Serving => false,
         }
+    }
+
+    /// Returns whether the task runs a language model, whose answers can be checked.
+    #[must_use]
+    pub const fn runs_model(&self) -> bool {
+        matches!(self, Self::Inference | Self::Serving)
     }
 
     fn validate(&self) -> Result<(), ArrayError> {
         match self {
-            Self::Nothing | Self::Bundle => Ok(()),
+            Self::Nothing | Self::Bundle | Self::Inference | Self::Serving => Ok(()),
             Self::Command(argv) => {
                 check("argv", argv.len() as u64, 1, PARTS_MAX as u64)?;
                 text("the program's name", argv.first().is_some_and(|name| !name.is_empty()))?;

@@ -69,7 +69,11 @@ impl HubModel {
 }
 
 impl BaseModel {
-    pub(super) fn validate(&self) -> Result<(), SpecError> {
+    /// Checks the number, the names and the sizes of the files.
+    ///
+    /// # Errors
+    /// Reports the first limit that is exceeded.
+    pub fn validate(&self) -> Result<(), SpecError> {
         self.hub.iter().try_for_each(HubModel::validate)?;
         check("the number of files in the base model", self.files.len() as u64, 1, FILES_MAX)?;
         self.files.iter().try_for_each(ModelFile::validate)

@@ -59,6 +59,7 @@ fn request(number: usize, adapters: &[Option<AdapterId>]) -> GenerationRequest {
         scores_prompt: below(8) == 0,
         constraint: None,
         hashes_logits: true,
+        draft: Vec::new(),
     }
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agreement;
+mod drafts;
 mod encoder;
 mod invariance;
 mod scheduling;

@@ -7,6 +7,7 @@ use crate::{
     launcher::wire::{LaunchRequest, SshRequest},
 };
 use matrixai_proto::envelope::random;
+use matrixai_streams::ResumableStream;
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
@@ -40,6 +41,19 @@ impl RunningTasks {
         self.all().get(key).cloned()
     }
 
+    /// Lists a task that takes its streams itself, and returns the channel on which they arrive.
+    pub(super) fn accept(&self, key: TaskKey) -> (TaskListing, mpsc::Receiver<ResumableStream>) {
+        let (sender, streams) = mpsc::channel(1);
+        (self.list(key, StreamServer::Task(sender)), streams)
+    }
+
+    fn list(&self, key: TaskKey, server: StreamServer) -> TaskListing {
+        let streams = Arc::new(Semaphore::new(STREAMS_MAX));
+        let access = Arc::new(TaskAccess { key, server, streams, ended: Cancel::default() });
+        self.all().insert(key, Arc::clone(&access));
+        TaskListing { tasks: self.clone(), access }
+    }
+
     fn all(&self) -> MutexGuard<'_, BTreeMap<TaskKey, Arc<TaskAccess>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -49,15 +63,49 @@ impl RunningTasks {
 #[derive(Debug)]
 pub(crate) struct TaskAccess {
     key: TaskKey,
-    /// The launcher's directory, which the task may be able to modify.
-    home: PathBuf,
-    requests: mpsc::Sender<SshRequest>,
+    server: StreamServer,
     streams: Arc<Semaphore>,
     /// Set when the task has ended.
     pub(crate) ended: Cancel,
 }
 
+/// The party at the task's end of its streams.
+#[derive(Debug)]
+enum StreamServer {
+    /// An SSH server, which the launcher with this directory starts. The task may be able to modify
+    /// the directory.
+    Ssh(PathBuf, mpsc::Sender<SshRequest>),
+    /// The task itself, which runs inside the worker.
+    Task(mpsc::Sender<ResumableStream>),
+}
+
+/// A task's entry in the registry, which is removed when this value is dropped.
+#[derive(Debug)]
+pub(super) struct TaskListing {
+    tasks: RunningTasks,
+    access: Arc<TaskAccess>,
+}
+
+impl Drop for TaskListing {
+    fn drop(&mut self) {
+        self.access.ended.set();
+        let mut all = self.tasks.all();
+        // Another attempt of the same task may have started meanwhile.
+        if all.get(&self.access.key).is_some_and(|listed| Arc::ptr_eq(listed, &self.access)) {
+            all.remove(&self.access.key);
+        }
+    }
+}
+
 impl TaskAccess {
+    /// Returns the channel for the task's streams, if the task takes them itself.
+    pub(crate) const fn own_streams(&self) -> Option<&mpsc::Sender<ResumableStream>> {
+        match &self.server {
+            StreamServer::Task(streams) => Some(streams),
+            StreamServer::Ssh(..) => None,
+        }
+    }
+
     /// Reserves one of the task's streams, unless all are in use.
     pub(crate) fn reserve_stream(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.streams).try_acquire_owned().ok()
@@ -66,11 +114,14 @@ impl TaskAccess {
     /// Has the launcher start an SSH server, and returns the connection to it. The connection's
     /// peer runs inside the sandbox and is not trusted.
     pub(crate) async fn start_ssh_server(&self, host_key_seed: [u8; 32]) -> io::Result<UnixStream> {
+        let StreamServer::Ssh(home, requests) = &self.server else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
         let socket = format!(".ssh-{}", hex::encode(random::<12>().map_err(io::Error::other)?));
-        let (listener, _file) = listen(&self.home, &socket)?;
+        let (listener, _file) = listen(home, &socket)?;
         let request = SshRequest { index: self.key.1, socket, host_key_seed: host_key_seed.into() };
         let connected = async {
-            self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+            requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
             listener.accept().await
         };
         let connected = self.ended.guard(timeout(START_TIMEOUT, connected)).await;
@@ -110,7 +161,7 @@ pub(super) struct AccessPoint {
     home: PathBuf,
     sender: mpsc::Sender<SshRequest>,
     receiver: mpsc::Receiver<SshRequest>,
-    current: Option<Arc<TaskAccess>>,
+    current: Option<TaskListing>,
 }
 
 impl AccessPoint {
@@ -122,37 +173,18 @@ impl AccessPoint {
     /// Lists a task as running, unless the launcher's current task is listed already.
     pub(super) fn open(&mut self, key: Option<TaskKey>) {
         let Some(key) = key.filter(|_| self.current.is_none()) else { return };
-        let access = Arc::new(TaskAccess {
-            key,
-            home: self.home.clone(),
-            requests: self.sender.clone(),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            ended: Cancel::default(),
-        });
-        self.tasks.all().insert(key, Arc::clone(&access));
-        self.current = Some(access);
+        let server = StreamServer::Ssh(self.home.clone(), self.sender.clone());
+        self.current = Some(self.tasks.list(key, server));
     }
 
     /// Removes the launcher's task from the registry, because it has ended.
     pub(super) fn close(&mut self) {
-        let Some(access) = self.current.take() else { return };
-        access.ended.set();
-        let mut all = self.tasks.all();
-        // Another attempt of the same task may have started meanwhile.
-        if all.get(&access.key).is_some_and(|listed| Arc::ptr_eq(listed, &access)) {
-            all.remove(&access.key);
-        }
+        self.current = None;
     }
 
     /// Waits for the next message to send to the launcher. This method is cancellation-safe.
     pub(super) async fn next_request(&mut self) -> LaunchRequest {
         let Some(request) = self.receiver.recv().await else { return pending().await };
         LaunchRequest { ssh: Some(Box::new(request)), ..LaunchRequest::default() }
-    }
-}
-
-impl Drop for AccessPoint {
-    fn drop(&mut self) {
-        self.close();
     }
 }

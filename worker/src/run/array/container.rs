@@ -98,6 +98,7 @@ impl ContainerHost {
             step_sync: true,
             decoder_features: true,
             streams: true,
+            inference: true,
             private_networks: resources.as_ref().is_some_and(|of| of.runtime.engine.is_none())
                 && has_tun_devices(),
             ..v1::Features::default()

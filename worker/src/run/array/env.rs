@@ -5,7 +5,7 @@ use super::{
     container::ContainerHost, inputs::LatestInputs, launcher_pool::LauncherPool,
     prepared::PreparedJob,
 };
-use crate::{keyed_locks::KeyedLocks, mesh::Meshes};
+use crate::{keyed_locks::KeyedLocks, mesh::Meshes, run::models::LoadedModels};
 use std::{fmt, sync::Arc};
 
 /// The container runtime and the caches that outlive an array lease.
@@ -14,6 +14,7 @@ pub(crate) struct ArrayEnv {
     pub(crate) containers: Arc<ContainerHost>,
     /// The links to the other machines of the gangs that run here.
     pub(crate) meshes: Arc<Meshes>,
+    pub(in crate::run) models: LoadedModels,
     pub(super) launchers: LauncherPool,
     pub(super) inputs: LatestInputs,
     /// The prepared bundles of the jobs that run here, by job ID.
@@ -25,6 +26,7 @@ impl ArrayEnv {
         Self {
             containers,
             meshes,
+            models: LoadedModels::default(),
             launchers: LauncherPool::default(),
             inputs: LatestInputs::default(),
             prepared_jobs: Arc::default(),

@@ -18,8 +18,12 @@ use crate::{
         job::{ALL_E6, Job},
     },
 };
+use matrixai_answers::hashes::sealed_leaf;
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::array::{TaskChunks, TaskResult, chunk_hash, report_root};
+use matrixai_protocol::{
+    Hash,
+    array::{TaskChunks, TaskResult, Work, chunk_hash, report_root},
+};
 use prost::Message as _;
 use rustix::process::Signal;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
@@ -53,7 +57,7 @@ pub(super) struct Reporter<'a> {
     job: &'a Job,
     array: &'a Array,
     chunks: TaskChunks,
-    /// The salt that is hashed with each task's result.
+    /// The salt that is hashed with each task's result, which for an inference job is its model's key.
     salt: &'a [u8],
     /// The ranges of the lease's task chunks that have not been reported to the ledger.
     unreported: Vec<Range<u32>>,
@@ -300,6 +304,13 @@ impl<'a> Reporter<'a> {
         })
     }
 
+    /// Returns the commitment to the only task of an inference job's chunk, or `None` in other jobs.
+    fn answer_leaf(&self, chunk: u32, tasks: &[v1::TaskRecord]) -> Option<Hash> {
+        let task = tasks.first().filter(|_| self.array.program.work == Work::Inference)?;
+        let sealed = v1::SealedAnswer::decode(task.stdout.as_slice()).ok()?;
+        sealed_leaf(self.salt.try_into().ok()?, chunk, &sealed)
+    }
+
     /// Moves the records of a range of complete chunks to `all`, and returns their report.
     fn take(&mut self, run: Range<u32>, all: &mut Vec<v1::TaskRecord>) -> v1::BlocksDone {
         let (mut hashes, mut failed, mut ran_us) = (Vec::with_capacity(run.len()), 0, 0);
@@ -309,10 +320,10 @@ impl<'a> Reporter<'a> {
             tasks.sort_unstable_by_key(|task| task.index);
             failed += tasks.iter().filter(|task| !succeeded(task)).count() as u64;
             ran_us += tasks.iter().map(|task| task.ran_us).sum::<u64>();
-            hashes.push(chunk_hash(
-                self.chunks.start(chunk),
-                &tasks.iter().map(|task| result(task, self.salt)).collect::<Vec<_>>(),
-            ));
+            hashes.push(self.answer_leaf(chunk, &tasks).unwrap_or_else(|| {
+                let results: Vec<_> = tasks.iter().map(|task| result(task, self.salt)).collect();
+                chunk_hash(self.chunks.start(chunk), &results)
+            }));
             all.append(&mut tasks);
         }
         let without = |unreported: &Range<u32>| {

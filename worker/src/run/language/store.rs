@@ -51,6 +51,7 @@ pub(crate) struct TrainingStore {
     /// The size limit of the base model cache, or `None` if the cache is shared with other
     /// programs.
     hub_bytes_max: Option<u64>,
+    cache_bytes_max: u64,
     loaded: Mutex<Option<Arc<LoadedModel>>>,
     /// The lock that is held while a checkpoint is being uploaded.
     pub(super) upload_lock: tokio::sync::Mutex<()>,
@@ -72,6 +73,7 @@ impl TrainingStore {
             root,
             hub,
             hub_bytes_max,
+            cache_bytes_max: models.bytes_max,
             loaded: Mutex::default(),
             upload_lock: tokio::sync::Mutex::default(),
             board: tokio::sync::watch::Sender::new(None),
@@ -93,6 +95,20 @@ impl TrainingStore {
                 }
             }
         }
+    }
+
+    pub(in crate::run) const fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// Returns the worker's data directory.
+    pub(in crate::run) fn data_directory(&self) -> &Path {
+        self.root.parent().unwrap_or(&self.root)
+    }
+
+    /// Returns the size in bytes to which a cache of models may grow.
+    pub(in crate::run) const fn model_cache_bytes(&self) -> u64 {
+        self.cache_bytes_max
     }
 
     pub(super) fn loaded(&self) -> MutexGuard<'_, Option<Arc<LoadedModel>>> {

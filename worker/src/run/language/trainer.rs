@@ -9,6 +9,7 @@ use crate::{
     run::{failure::Failure, job::Job},
     throttle::Pacer,
 };
+use matrixai_hub::HubError;
 use matrixai_language::{
     rounds::{checkpoint::LanguageCheckpoint, run::TrainingRun, segment},
     tokens::TokenDataset,
@@ -16,7 +17,7 @@ use matrixai_language::{
 };
 use matrixai_model::WeightFile;
 use matrixai_proto::v1;
-use matrixai_protocol::{Hash, language::LanguageSpec};
+use matrixai_protocol::{Hash, language::BaseModel};
 use matrixai_training::{Context, segment::Segment, weights::Weights};
 use std::sync::{
     Arc, Mutex, PoisonError,
@@ -156,7 +157,7 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
         )));
     }
     let data = job.fetch(&context.spec.dataset, context.spec.dataset_bytes).await?;
-    let base = base_files(job, &language).await?;
+    let base = base_files(job, language.base.as_ref()).await?;
     let adapter = match language.adapter() {
         Some(file) => Some(job.fetch_mapped(file).await?),
         None => None,
@@ -183,9 +184,12 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     job.compute(|_| Some(build())).await?.0
 }
 
-async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<WeightFile>, Failure> {
+pub(in crate::run) async fn base_files(
+    job: &Job,
+    base: Option<&BaseModel>,
+) -> Result<Vec<WeightFile>, Failure> {
     let mut files = Vec::new();
-    let Some(base) = &language.base else { return Ok(files) };
+    let Some(base) = base else { return Ok(files) };
     for file in &base.files {
         let Some(model) = base.hub.clone() else {
             files.push(job.fetch_mapped(file).await?);
@@ -193,19 +197,19 @@ async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<WeightFile
         };
         let (store, file, cancel) =
             (Arc::clone(&job.env.trainings), file.clone(), job.cancel.clone());
-        match blocking(move || store.base_file(&model, &file, &mut |_| !cancel.is_set())).await {
-            Ok(mapped) => files.push(mapped),
-            // Log the error but do not report it, because it may name the owner's private hub and
-            // reports are public.
-            Err(error) => {
-                tracing::warn!(%error, "failed to download a base model");
-                return Err(if error.is_permanent() {
-                    Failure::bad_data("the hub has no base model of this name, revision and hash")
-                } else {
-                    Failure::internal("the base model could not be fetched from the hub")
-                });
-            }
-        }
+        let mapped = blocking(move || store.base_file(&model, &file, &mut |_| !cancel.is_set()));
+        files.push(mapped.await.map_err(|error| hub_failure(&error))?);
     }
     Ok(files)
+}
+
+/// Logs an error of the hub, and returns a failure without it, because the error may name the
+/// owner's private hub and reports are public.
+pub(in crate::run) fn hub_failure(error: &HubError) -> Failure {
+    tracing::warn!(%error, "failed to download a base model");
+    if error.is_permanent() {
+        Failure::bad_data("the hub has no base model of this name, revision and hash")
+    } else {
+        Failure::internal("the base model could not be fetched from the hub")
+    }
 }

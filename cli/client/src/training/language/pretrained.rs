@@ -42,13 +42,13 @@ pub(super) const TOKENIZER_FILES: [&str; 6] =
 /// LoRA adapter.
 #[derive(Debug)]
 pub struct Pretrained {
-    pub(super) base: ModelSource,
-    pub(super) decoder: Decoder,
+    pub(crate) base: ModelSource,
+    pub(crate) decoder: Decoder,
     /// The model's LoRA adapter. Its `start` file is not known until the weights are downloaded.
-    pub(super) adapter: Option<(ModelSource, Lora)>,
+    pub(crate) adapter: Option<(ModelSource, Lora)>,
     /// Whether the model or the adapter is configured to use dropout.
     pub(super) dropout: bool,
-    pub(super) texts: ModelTextFiles,
+    pub(crate) texts: ModelTextFiles,
 }
 
 /// The local paths of a training job's initial weights.

@@ -22,8 +22,8 @@ use std::{
 };
 
 pub(super) const WEIGHTS: &str = "model.safetensors";
-pub(super) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
-pub(super) const ADAPTER_CONFIG: &str = "adapter_config.json";
+pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
+pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
 const GGUF_SUFFIX: &str = ".gguf";
 /// The name that a job gives to a local GGUF file whose own name is not valid in a job.
@@ -45,9 +45,9 @@ pub(crate) enum ModelSource {
 
 /// A weight file and its local path.
 #[derive(Debug, Clone)]
-pub(super) struct LocalFile {
-    pub(super) file: ModelFile,
-    pub(super) path: PathBuf,
+pub(crate) struct LocalFile {
+    pub(crate) file: ModelFile,
+    pub(crate) path: PathBuf,
 }
 
 impl ModelSource {
@@ -174,7 +174,7 @@ impl ModelSource {
 
     /// Returns the Hub model from which anyone can download this file without an access token, if
     /// there is one.
-    pub(super) fn public(&self, file: &ModelFile) -> Option<HubModel> {
+    pub(crate) fn public(&self, file: &ModelFile) -> Option<HubModel> {
         match self {
             Self::Hub(revision, _) if revision.is_public(&file.name) => {
                 Some(revision.model().clone())
@@ -191,7 +191,7 @@ impl ModelSource {
     }
 
     /// Downloads and hashes the model's weight files.
-    pub(super) fn weights(&self) -> Result<Vec<LocalFile>> {
+    pub(crate) fn weights(&self) -> Result<Vec<LocalFile>> {
         if let Self::Gguf(location, name) = self {
             let mut local = location.tensors(name)?;
             if !is_plain(name) || !local.file.is_gguf() {
@@ -264,7 +264,7 @@ impl ModelSource {
     }
 
     /// Downloads and hashes one weight file.
-    pub(super) fn tensors(&self, name: &str) -> Result<LocalFile> {
+    pub(crate) fn tensors(&self, name: &str) -> Result<LocalFile> {
         let path = self.weight_path(name)?;
         let (hasher, bytes) = fs::File::open(&path)
             .and_then(|mut opened| hash_file(&mut opened))
@@ -319,7 +319,7 @@ impl fmt::Display for ModelSource {
     }
 }
 
-pub(super) fn map_weights(path: &Path) -> Result<WeightFile> {
+pub(crate) fn map_weights(path: &Path) -> Result<WeightFile> {
     WeightFile::map(path).map_err(|error| read_error(path, error))
 }
 
@@ -332,15 +332,19 @@ pub(crate) fn deferred_fingerprint(
     let open = |path: PathBuf| fs::File::open(&path).map_err(|error| read_error(&path, error));
     let files = weights.into_iter().map(open).collect::<Result<Vec<_>>>()?;
     Ok(move || {
-        let mut hasher = Sha256::with_prefix(&(files.len() as u64).to_le_bytes());
-        for mut file in files {
-            hasher.update(&hash_file(&mut file)?.0.finish());
-        }
-        for part in texts.iter().flat_map(|(name, text)| [name, text]) {
-            hasher.update(&sha256(&[part.as_bytes()]));
-        }
-        Ok(hasher.finish())
+        let hashes = files.into_iter().map(|mut file| Ok(hash_file(&mut file)?.0.finish()));
+        Ok(fingerprint_of(&hashes.collect::<io::Result<Vec<_>>>()?, &texts))
     })
+}
+
+/// Combines the hashes of a model's weight files with its text files.
+pub(crate) fn fingerprint_of(weights: &[Hash], texts: &ModelTextFiles) -> Hash {
+    let mut hasher = Sha256::with_prefix(&(weights.len() as u64).to_le_bytes());
+    hasher.update(weights.as_flattened());
+    for part in texts.iter().flat_map(|(name, text)| [name, text]) {
+        hasher.update(&sha256(&[part.as_bytes()]));
+    }
+    hasher.finish()
 }
 
 fn read_error(path: &Path, error: io::Error) -> Error {

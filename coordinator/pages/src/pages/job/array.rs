@@ -458,6 +458,8 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
         Some(Work::Bundle) => {
             "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned()
         }
+        Some(Work::Inference) => "answer requests to a language model".to_owned(),
+        Some(Work::Serving) => "serve a language model".to_owned(),
         Some(Work::Nothing) | None => "none".to_owned(),
     };
     let or_none = |amount: u64, render_output: fn(u64) -> String| {
@@ -466,7 +468,9 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
     let command = match submitted {
         Some(of) if !of.command.is_empty() => html("<code>{}</code>", &[&of.command]),
         Some(of) if !of.image.is_empty() => html("the image's default command", &[]),
-        _ if program.work() == Some(Work::Bundle) => components::prose(&command),
+        _ if program.work().is_some_and(|work| work == Work::Bundle || work.runs_model()) => {
+            components::prose(&command)
+        }
         _ => html("<code>{}</code>", &[&command]),
     };
     let own = submitted

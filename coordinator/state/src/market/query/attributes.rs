@@ -129,6 +129,8 @@ attributes! {
         Streams = "streams",
         /// Whether the machine can give the containers of a gang a private network: `yes` or `no`.
         PrivateNetworks = "private_networks",
+        /// Whether the machine's worker can answer requests to language models: `yes` or `no`.
+        Inference = "inference",
     }
 }
 

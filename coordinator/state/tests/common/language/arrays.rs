@@ -120,6 +120,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
+            verification: None,
             // The offline allowance is 0 by default, because most scenarios do not test outages.
             // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
@@ -277,6 +278,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
         decoder_features: args.get("decoder_features") == Some("yes"),
         streams: args.get("streams").is_some(),
+        inference: args.get("inference").is_some(),
         private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),
         containers: args.get("containers")?.to_owned(),

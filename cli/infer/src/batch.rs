@@ -1,0 +1,417 @@
+//! A batch of requests and its directory.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `output.jsonl`, `errors.jsonl` | the responses and the errors, in the order of the input |
+//! | `proof/inference.json` | the settings from which the requests and responses are derived |
+//! | `proof/input.jsonl` | the requests, in OpenAI's batch format |
+//! | `proof/model.pb`, `proof/texts.json` | the model by its hashes, and its tokenizer and template |
+//! | `proof/answers.pb` | the answers with their seals and signatures |
+//! | `proof/jobs/ID/` | each job's bundle and the ledger's signed record |
+//!
+//! The first two files are a pure function of the next four, so verification derives them again.
+
+use crate::{
+    journal::{Journal, replace},
+    market::PinnedBundle,
+    served::frontend_at,
+};
+use chrono::{DateTime, Local};
+use matrixai_answers::ModelShape;
+use matrixai_client::{
+    Error, Result,
+    inference::{InferenceSource, files_hash},
+    text, transfer,
+};
+use matrixai_proto::{bounded, v1};
+use matrixai_protocol::{
+    array::{BUNDLE_BYTES_MAX, CHUNKS_MAX},
+    sha256,
+};
+use matrixai_server::{
+    ApiError,
+    batch_lines::{BATCH_BYTES_MAX, BatchLine, read_lines},
+    offline::{ModelFrontend, PreparedRequest, ResponseStamp},
+    system_fingerprint,
+};
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+pub(crate) const OUTPUT: &str = "output.jsonl";
+pub(crate) const ERRORS: &str = "errors.jsonl";
+const MANIFEST: &str = "proof/inference.json";
+const INPUT: &str = "proof/input.jsonl";
+const MODEL: &str = "proof/model.pb";
+const TEXTS: &str = "proof/texts.json";
+const ANSWERS: &str = "proof/answers.pb";
+const JOBS: &str = "proof/jobs";
+/// The version of the directory's format.
+const FORMAT: u32 = 1;
+/// The maximum size in bytes of the file of answers, and of each output file.
+pub(crate) const ANSWERS_BYTES_MAX: u64 = 16 << 30;
+
+/// The choices that, with the input and the model, determine a batch's responses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchSettings {
+    /// The model's name in the responses.
+    pub name: String,
+    /// The model's path or its name on the Hub, and its revision there.
+    pub source: String,
+    pub revision: Option<String>,
+    /// The seed from which the requests without one get theirs.
+    pub seed: u64,
+    /// The maximum number of tokens of a prompt and its answer.
+    pub context: usize,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Manifest {
+    format: u32,
+    #[serde(flatten)]
+    settings: BatchSettings,
+    /// The time of the batch's creation in seconds since 1970, and the local time that the chat
+    /// template sees, in the same unit.
+    created: i64,
+    template_time: i64,
+    /// The vault of the batch's jobs, by which they are found again.
+    vault: [u8; 16],
+}
+
+/// The numbers of a batch's requests and tokens.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub struct BatchTotals {
+    pub requests: usize,
+    pub answered: usize,
+    /// The requests that were refused or have failed, and those that have no answer yet.
+    pub failed: usize,
+    pub unanswered: usize,
+    pub prompt_tokens: u64,
+    pub completion_tokens: u64,
+}
+
+/// A line of the input with its sequences, whose positions are consecutive.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) line: BatchLine,
+    pub(crate) prepared: std::result::Result<PreparedRequest, ApiError>,
+}
+
+/// A batch with the answers that it has so far.
+#[derive(Debug)]
+pub struct Batch {
+    directory: PathBuf,
+    manifest: Manifest,
+    input: String,
+    pub(crate) texts: Vec<u8>,
+    pub(crate) pinned: PinnedBundle,
+    frontend: ModelFrontend,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) journal: Journal,
+    /// The directory, while this process has locked it.
+    lock: Option<File>,
+}
+
+/// Returns whether a directory holds a batch.
+#[must_use]
+pub fn is_batch_directory(directory: &Path) -> bool {
+    directory.join(MANIFEST).exists()
+}
+
+impl Batch {
+    /// Prepares a new batch without writing anything. `input` turns the route that suits the model
+    /// into the text of the batch.
+    ///
+    /// # Errors
+    /// Fails if the model's tokenizer is unsupported, or the input has too few or too many requests.
+    pub fn new(
+        directory: &Path,
+        source: &InferenceSource,
+        settings: BatchSettings,
+        input: impl FnOnce(&str) -> Result<String>,
+    ) -> Result<Self> {
+        let (now, vault) = (Local::now(), transfer::random()?);
+        let (created, template_time) = (now.timestamp(), now.naive_local().and_utc().timestamp());
+        let manifest = Manifest { format: FORMAT, settings, created, template_time, vault };
+        let frontend = manifest.frontend(source.shape(), source.texts())?;
+        let input = input(frontend.default_url())?;
+        let entries = prepare(&frontend, &manifest.settings, &input)?;
+        // Machines reserve memory for one whole context, so theirs is only as long as is needed.
+        let lengths = sequences(&entries).map(|of| of.prompt.len() + of.tokens_max as usize);
+        let pinned = PinnedBundle::new(source.describe(lengths.max().unwrap_or(1)), vault)?;
+        let (directory, texts, journal) =
+            (directory.to_owned(), source.texts().to_vec(), Journal::default());
+        Ok(Self {
+            directory,
+            manifest,
+            input,
+            texts,
+            pinned,
+            frontend,
+            entries,
+            journal,
+            lock: None,
+        })
+    }
+
+    /// Reads a batch from its directory.
+    ///
+    /// # Errors
+    /// Fails if a file is missing, malformed or of a later version.
+    pub fn read(directory: &Path) -> Result<Self> {
+        let read = |name, bytes_max| text::bytes_of(&directory.join(name), bytes_max);
+        let malformed =
+            |name: &str| Error::usage(format!("{} is malformed", directory.join(name).display()));
+        let manifest: Manifest =
+            serde_json::from_slice(&read(MANIFEST, 1 << 20)?).map_err(|_| malformed(MANIFEST))?;
+        if manifest.format != FORMAT {
+            return Err(Error::usage("the batch was written by a later version of MatrixAI"));
+        }
+        let bundle =
+            bounded::decode(&read(MODEL, BUNDLE_BYTES_MAX)?).map_err(|_| malformed(MODEL))?;
+        let pinned = PinnedBundle::of(bundle, manifest.vault)?;
+        let texts = read(TEXTS, matrixai_answers::TEXTS_BYTES_MAX)?;
+        if sha256(&[&texts]) != pinned.model.texts.sha256 {
+            return Err(malformed(TEXTS));
+        }
+        // Converting a table to requests makes it longer.
+        let input = String::from_utf8(read(INPUT, 8 * BATCH_BYTES_MAX as u64)?)
+            .map_err(|_| malformed(INPUT))?;
+        let frontend = manifest.frontend(&pinned.model.shape, &texts)?;
+        let entries = prepare(&frontend, &manifest.settings, &input)?;
+        let (directory, journal) =
+            (directory.to_owned(), Journal::read(&read(ANSWERS, ANSWERS_BYTES_MAX)?));
+        Ok(Self {
+            directory,
+            manifest,
+            input,
+            texts,
+            pinned,
+            frontend,
+            entries,
+            journal,
+            lock: None,
+        })
+    }
+
+    #[must_use]
+    pub const fn settings(&self) -> &BatchSettings {
+        &self.manifest.settings
+    }
+
+    #[must_use]
+    pub const fn pinned(&self) -> &PinnedBundle {
+        &self.pinned
+    }
+
+    /// Returns whether another batch has the same requests, model and settings.
+    #[must_use]
+    pub fn is_same_work(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|batch| {
+            let (model, settings) = (&batch.pinned.model, batch.settings());
+            (
+                &batch.input,
+                &model.weights.files,
+                &model.adapter,
+                &model.texts,
+                settings.seed,
+                settings.context,
+            )
+        });
+        own == others
+    }
+
+    /// Divides the model into pieces, so that it can be split into stages.
+    ///
+    /// # Errors
+    /// Fails if the batch has been saved, since its hashes depend on the pieces.
+    pub fn divide_model(&mut self, source: &InferenceSource) -> Result<()> {
+        if self.pinned.model.pieces.is_empty() && is_batch_directory(&self.directory) {
+            let text = "this batch was begun without stages, and cannot continue with them";
+            return Err(Error::usage(text).with_hint(": choose another directory with --out"));
+        }
+        self.pinned.divide(source)
+    }
+
+    /// Locks the directory, and writes the batch into it unless it is there already.
+    ///
+    /// # Errors
+    /// Fails if another process is working on the batch, or if a file cannot be written.
+    pub fn save(&mut self) -> Result<()> {
+        if self.lock.is_some() {
+            return Ok(());
+        }
+        let is_new = !is_batch_directory(&self.directory);
+        if is_new && [OUTPUT, ERRORS, "proof/job.pb"].iter().any(|name| self.path(name).exists()) {
+            let text = format!("{} holds other results", self.directory.display());
+            return Err(Error::usage(text).with_hint(": choose another directory with --out"));
+        }
+        let proof = self.path("proof");
+        let lock = fs::create_dir_all(&proof)
+            .and_then(|()| File::open(&proof))
+            .map_err(|error| self.failed(error))?;
+        lock.try_lock().map_err(|_| {
+            Error::refused(format!("another process is working on {}", self.directory.display()))
+        })?;
+        self.lock = Some(lock);
+        let answers = self.path(ANSWERS);
+        self.journal.rewrite(&answers).map_err(|error| self.failed(error))?;
+        if is_new {
+            self.write(INPUT, self.input.as_bytes())?;
+            self.write(TEXTS, &self.texts)?;
+            self.write(MODEL, &self.pinned.bundle.encode_to_vec())?;
+            // The manifest comes last, because it marks the directory as a batch.
+            let manifest = serde_json::to_vec_pretty(&self.manifest)
+                .map_err(|error| self.failed(error.into()))?;
+            self.write(MANIFEST, &manifest)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this process has locked the directory and written the batch into it.
+    #[must_use]
+    pub fn is_saved(&self) -> bool {
+        self.lock.is_some() && is_batch_directory(&self.directory)
+    }
+
+    /// Returns the number of requests, and that of the invalid ones among them.
+    #[must_use]
+    pub fn requests(&self) -> (usize, usize) {
+        (self.entries.len(), self.entries.iter().filter(|entry| entry.prepared.is_err()).count())
+    }
+
+    /// Returns all sequences in the order of their positions.
+    pub(crate) fn sequences(&self) -> impl Iterator<Item = &v1::InferenceRequest> {
+        sequences(&self.entries)
+    }
+
+    /// Returns the sequences that have no answer.
+    #[must_use]
+    pub fn missing(&self) -> Vec<v1::InferenceRequest> {
+        self.sequences()
+            .filter(|of| !self.journal.answers.contains_key(&of.position))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the number of sequences that have an answer, and that of all sequences.
+    #[must_use]
+    pub fn progress(&self) -> (usize, usize) {
+        let last = self
+            .entries
+            .iter()
+            .rev()
+            .find_map(|entry| entry.prepared.as_ref().ok()?.sequences.last());
+        (self.journal.answers.len(), last.map_or(0, |last| last.position as usize + 1))
+    }
+
+    pub(crate) fn add(&mut self, answers: Vec<v1::ProvenAnswer>) -> Result<()> {
+        self.journal.add(answers).map_err(|error| self.failed(error))
+    }
+
+    pub(crate) fn discard(&mut self, is_void: impl Fn(&v1::StageReceipt) -> bool) -> Result<usize> {
+        self.journal.discard(is_void).map_err(|error| self.failed(error))
+    }
+
+    /// Returns the contents of the output file and of the error file.
+    pub(crate) fn render(&self) -> (String, String, BatchTotals) {
+        let texts = serde_json::from_slice(&self.texts).unwrap_or_default();
+        let fingerprint = system_fingerprint(&files_hash(&self.pinned.model, texts));
+        let (mut output, mut errors) = (String::new(), String::new());
+        let mut totals = BatchTotals { requests: self.entries.len(), ..BatchTotals::default() };
+        for Entry { line, prepared } in &self.entries {
+            let hash = sha256(&[&self.pinned.model.key, &(line.number as u64).to_le_bytes()]);
+            let nonce = hex::encode(&hash[..12]);
+            let response = prepared.as_ref().map_err(ApiError::clone).and_then(|request| {
+                let answers = request.sequences.iter().map(|of| self.journal.answer(of.position));
+                let Some(answers) = answers.collect::<Option<Vec<_>>>() else {
+                    totals.unanswered += 1;
+                    return Err(ApiError::new(
+                        503,
+                        "not_answered",
+                        "The request has no answer yet.",
+                    ));
+                };
+                let (nonce, fingerprint) = (nonce.clone(), fingerprint.clone());
+                let stamp = ResponseStamp { nonce, created: self.manifest.created, fingerprint };
+                self.frontend.respond(request, &answers, stamp)
+            });
+            if let Ok(body) = &response {
+                totals.answered += 1;
+                totals.prompt_tokens += body["usage"]["prompt_tokens"].as_u64().unwrap_or(0);
+                totals.completion_tokens +=
+                    body["usage"]["completion_tokens"].as_u64().unwrap_or(0);
+            }
+            let file = if response.is_ok() { &mut output } else { &mut errors };
+            file.extend([line.result(&nonce, response).as_str(), "\n"]);
+        }
+        totals.failed = totals.requests - totals.answered - totals.unanswered;
+        (output, errors, totals)
+    }
+
+    /// Writes the output file and the error file from the answers so far.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn write_results(&mut self) -> Result<BatchTotals> {
+        self.discard(|_| false)?;
+        let (output, errors, totals) = self.render();
+        self.write(OUTPUT, output.as_bytes())?;
+        self.write(ERRORS, errors.as_bytes()).map(|()| totals)
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    /// Returns the directory with a job's bundle and signed record.
+    pub(crate) fn job_directory(&self, job: &[u8]) -> PathBuf {
+        self.path(JOBS).join(hex::encode(job))
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        replace(&self.path(name), bytes).map(drop).map_err(|error| self.failed(error))
+    }
+
+    pub(crate) fn failed(&self, error: io::Error) -> Error {
+        Error::local(&format!("write to {}", self.directory.display()), error)
+    }
+}
+
+impl Manifest {
+    fn frontend(&self, shape: &ModelShape, texts: &[u8]) -> Result<ModelFrontend> {
+        let now = DateTime::from_timestamp(self.template_time, 0).unwrap_or_default().naive_utc();
+        frontend_at(shape, texts, self.settings.context, now)
+    }
+}
+
+fn sequences(entries: &[Entry]) -> impl Iterator<Item = &v1::InferenceRequest> {
+    entries.iter().flat_map(|entry| &entry.prepared).flat_map(|request| &request.sequences)
+}
+
+fn prepare(frontend: &ModelFrontend, settings: &BatchSettings, input: &str) -> Result<Vec<Entry>> {
+    let lines = read_lines(input)
+        .map_err(|reason| Error::usage(format!("the input is unusable: {reason}")))?;
+    let (mut entries, mut positions) = (Vec::with_capacity(lines.len()), 0..CHUNKS_MAX as u32);
+    for line in lines {
+        let seed = sha256(&[&settings.seed.to_le_bytes(), &(line.number as u64).to_le_bytes()]);
+        let seed = u64::from_le_bytes(*seed.first_chunk().unwrap_or(&[0; 8]));
+        let request = line.request.as_ref().map_err(ApiError::clone);
+        let mut prepared = request
+            .and_then(|(url, body)| frontend.prepare((url, body.as_bytes()), &settings.name, seed));
+        for sequence in prepared.iter_mut().flat_map(|request| &mut request.sequences) {
+            sequence.position = positions.next().ok_or_else(|| {
+                Error::usage(format!(
+                    "the input has more than {CHUNKS_MAX} choices and texts in all: divide it into \
+                     several batches"
+                ))
+            })?;
+        }
+        entries.push(Entry { line, prepared });
+    }
+    Ok(entries)
+}

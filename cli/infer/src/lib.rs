@@ -1,0 +1,41 @@
+//! The buyer's side of verified inference (`docs/decisions/0050-verified-inference.md`).
+//!
+//! A [`Batch`] is a directory with requests, answers and their proof. Its answers come from one of
+//! three places:
+//!
+//! | module | place |
+//! |---|---|
+//! | `local` | this computer |
+//! | `array_job` | an array job, which runs without the buyer and is sampled by the beacon |
+//! | `staged` | a [`Router`], for a model that is split over machines |
+//!
+//! The router also serves a model online. It rents machines through `fleet`, keeps a stream to each
+//! (`link`), and carries every sequence through a `pipeline` of stages. The crate never prints or
+//! prompts.
+#![forbid(unsafe_code)]
+
+mod array_job;
+mod batch;
+mod fleet;
+mod input;
+mod journal;
+mod link;
+mod local;
+mod market;
+mod pipeline;
+mod plan;
+mod router;
+mod run;
+mod served;
+mod staged;
+mod verify;
+
+pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
+pub use input::{PromptOptions, read_input};
+pub use local::answer_here;
+pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
+pub use plan::{Placement, Plan, SHARE_E6, Workload};
+pub use router::{Router, RouterSettings};
+pub use run::{BatchRun, MarketTotals};
+pub use served::{ServedRouter, frontend_of};
+pub use verify::{Recomputation, verify};

@@ -1,0 +1,298 @@
+//! The buyer's dealings with the cluster: finding machines, submitting jobs, and adding up their
+//! cost.
+
+use futures::future::LocalBoxFuture;
+use matrixai_answers::PinnedModel;
+use matrixai_client::{
+    Client, Error, Result, Signer, ask,
+    inference::InferenceSource,
+    money::units,
+    transfer::{self, Readers},
+};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::{Hash, array::Work, money::fee_paid};
+use matrixai_streams::ResumableStream;
+use prost::Message as _;
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+/// The time for which a check waits for an eligible machine, in seconds. Renting one takes less.
+const VERIFIER_WAIT_S: u32 = 20;
+/// The number of sequences in the smallest lease of a batch.
+const AT_ONCE_MAX: u64 = 16;
+/// The speed in operations per second that is assumed for a machine that has not been benchmarked.
+const SPEED_DEFAULT: u64 = 10_000_000_000;
+/// The maximum numbers of offers and of the account's jobs that are examined.
+const OFFERS_MAX: u32 = 100;
+const JOBS_MAX: u32 = 1_000;
+
+/// Opens a stream to the only task of a job, waiting for it to start.
+pub type Connector =
+    Arc<dyn Fn(Vec<u8>) -> LocalBoxFuture<'static, Result<ResumableStream>> + Send + Sync>;
+/// Receives sentences for the user.
+pub type Notifier = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// An account, and the means to act for it.
+#[derive(Clone)]
+pub struct Buyer {
+    pub client: Client,
+    pub signer: Arc<Signer>,
+    pub account: Vec<u8>,
+    pub connect: Connector,
+    pub notify: Notifier,
+}
+
+impl fmt::Debug for Buyer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Buyer")
+            .field("account", &hex::encode(&self.account))
+            .finish_non_exhaustive()
+    }
+}
+
+/// The buyer's conditions for machines.
+#[derive(Debug, Clone, Default)]
+pub struct MarketTerms {
+    /// The name of the jobs, which everybody can see.
+    pub name: String,
+    /// The most that may be spent, in minor units, including fees.
+    pub budget: Option<u128>,
+    /// A query that each machine must match.
+    pub query: Option<String>,
+    pub machines: Option<u32>,
+    pub stages: Option<u32>,
+    /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
+    pub uses_own_machines: bool,
+}
+
+/// A model with the salt and the vault that all its jobs share.
+#[derive(Debug, Clone)]
+pub struct PinnedBundle {
+    /// The bundle without any requests.
+    pub(crate) bundle: v1::InferenceBundle,
+    pub model: Arc<PinnedModel>,
+    pub(crate) vault: [u8; 16],
+}
+
+impl PinnedBundle {
+    /// Pins a model with a new salt.
+    ///
+    /// # Errors
+    /// Fails if the model exceeds a limit.
+    pub fn new(model: v1::InferenceModel, vault: [u8; 16]) -> Result<Self> {
+        let salt = transfer::random()?.into();
+        Self::of(v1::InferenceBundle { salt, model: Some(model), parts: Vec::new() }, vault)
+    }
+
+    pub(crate) fn of(bundle: v1::InferenceBundle, vault: [u8; 16]) -> Result<Self> {
+        let model = PinnedModel::of(&bundle).map_err(|error| Error::usage(error.to_string()))?;
+        Ok(Self { bundle, model: Arc::new(model), vault })
+    }
+
+    /// Divides the model into pieces unless it has them, which changes its key.
+    ///
+    /// # Errors
+    /// Fails for an embedding model.
+    pub fn divide(&mut self, source: &InferenceSource) -> Result<()> {
+        if self.model.pieces.is_empty() {
+            let mut bundle = self.bundle.clone();
+            bundle.model.get_or_insert_default().pieces = source.pieces()?;
+            *self = Self::of(bundle, self.vault)?;
+        }
+        Ok(())
+    }
+
+    /// Uploads the model's files that machines cannot get from the Hub.
+    ///
+    /// # Errors
+    /// Fails if an upload fails.
+    pub async fn upload(&self, buyer: &Buyer, source: &InferenceSource) -> Result<()> {
+        let sender = (&buyer.client, &*buyer.signer);
+        source.upload(sender, Readers::Vault(self.vault), &self.model.pieces).await
+    }
+
+    pub(crate) async fn store(&self, buyer: &Buyer, bytes: &[u8]) -> Result<Hash> {
+        buyer.client.upload(&buyer.signer, bytes, Readers::Vault(self.vault)).await
+    }
+
+    /// Uploads the bundle with these parts, and returns the command that submits its job.
+    pub(crate) async fn job(
+        &self,
+        buyer: &Buyer,
+        terms: &MarketTerms,
+        parts: Vec<v1::RequestPart>,
+    ) -> Result<v1::SubmitArray> {
+        let tasks = parts.iter().map(|part| part.positions.len() as u64).sum();
+        let bundle = v1::InferenceBundle { parts, ..self.bundle.clone() }.encode_to_vec();
+        Ok(job_of(terms, self.vault, self.store(buyer, &bundle).await?, tasks))
+    }
+}
+
+/// Returns a job with this many requests, or one that serves the model if there are none.
+fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> v1::SubmitArray {
+    let work = if requests == 0 { Work::Serving } else { Work::Inference };
+    let at_once = requests.clamp(1, AT_ONCE_MAX) as u32;
+    v1::SubmitArray {
+        name: terms.name.clone(),
+        tasks: requests.max(1),
+        program: Some(v1::Program { kind: work.kind().to_owned(), ..Default::default() }),
+        custody: Some(v1::Custody {
+            vault: vault.into(),
+            bundle: bundle.into(),
+            ..Default::default()
+        }),
+        verification: Some(v1::VerificationTerms {
+            share_e6: 0,
+            at_once,
+            verifier_wait_s: VERIFIER_WAIT_S,
+        }),
+        query: terms.query.clone().filter(|_| terms.uses_own_machines).unwrap_or_default(),
+        no_copies: requests == 0,
+        // An answer takes seconds, so nothing is gained by waiting for a machine or for its tasks.
+        no_notice: true,
+        away_s: Some(0),
+        ..Default::default()
+    }
+}
+
+/// A machine that could run a model.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Candidate {
+    pub(crate) id: Vec<u8>,
+    pub(crate) key: Vec<u8>,
+    pub(crate) owner: Vec<u8>,
+    pub(crate) ram_bytes: u64,
+    /// The machine's measured speed on matrix products, in operations per second.
+    pub(crate) speed: u64,
+    /// The machine's offer, or `None` if the buyer may use it without renting it.
+    pub(crate) offer: Option<v1::Offer>,
+}
+
+impl Candidate {
+    fn of(machine: v1::Machine, offer: Option<v1::Offer>) -> Self {
+        let measured = machine.speeds.iter().find(|of| of.kernel == "fgemm" && of.ops_per_s > 0);
+        let speed = measured.map_or(SPEED_DEFAULT, |of| of.ops_per_s);
+        let ram_bytes = machine.inventory.map_or(0, |inventory| inventory.ram_bytes);
+        Self { id: machine.id, key: machine.key, owner: machine.owner, ram_bytes, speed, offer }
+    }
+
+    /// Returns the machine's price in minor units per hour.
+    pub(crate) fn price(&self) -> u128 {
+        self.offer.as_ref().map_or(0, |offer| units(&offer.price_per_hour))
+    }
+
+    pub(crate) fn condition(&self) -> String {
+        format!("machine == \"{}\"", hex::encode(&self.id))
+    }
+}
+
+impl Buyer {
+    /// Returns the machines that the terms allow, best value first. Offers of machines with less
+    /// than about `ram_bytes` may be left out.
+    pub(crate) async fn candidates(
+        &self,
+        terms: &MarketTerms,
+        ram_bytes: u64,
+    ) -> Result<Vec<Candidate>> {
+        if terms.uses_own_machines {
+            return self.own_machines(terms).await;
+        }
+        let wanted = terms.query.iter().map(|query| format!(" && ({query})")).collect::<String>();
+        let request = v1::SearchOffersRequest {
+            buyer: self.account.clone(),
+            query: format!("inference == \"yes\" && ram >= {}GiB{wanted}", ram_bytes >> 30),
+            sort: "price-per-speed".to_owned(),
+            per_page: OFFERS_MAX,
+            ..Default::default()
+        };
+        let listings =
+            ask!(self.client, market_client::MarketClient.search_offers, request)?.listings;
+        let is_eligible =
+            |offer: &v1::Offer| offer.reserve_price.is_empty() && offer.owner != self.account;
+        let candidate =
+            |of: v1::Listing| Some(Candidate::of(of.machine?, Some(of.offer.filter(is_eligible)?)));
+        Ok(listings.into_iter().filter_map(candidate).collect())
+    }
+
+    async fn own_machines(&self, terms: &MarketTerms) -> Result<Vec<Candidate>> {
+        let arrays = vec![job_of(terms, [0; 16], [0; 32], 0)];
+        let request = v1::PlanArraysRequest { account: self.account.clone(), arrays };
+        let planned = ask!(self.client, jobs_client::JobsClient.plan_arrays, request)?;
+        if let Some(refusal) = planned.refusal.filter(|outcome| outcome.code != 0) {
+            return Err(matrixai_client::rpc::refusal(&refusal));
+        }
+        let places: Vec<_> = planned.plans.into_iter().flat_map(|plan| plan.places).collect();
+        let usable = |machine: &v1::Machine| places.iter().any(|place| place.machine == machine.id);
+        let machines = self.client.list_machines().await?.into_iter().filter(usable);
+        let mut all: Vec<_> = machines.map(|machine| Candidate::of(machine, None)).collect();
+        all.sort_by_key(|candidate| std::cmp::Reverse(candidate.speed));
+        Ok(all)
+    }
+
+    pub(crate) async fn submit(&self, job: v1::SubmitArray) -> Result<Vec<u8>> {
+        self.client.submit_one(&self.signer, Kind::SubmitArray(Box::new(job))).await
+    }
+
+    /// Ends a job and its rentals, unless it has ended already.
+    pub(crate) async fn cancel(&self, job: &[u8]) -> Result<()> {
+        match self
+            .client
+            .submit_one(&self.signer, Kind::CancelJob(v1::CancelJob { job: job.into() }))
+            .await
+        {
+            Err(error) if error.name() != "job_closed" => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the account's recent jobs with this vault, oldest first.
+    pub(crate) async fn jobs_of(&self, vault: &[u8; 16]) -> Result<Vec<v1::Job>> {
+        let mut jobs = self.client.list_jobs(self.account.clone(), JOBS_MAX).await?;
+        jobs.retain(|job| {
+            job.array
+                .as_ref()
+                .and_then(|of| of.custody.as_ref())
+                .is_some_and(|of| of.vault == vault)
+        });
+        jobs.sort_by_key(|job| job.submitted_ms);
+        Ok(jobs)
+    }
+
+    /// Downloads a job's bundle.
+    pub(crate) async fn bundle_of(&self, job: &v1::Job) -> Result<Vec<u8>> {
+        let custody =
+            job.array.as_ref().and_then(|array| array.custody.clone()).unwrap_or_default();
+        self.client.download(&custody.bundle).await
+    }
+
+    /// Returns the agreements of the account's jobs, including closed ones, by job.
+    pub(crate) async fn rentals(&self) -> Result<BTreeMap<Vec<u8>, Vec<v1::Agreement>>> {
+        let agreements = self.client.list_orders(self.account.clone(), true).await?.agreements;
+        let (mut by_job, mut job_of_order) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+        // A replacement's order has its own id, which the agreement that it replaces names.
+        for agreement in agreements.into_iter().rev() {
+            let job: Vec<u8> =
+                job_of_order.get(&agreement.order).unwrap_or(&agreement.order).clone();
+            job_of_order.insert(agreement.again.clone(), job.clone());
+            by_job.entry(job).or_default().push(agreement);
+        }
+        Ok(by_job)
+    }
+
+    /// Returns what these jobs have cost or still reserve, in minor units, including fees.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn committed(&self, jobs: &[Vec<u8>]) -> Result<u128> {
+        let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
+        let cost = |agreement: &v1::Agreement| match units(&agreement.earned) {
+            _ if agreement.closed.is_empty() => units(&agreement.held),
+            earned => earned.saturating_add(fee_paid(earned, fee_bp).unwrap_or(0)),
+        };
+        Ok(jobs.iter().filter_map(|job| rentals.get(job)).flatten().map(cost).sum())
+    }
+}
+
+/// Returns the progress of a job's checks.
+pub(crate) fn checks_of(job: &v1::Job) -> v1::VerificationSummary {
+    job.array.as_ref().and_then(|array| array.verification.clone()).unwrap_or_default()
+}

@@ -1,0 +1,436 @@
+//! Chooses the machines for a model, splits its layers among them if necessary, and estimates the
+//! time and the cost.
+
+use crate::market::{Buyer, Candidate, MarketTerms};
+use matrixai_answers::{ModelShape, PinnedModel};
+use matrixai_client::{
+    Error, Result, duration,
+    format::{self, count, short_id},
+};
+use matrixai_proto::v1;
+use matrixai_protocol::{
+    money::{at_most, reserved_amount, rounded},
+    spec::E6,
+};
+use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
+
+/// The maximum number of stages, and of machines that a batch rents by default.
+pub(crate) const STAGES_MAX: usize = 16;
+const MACHINES_DEFAULT_MAX: usize = 16;
+/// The number of owners that a dispute needs.
+const OWNERS_WANTED: usize = 3;
+/// The time in seconds for which a further machine must have work, which is twice the shortest
+/// billed time.
+const MACHINE_WORK_S: f64 = 120.0;
+pub(crate) const BILLED_S_MIN: u64 = 60;
+/// The engine's speed on a batch, over the machine's benchmarked speed on matrix products.
+const EFFICIENCY: f64 = 0.6;
+/// The length that is expected of an answer whose limit is higher, in tokens.
+const ANSWER_TOKENS_EXPECTED: u32 = 256;
+/// The share of the tokens that pass through the output head, which prompts mostly skip.
+const HEAD_SHARE: f64 = 0.6;
+/// The share of the answers that is checked, in millionths.
+pub const SHARE_E6: u32 = 50_000;
+/// The least number of a batch's answers that is checked on average.
+const CHECKS_MIN: u64 = 8;
+/// The default budget pays for this multiple of the expected time, and for at least this many
+/// seconds.
+const BUDGET_FACTOR: u64 = 3;
+const BUDGET_S_MIN: u64 = 600;
+
+/// The size of a batch.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Workload {
+    pub sequences: u64,
+    /// The expected number of tokens of all prompts and answers.
+    pub tokens: u64,
+}
+
+impl Workload {
+    #[must_use]
+    pub fn of(sequences: &[v1::InferenceRequest]) -> Self {
+        let tokens = |of: &v1::InferenceRequest| {
+            of.prompt.len() as u64 + u64::from(of.tokens_max.min(ANSWER_TOKENS_EXPECTED))
+        };
+        Self { sequences: sequences.len() as u64, tokens: sequences.iter().map(tokens).sum() }
+    }
+
+    /// Returns the probability with which each answer is checked, in millionths.
+    #[must_use]
+    pub fn share_e6(&self) -> u32 {
+        let least = (CHECKS_MIN * u64::from(E6)).div_ceil(self.sequences.max(1));
+        (least.min(E6.into()) as u32).max(SHARE_E6)
+    }
+}
+
+/// The machines of a plan, and the layers that each runs.
+#[derive(Debug, Clone)]
+pub struct Placement {
+    pub(crate) machines: Vec<Candidate>,
+    /// The stages in order. If there is only one, every machine runs it.
+    pub(crate) stages: Vec<Range<u32>>,
+}
+
+/// A placement with its expected time and cost.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub placement: Placement,
+    pub workload: Workload,
+    /// The expected number of tokens per second.
+    pub tokens_per_s: f64,
+    pub expected_s: u64,
+    /// The expected cost and the budget, in minor units, including fees.
+    pub expected_cost: u128,
+    pub budget: u128,
+    /// The cost of a million tokens while all machines are busy, in minor units.
+    pub price_per_million: u128,
+    pub(crate) fee_bp: u32,
+}
+
+impl Placement {
+    /// Returns whether the model must be split, because the terms say so or no machine holds it.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn needs_stages(
+        buyer: &Buyer,
+        terms: &MarketTerms,
+        model: &PinnedModel,
+    ) -> Result<bool> {
+        if let Some(stages) = terms.stages {
+            return Ok(stages > 1);
+        }
+        let needed = model.memory_bytes(&model.all_layers());
+        let fits = buyer.candidates(terms, needed).await?.iter().any(|of| of.ram_bytes >= needed);
+        Ok(!fits && matches!(model.shape, ModelShape::Decoder(_)))
+    }
+
+    #[must_use]
+    pub fn is_staged(&self) -> bool {
+        self.stages.len() > 1
+    }
+
+    #[must_use]
+    pub fn stage_count(&self) -> usize {
+        self.stages.len()
+    }
+
+    #[must_use]
+    pub fn machine_count(&self) -> usize {
+        self.machines.len()
+    }
+
+    /// Returns the sum of the machines' prices, in minor units per hour.
+    #[must_use]
+    pub fn price_per_hour(&self) -> u128 {
+        self.machines.iter().map(Candidate::price).sum()
+    }
+
+    fn whole(
+        model: &PinnedModel,
+        mut all: Vec<Candidate>,
+        wanted: Option<u32>,
+        work: Workload,
+    ) -> Option<Self> {
+        all.retain(|machine| machine.ram_bytes >= model.memory_bytes(&model.all_layers()));
+        let seconds = work.tokens as f64 * operations(model, &model.all_layers())
+            / EFFICIENCY
+            / all.first()?.speed as f64;
+        let least = OWNERS_WANTED.min(owners(&all));
+        let useful = ((seconds / MACHINE_WORK_S) as usize).clamp(least, MACHINES_DEFAULT_MAX);
+        let default = if all[0].offer.is_some() { useful } else { all.len() };
+        let machines = choose(&all, wanted.map_or(default, |wanted| wanted as usize));
+        Some(Self { machines, stages: vec![model.all_layers()] })
+    }
+
+    /// Splits the model over as few machines as possible, trying the best value before the largest.
+    fn staged(model: &PinnedModel, all: &[Candidate], wanted: Option<u32>) -> Option<Self> {
+        let mut by_memory = all.to_vec();
+        by_memory.sort_by_key(|machine| Reverse(machine.ram_bytes));
+        let counts = wanted.map_or(2..=STAGES_MAX, |wanted| wanted as usize..=wanted as usize);
+        let costs = StageCosts::of(model);
+        counts.take_while(|count| *count <= all.len()).find_map(|count| {
+            costs
+                .best_order(choose(all, count))
+                .or_else(|| costs.best_order(by_memory[..count].to_vec()))
+        })
+    }
+
+    fn tokens_per_s(&self, model: &PinnedModel) -> f64 {
+        let rate = |machine: &Candidate, layers| {
+            EFFICIENCY * machine.speed as f64 / operations(model, layers)
+        };
+        match &self.stages[..] {
+            [all] => self.machines.iter().map(|machine| rate(machine, all)).sum(),
+            stages => self
+                .machines
+                .iter()
+                .zip(stages)
+                .map(|(of, layers)| rate(of, layers))
+                .fold(f64::MAX, f64::min),
+        }
+    }
+}
+
+impl Plan {
+    /// Plans a workload on the current market. A model with pieces is split, unless the terms ask
+    /// for one stage.
+    ///
+    /// # Errors
+    /// Fails if too few machines can hold the model, or if the budget cannot pay for the shortest
+    /// rental of them.
+    pub async fn of(
+        buyer: &Buyer,
+        terms: &MarketTerms,
+        model: &PinnedModel,
+        workload: Workload,
+    ) -> Result<Self> {
+        let is_staged = !model.pieces.is_empty() && terms.stages != Some(1);
+        let needed = model.memory_bytes(&model.all_layers());
+        let all = buyer
+            .candidates(terms, if is_staged { needed / STAGES_MAX as u64 } else { needed })
+            .await?;
+        let placement = match is_staged {
+            true => Placement::staged(model, &all, terms.stages),
+            false => Placement::whole(model, all.clone(), terms.machines, workload),
+        };
+        let placement = placement.ok_or_else(|| shortage(terms, model, &all))?;
+        let fee_bp = buyer.client.policy().await?.fee_bp;
+        let cost = |seconds| reserved_amount(placement.price_per_hour(), seconds, fee_bp);
+        let tokens_per_s = placement.tokens_per_s(model);
+        let checked = 1.0 + f64::from(workload.share_e6()) / f64::from(E6);
+        let expected_s = (workload.tokens as f64 * checked / tokens_per_s).ceil() as u64;
+        let offers = placement.machines.iter().flat_map(|machine| &machine.offer);
+        let least_s = offers.map(|offer| offer.duration_min_s).fold(BILLED_S_MIN, u64::max);
+        let budget = terms
+            .budget
+            .unwrap_or_else(|| cost((BUDGET_FACTOR * expected_s).max(BUDGET_S_MIN).max(least_s)));
+        // Each machine's share is rounded up separately.
+        let least = cost(least_s + 1);
+        if budget < least {
+            let machines = count(placement.machines.len() as u64, "machine");
+            let text = format!(
+                "the shortest rental of {machines} needs a budget of {} MAI",
+                at_most(least)
+            );
+            return Err(Error::refused(text).named("total_too_low"));
+        }
+        let price_per_million = (cost(3_600) as f64 / 3_600.0 * 1e6 / tokens_per_s) as u128;
+        let expected_cost = cost(expected_s.max(BILLED_S_MIN));
+        Ok(Self {
+            placement,
+            workload,
+            tokens_per_s,
+            expected_s,
+            expected_cost,
+            budget,
+            price_per_million,
+            fee_bp,
+        })
+    }
+
+    /// Returns the lines that describe the machines, the price and the checks, as labels and texts.
+    #[must_use]
+    pub fn describe(&self, model: &PinnedModel) -> Vec<(&'static str, String)> {
+        let Placement { machines, stages } = &self.placement;
+        let (owners, is_rented) = (owners(machines), machines.iter().any(|of| of.offer.is_some()));
+        let rate = format!("about {:.0} tokens/s", self.tokens_per_s.max(1.0));
+        let all = format!("{} of {}, {rate}", machines.len(), count(owners as u64, "owner"));
+        let mut lines = vec![("Machines", all)];
+        for (machine, layers) in machines.iter().zip(stages).filter(|_| stages.len() > 1) {
+            let (id, memory) = (short_id(&machine.id), format::bytes(model.memory_bytes(layers)));
+            lines.push((
+                "",
+                format!("layers {} to {} on {id}, in {memory}", layers.start + 1, layers.end),
+            ));
+        }
+        if self.workload.sequences > 0 {
+            let (time, tokens) = (duration::format_approx(self.expected_s), self.workload.tokens);
+            lines.push(("Time", format!("about {time} for about {tokens} tokens")));
+        }
+        if !is_rented {
+            lines.push((
+                "Cost",
+                "nothing, and answers are not checked, since no machine is rented".to_owned(),
+            ));
+            return lines;
+        }
+        let hourly = rounded(reserved_amount(self.placement.price_per_hour(), 3_600, self.fee_bp));
+        let per_million = rounded(self.price_per_million);
+        lines.push((
+            "Price",
+            format!("{hourly} MAI an hour, or {per_million} MAI per million tokens at full load"),
+        ));
+        if self.workload.sequences > 0 {
+            lines.push(("Cost", format!("about {} MAI", rounded(self.expected_cost))));
+        }
+        lines.push((
+            "Limit",
+            format!("at most {} MAI; the unused part is refunded", at_most(self.budget)),
+        ));
+        let share_e6 =
+            if self.workload.sequences > 0 { self.workload.share_e6() } else { SHARE_E6 };
+        let share = format!(
+            "{:.0} % of the answers, by machines of other owners",
+            f64::from(share_e6) / 1e4
+        );
+        lines.push((
+            "Checks",
+            match owners {
+                _ if self.workload.sequences == 0 || stages.len() > 1 => share,
+                1 => "none, because all machines have one owner".to_owned(),
+                2 => format!("{share}; no third owner can decide a dispute"),
+                _ => share,
+            },
+        ));
+        lines.push((
+            "Readers",
+            "you, the machines' owners and the coordinators' operators".to_owned(),
+        ));
+        lines
+    }
+}
+
+fn shortage(terms: &MarketTerms, model: &PinnedModel, all: &[Candidate]) -> Error {
+    let needed = format::bytes(model.memory_bytes(&model.all_layers()));
+    let place = if terms.uses_own_machines { "of yours" } else { "on the market" };
+    let matching = if terms.query.is_some() { " that matches --where" } else { "" };
+    let text = match (all.iter().map(|machine| machine.ram_bytes).max(), terms.stages) {
+        (None, _) => format!("no machine {place}{matching} can run language models"),
+        (_, Some(stages)) if stages > model.all_layers().end => {
+            format!("the model has only {}", count(model.all_layers().end.into(), "layer"))
+        }
+        (_, Some(stages)) if stages as usize > all.len() => {
+            format!(
+                "{stages} stages need as many machines, but only {} {place} can run them",
+                all.len()
+            )
+        }
+        (Some(largest), _) => format!(
+            "the model needs {needed} of memory, and does not fit on the {} {place}, of which the \
+             largest has {}",
+            count(all.len() as u64, "machine"),
+            format::bytes(largest)
+        ),
+    };
+    Error::refused(text).named("no_machines").with_hint("; --here runs the model on this computer")
+}
+
+fn owners(machines: &[Candidate]) -> usize {
+    machines.iter().map(|machine| &machine.owner).collect::<BTreeSet<_>>().len()
+}
+
+/// Takes the first `count` machines, except that the best of each of three owners comes first.
+fn choose(all: &[Candidate], count: usize) -> Vec<Candidate> {
+    let mut seen = BTreeSet::new();
+    let (first, rest): (Vec<_>, Vec<_>) =
+        all.iter().partition(|machine| seen.len() < OWNERS_WANTED && seen.insert(&machine.owner));
+    first.into_iter().chain(rest).take(count).cloned().collect()
+}
+
+/// Returns the number of operations that a range of layers needs for one token.
+fn operations(model: &PinnedModel, layers: &Range<u32>) -> f64 {
+    let (per_layer, head) = match &model.shape {
+        ModelShape::Decoder(decoder) => {
+            let sizes = decoder.projections().iter().map(|projection| decoder.dims(*projection));
+            let weights: f64 =
+                sizes.map(|(inputs, outputs)| f64::from(inputs) * f64::from(outputs)).sum();
+            (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * f64::from(decoder.width))
+        }
+        ModelShape::Encoder(config) => {
+            (f64::from(config.width) * f64::from(4 * config.width + 2 * config.inner), 0.0)
+        }
+    };
+    2.0 * (layers.len() as f64 * per_layer
+        + if layers.end == model.all_layers().end { head } else { 0.0 })
+}
+
+/// The memory in bytes and the operations per token of every range of layers, by its end and start.
+struct StageCosts(Vec<Vec<(u64, f64)>>);
+
+impl StageCosts {
+    fn of(model: &PinnedModel) -> Self {
+        let of_range =
+            |layers: Range<u32>| (model.memory_bytes(&layers), operations(model, &layers));
+        Self(
+            (0..=model.all_layers().end)
+                .map(|end| (0..end).map(|start| of_range(start..end)).collect())
+                .collect(),
+        )
+    }
+
+    /// Tries each machine as the last stage, which has the output head, and returns the fastest.
+    fn best_order(&self, mut machines: Vec<Candidate>) -> Option<Placement> {
+        let orders = (0..machines.len()).filter_map(|_| {
+            machines.rotate_left(1);
+            let (seconds, stages) = self.split(&machines)?;
+            Some((seconds, Placement { machines: machines.clone(), stages }))
+        });
+        orders.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, placement)| placement)
+    }
+
+    /// Finds the split for which the slowest stage is fastest, by dynamic programming over the
+    /// machines in order. Returns that stage's time per token, or `None` if the memory is too small.
+    fn split(&self, machines: &[Candidate]) -> Option<(f64, Vec<Range<u32>>)> {
+        // The best split of each number of layers over the machines so far.
+        let mut best: Vec<Option<(f64, Vec<Range<u32>>)>> = vec![Some((0.0, Vec::new()))];
+        for machine in machines {
+            let extended = self.0.iter().enumerate().map(|(end, by_start)| {
+                let fitting =
+                    by_start.iter().zip(&best).enumerate().filter_map(|(start, (cost, before))| {
+                        let (seconds, stages) =
+                            before.as_ref().filter(|_| cost.0 <= machine.ram_bytes)?;
+                        Some((seconds.max(cost.1 / machine.speed as f64), start, stages))
+                    });
+                let (seconds, start, stages) = fitting.min_by(|a, b| a.0.total_cmp(&b.0))?;
+                let own = start as u32..end as u32;
+                Some((seconds, stages.iter().cloned().chain([own]).collect()))
+            });
+            best = extended.collect();
+        }
+        best.pop().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(owner: u8, ram_bytes: u64, speed: u64) -> Candidate {
+        Candidate { owner: vec![owner], ram_bytes, speed, ..Candidate::default() }
+    }
+
+    /// Returns the costs of twelve layers, each of which takes one byte and one operation.
+    fn twelve_layers() -> StageCosts {
+        StageCosts(
+            (0..=12)
+                .map(|end| (0..end).map(|start| (end - start, (end - start) as f64)).collect())
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn layers_are_split_by_speed_as_far_as_memory_allows() {
+        let split =
+            |machines: &[Candidate]| twelve_layers().split(machines).map(|(_, stages)| stages);
+        let (slow, fast) = (machine(0, 12, 1), machine(0, 12, 2));
+        assert_eq!(split(&[slow.clone(), fast, slow.clone()]), Some(vec![0..3, 3..9, 9..12]));
+        assert_eq!(split(&[slow.clone(), machine(0, 2, 9), slow]), Some(vec![0..5, 5..7, 7..12]));
+        assert_eq!(split(&[machine(0, 6, 1), machine(0, 5, 1)]), None);
+        assert_eq!(split(&vec![machine(0, 12, 1); 13]), None);
+    }
+
+    #[test]
+    fn three_owners_come_before_better_value() {
+        let all = [1, 1, 2, 1, 3, 4].map(|owner| machine(owner, 0, 1));
+        let owners = |count| choose(&all, count).iter().map(|of| of.owner[0]).collect::<Vec<_>>();
+        assert_eq!((owners(2), owners(5)), (vec![1, 2], vec![1, 2, 3, 1, 1]));
+    }
+
+    #[test]
+    fn a_small_batch_has_a_larger_share_checked() {
+        let shares =
+            [1, 16, 160, 10_000].map(|sequences| Workload { sequences, tokens: 0 }.share_e6());
+        assert_eq!(shares, [E6, 500_000, 50_000, 50_000]);
+    }
+}

@@ -1,0 +1,255 @@
+//! Runs a batch on the market to its end, across any number of jobs and interruptions.
+//!
+//! The batch's jobs are found by their vault, so a process that was killed at any point neither
+//! loses an answer nor pays for it again.
+
+use crate::{
+    array_job::{self, Collector},
+    batch::Batch,
+    journal::replace,
+    market::{Buyer, MarketTerms, checks_of},
+    plan::{Plan, Workload},
+    router::{Router, RouterSettings},
+    staged,
+};
+use matrixai_client::{
+    Error, JobState, Result,
+    format::{count, short_id},
+    inference::InferenceSource,
+    proof::{RecordKind, SignedRecord},
+};
+use matrixai_proto::v1;
+use matrixai_protocol::array::Work;
+use serde::Serialize;
+use std::{collections::BTreeSet, time::Duration};
+
+/// The number of times that the missing sequences are submitted in one run.
+const ROUNDS_MAX: usize = 3;
+/// The maximum number of sequences in a stage's forward pass.
+const STAGE_BATCH: u32 = 16;
+/// The name of a job's bundle in its directory.
+pub(crate) const BUNDLE: &str = "bundle.pb";
+
+/// The jobs of a batch, their cost and their checks.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct MarketTotals {
+    /// The ids of the jobs, and of those that are still open, in hex.
+    pub jobs: Vec<String>,
+    pub open_jobs: Vec<String>,
+    /// The amount that the jobs have cost or still reserve, in minor units.
+    #[serde(skip)]
+    pub cost: u128,
+    pub checks: u32,
+    pub equal: u32,
+    pub unchecked: u32,
+    /// The machines whose answers were discarded, in hex.
+    pub rejected: BTreeSet<String>,
+    /// The CPU time that the provers of array jobs and the verifiers claim, in microseconds.
+    pub answering_cpu_us: u64,
+    pub checking_cpu_us: u64,
+}
+
+/// One process's work on a batch.
+#[derive(Debug)]
+pub struct BatchRun<'a> {
+    buyer: &'a Buyer,
+    terms: &'a MarketTerms,
+    /// The jobs that this process has submitted, whose cost counts against its budget.
+    submitted: Vec<Vec<u8>>,
+    router: Option<Router>,
+}
+
+impl<'a> BatchRun<'a> {
+    #[must_use]
+    pub const fn new(buyer: &'a Buyer, terms: &'a MarketTerms) -> Self {
+        Self { buyer, terms, submitted: Vec::new(), router: None }
+    }
+
+    /// Collects the answers of the batch's earlier jobs. With `progress`, it follows those that are
+    /// open until they close. Returns whether one is still open.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or the directory cannot be written.
+    pub async fn catch_up(
+        &self,
+        batch: &mut Batch,
+        progress: Option<&dyn Fn(&Batch)>,
+    ) -> Result<bool> {
+        let mut is_open = false;
+        for mut job in self.buyer.jobs_of(&batch.pinned.vault).await? {
+            let is_serving = job.array.as_ref().and_then(|of| of.program.as_ref()?.work())
+                == Some(Work::Serving);
+            if is_serving && JobState::of(&job).is_open() {
+                self.buyer.cancel(&job.id).await?;
+                job = self.buyer.client.job(&job.id).await?;
+            } else if !is_serving && !batch.job_directory(&job.id).join(BUNDLE).exists() {
+                let mut collector = Collector::new(self.buyer, batch, &job).await?;
+                match progress {
+                    Some(progress) => job = collector.follow(batch, progress).await?,
+                    None => collector.collect_all(batch).await?,
+                }
+            }
+            is_open |= JobState::of(&job).is_open();
+            self.conclude(batch, job).await?;
+        }
+        Ok(is_open)
+    }
+
+    /// Discards the answers of a closed job's distrusted machines, and saves its signed record.
+    async fn conclude(&self, batch: &mut Batch, mut job: v1::Job) -> Result<()> {
+        let directory = batch.job_directory(&job.id);
+        if JobState::of(&job).is_open() || directory.join(BUNDLE).exists() {
+            return Ok(());
+        }
+        while checks_of(&job).open > 0 {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            job = self.buyer.client.job(&job.id).await?;
+        }
+        let checks = checks_of(&job);
+        for machine in checks.rejected.iter().chain(&checks.disputed) {
+            let verdict = if checks.rejected.contains(machine) { "rejected" } else { "disputed" };
+            (self.buyer.notify)(&format!(
+                "The answers of machine {} were {verdict}, and are not used.",
+                short_id(machine)
+            ));
+            // A machine that has cheated in one job is not believed in the batch's other jobs.
+            batch.discard(|receipt| receipt.machine == *machine)?;
+        }
+        if !job.reason.is_empty() {
+            (self.buyer.notify)(&format!("Job {} has ended. {}", short_id(&job.id), job.reason));
+        }
+        SignedRecord::collect(&self.buyer.client, &job.id, RecordKind::Inference)
+            .await?
+            .write(&directory)?;
+        // The bundle comes last, because it marks the job as concluded.
+        let bundle = self.buyer.bundle_of(&job).await?;
+        replace(&directory.join(BUNDLE), &bundle).map(drop).map_err(|error| batch.failed(error))
+    }
+
+    /// Uploads the model and submits an array job for the missing sequences, without waiting for it.
+    ///
+    /// # Errors
+    /// Fails if an upload fails or the cluster refuses the job.
+    pub async fn submit(
+        &mut self,
+        batch: &mut Batch,
+        source: &InferenceSource,
+        plan: &Plan,
+    ) -> Result<()> {
+        batch.save()?;
+        batch.pinned.upload(self.buyer, source).await?;
+        self.submitted
+            .push(array_job::submit(self.buyer, batch, self.terms, plan, plan.budget).await?);
+        Ok(())
+    }
+
+    /// Answers the missing sequences within the plan's budget. If machines fail or cheat, the
+    /// sequences that are still missing go to others.
+    ///
+    /// # Errors
+    /// Fails if the budget is spent, no machine is left, or sequences keep failing.
+    pub async fn complete(
+        &mut self,
+        batch: &mut Batch,
+        source: &InferenceSource,
+        mut plan: Plan,
+        progress: &dyn Fn(&Batch),
+    ) -> Result<()> {
+        let budget = plan.budget;
+        for _ in 0..ROUNDS_MAX {
+            if plan.placement.is_staged() {
+                self.run_stages(batch, source, &plan, progress).await?;
+            } else {
+                self.submit(batch, source, &plan).await?;
+            }
+            self.catch_up(batch, Some(progress)).await?;
+            let missing = batch.missing();
+            if missing.is_empty() {
+                return Ok(());
+            }
+            // A job that its owner has stopped, or that no machine can run, is not submitted again.
+            let last =
+                self.buyer.client.job(self.submitted.last().map_or(&[][..], Vec::as_slice)).await?;
+            if !plan.placement.is_staged() && ["bad_input", "buyer"].contains(&last.closed.as_str())
+            {
+                break;
+            }
+            let left = budget.saturating_sub(self.buyer.committed(&self.submitted).await?);
+            let distrusted = self
+                .totals(batch)
+                .await?
+                .rejected
+                .into_iter()
+                .map(|id| format!("machine != \"{id}\""));
+            let conditions: Vec<String> = self
+                .terms
+                .query
+                .iter()
+                .map(|query| format!("({query})"))
+                .chain(distrusted)
+                .collect();
+            let query = Some(conditions.join(" && ")).filter(|query| !query.is_empty());
+            let terms = MarketTerms { budget: Some(left), query, ..self.terms.clone() };
+            plan =
+                Plan::of(self.buyer, &terms, &batch.pinned.model, Workload::of(&missing)).await?;
+        }
+        let missing = count(batch.missing().len() as u64, "sequence");
+        Err(Error::refused(format!("the machines have not answered {missing}"))
+            .named("machines_failed"))
+    }
+
+    async fn run_stages(
+        &mut self,
+        batch: &mut Batch,
+        source: &InferenceSource,
+        plan: &Plan,
+        progress: &dyn Fn(&Batch),
+    ) -> Result<()> {
+        batch.save()?;
+        batch.pinned.upload(self.buyer, source).await?;
+        let settings = RouterSettings {
+            batch: STAGE_BATCH,
+            replicas_max: (self.terms.machines.unwrap_or(0) as usize / plan.placement.stages.len())
+                .max(1),
+            idle: Duration::MAX,
+            share_e6: if self.terms.uses_own_machines { 0 } else { plan.workload.share_e6() },
+        };
+        let router = Router::start((self.buyer, self.terms, plan), &batch.pinned, settings).await?;
+        let answered = staged::answer(self.router.insert(router), batch, progress).await;
+        self.release().await;
+        answered
+    }
+
+    /// Releases the machines of a model in stages. An array job keeps running.
+    pub async fn release(&mut self) {
+        if let Some(router) = self.router.take() {
+            self.submitted.extend(router.close().await);
+        }
+    }
+
+    /// Adds up all jobs of the batch.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn totals(&self, batch: &Batch) -> Result<MarketTotals> {
+        let jobs = self.buyer.jobs_of(&batch.pinned.vault).await?;
+        let ids: Vec<Vec<u8>> = jobs.iter().map(|job| job.id.clone()).collect();
+        let mut totals =
+            MarketTotals { cost: self.buyer.committed(&ids).await?, ..MarketTotals::default() };
+        for job in jobs {
+            let checks = checks_of(&job);
+            totals.jobs.push(hex::encode(&job.id));
+            totals.open_jobs.extend(JobState::of(&job).is_open().then(|| hex::encode(&job.id)));
+            totals.checks += checks.checks;
+            totals.equal += checks.equal;
+            totals.unchecked += checks.unchecked;
+            totals.rejected.extend(checks.rejected.iter().chain(&checks.disputed).map(hex::encode));
+            totals.checking_cpu_us += checks.cpu_us;
+            let array = job.array.filter(|of| {
+                of.program.as_ref().and_then(v1::Program::work) == Some(Work::Inference)
+            });
+            totals.answering_cpu_us += array.map_or(0, |array| array.ran_us);
+        }
+        Ok(totals)
+    }
+}

@@ -1,0 +1,377 @@
+//! Verifies a batch's directory without a cluster.
+//!
+//! The requests and the output files are derived again from the input, the tokenizer and the
+//! answers. Each answer is traced to a commitment in a record that the coordinators signed, or to a
+//! signature of a machine in such a record. Chosen answers are then recomputed.
+
+use crate::{
+    batch::{ANSWERS_BYTES_MAX, Batch, BatchSettings, ERRORS, OUTPUT},
+    local,
+    run::BUNDLE,
+};
+use matrixai_answers::{
+    convert::token_ids,
+    hashes::{committed_tree, request_hash, sealed_leaf},
+};
+use matrixai_client::{
+    Error, Result,
+    format::{count, short_id},
+    inference::InferenceSource,
+    proof::{CheckFinding, RecordKind, SignedRecord, TrustAnchor, Verification},
+    text,
+};
+use matrixai_kernels::exact::ThreadPool;
+use matrixai_proto::{bounded, v1};
+use matrixai_protocol::{
+    Hash, array::BUNDLE_BYTES_MAX, blocks::is_signed, sha256, verification::AnswerCommitment,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    path::Path,
+};
+
+/// The number of answers that are recomputed by default.
+const SAMPLE_SIZE: usize = 16;
+
+/// The answers that a verification recomputes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Recomputation {
+    Nothing,
+    /// A few answers, drawn anew each time.
+    Sample,
+    /// The answers to the requests with these `custom_id`s.
+    Requests(Vec<String>),
+    Everything,
+}
+
+/// A job's record, and the id of the cluster whose coordinators have signed it.
+type Records = BTreeMap<Vec<u8>, (v1::InferenceRecord, Hash)>;
+
+/// Verifies a batch. `open` finds the model, and is called only if answers are recomputed. The call
+/// blocks.
+///
+/// # Errors
+/// The findings are returned in any case. The second value is an error named `unproven` if the
+/// proof is invalid.
+pub fn verify(
+    directory: &Path,
+    anchor: &TrustAnchor,
+    (recomputation, thread_pool): (&Recomputation, ThreadPool),
+    open: impl FnOnce(&BatchSettings) -> Result<InferenceSource>,
+) -> (Verification, Result<()>) {
+    let mut found = Verification::default();
+    let verdict = (|| {
+        let batch = Batch::read(directory).map_err(|error| unproven(error.message()))?;
+        check_files(&batch, &mut found)?;
+        let records = check_records(&batch, anchor, &mut found)?;
+        check_commitments(&batch, &records, &mut found)?;
+        let positions = choose(&batch, recomputation)?;
+        if positions.is_empty() {
+            found.unchecked.push(finding("answers", "no answer was recomputed on this computer"));
+            return Ok(());
+        }
+        recompute(&batch, &open(batch.settings())?, &positions, thread_pool)?;
+        let text = format!(
+            "{} recomputed here, with the same tokens and scores",
+            count(positions.len() as u64, "answer")
+        );
+        found.confirmed.push(finding("answers", text));
+        Ok(())
+    })();
+    (Verification { holds: verdict.is_ok(), ..found }, verdict)
+}
+
+fn unproven(reason: impl Display) -> Error {
+    Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
+}
+
+fn finding(check: &'static str, text: impl Into<String>) -> CheckFinding {
+    CheckFinding { check, text: text.into() }
+}
+
+fn answer_of(stage: &v1::StageReceipt) -> Result<&v1::Answer> {
+    stage
+        .sealed
+        .as_ref()
+        .and_then(|of| of.answer.as_ref())
+        .ok_or_else(|| unproven("a receipt has no answer"))
+}
+
+fn check_files(batch: &Batch, found: &mut Verification) -> Result<()> {
+    let hashes: Vec<Hash> = batch.sequences().map(request_hash).collect();
+    for (position, proven) in &batch.journal.answers {
+        let (mut next_layer, mut input) = (0, sha256(&[]).to_vec());
+        for stage in &proven.stages {
+            let (answer, request) = (answer_of(stage)?, hashes.get(*position as usize));
+            let layers = answer
+                .layers
+                .filter(|layers| layers.first == next_layer && answer.input_sha256 == input);
+            let layers =
+                layers.filter(|_| request.is_some_and(|hash| hash[..] == answer.request_sha256));
+            next_layer = layers
+                .ok_or_else(|| {
+                    unproven(format!("answer {position} belongs to another request or input"))
+                })?
+                .end;
+            input.clone_from(&answer.output_sha256);
+        }
+        if next_layer != batch.pinned.model.all_layers().end {
+            return Err(unproven(format!("answer {position} has not passed through all layers")));
+        }
+    }
+    let (output, errors, totals) = batch.render();
+    for (name, expected) in [(OUTPUT, output), (ERRORS, errors)] {
+        let stored = text::bytes_of(&batch.path(name), ANSWERS_BYTES_MAX)
+            .map_err(|error| unproven(error.message()))?;
+        if stored != expected.as_bytes() {
+            return Err(unproven(format!("`{name}` differs from what the answers give")));
+        }
+    }
+    found.confirmed.push(finding(
+        "requests",
+        "each answer names the tokens, settings and grammar that its line of the input gives",
+    ));
+    let text = format!(
+        "`{OUTPUT}` and `{ERRORS}` follow from the answers: {} of {} requests are answered",
+        totals.answered, totals.requests
+    );
+    found.confirmed.push(finding("output", text));
+    Ok(())
+}
+
+fn check_records(batch: &Batch, anchor: &TrustAnchor, found: &mut Verification) -> Result<Records> {
+    let receipts = || batch.journal.answers.values().flat_map(|proven| &proven.stages);
+    let jobs: BTreeSet<&Vec<u8>> =
+        receipts().map(|stage| &stage.job).filter(|job| !job.is_empty()).collect();
+    let (mut records, mut signers) = (Records::new(), None);
+    for job in jobs {
+        let directory = batch.job_directory(job);
+        if !directory.exists() {
+            let text = format!("job {} has no signed record yet", short_id(job));
+            return Err(
+                unproven(text).with_hint("; `matrixai infer --out DIRECTORY` completes the batch")
+            );
+        }
+        let signed = SignedRecord::read(&directory, RecordKind::Inference)?;
+        signers = Some(signed.check(anchor)?);
+        let cluster = hex::encode(signed.cluster_id());
+        let record: v1::InferenceRecord = signed.job()?;
+        let bytes = text::bytes_of(&directory.join(BUNDLE), BUNDLE_BYTES_MAX)
+            .map_err(|error| unproven(error.message()))?;
+        let bundle = bounded::decode::<v1::InferenceBundle>(&bytes)
+            .ok()
+            .filter(|_| record.bundle == sha256(&[&bytes]));
+        let is_own = bundle.is_some_and(|of| {
+            v1::InferenceBundle { parts: Vec::new(), ..of } == batch.pinned.bundle
+        });
+        if !is_own
+            || record.job != *job
+            || *found.cluster_id.get_or_insert(cluster.clone()) != cluster
+        {
+            return Err(unproven(format!(
+                "the record of job {} is not one of this batch",
+                short_id(job)
+            )));
+        }
+        records.insert(job.clone(), (record, signed.cluster_id()));
+    }
+    found.job = records.keys().next().filter(|_| records.len() == 1).map(hex::encode);
+    if let Some(signers) = signers {
+        found.confirmed.push(finding("signatures", signers));
+        found.confirmed.push(finding(
+            "model",
+            "the jobs name these weights, this tokenizer and this chat template",
+        ));
+    }
+    let local = receipts().filter(|stage| stage.job.is_empty()).count() as u64;
+    if local > 0 && (anchor.cluster_id.is_some() || !anchor.coordinators.is_empty()) {
+        return Err(unproven(format!("no cluster vouches for {}", count(local, "answer"))));
+    }
+    let text =
+        format!("no cluster vouches for {} from the buyer's own computer", count(local, "answer"));
+    found.unchecked.extend((local > 0).then(|| finding("origin", text)));
+    Ok(records)
+}
+
+fn check_commitments(batch: &Batch, records: &Records, found: &mut Verification) -> Result<()> {
+    let (key, mut reported) = (&batch.pinned.model.key, BTreeMap::new());
+    let summaries = || records.values().flat_map(|(record, _)| &record.summary);
+    for stage in batch.journal.answers.values().flat_map(|proven| &proven.stages) {
+        let Some((record, cluster)) = records.get(&stage.job) else { continue };
+        let machine = short_id(&stage.machine);
+        if summaries()
+            .any(|of| of.rejected.contains(&stage.machine) || of.disputed.contains(&stage.machine))
+        {
+            return Err(unproven(format!("a check has contradicted machine {machine}")));
+        }
+        if stage.signature.is_empty() {
+            reported.insert((&stage.job, stage.task), stage);
+        } else if is_signed_receipt(key, (record, cluster), stage) != Some(true) {
+            return Err(unproven(format!("machine {machine} has not signed one of its answers")));
+        }
+    }
+    for (job, (record, _)) in records {
+        for report in &record.reports {
+            let commitment = AnswerCommitment::try_from(report).map_err(unproven)?;
+            let tasks = commitment.first..commitment.first.saturating_add(commitment.count);
+            let stages: Vec<_> = tasks.filter_map(|task| reported.remove(&(job, task))).collect();
+            let own = stages.iter().filter(|stage| stage.machine == commitment.prover);
+            let answers: Vec<_> = own.filter_map(|stage| stage.sealed.clone()).collect();
+            if !stages.is_empty() && committed_tree(key, &commitment, &answers).is_none() {
+                return Err(unproven(format!(
+                    "answers differ from the commitment of machine {}",
+                    short_id(&commitment.prover)
+                )));
+            }
+        }
+        let owner = |id: &[u8]| {
+            record.machines.iter().find(|machine| machine.id == id).map(|machine| &machine.owner)
+        };
+        for check in record.checks.iter().filter(|check| check.verdict == "equal") {
+            let prover = check.commitment.as_ref().and_then(|commitment| owner(&commitment.prover));
+            if prover
+                .zip(owner(&check.verifier))
+                .is_none_or(|(prover, verifier)| prover == verifier)
+            {
+                return Err(unproven("a check was not made by a machine of another owner"));
+            }
+        }
+    }
+    if !reported.is_empty() {
+        return Err(unproven("an answer is in no report of its job"));
+    }
+    if !records.is_empty() {
+        found
+            .confirmed
+            .push(finding("commitments", "the machines have committed to exactly these answers"));
+        let (equal, unchecked) = summaries().fold((0, 0), |(equal, unchecked), of| {
+            (equal + u64::from(of.equal), unchecked + u64::from(of.unchecked))
+        });
+        let text = format!("machines of other owners confirmed {}", count(equal, "sampled answer"));
+        if equal > 0 { &mut found.confirmed } else { &mut found.unchecked }
+            .push(finding("checks", text));
+        let text = format!("no machine could check {}", count(unchecked, "sampled answer"));
+        found.unchecked.extend((unchecked > 0).then(|| finding("sample", text)));
+    }
+    Ok(())
+}
+
+fn is_signed_receipt(
+    key: &Hash,
+    (record, cluster): (&v1::InferenceRecord, &Hash),
+    stage: &v1::StageReceipt,
+) -> Option<bool> {
+    let machine = record.machines.iter().find(|machine| machine.id == stage.machine)?;
+    let (prover, evidence) =
+        (stage.machine[..].try_into().ok()?, stage.evidence[..].try_into().ok()?);
+    let root = sealed_leaf(key, 0, stage.sealed.as_ref()?)?;
+    let statement = AnswerCommitment { prover, first: 0, count: 1, root, evidence }
+        .statement(cluster, stage.job[..].try_into().ok()?);
+    Some(is_signed(machine.key[..].try_into().ok()?, &statement, &stage.signature))
+}
+
+/// Returns the positions of the answers to recompute.
+fn choose(batch: &Batch, recomputation: &Recomputation) -> Result<BTreeSet<u32>> {
+    let mut answered: Vec<u32> = batch.journal.answers.keys().copied().collect();
+    match recomputation {
+        Recomputation::Nothing => answered.clear(),
+        Recomputation::Everything => {}
+        Recomputation::Sample => {
+            // Whoever made the directory must not be able to foresee the sample.
+            let seed = matrixai_client::transfer::random()?;
+            answered.sort_by_cached_key(|position| sha256(&[&seed, &position.to_le_bytes()]));
+            answered.truncate(SAMPLE_SIZE);
+        }
+        Recomputation::Requests(ids) => {
+            answered.clear();
+            for id in ids {
+                let entry =
+                    batch.entries.iter().find(|entry| entry.line.custom_id.as_ref() == Some(id));
+                let positions = entry
+                    .into_iter()
+                    .flat_map(|of| &of.prepared)
+                    .flat_map(|of| &of.sequences)
+                    .map(|of| of.position);
+                let before = answered.len();
+                answered.extend(
+                    positions.filter(|position| batch.journal.answers.contains_key(position)),
+                );
+                if answered.len() == before {
+                    return Err(Error::usage(format!(
+                        "the batch has no answer with the custom_id {id:?}"
+                    )));
+                }
+            }
+        }
+    }
+    Ok(answered.into_iter().collect())
+}
+
+fn recompute(
+    batch: &Batch,
+    source: &InferenceSource,
+    positions: &BTreeSet<u32>,
+    thread_pool: ThreadPool,
+) -> Result<()> {
+    if !source.is(&batch.pinned.model) {
+        let error = Error::usage("the model's files are not those that answered the batch")
+            .named("no_base_model");
+        return Err(
+            error.with_hint(": name them with --model, or skip the recomputation with --quick")
+        );
+    }
+    let processor =
+        local::load(&batch.pinned.model, (source, &batch.texts), (thread_pool, u64::MAX))?;
+    let inputs = batch.sequences().filter(|of| positions.contains(&of.position)).map(|request| {
+        let tokens = batch.journal.answer(request.position).map(token_ids).unwrap_or_default();
+        v1::SequenceInput {
+            id: request.position.into(),
+            start: Some(request.clone()),
+            tokens,
+            ..Default::default()
+        }
+    });
+    let mut wrong = None;
+    local::compute(processor, inputs.collect(), |ends| {
+        let differs =
+            |(id, end): &(u64, std::result::Result<matrixai_answers::Completed, String>)| {
+                let claimed = batch.journal.answers.get(&(*id as u32));
+                !claimed
+                    .zip(end.as_ref().ok())
+                    .is_some_and(|(claimed, computed)| agrees(claimed, computed))
+            };
+        wrong = ends.into_iter().find(differs).map(|(id, _)| id as u32);
+        wrong.is_none()
+    });
+    let has_position = |of: &v1::InferenceRequest| Some(of.position) == wrong;
+    match batch
+        .entries
+        .iter()
+        .find(|entry| entry.prepared.iter().flat_map(|of| &of.sequences).any(has_position))
+    {
+        Some(entry) => {
+            Err(unproven(format!("the model gives another answer to line {}", entry.line.number)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns whether a claimed answer is the computed one. The seal of a whole model also covers the
+/// logits, whereas that of a stage depends on how the model was split.
+fn agrees(claimed: &v1::ProvenAnswer, computed: &matrixai_answers::Completed) -> bool {
+    let Some((stage, sealed)) =
+        claimed.stages.last().and_then(|stage| Some((stage, stage.sealed.as_ref()?)))
+    else {
+        return false;
+    };
+    let content = |of: &v1::Answer| v1::Answer {
+        layers: None,
+        input_sha256: Vec::new(),
+        error: String::new(),
+        ..of.clone()
+    };
+    let machine = stage.machine[..].try_into().unwrap_or([0; 20]);
+    sealed.answer.as_ref().map(content) == Some(content(&computed.answer))
+        && (claimed.stages.len() > 1 || sealed.seal == computed.opening.seal(&machine))
+}

@@ -1,0 +1,123 @@
+//! The lines of OpenAI's batch files: requests in, responses and errors out.
+
+use crate::error::{ApiError, ApiResult, excerpt};
+use serde::Deserialize;
+use serde_json::{Value, json, value::RawValue};
+use std::collections::BTreeSet;
+
+/// The maximum number of requests in a batch, and the maximum size of its file in bytes.
+pub const BATCH_REQUESTS_MAX: usize = 50_000;
+pub const BATCH_BYTES_MAX: usize = 200 << 20;
+const CUSTOM_ID_BYTES_MAX: usize = 512;
+
+/// One line of a batch's input.
+#[derive(Debug, Clone)]
+pub struct BatchLine {
+    /// The line's number in the file, from 1.
+    pub number: usize,
+    pub custom_id: Option<String>,
+    /// The request's route and body, or the reason why the line is not a request.
+    pub request: ApiResult<(String, String)>,
+}
+
+#[derive(Deserialize)]
+struct LineFields<'a> {
+    custom_id: Option<Value>,
+    method: Option<Value>,
+    url: Option<Value>,
+    #[serde(borrow)]
+    body: Option<&'a RawValue>,
+}
+
+/// Reads the lines of a batch file that are not blank. A line that is not a request fails alone.
+///
+/// # Errors
+/// Fails with a message for the user if the file has no lines, or too many.
+pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
+    let filled = || (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
+    let count = filled().count();
+    if !(1..=BATCH_REQUESTS_MAX).contains(&count) {
+        return Err(format!("it has {count} requests, and must have 1 to {BATCH_REQUESTS_MAX}"));
+    }
+    let mut seen = BTreeSet::new();
+    let read = |(number, line): (usize, &str)| {
+        let (custom_id, request) = match serde_json::from_str::<LineFields<'_>>(line) {
+            Ok(fields) => read_fields(fields, &mut seen),
+            Err(error) => {
+                let message = format!("The line is not a JSON object: {}.", excerpt(error));
+                (None, Err(ApiError::new(400, "invalid_json_line", message)))
+            }
+        };
+        BatchLine { number, custom_id, request }
+    };
+    Ok(filled().map(read).collect())
+}
+
+fn read_fields(
+    LineFields { custom_id, method, url, body }: LineFields<'_>,
+    seen: &mut BTreeSet<String>,
+) -> (Option<String>, ApiResult<(String, String)>) {
+    let custom_id = custom_id.as_ref().and_then(Value::as_str);
+    let Some(id) = custom_id.filter(|id| (1..=CUSTOM_ID_BYTES_MAX).contains(&id.len())) else {
+        let problem = format!("must be a string of 1 to {CUSTOM_ID_BYTES_MAX} bytes");
+        return (None, Err(ApiError::invalid("custom_id", problem)));
+    };
+    let request = match (url.as_ref().and_then(Value::as_str), body) {
+        _ if !seen.insert(id.to_owned()) => {
+            let message = "An earlier line has the same `custom_id`.";
+            Err(ApiError::of_param("duplicate_custom_id", "custom_id", message))
+        }
+        _ if method.is_some_and(|method| method != "POST") => {
+            Err(ApiError::invalid("method", "must be POST"))
+        }
+        (None, _) => Err(ApiError::invalid("url", "must be a route such as /v1/chat/completions")),
+        (_, None) => Err(ApiError::invalid("body", "must be the request's JSON object")),
+        (Some(url), Some(body)) => Ok((url.to_owned(), body.get().to_owned())),
+    };
+    (Some(id.to_owned()), request)
+}
+
+impl BatchLine {
+    /// Returns the line of the output file, or of the error file, without its line ending. `nonce`
+    /// is unique to the request.
+    #[must_use]
+    pub fn result(&self, nonce: &str, response: ApiResult<Value>) -> String {
+        let mut line = json!({ "id": format!("batch_req_{nonce}"), "custom_id": self.custom_id });
+        (line["response"], line["error"]) = match response {
+            Ok(body) => {
+                (json!({ "status_code": 200, "request_id": nonce, "body": body }), Value::Null)
+            }
+            Err(ApiError { code, message, param, .. }) => (
+                Value::Null,
+                json!({ "code": code, "message": message, "param": param, "line": self.number }),
+            ),
+        };
+        line.sort_all_objects();
+        line.to_string()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_line_fails_alone_and_keeps_its_number() {
+        let good = r#"{"custom_id": "a", "method": "POST", "url": "/u", "body": {"z": 1, "a": 2}}"#;
+        let text =
+            format!("{good}\r\n\n[1\n{good}\n{{\"custom_id\": \"b\", \"url\": \"/u\"}}\n{{}}");
+        let lines = read_lines(&text).unwrap();
+        assert_eq!(lines[0].request, Ok(("/u".to_owned(), r#"{"z": 1, "a": 2}"#.to_owned())));
+        let errors =
+            lines[1..].iter().map(|line| (line.number, line.request.clone().unwrap_err().code));
+        let expected = [
+            (3, "invalid_json_line"),
+            (4, "duplicate_custom_id"),
+            (5, "invalid_value"),
+            (6, "invalid_value"),
+        ];
+        assert_eq!(errors.collect::<Vec<_>>(), expected);
+        assert!(read_lines(" \n").is_err() && read_lines(&"{}\n".repeat(50_001)).is_err());
+    }
+}

@@ -1,0 +1,107 @@
+//! A model whose sequences are answered elsewhere, such as on rented machines.
+
+use crate::{
+    embedding,
+    error::{ApiError, ApiResult, excerpt},
+    generation::choice::{ChoiceDecoder, ChoiceDelta},
+};
+use futures::future::try_join_all;
+use matrixai_answers::convert::append;
+use matrixai_proto::v1;
+use matrixai_texts::tokenizer::ModelTokenizer;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+/// The means to have sequences answered.
+pub trait RemoteModel: Send + Sync {
+    /// Starts a sequence of the response with this nonce. Dropping the receiver cancels it.
+    fn submit(
+        &self,
+        nonce: &str,
+        request: v1::InferenceRequest,
+    ) -> mpsc::UnboundedReceiver<RemoteEvent>;
+
+    /// Returns the signed receipts of a recent response's sequences.
+    fn receipt(&self, nonce: &str) -> Option<Value>;
+}
+
+/// The progress of a sequence.
+#[derive(Debug, Clone)]
+pub enum RemoteEvent {
+    /// The next part of the answer.
+    Part(v1::Answer),
+    /// The answer is complete and signed. The value is the number of cached prompt tokens.
+    Done(u32),
+    /// The sequence will get no answer, for this reason.
+    Failed(String),
+}
+
+/// Generates the choices of a request, and sends their deltas until one fails or the receiver is
+/// gone.
+pub(crate) async fn generate(
+    (model, tokenizer): (&dyn RemoteModel, &ModelTokenizer),
+    nonce: &str,
+    choices: Vec<(v1::InferenceRequest, ChoiceDecoder)>,
+    deltas: &mpsc::Sender<ApiResult<ChoiceDelta>>,
+) {
+    // Waiting for a slow client holds up nothing else, since the machines do not wait for it.
+    let send = async |delta| deltas.send(Ok(delta)).await.map_err(ApiError::internal);
+    let choice = async |(request, mut decoder): (v1::InferenceRequest, ChoiceDecoder)| {
+        let (mut events, mut end) = (model.submit(nonce, request), v1::Answer::default());
+        loop {
+            match next(&mut events).await? {
+                Ok(part) => {
+                    decoder.push_part(tokenizer, &part)?;
+                    end = part;
+                    let delta = decoder.take_delta();
+                    if !delta.is_empty() {
+                        send(delta).await?;
+                    }
+                }
+                Err(cached) => {
+                    return send(decoder.end_with(tokenizer, &end, cached as usize)?).await;
+                }
+            }
+        }
+    };
+    let all = async {
+        send(ChoiceDelta::default()).await?;
+        try_join_all(choices.into_iter().map(choice)).await
+    };
+    if let Err(error) = all.await {
+        // Sending fails only if the client has left.
+        deltas.send(Err(error)).await.ok();
+    }
+}
+
+/// Returns the embeddings of texts.
+pub(crate) async fn embed(
+    model: &dyn RemoteModel,
+    nonce: &str,
+    texts: Vec<Vec<u32>>,
+) -> ApiResult<Vec<Vec<f32>>> {
+    let one = async |text| {
+        let mut events = model.submit(nonce, embedding::sequence(text));
+        let mut answer = v1::Answer::default();
+        while let Ok(part) = next(&mut events).await? {
+            append(&mut answer, part);
+        }
+        embedding::vector(&answer)
+    };
+    try_join_all(texts.into_iter().map(one)).await
+}
+
+/// Waits for the next part of an answer, or at its end for the number of cached tokens.
+async fn next(
+    events: &mut mpsc::UnboundedReceiver<RemoteEvent>,
+) -> ApiResult<Result<v1::Answer, u32>> {
+    match events.recv().await.ok_or_else(ApiError::model_stopped)? {
+        RemoteEvent::Part(part) => Ok(Ok(part)),
+        RemoteEvent::Done(cached_tokens) => Ok(Err(cached_tokens)),
+        RemoteEvent::Failed(reason) => Err(ApiError::new(
+            503,
+            "model_unavailable",
+            format!("The request failed: {}.", excerpt(reason)),
+        )),
+    }
+}

@@ -1,0 +1,42 @@
+//! Decodes the commands for checks of answers from their wire forms.
+
+use super::{array, job, malformed};
+use crate::{
+    command::verification::{AnswerChecked, AnswerFinding, SampleAnswer},
+    outcome::Refusal,
+};
+use matrixai_proto::v1;
+use matrixai_protocol::{array::CHUNKS_MAX, verification::AnswerOpening};
+
+/// The maximum length of the audit path from an answer's leaf to a commitment.
+const PATH_HASHES_MAX: usize = CHUNKS_MAX.ilog2() as usize;
+
+pub(super) fn sample(c: &v1::SampleAnswer) -> Result<SampleAnswer, Refusal> {
+    let commitment = c.commitment.as_ref().filter(|of| (of.first, of.count) == (0, 1));
+    let commitment = commitment.ok_or_else(|| malformed("the commitment must cover one answer"))?;
+    Ok(SampleAnswer {
+        job: job(&c.job)?,
+        commitment: commitment.try_into()?,
+        signature: array("signature", &c.signature)?,
+        memory_bytes: c.memory_bytes,
+    })
+}
+
+pub(super) fn checked(c: &v1::AnswerChecked) -> Result<AnswerChecked, Refusal> {
+    if c.path.len() > PATH_HASHES_MAX {
+        return Err(malformed("the audit path is too long"));
+    }
+    let finding = match c.finding.as_str() {
+        "opened" => {
+            let (result, witness) = (array("result", &c.result)?, array("witness", &c.witness)?);
+            let path = c.path.iter().map(|hash| array("path", hash)).collect::<Result<_, _>>()?;
+            AnswerFinding::Opened(AnswerOpening { result, witness }, path)
+        }
+        "differs" => AnswerFinding::Differs(array("dissent", &c.dissent)?),
+        "missing" => AnswerFinding::Missing,
+        "failed" => AnswerFinding::Failed,
+        _ => return Err(malformed("finding must be opened, differs, missing or failed")),
+    };
+    let v1::AnswerChecked { check, attempt, cpu_us, .. } = *c;
+    Ok(AnswerChecked { job: job(&c.job)?, check, attempt, finding, cpu_us })
+}

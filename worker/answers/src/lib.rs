@@ -1,0 +1,28 @@
+//! Verifiable answers of language models (protocol.md §2.11). Provers, verifiers and buyers all use
+//! this crate, so that they compute the same answers and the same hashes.
+//!
+//! - [`PinnedModel`] is a job's model, with everything on which its answers depend.
+//! - [`Processor`] computes answers, or one stage of them, and their openings. To check an answer,
+//!   a verifier gives the processor the answer's tokens as a draft.
+//! - [`hashes`] and [`evidence`] define the bytes that commitments cover.
+//! - [`text`] applies grammars and stop sequences in a separate process.
+//! - [`frames`] carries messages between a buyer and a machine that serves a model.
+#![forbid(unsafe_code)]
+
+pub mod convert;
+pub mod evidence;
+pub mod frames;
+pub mod hashes;
+mod model;
+mod processor;
+#[cfg(test)]
+mod tests;
+pub mod text;
+
+pub use model::{ModelError, ModelShape, PinnedModel, TEXTS_BYTES_MAX};
+pub use processor::{Completed, ModelFiles, Processor, Progress};
+
+/// The version of the rules between a request and the engine: the rendering of tools, the grammars,
+/// the stop sequences and the parsing of calls. It must change whenever they, or llguidance, change
+/// an answer.
+pub const TEXT_RULES_VERSION: u32 = 1;

@@ -1,0 +1,230 @@
+//! A job's model, validated: its shape, its files, and the memory that a range of its layers needs.
+
+use crate::TEXT_RULES_VERSION;
+use matrixai_inference::{ARITHMETIC_VERSION, kv_cache_bytes};
+use matrixai_model::{
+    encoder::{EncoderConfig, Pooling},
+    pieces::PIECE_BYTES_MAX,
+};
+use matrixai_proto::v1;
+use matrixai_protocol::{
+    Hash,
+    language::{BaseModel, Decoder, Lora, ModelFile},
+    sha256,
+};
+use prost::Message as _;
+use std::{fmt::Display, ops::Range};
+
+/// The maximum size in bytes of the artifact with a model's tokenizer and configuration.
+pub const TEXTS_BYTES_MAX: u64 = 128 << 20;
+/// The memory in bytes that a worker and the engine's buffers need besides weights and KV cache.
+const OVERHEAD_BYTES: u64 = 48 << 20;
+
+/// The reason why a model cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ModelError {
+    #[error("the model was described by a version of MatrixAI that computes other answers")]
+    OtherVersion,
+    #[error("the model is invalid: {0}")]
+    Invalid(String),
+    #[error("the model needs more memory than the machine has")]
+    TooLarge,
+}
+
+impl ModelError {
+    pub(crate) fn invalid(reason: impl Display) -> Self {
+        Self::Invalid(reason.to_string())
+    }
+}
+
+/// The architecture of a model.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ModelShape {
+    Decoder(Decoder),
+    Encoder(EncoderConfig),
+}
+
+/// A model whose files are identified by their hashes.
+#[derive(Debug, Clone)]
+pub struct PinnedModel {
+    pub shape: ModelShape,
+    pub weights: BaseModel,
+    /// The LoRA adapter and its file.
+    pub adapter: Option<(Lora, ModelFile)>,
+    /// The artifact with the tokenizer, the chat template and the configuration.
+    pub texts: ModelFile,
+    /// The maximum number of tokens of a prompt and its answer.
+    pub context: usize,
+    /// The pieces of the weight files, if the model is split into stages.
+    pub pieces: Vec<v1::ModelPiece>,
+    /// The hash of the bundle's salt and of all the above, which every commitment includes.
+    pub key: Hash,
+}
+
+impl PinnedModel {
+    /// Reads the model of a bundle.
+    ///
+    /// # Errors
+    /// Fails if the model is incomplete or exceeds a limit, or if this build would compute other
+    /// answers than the bundle's author.
+    pub fn of(bundle: &v1::InferenceBundle) -> Result<Self, ModelError> {
+        let missing = |what| ModelError::Invalid(format!("it has no {what}"));
+        let wire = bundle.model.clone().ok_or_else(|| missing("description"))?;
+        if (wire.arithmetic_version, wire.text_version) != (ARITHMETIC_VERSION, TEXT_RULES_VERSION)
+        {
+            return Err(ModelError::OtherVersion);
+        }
+        let hashes = [sha256(&[&bundle.salt]), sha256(&[&wire.encode_to_vec()])];
+        let shape = match (wire.decoder, wire.encoder) {
+            (Some(of), None) => ModelShape::Decoder(of.try_into().map_err(ModelError::invalid)?),
+            (None, Some(of)) => ModelShape::Encoder(encoder_config(&of)),
+            _ => return Err(missing("single architecture")),
+        };
+        let adapter = wire.adapter.map(Lora::try_from).transpose().map_err(ModelError::invalid)?;
+        let adapter = adapter.map(|lora| {
+            lora.start.clone().map(|file| (lora, file)).ok_or_else(|| missing("adapter file"))
+        });
+        let (weights, texts) = wire.weights.zip(wire.texts).ok_or_else(|| missing("files"))?;
+        let model = Self {
+            shape,
+            weights: weights.try_into().map_err(ModelError::invalid)?,
+            adapter: adapter.transpose()?,
+            texts: texts.try_into().map_err(ModelError::invalid)?,
+            context: wire.context as usize,
+            pieces: wire.pieces,
+            key: sha256(&[b"MatrixAI/answer/model/v1", hashes.as_flattened()]),
+        };
+        model.validate().map(|()| model)
+    }
+
+    fn validate(&self) -> Result<(), ModelError> {
+        self.weights.validate().map_err(ModelError::invalid)?;
+        let positions = match &self.shape {
+            ModelShape::Decoder(of) => {
+                of.validate().map(|()| of.positions).map_err(ModelError::invalid)
+            }
+            ModelShape::Encoder(of) => {
+                of.validate().map(|()| of.sequence_max).map_err(ModelError::invalid)
+            }
+        };
+        if !(1..=positions? as usize).contains(&self.context) || self.texts.bytes > TEXTS_BYTES_MAX
+        {
+            return Err(ModelError::invalid("its context or its tokenizer is too large"));
+        }
+        // Pieces that follow each other cannot overlap, so their order of arrival does not matter.
+        let mut end = (0, 0);
+        for piece in &self.pieces {
+            let file = self.weights.files.get(piece.file as usize);
+            let last = piece.offset.saturating_add(piece.bytes);
+            let is_inside = file.is_some_and(|file| last <= file.bytes);
+            let has_size = (1..=PIECE_BYTES_MAX as u64).contains(&piece.bytes);
+            if !is_inside || !has_size || (piece.file, piece.offset) < end {
+                return Err(ModelError::invalid("a piece is outside its file, or out of order"));
+            }
+            end = (piece.file, last);
+        }
+        Ok(())
+    }
+
+    /// Returns the range of all layers.
+    #[must_use]
+    pub const fn all_layers(&self) -> Range<u32> {
+        match &self.shape {
+            ModelShape::Decoder(decoder) => 0..decoder.layers,
+            ModelShape::Encoder(config) => 0..config.layers,
+        }
+    }
+
+    /// Returns the pieces that a range of layers needs.
+    pub fn pieces_of(&self, layers: &Range<u32>) -> impl Iterator<Item = &v1::ModelPiece> {
+        let is_needed = move |piece: &&v1::ModelPiece| {
+            piece.layers.is_empty() || piece.layers.iter().any(|layer| layers.contains(layer))
+        };
+        self.pieces.iter().filter(is_needed)
+    }
+
+    /// Returns the size of the weights of a range of layers, in bytes. A model without pieces is
+    /// always loaded whole.
+    #[must_use]
+    pub fn weight_bytes(&self, layers: &Range<u32>) -> u64 {
+        let base: u64 = match self.pieces.is_empty() {
+            true => self.weights.files.iter().map(|file| file.bytes).sum(),
+            false => self.pieces_of(layers).map(|piece| piece.bytes).sum(),
+        };
+        base.saturating_add(self.adapter.as_ref().map_or(0, |(_, file)| file.bytes))
+    }
+
+    /// Returns the size in bytes of the KV cache that a range of layers needs for one full context.
+    #[must_use]
+    pub fn context_bytes(&self, layers: &Range<u32>) -> u64 {
+        let ModelShape::Decoder(decoder) = &self.shape else { return 0 };
+        kv_cache_bytes(&Decoder { layers: layers.len() as u32, ..decoder.clone() }, self.context)
+    }
+
+    /// Returns the least memory, in bytes, with which a machine can run a range of layers.
+    #[must_use]
+    pub fn memory_bytes(&self, layers: &Range<u32>) -> u64 {
+        let parts = [self.weight_bytes(layers), self.context_bytes(layers), OVERHEAD_BYTES];
+        parts.into_iter().fold(0, u64::saturating_add)
+    }
+}
+
+impl ModelShape {
+    /// Returns the description of a model of this shape for this build, without its files.
+    #[must_use]
+    pub fn to_wire(&self) -> v1::InferenceModel {
+        let (decoder, encoder) = match self {
+            Self::Decoder(decoder) => (Some(decoder.into()), None),
+            Self::Encoder(config) => (None, Some(encoder_shape(config))),
+        };
+        let (arithmetic_version, text_version) = (ARITHMETIC_VERSION, TEXT_RULES_VERSION);
+        v1::InferenceModel {
+            arithmetic_version,
+            text_version,
+            decoder,
+            encoder,
+            ..Default::default()
+        }
+    }
+
+    /// Returns the number of values in a row of hidden states.
+    #[must_use]
+    pub const fn width(&self) -> usize {
+        match self {
+            Self::Decoder(decoder) => decoder.width as usize,
+            Self::Encoder(config) => config.width as usize,
+        }
+    }
+}
+
+const fn encoder_config(wire: &v1::EncoderShape) -> EncoderConfig {
+    EncoderConfig {
+        vocabulary: wire.vocabulary,
+        positions: wire.positions,
+        token_types: wire.token_types,
+        width: wire.width,
+        layers: wire.layers,
+        heads: wire.heads,
+        inner: wire.inner,
+        norm_epsilon_e12: wire.norm_epsilon_e12,
+        sequence_max: wire.sequence_max,
+        pooling: if wire.pools_first { Pooling::First } else { Pooling::Mean },
+        normalises: wire.normalises,
+    }
+}
+
+fn encoder_shape(config: &EncoderConfig) -> v1::EncoderShape {
+    v1::EncoderShape {
+        vocabulary: config.vocabulary,
+        positions: config.positions,
+        token_types: config.token_types,
+        width: config.width,
+        layers: config.layers,
+        heads: config.heads,
+        inner: config.inner,
+        norm_epsilon_e12: config.norm_epsilon_e12,
+        sequence_max: config.sequence_max,
+        pools_first: config.pooling == Pooling::First,
+        normalises: config.normalises,
+    }
+}

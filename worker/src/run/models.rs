@@ -1,0 +1,149 @@
+//! Language models that answer requests: fetching their files, sharing a loaded model among its
+//! users, and checking other machines' answers (`docs/decisions/0050-verified-inference.md`).
+//!
+//! The tasks that use a model are in `array/inference.rs` and `array/serving.rs`.
+
+pub(super) mod check;
+mod files;
+pub(super) mod runner;
+
+use super::{failure::Failure, job::Job};
+use crate::{agent::Array, artifacts::blocking, keyed_locks::KeyedLocks};
+use matrixai_answers::{ModelError, PinnedModel, Processor};
+use matrixai_kernels::exact::{InstructionSet, ThreadPool};
+use matrixai_proto::{bounded, v1};
+use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX, ids::machine_id};
+use runner::{ModelRunner, ModelSession};
+use std::{ops::Range, sync::Arc, time::Duration};
+
+/// How long a model stays loaded after its last user has left.
+const RETENTION: Duration = Duration::from_secs(15);
+/// The maximum size of an artifact of requests, in bytes.
+const PART_BYTES_MAX: u64 = 16 << 20;
+
+/// The purpose for which layers are loaded. Checks have their own engine, so that their CPU time is
+/// known and their KV cache cannot displace that of a served model.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum ModelUse {
+    /// Answers are computed in batches of at most this many sequences.
+    Answering(u32),
+    Checking,
+}
+
+/// A tenant, its model's key, a range of layers and their use.
+type ModelKey = (Option<[u8; 20]>, Hash, (u32, u32), ModelUse);
+
+/// The models that are loaded on this machine.
+#[derive(Debug, Default)]
+pub(crate) struct LoadedModels(Arc<KeyedLocks<ModelKey, Option<ModelRunner>>>);
+
+/// A job's bundle and its validated model.
+#[derive(Debug)]
+pub(super) struct JobModel {
+    pub(super) model: Arc<PinnedModel>,
+    parts: Vec<v1::RequestPart>,
+}
+
+impl JobModel {
+    pub(super) async fn of_lease(job: &Job, array: &Array) -> Result<Self, Failure> {
+        let bundle = array.custody.as_ref().and_then(|custody| custody.bundle);
+        Self::fetch(job, &bundle.ok_or_else(|| Failure::bad_data("the job has no bundle"))?).await
+    }
+
+    async fn fetch(job: &Job, bundle: &Hash) -> Result<Self, Failure> {
+        let bundle: v1::InferenceBundle =
+            bounded::decode(&job.fetch(bundle, BUNDLE_BYTES_MAX).await?)
+                .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
+        let model = Arc::new(PinnedModel::of(&bundle).map_err(failure)?);
+        Ok(Self { model, parts: bundle.parts })
+    }
+
+    /// Returns the requests of a range of tasks.
+    pub(super) async fn requests(
+        &self,
+        job: &Job,
+        tasks: Range<u64>,
+    ) -> Result<Vec<v1::InferenceRequest>, Failure> {
+        let malformed = || Failure::bad_data("the job's requests cannot be read");
+        let (mut found, mut end) = (Vec::new(), 0);
+        for part in &self.parts {
+            let first = end;
+            end += part.positions.len() as u64;
+            if first < tasks.end && tasks.start < end {
+                let hash = Hash::try_from(part.sha256.as_slice()).map_err(|_| malformed())?;
+                let bytes = job.fetch(&hash, PART_BYTES_MAX).await?;
+                let all = blocking(move || bounded::decode::<v1::InferenceRequests>(&bytes)).await;
+                let all = all.ok().filter(|all| all.requests.len() == part.positions.len());
+                let numbered = (first..).zip(all.ok_or_else(malformed)?.requests);
+                found.extend(numbered.filter(|(task, _)| tasks.contains(task)).map(|(_, of)| of));
+            }
+        }
+        if found.len() as u64 == tasks.end - tasks.start { Ok(found) } else { Err(malformed()) }
+    }
+}
+
+impl LoadedModels {
+    /// Opens a session with a range of a model's layers, which are fetched and loaded if necessary.
+    pub(super) async fn session(
+        &self,
+        job: &Job,
+        model: &Arc<PinnedModel>,
+        layers: Range<u32>,
+        purpose: ModelUse,
+    ) -> Result<ModelSession, Failure> {
+        let tenant = job.tenant.as_ref().map(|tenant| tenant.id);
+        let entry = self.0.get((tenant, model.key, (layers.start, layers.end), purpose));
+        let mut loaded = entry.lock().await;
+        let runner = match &mut *loaded {
+            Some(runner) => runner,
+            vacant => vacant.insert(load(job, Arc::clone(model), layers, purpose).await?),
+        };
+        let (session, ended) = runner.open_session();
+        drop(loaded);
+        // The tenant's files must outlive the mappings, so that a later lease finds them again.
+        let kept = (entry, job.tenant.clone());
+        tokio::spawn(async move {
+            ended.await;
+            tokio::time::sleep(RETENTION).await;
+            drop(kept);
+        });
+        Ok(session)
+    }
+}
+
+async fn load(
+    job: &Job,
+    model: Arc<PinnedModel>,
+    layers: Range<u32>,
+    purpose: ModelUse,
+) -> Result<ModelRunner, Failure> {
+    const CHECKED_AT_ONCE: u32 = 16;
+    let needed = model.memory_bytes(&layers);
+    if needed > job.env.ram_bytes {
+        return Err(failure(ModelError::TooLarge));
+    }
+    let (batch, ram_bytes) = match purpose {
+        ModelUse::Answering(batch) => (batch, job.env.ram_bytes),
+        ModelUse::Checking => (CHECKED_AT_ONCE, needed),
+    };
+    let files = files::fetch(job, &model, &layers).await?;
+    let threads = job.env.compute.concurrency() as usize;
+    let loaded = blocking(move || {
+        let thread_pool = ThreadPool::new(InstructionSet::fastest(), threads);
+        Processor::load(&model, files, layers, (thread_pool, ram_bytes), batch as usize)
+    });
+    Ok(ModelRunner::start(loaded.await.map_err(failure)?, job.env.compute.clone()))
+}
+
+/// Returns the ID of this machine, which its seals include.
+pub(super) fn own_id(job: &Job) -> [u8; 20] {
+    machine_id(job.env.sealer.cluster_id(), &job.env.machine_key)
+}
+
+fn failure(error: ModelError) -> Failure {
+    match error {
+        ModelError::Invalid(_) => Failure::bad_data(error),
+        // Another machine may have a newer worker or more memory.
+        ModelError::OtherVersion | ModelError::TooLarge => Failure::internal(error),
+    }
+}
