@@ -9,8 +9,10 @@ pub(crate) mod local;
 pub(crate) mod market;
 mod memory;
 pub(crate) mod merge;
+mod progress;
 pub(crate) mod resources;
 pub(crate) mod served;
+pub(crate) mod staged;
 
 pub(crate) use generator::generate_sample;
 

@@ -13,6 +13,7 @@ mod everyday;
 mod gangs;
 mod harness;
 mod http_proxy;
+mod inference;
 mod isolation;
 mod join_tokens;
 mod kills;

@@ -90,34 +90,45 @@ impl Home {
         let line = format!("serve --here --listen 127.0.0.1:0 --threads 1 --output json {options}");
         let mut command = self.command(&line);
         command.envs(api_key.map(|key| ("MATRIXAI_API_KEY", key)));
-        let mut server = Server { child: command.spawn().unwrap(), ready: Value::Null };
+        Server::start(&mut command)
+    }
+}
+
+/// A running `serve`, which is killed on drop.
+pub(crate) struct Server {
+    child: Child,
+    ready: Value,
+}
+
+impl Server {
+    /// Starts a `serve` command with JSON output, and waits until it is ready.
+    pub(crate) fn start(command: &mut Command) -> Self {
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut server = Self { child, ready: Value::Null };
         let mut ready = String::new();
         BufReader::new(server.child.stdout.as_mut().unwrap()).read_line(&mut ready).unwrap();
         server.ready = ready.parse().unwrap();
         assert!(server.ready["base_url"].is_string() && !ready.contains(API_KEY), "{ready}");
         server
     }
-}
 
-/// A running `serve`, which is killed on drop.
-struct Server {
-    child: Child,
-    ready: Value,
-}
+    /// Returns the server's `host:port`.
+    pub(crate) fn address(&self) -> &str {
+        let url = self.ready["base_url"].as_str().unwrap();
+        url.strip_prefix("http://").unwrap().strip_suffix("/v1").unwrap()
+    }
 
-impl Server {
     /// Sends a request to a route below the base URL, and returns the status and the body. The
     /// method is GET if `body` is null.
-    fn request(&self, route: &str, api_key: Option<&str>, body: &Value) -> (u16, Value) {
-        let url = self.ready["base_url"].as_str().unwrap();
-        let (address, base) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
+    pub(crate) fn request(&self, route: &str, api_key: Option<&str>, body: &Value) -> (u16, Value) {
+        let address = self.address();
         let (method, body) =
             if body.is_null() { ("GET", String::new()) } else { ("POST", body.to_string()) };
         let key = api_key.map(|key| format!("authorization: Bearer {key}\r\n")).unwrap_or_default();
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         let request = format!(
-            "{method} /{base}/{route} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{key}\
+            "{method} /v1/{route} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{key}\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
@@ -143,7 +154,7 @@ impl Server {
     }
 
     /// Sends a signal, asserts that the server exits successfully, and returns its standard error.
-    fn stop(mut self, signal: &str) -> String {
+    pub(crate) fn stop(mut self, signal: &str) -> String {
         let sent = Command::new("kill").args([signal, &self.child.id().to_string()]).status();
         assert!(sent.unwrap().success());
         let mut stderr = String::new();
@@ -324,6 +335,6 @@ fn an_unusable_address_is_refused_before_the_model_is_loaded() {
         &format!("serve --model ./absent --listen 127.0.0.1:{port}"),
         b"",
         2,
-        "add --here",
+        "--here to serve",
     );
 }

@@ -75,6 +75,12 @@ impl InferenceSource {
         Ok(Self { shape, base, weights, adapter, texts })
     }
 
+    /// Returns the base model alone.
+    #[must_use]
+    pub fn without_adapter(self) -> Self {
+        Self { adapter: None, ..self }
+    }
+
     /// Returns the model's architecture.
     pub const fn shape(&self) -> &ModelShape {
         &self.shape

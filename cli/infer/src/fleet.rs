@@ -19,7 +19,9 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, oneshot},
+    task::LocalSet,
     time::{Instant, MissedTickBehavior, interval},
 };
 
@@ -61,6 +63,8 @@ pub(crate) enum FleetEvent {
     Reply([u8; 20], v1::ServingReply),
     /// A job's machine is lost, for this reason.
     Lost([u8; 20], String),
+    /// A check has contradicted a machine, whose jobs have been reported as lost.
+    Contradicted,
 }
 
 #[derive(Debug)]
@@ -94,18 +98,21 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    pub(crate) async fn new(
-        (buyer, terms, plan): (Buyer, MarketTerms, Plan),
-        pinned: PinnedBundle,
+    /// Starts a fleet whose machines run forward passes over at most `batch` sequences, and returns
+    /// its channels. The fleet ends when the sender is dropped.
+    pub(crate) async fn start(
+        (buyer, terms, plan): (&Buyer, &MarketTerms, &Plan),
+        pinned: &PinnedBundle,
         batch: u32,
-        events: mpsc::UnboundedSender<FleetEvent>,
-    ) -> Result<Self> {
-        Ok(Self {
-            template: pinned.job(&buyer, &terms, Vec::new()).await?,
-            buyer,
-            terms,
-            plan,
-            pinned,
+    ) -> Result<(mpsc::UnboundedSender<FleetCommand>, mpsc::UnboundedReceiver<FleetEvent>)> {
+        let (commands, inbox) = mpsc::unbounded_channel();
+        let (events, from_fleet) = mpsc::unbounded_channel();
+        let fleet = Self {
+            template: pinned.job(buyer, terms, Vec::new()).await?,
+            buyer: buyer.clone(),
+            terms: terms.clone(),
+            plan: plan.clone(),
+            pinned: pinned.clone(),
             batch,
             events,
             open: BTreeMap::new(),
@@ -116,10 +123,15 @@ impl Fleet {
             sampled: BTreeSet::new(),
             checking: BTreeMap::new(),
             settling: Vec::new(),
-        })
+        };
+        // The client's futures are not `Send`, so the fleet and its links have their own thread.
+        let runtime = Handle::current();
+        let run = move || runtime.block_on(LocalSet::new().run_until(fleet.run(inbox)));
+        let thread = std::thread::Builder::new().name("fleet".to_owned()).spawn(run);
+        thread.map(|_| (commands, from_fleet)).map_err(|error| Error::local("start a thread", error))
     }
 
-    pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<FleetCommand>) {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<FleetCommand>) {
         let (mut ticks, mut renewals) = (interval(TICK), interval(RENEWAL_INTERVAL));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -408,5 +420,6 @@ impl Fleet {
         for (job, _) in self.open.iter().filter(|(_, rental)| rental.machine.id == machine) {
             self.events.send(FleetEvent::Lost(*job, "its answers are not trusted".to_owned())).ok();
         }
+        self.events.send(FleetEvent::Contradicted).ok();
     }
 }

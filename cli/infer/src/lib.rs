@@ -10,8 +10,8 @@
 //! | `staged` | a [`Router`], for a model that is split over machines |
 //!
 //! The router also serves a model online. It rents machines through `fleet`, keeps a stream to each
-//! (`link`), and carries every sequence through a `pipeline` of stages. The crate never prints or
-//! prompts.
+//! (`link`), and carries every sequence through a `pipeline` of stages. `training` uses the same
+//! fleet to fine-tune a model in stages, one `pass` at a time. The crate never prints or prompts.
 #![forbid(unsafe_code)]
 
 mod array_job;
@@ -22,12 +22,14 @@ mod journal;
 mod link;
 mod local;
 mod market;
+mod pass;
 mod pipeline;
 mod plan;
 mod router;
 mod run;
 mod served;
 mod staged;
+mod training;
 mod verify;
 
 pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
@@ -38,4 +40,5 @@ pub use plan::{Placement, Plan, SHARE_E6, Workload};
 pub use router::{Router, RouterSettings};
 pub use run::{BatchRun, MarketTotals};
 pub use served::{ServedRouter, frontend_of};
+pub use training::{CONTRADICTED, TrainingStages};
 pub use verify::{Recomputation, verify};

@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 
 /// The number of consecutive sequences that a machine may abort before it is replaced.
 const ABORTS_MAX: u32 = 8;
+const FALSE_RECEIPT: &str = "its receipt does not match what it has received and sent";
 
 /// A request, the part of its answer that has been delivered, and its recipient.
 pub(crate) struct Sequence {
@@ -57,6 +58,34 @@ pub(crate) struct StageMachine {
     pub(crate) id: [u8; 20],
     pub(crate) key: [u8; 32],
     pub(crate) layers: Range<u32>,
+}
+
+impl StageMachine {
+    /// Checks the machine's seal and signature against the input that it was sent and the answer
+    /// that it has returned. Returns the receipt, and a sample if the evidence was kept.
+    pub(crate) fn receipt(
+        &self,
+        (model, cluster): (&PinnedModel, &Hash),
+        (writer, request, given): (EvidenceWriter, &v1::InferenceRequest, &[u32]),
+        mut answer: v1::Answer,
+        (seal, signature): (Vec<u8>, Vec<u8>),
+    ) -> Result<(v1::StageReceipt, Option<Sample>), &'static str> {
+        let (evidence, bytes) = writer.finish(&self.layers, request, given, &mut answer);
+        let sealed = v1::SealedAnswer { answer: Some(answer), seal };
+        let root = sealed_leaf(&model.key, 0, &sealed).ok_or(FALSE_RECEIPT)?;
+        let commitment = AnswerCommitment { prover: self.id, first: 0, count: 1, root, evidence };
+        if !is_signed(&self.key, &commitment.statement(cluster, &self.job), &signature) {
+            return Err(FALSE_RECEIPT);
+        }
+        let sample = bytes.map(|evidence| {
+            let (commitment, signature) = (Some(commitment.into()), signature.clone());
+            let (job, memory_bytes) = (self.job.into(), model.memory_bytes(&self.layers));
+            Sample { command: v1::SampleAnswer { job, commitment, signature, memory_bytes }, evidence }
+        });
+        let (job, machine, sealed) = (self.job.into(), self.id.into(), Some(sealed));
+        let evidence = evidence.into();
+        Ok((v1::StageReceipt { job, machine, task: 0, sealed, evidence, signature }, sample))
+    }
 }
 
 /// A signed answer of one stage that is to be checked.
@@ -320,7 +349,6 @@ impl Pipeline {
     }
 
     fn on_receipt(&mut self, stage: usize, output: v1::SequenceOutput) -> Result<(), &'static str> {
-        const FALSE: &str = "its receipt does not match what it has received and sent";
         let v1::SequenceOutput { id, seal, signature, cached_tokens, .. } = output;
         let Some(attempt) = self.running.get_mut(&id) else { return Ok(()) };
         let (machine, is_last) = (&self.stages[stage], stage + 1 == self.stages.len());
@@ -328,38 +356,17 @@ impl Pipeline {
         let is_complete =
             if is_last { trace.answer.end != 0 } else { trace.rows_out == trace.rows_in };
         if !trace.is_closed || !is_complete || trace.receipt.is_some() {
-            return Err(FALSE);
+            return Err(FALSE_RECEIPT);
         }
         let mut answer = trace.answer.clone();
         if !is_last {
             answer.output_sha256 = mem::take(&mut trace.sent).finish().into();
         }
         let (request, writer) = (&attempt.sequence.request, mem::take(&mut trace.evidence));
-        let (evidence, bytes) = writer.finish(&machine.layers, request, &trace.given, &mut answer);
-        let sealed = v1::SealedAnswer { answer: Some(answer), seal };
-        let root = sealed_leaf(&self.model.key, 0, &sealed).ok_or(FALSE)?;
-        let commitment =
-            AnswerCommitment { prover: machine.id, first: 0, count: 1, root, evidence };
-        if !is_signed(&machine.key, &commitment.statement(&self.cluster, &machine.job), &signature)
-        {
-            return Err(FALSE);
-        }
-        self.samples.extend(bytes.map(|evidence| {
-            let (commitment, signature) = (Some(commitment.into()), signature.clone());
-            let memory_bytes = self.model.memory_bytes(&machine.layers);
-            let command =
-                v1::SampleAnswer { job: machine.job.into(), commitment, signature, memory_bytes };
-            Sample { command, evidence }
-        }));
-        let (job, machine, sealed) = (machine.job.into(), machine.id.into(), Some(sealed));
-        trace.receipt = Some(v1::StageReceipt {
-            job,
-            machine,
-            task: 0,
-            sealed,
-            evidence: evidence.into(),
-            signature,
-        });
+        let (model, input) = ((&*self.model, &self.cluster), (writer, request, &trace.given[..]));
+        let (receipt, sample) = machine.receipt(model, input, answer, (seal, signature))?;
+        self.samples.extend(sample);
+        trace.receipt = Some(receipt);
         attempt.cached_tokens = cached_tokens.min(request.prompt.len() as u32);
         if attempt.traces.iter().all(|trace| trace.receipt.is_some()) {
             self.complete(id);

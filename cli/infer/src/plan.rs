@@ -115,6 +115,12 @@ impl Placement {
         self.stages.len()
     }
 
+    /// Returns the number of layers of the largest stage.
+    #[must_use]
+    pub fn stage_layers_max(&self) -> usize {
+        self.stages.iter().map(ExactSizeIterator::len).max().unwrap_or(0)
+    }
+
     #[must_use]
     pub fn machine_count(&self) -> usize {
         self.machines.len()
@@ -234,8 +240,11 @@ impl Plan {
     pub fn describe(&self, model: &PinnedModel) -> Vec<(&'static str, String)> {
         let Placement { machines, stages } = &self.placement;
         let (owners, is_rented) = (owners(machines), machines.iter().any(|of| of.offer.is_some()));
-        let rate = format!("about {:.0} tokens/s", self.tokens_per_s.max(1.0));
-        let all = format!("{} of {}, {rate}", machines.len(), count(owners as u64, "owner"));
+        // The workload of a training counts each token several times, so its rates are not shown.
+        let answers = model.training.is_none();
+        let only_answering = |text: String| if answers { text } else { String::new() };
+        let rate = only_answering(format!(", about {:.0} tokens/s", self.tokens_per_s.max(1.0)));
+        let all = format!("{} of {}{rate}", machines.len(), count(owners as u64, "owner"));
         let mut lines = vec![("Machines", all)];
         for (machine, layers) in machines.iter().zip(stages).filter(|_| stages.len() > 1) {
             let (id, memory) = (short_id(&machine.id), format::bytes(model.memory_bytes(layers)));
@@ -246,7 +255,8 @@ impl Plan {
         }
         if self.workload.sequences > 0 {
             let (time, tokens) = (duration::format_approx(self.expected_s), self.workload.tokens);
-            lines.push(("Time", format!("about {time} for about {tokens} tokens")));
+            let tokens = only_answering(format!(" for about {tokens} tokens"));
+            lines.push(("Time", format!("about {time}{tokens}")));
         }
         if !is_rented {
             lines.push((
@@ -257,10 +267,8 @@ impl Plan {
         }
         let hourly = rounded(reserved_amount(self.placement.price_per_hour(), 3_600, self.fee_bp));
         let per_million = rounded(self.price_per_million);
-        lines.push((
-            "Price",
-            format!("{hourly} MAI an hour, or {per_million} MAI per million tokens at full load"),
-        ));
+        let per_token = format!(", or {per_million} MAI per million tokens at full load");
+        lines.push(("Price", format!("{hourly} MAI an hour{}", only_answering(per_token))));
         if self.workload.sequences > 0 {
             lines.push(("Cost", format!("about {} MAI", rounded(self.expected_cost))));
         }
@@ -271,8 +279,9 @@ impl Plan {
         let share_e6 =
             if self.workload.sequences > 0 { self.workload.share_e6() } else { SHARE_E6 };
         let share = format!(
-            "{:.0} % of the answers, by machines of other owners",
-            f64::from(share_e6) / 1e4
+            "{:.0} % of the {}, by machines of other owners",
+            f64::from(share_e6) / 1e4,
+            if answers { "answers" } else { "steps" }
         );
         lines.push((
             "Checks",

@@ -20,9 +20,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    runtime::Handle,
     sync::{mpsc, oneshot, watch},
-    task::LocalSet,
     time::{Instant, MissedTickBehavior, interval},
 };
 
@@ -31,14 +29,14 @@ const TICK: Duration = Duration::from_millis(100);
 const CROWDED_FOR: Duration = Duration::from_secs(2);
 /// The pause before the next attempt to find a machine, and the time after which the waiting
 /// sequences fail instead.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const UNAVAILABLE_MAX: Duration = Duration::from_secs(30);
 /// The time without any output after which the awaited machine is replaced, and the time that it
 /// may take to load its layers.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
-const LOADING_MAX: Duration = Duration::from_secs(4 * 3_600);
+pub(crate) const LOADING_MAX: Duration = Duration::from_secs(4 * 3_600);
 /// The number of machines that may be lost without a completed answer in between.
-const LOSSES_MAX: u32 = 8;
+pub(crate) const LOSSES_MAX: u32 = 8;
 
 /// The rules by which a router uses machines.
 #[derive(Debug, Clone, Copy)]
@@ -83,12 +81,9 @@ impl Router {
         pinned: &PinnedBundle,
         settings: RouterSettings,
     ) -> Result<Self> {
-        let ((commands, inbox), (events, from_fleet)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let ((to_fleet, fleet_inbox), status) =
-            (mpsc::unbounded_channel(), watch::Sender::new(Status::default()));
-        let dealings = (buyer.clone(), terms.clone(), plan.clone());
-        let fleet = Fleet::new(dealings, pinned.clone(), settings.batch, events).await?;
+        let (commands, inbox) = mpsc::unbounded_channel();
+        let status = watch::Sender::new(Status::default());
+        let (to_fleet, from_fleet) = Fleet::start((buyer, terms, plan), pinned, settings.batch).await?;
         let handle = Self { commands, status: status.subscribe() };
         let mut routing = Routing {
             model: (Arc::clone(&pinned.model), buyer.client.cluster_id()),
@@ -105,13 +100,6 @@ impl Router {
             losses: 0,
         };
         routing.add_replica();
-        // The client's futures are not `Send`, so the fleet and its links have a thread.
-        let runtime = Handle::current();
-        let run = move || runtime.block_on(LocalSet::new().run_until(fleet.run(fleet_inbox)));
-        std::thread::Builder::new()
-            .name("fleet".to_owned())
-            .spawn(run)
-            .map_err(|error| Error::local("start a thread", error))?;
         tokio::spawn(routing.run(inbox, from_fleet));
         Ok(handle)
     }
@@ -301,6 +289,7 @@ impl Routing {
                     self.on_lost(slot, reason);
                 }
             }
+            FleetEvent::Contradicted => {}
             FleetEvent::Lost(job, reason) => match self.slot_of(job) {
                 Some(slot) => self.on_lost(slot, &reason),
                 None => self.tell_fleet(FleetCommand::Release(job, true)),

@@ -11,6 +11,14 @@ pub(crate) struct MarketOptions {
     /// shorten the training, or up to three with --sync rounds or --label.
     #[arg(long, value_name = "N")]
     pub(crate) machines: Option<u32>,
+    /// Split the base model's layers over this many machines, to train a LoRA adapter for a model
+    /// that no machine can hold. This command must keep running, and gives the same weights as
+    /// --here --sync step.
+    #[arg(long, value_name = "N", requires = "model", value_parser = clap::value_parser!(u32).range(2..=16), conflicts_with_all = [
+        "machines", "price_limit", "duration_s", "rounds", "link", "outer_rate", "outer_momentum",
+        "public", "detach", "merge", "label",
+    ])]
+    pub(crate) stages: Option<u32>,
     /// Maximum total cost, in MAI, including fees.
     #[arg(long = "total", visible_alias = "budget", value_name = "MAI")]
     pub(crate) total_limit: Option<String>,

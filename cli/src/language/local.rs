@@ -1,28 +1,24 @@
 //! Trains a language model on the local machine, as a job whose id and beacon are zero. With
 //! `--sync step` and a seed, neither affects the weights, so a cluster gets the same ones.
 
-use super::{interrupt::Interrupt, line, memory, next_steps};
+use super::{interrupt::Interrupt, line, memory, next_steps, progress::{StepSource, TrainingProgress}};
 use crate::{args::TrainArgs, inputs, output};
-use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{
-    Error, Result, duration,
-    format::count,
+    Error, Result,
     training::language::{LanguageJob, LanguageOptions, SyncMode, local_output_directory},
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{merkle, run::TrainingRun},
     steps::LocalTrainer,
-    transformer::Transformer,
+    tokens::Example,
+    transformer::{StepOutcome, Transformer},
 };
 use matrixai_protocol::language::LanguageSpec;
 use matrixai_training::Context;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::path::Path;
 
-/// The number of progress lines that a training job prints. With early stopping, the validation
-/// loss is evaluated for each line.
-const PROGRESS_LINES: u32 = 20;
 const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
 /// The result of a local run: JSON for scripts, text for the terminal, and whether the run
@@ -33,27 +29,29 @@ pub(crate) struct LocalOutcome {
     pub(crate) verdict: Result<()>,
 }
 
-/// The progress of a local training job.
-#[derive(Default)]
-struct TrainingProgress {
-    /// The loss of each step, measured before the step's update.
-    losses: Vec<f64>,
-    /// The number of input tokens processed. `time` counts only the time spent in training steps.
-    tokens: u64,
-    time: Duration,
-    /// The step that produced the model's current weights. `validation_loss` is the validation loss
-    /// of those weights.
-    weights_step: u32,
-    validation_loss: Option<f64>,
-    diverged: bool,
-    interrupted: bool,
+struct LocalSteps<'a> {
+    training_run: TrainingRun<'a>,
+    /// The trainer of a step-synchronous job.
+    trainer: Option<LocalTrainer<'a>>,
+    model: Transformer,
 }
 
-/// The weights with the lowest validation loss so far.
-struct BestCheckpoint {
-    step: u32,
-    loss: f64,
-    trained: Vec<f32>,
+impl StepSource for LocalSteps<'_> {
+    fn step(&mut self, index: u32, batch: &[Example<'_>]) -> Result<StepOutcome> {
+        let outcome = match &mut self.trainer {
+            Some(trainer) => trainer.step(&mut self.model, index, &mut Unthrottled),
+            None => self.model.step(batch, self.training_run.rate(0, index), &mut Unthrottled),
+        };
+        Ok(outcome.expect(UNTHROTTLED))
+    }
+
+    fn validation_loss(&mut self, examples: &[Example<'_>]) -> Result<f64> {
+        Ok(self.model.loss(examples, &mut Unthrottled).expect(UNTHROTTLED))
+    }
+
+    fn model(&mut self) -> &mut Transformer {
+        &mut self.model
+    }
 }
 
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
@@ -66,8 +64,24 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
 
     let context = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
     let training_run = TrainingRun::new(&context, prepared.tokens());
-    let mut model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
-    let steps = TrainingProgress::run(training_run, &mut model, &Interrupt::catch()?);
+    let model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
+    let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
+    let mut source = LocalSteps { training_run, trainer, model };
+    let steps = TrainingProgress::run(training_run, &mut source, &Interrupt::catch()?);
+    conclude((&prepared, &options), training_run, &steps, &source.model, &directory)
+}
+
+/// Saves the weights of a training that has ended, and describes the result.
+pub(super) fn conclude(
+    (prepared, options): (&LanguageJob, &LanguageOptions),
+    training_run: TrainingRun<'_>,
+    steps: &TrainingProgress,
+    model: &Transformer,
+    directory: &Path,
+) -> Result<LocalOutcome> {
+    if let Some(error) = steps.failure().filter(|_| steps.losses.is_empty()) {
+        return Err(error.clone());
+    }
     let mut value = json!({
         "losses": steps.losses,
         "tokens_per_s": steps.tokens_per_s(),
@@ -91,7 +105,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
             verdict: Err(Error::refused(reason).named("diverged")),
         });
     }
-    prepared.metadata().write(&model, &directory)?;
+    prepared.metadata().write(model, directory)?;
     let (root, directory) = (
         hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)),
         directory.display().to_string(),
@@ -109,9 +123,11 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         };
         let method = if training_run.language.lora.is_none() { " --method full" } else { "" };
         let (taken, total_steps) = (steps.losses.len(), training_run.spec.steps());
+        let cause = steps.failure().map(|error| format!(" ({})", error.message()));
+        let cause = cause.unwrap_or_default();
         let reason = format!(
-            "the training was interrupted after step {taken} of {total_steps}, and its weights \
-             are saved: continue with {option} {directory:?}{method}"
+            "the training was interrupted after step {taken} of {total_steps}{cause}, and its \
+             weights are saved: continue with {option} {directory:?}{method}"
         );
         Err(Error::refused(reason).named("interrupted"))
     } else {
@@ -132,123 +148,4 @@ fn check_memory(language: &LanguageSpec, options: &LanguageOptions) -> Result<()
         bytes,
         "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
     )
-}
-
-impl TrainingProgress {
-    fn run(training_run: TrainingRun<'_>, model: &mut Transformer, interrupt: &Interrupt) -> Self {
-        let (total_steps, patience, [_, validation]) = (
-            training_run.spec.steps(),
-            training_run.language.patience,
-            training_run.eval_examples(),
-        );
-        let (mut steps, mut best, stage) =
-            (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
-        let style = ProgressStyle::with_template("{wide_msg}")
-            .unwrap_or_else(|_| ProgressStyle::default_spinner());
-        let progress_bar = ProgressBar::no_length().with_style(style);
-        let mut trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
-        let mut sampler = training_run.sampler();
-        for step in 1..=total_steps {
-            let batch = sampler.batch((step - 1).into(), 0);
-            let started = Instant::now();
-            let outcome = match &mut trainer {
-                Some(trainer) => trainer.step(model, step - 1, &mut Unthrottled),
-                None => model.step(&batch, training_run.rate(0, step - 1), &mut Unthrottled),
-            }
-            .expect(UNTHROTTLED);
-            steps.time += started.elapsed();
-            steps.tokens += batch.iter().map(|example| example.ids.len() as u64 - 1).sum::<u64>();
-            steps.diverged = !outcome.finite || !outcome.loss.is_finite();
-            if steps.diverged {
-                break;
-            }
-            steps.losses.push(outcome.loss);
-            steps.weights_step = step;
-            let staged = step % stage == 0 || step == total_steps;
-            let evaluated =
-                !validation.is_empty() && staged && (patience > 0 || step == total_steps);
-            steps.validation_loss =
-                evaluated.then(|| model.loss(&validation, &mut Unthrottled).expect(UNTHROTTLED));
-            progress_bar.set_message(steps.progress(total_steps));
-            if staged || step == 1 {
-                progress_bar.suspend(|| output::note(&steps.progress(total_steps)));
-            }
-            match (steps.validation_loss.filter(|_| patience > 0), &best) {
-                (Some(loss), _) if best.as_ref().is_none_or(|best| loss < best.loss) => {
-                    best = Some(BestCheckpoint { step, loss, trained: model.trained().to_vec() });
-                }
-                (Some(_), Some(best)) if (step - best.step) / stage >= patience => break,
-                _ => {}
-            }
-            steps.interrupted = interrupt.is_requested() && step < total_steps;
-            if steps.interrupted {
-                break;
-            }
-        }
-        progress_bar.finish_and_clear();
-        // An interrupted training job keeps its latest weights, so that it can be resumed from
-        // them.
-        if let Some(best) = best
-            .filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
-        {
-            model.restart(&best.trained);
-            (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
-        }
-        steps
-    }
-
-    fn tokens_per_s(&self) -> f64 {
-        self.tokens as f64 / self.time.as_secs_f64().max(1e-9)
-    }
-
-    /// Formats the validation loss and the mean training loss of the most recent steps. The mean is
-    /// used because the loss of a single batch is noisy.
-    fn loss(&self, total_steps: u32) -> String {
-        let last = &self.losses[self
-            .weights_step
-            .saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50))
-            as usize..self.weights_step as usize];
-        let validation =
-            self.validation_loss.map(|loss| format!(", validation {loss:.4}")).unwrap_or_default();
-        format!("{:.4}{validation}", last.iter().sum::<f64>() / last.len() as f64)
-    }
-
-    fn progress(&self, total_steps: u32) -> String {
-        let left =
-            match (self.time / self.weights_step * (total_steps - self.weights_step)).as_secs() {
-                0 => String::new(),
-                seconds => format!(", {} left", duration::format_approx(seconds)),
-            };
-        format!(
-            "step {}/{total_steps}: loss {}, {:.0} tokens/s{left}",
-            self.weights_step,
-            self.loss(total_steps),
-            self.tokens_per_s()
-        )
-    }
-
-    fn lines(&self, total_steps: u32) -> Vec<String> {
-        let (taken, time) = (
-            count(self.losses.len() as u64, "step"),
-            duration::format_approx(self.time.as_secs().max(1)),
-        );
-        let mut lines = vec![line(
-            "Trained",
-            &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()),
-        )];
-        if self.weights_step < total_steps && !self.interrupted {
-            lines.push(line(
-                "",
-                &format!(
-                    "the weights of step {} are kept because they have the lowest validation loss",
-                    self.weights_step
-                ),
-            ));
-        }
-        lines.push(line(
-            "Loss",
-            &format!("from {:.4} to {}", self.losses[0], self.loss(total_steps)),
-        ));
-        lines
-    }
 }

@@ -181,6 +181,7 @@ impl Behaviour for Liar {
             | Task::Show(_)
             | Task::Steps(_)
             | Task::Check(_)
+            | Task::CheckAnswer(_)
             | Task::Deliver(_)
             | Task::Array(_)
             | Task::ReturnBlocks(_)

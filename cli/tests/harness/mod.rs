@@ -289,7 +289,8 @@ impl Cluster {
         self.coordinators.iter().map(|coordinator| coordinator.text("grpc")).collect()
     }
 
-    fn command(&self, args: &[&str]) -> Command {
+    /// Returns a subcommand with JSON output that runs in the home directory.
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(PROGRAM);
         command
             .args(["--output", "json"])

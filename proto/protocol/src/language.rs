@@ -238,24 +238,40 @@ impl LanguageSpec {
         self.memory_bytes() + 4 * (3 * self.trainable_parameters() + self.activations())
     }
 
+    /// Estimates the memory in bytes that a pipeline stage with this many layers needs to train
+    /// their adapters, besides its frozen weights. A micro-batch is one example. Each trainable
+    /// weight has ten copies, including those in messages.
+    #[must_use]
+    pub fn stage_memory_bytes(&self, layers: u64, is_last: bool) -> u64 {
+        let tokens = u64::from(self.sequence);
+        let logits = tokens.min(MICRO_BATCH_TOKENS) * u64::from(self.decoder.vocabulary);
+        let activations = tokens * self.layer_activations() * (layers + 2);
+        let trainable = self.trainable_parameters() / u64::from(self.decoder.layers) * layers;
+        4 * (10 * trainable + (activations + u64::from(is_last) * logits) / 8 * 9)
+    }
+
     /// Estimates the number of values that one micro-batch saves for the backward pass.
     fn activations(&self) -> u64 {
-        const MICRO_BATCH_TOKENS: u64 = 512;
-        let Decoder { vocabulary, width, layers, heads, key_heads, head_width, inner, .. } =
-            self.decoder;
+        let Decoder { vocabulary, layers, .. } = self.decoder;
+        let tokens = MICRO_BATCH_TOKENS.max(self.sequence.into());
+        let activations = tokens * self.layer_activations() * u64::from(layers + 1)
+            + MICRO_BATCH_TOKENS * u64::from(vocabulary);
+        activations / 8 * 9
+    }
+
+    /// Returns the number of values that one layer saves for one token.
+    fn layer_activations(&self) -> u64 {
+        let Decoder { width, heads, key_heads, head_width, inner, .. } = self.decoder;
         let rank = self.lora.as_ref().map_or(0, |lora| lora.rank);
         let features = &self.decoder.features;
         let normed = u32::from(features.head_norms) * (heads + key_heads) * head_width
             + u32::from(features.output_norms) * 2 * width;
-        let block = u64::from(
-            4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank + normed,
-        );
-        let activations =
-            MICRO_BATCH_TOKENS.max(self.sequence.into()) * block * u64::from(layers + 1)
-                + MICRO_BATCH_TOKENS * u64::from(vocabulary);
-        activations / 8 * 9
+        u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank + normed)
     }
 }
+
+/// The number of tokens in a micro-batch, unless one example has more.
+const MICRO_BATCH_TOKENS: u64 = 512;
 
 /// Returns the number of segments to replay in addition to the first and the last. The result is a
 /// tenth of the remaining segments, clamped to between 1 and 8.

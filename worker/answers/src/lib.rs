@@ -6,6 +6,7 @@
 //!   a verifier gives the processor the answer's tokens as a draft.
 //! - [`hashes`] and [`evidence`] define the bytes that commitments cover.
 //! - [`text`] applies grammars and stop sequences in a separate process.
+//! - [`training`] runs one stage of the training of a LoRA adapter under the same commitments.
 //! - [`frames`] carries messages between a buyer and a machine that serves a model.
 #![forbid(unsafe_code)]
 
@@ -18,6 +19,7 @@ mod processor;
 #[cfg(test)]
 mod tests;
 pub mod text;
+pub mod training;
 
 pub use model::{ModelError, ModelShape, PinnedModel, TEXTS_BYTES_MAX};
 pub use processor::{Completed, ModelFiles, Processor, Progress};

@@ -9,7 +9,7 @@ use matrixai_model::{
 use matrixai_proto::v1;
 use matrixai_protocol::{
     Hash,
-    language::{BaseModel, Decoder, Lora, ModelFile},
+    language::{BaseModel, Decoder, LanguageSpec, Lora, ModelFile},
     sha256,
 };
 use prost::Message as _;
@@ -57,6 +57,8 @@ pub struct PinnedModel {
     pub context: usize,
     /// The pieces of the weight files, if the model is split into stages.
     pub pieces: Vec<v1::ModelPiece>,
+    /// The training that the machines run instead of answering requests.
+    pub training: Option<LanguageSpec>,
     /// The hash of the bundle's salt and of all the above, which every commitment includes.
     pub key: Hash,
 }
@@ -85,7 +87,9 @@ impl PinnedModel {
             lora.start.clone().map(|file| (lora, file)).ok_or_else(|| missing("adapter file"))
         });
         let (weights, texts) = wire.weights.zip(wire.texts).ok_or_else(|| missing("files"))?;
+        let training = wire.training.map(LanguageSpec::try_from).transpose();
         let model = Self {
+            training: training.map_err(ModelError::invalid)?,
             shape,
             weights: weights.try_into().map_err(ModelError::invalid)?,
             adapter: adapter.transpose()?,
@@ -110,6 +114,12 @@ impl PinnedModel {
         if !(1..=positions? as usize).contains(&self.context) || self.texts.bytes > TEXTS_BYTES_MAX
         {
             return Err(ModelError::invalid("its context or its tokenizer is too large"));
+        }
+        if let Some(training) = &self.training {
+            training.validate().map_err(ModelError::invalid)?;
+            if self.shape != ModelShape::Decoder(training.decoder.clone()) {
+                return Err(ModelError::invalid("its training is that of another architecture"));
+            }
         }
         // Pieces that follow each other cannot overlap, so their order of arrival does not matter.
         let mut end = (0, 0);
@@ -164,7 +174,12 @@ impl PinnedModel {
     /// Returns the least memory, in bytes, with which a machine can run a range of layers.
     #[must_use]
     pub fn memory_bytes(&self, layers: &Range<u32>) -> u64 {
-        let parts = [self.weight_bytes(layers), self.context_bytes(layers), OVERHEAD_BYTES];
+        let is_last = layers.end == self.all_layers().end;
+        let working = match &self.training {
+            Some(training) => training.stage_memory_bytes(layers.len() as u64, is_last),
+            None => self.context_bytes(layers),
+        };
+        let parts = [self.weight_bytes(layers), working, OVERHEAD_BYTES];
         parts.into_iter().fold(0, u64::saturating_add)
     }
 }

@@ -11,12 +11,14 @@ use crate::{
     hashes::{result_hash, witness_hash},
     model::{ModelError, ModelShape, PinnedModel},
     text::{PROCESS_FAILED, TextConstraints},
+    training::TrainingStage,
 };
 use matrixai_inference::{
     AdapterId, CpuBackend, Encoder, EngineEvent, EngineLimits, FinishReason, GenerationRequest,
     InferenceEngine, InferenceError, Model, RequestId, StageEngine, StageEvent,
 };
 use matrixai_kernels::{Stopped, Throttle, exact::ThreadPool};
+use matrixai_language::transformer::stage::Stage;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_protocol::{Hash, Sha256, verification::AnswerOpening};
@@ -71,6 +73,7 @@ enum Computation {
     Whole(Box<InferenceEngine>),
     Stage(Box<StageEngine>),
     Encoder(Box<(Encoder, ThreadPool)>),
+    Training(Box<TrainingStage>),
 }
 
 #[derive(Debug, Default)]
@@ -134,14 +137,18 @@ impl Processor {
             reuses_prefixes: true,
         };
         let (mut adapter, mut capacity) = (None, u64::MAX);
-        let computation = match &model.shape {
-            ModelShape::Encoder(config) if is_whole => {
+        let range = layers.start as usize..layers.end as usize;
+        let computation = match (&model.shape, &model.training) {
+            (_, Some(spec)) => {
+                let stage = Stage::load(spec, &files.weights, range, thread_pool);
+                Computation::Training(Box::new(TrainingStage::new(stage.map_err(ModelError::invalid)?)))
+            }
+            (ModelShape::Encoder(config), _) if is_whole => {
                 let encoder = Encoder::load(config, &files.weights).map_err(ModelError::invalid)?;
                 Computation::Encoder(Box::new((encoder, thread_pool)))
             }
-            ModelShape::Encoder(_) => return Err(ModelError::invalid("an encoder has no stages")),
-            ModelShape::Decoder(decoder) => {
-                let range = layers.start as usize..layers.end as usize;
+            (ModelShape::Encoder(_), _) => return Err(ModelError::invalid("an encoder has no stages")),
+            (ModelShape::Decoder(decoder), _) => {
                 let loaded =
                     Model::load_layers(CpuBackend::default(), decoder, &files.weights, range);
                 let mut loaded = loaded.map_err(ModelError::invalid)?;
@@ -206,22 +213,26 @@ impl Processor {
         if let Some(request) = start {
             self.start(id, request, mem::take(&mut tokens))?;
         }
-        let (Some(open), Computation::Stage(stage)) =
-            (self.open.get_mut(&id), &mut self.computation)
-        else {
-            return Ok(());
-        };
-        let engine_id =
-            open.engine_id.filter(|_| !open.is_closed).ok_or("the sequence is closed")?;
-        if !tokens.is_empty() {
-            stage.push_tokens(engine_id, &tokens).map_err(|error| error.to_string())?;
-            open.given.extend(tokens);
+        let is_stage = self.is_stage();
+        let Some(open) = self.open.get_mut(&id).filter(|_| is_stage) else { return Ok(()) };
+        if open.is_closed {
+            return Err("the sequence is closed".to_owned());
         }
-        if !hidden.is_empty() {
-            let values = convert::floats(&hidden).ok_or("the hidden states are incomplete")?;
-            stage.push_hidden(engine_id, &values).map_err(|error| error.to_string())?;
-            open.evidence.push(&hidden);
+        match (&mut self.computation, open.engine_id) {
+            (Computation::Stage(stage), Some(engine_id)) => {
+                if !tokens.is_empty() {
+                    stage.push_tokens(engine_id, &tokens).map_err(|error| error.to_string())?;
+                    open.given.extend(tokens);
+                }
+                if !hidden.is_empty() {
+                    let values = convert::floats(&hidden).ok_or("the hidden states are incomplete")?;
+                    stage.push_hidden(engine_id, &values).map_err(|error| error.to_string())?;
+                }
+            }
+            (Computation::Training(stage), _) => stage.push(id, &hidden)?,
+            _ => {}
         }
+        open.evidence.push(&hidden);
         open.is_closed = close;
         self.complete_if_closed(id);
         Ok(())
@@ -239,13 +250,20 @@ impl Processor {
         let submitted = self.submit(&request, &draft);
         let engine_id = submitted.clone().ok().flatten();
         self.by_engine_id.extend(engine_id.map(|engine_id| (engine_id, id)));
-        let sends = matches!(&self.computation, Computation::Stage(stage) if !stage.is_last());
+        let sends = match &mut self.computation {
+            Computation::Training(stage) => {
+                stage.start(id);
+                true
+            }
+            Computation::Stage(stage) => !stage.is_last(),
+            Computation::Whole(_) | Computation::Encoder(_) => false,
+        };
         let sent = sends.then(Sha256::new);
         let open = OpenSequence { request, engine_id, given: draft, sent, ..Default::default() };
         self.open.insert(id, open);
         match submitted {
             Ok(_) => {}
-            Err(reason) if matches!(self.computation, Computation::Stage(_)) => return Err(reason),
+            Err(reason) if self.is_stage() => return Err(reason),
             Err(reason) => self.finish(id, FinishReason::Failed(reason), [0; 32]),
         }
         Ok(())
@@ -272,6 +290,7 @@ impl Processor {
             Computation::Whole(engine) => engine.submit(request(true)?).map(Some),
             Computation::Stage(stage) => stage.start(request(stage.is_last())?).map(Some),
             Computation::Encoder(encoder) => encoder.0.check(&wire.prompt).map(|()| None),
+            Computation::Training(_) => Ok(None),
         };
         submitted.map_err(|error| error.to_string())
     }
@@ -284,6 +303,7 @@ impl Processor {
                 Computation::Whole(engine) => engine.is_idle(),
                 Computation::Stage(stage) => stage.is_idle(),
                 Computation::Encoder(_) => self.open.is_empty(),
+                Computation::Training(stage) => stage.is_idle(),
             }
     }
 
@@ -305,6 +325,14 @@ impl Processor {
                     closed.into_iter().for_each(|id| self.complete_if_closed(id));
                 }
                 Computation::Encoder(_) => self.embed(throttle)?,
+                Computation::Training(stage) => match stage.step(throttle)? {
+                    Some((id, Ok(result))) => {
+                        self.send(id, result);
+                        self.complete_if_closed(id);
+                    }
+                    Some((id, Err(reason))) => self.abort(id, reason),
+                    None => {}
+                },
             }
         }
         Ok(mem::take(&mut self.progress).into_values().collect())
@@ -338,7 +366,11 @@ impl Processor {
         if !rows.iter().all(|value| value.is_finite()) {
             return self.abort(id, InferenceError::NotFinite.to_string());
         }
-        let bytes = convert::float_bytes(&rows);
+        self.send(id, convert::float_bytes(&rows));
+    }
+
+    /// Adds to the output of a stage that does not answer in tokens.
+    fn send(&mut self, id: u64, bytes: Vec<u8>) {
         if let Some(sent) = self.open.get_mut(&id).and_then(|open| open.sent.as_mut()) {
             sent.update(&bytes);
         }
@@ -389,19 +421,26 @@ impl Processor {
         if let Some(open) = self.open.get_mut(&id) {
             open.inner = inner;
         }
-        if !matches!(self.computation, Computation::Stage(_)) {
+        if !self.is_stage() {
             self.complete(id);
         }
     }
 
     fn complete_if_closed(&mut self, id: u64) {
-        let closed =
-            self.open.get(&id).filter(|open| open.is_closed).and_then(|open| open.engine_id);
-        if let (Some(engine_id), Computation::Stage(stage)) = (closed, &self.computation)
-            && !stage.is_busy_with(engine_id)
-        {
+        let Some(open) = self.open.get(&id).filter(|open| open.is_closed) else { return };
+        let is_busy = match (&self.computation, open.engine_id) {
+            (Computation::Stage(stage), Some(engine_id)) => stage.is_busy_with(engine_id),
+            (Computation::Training(stage), _) => stage.is_busy_with(id),
+            _ => true,
+        };
+        if !is_busy {
             self.complete(id);
         }
+    }
+
+    /// Returns whether sequences get their input in parts, and end only once they are closed.
+    const fn is_stage(&self) -> bool {
+        matches!(self.computation, Computation::Stage(_) | Computation::Training(_))
     }
 
     fn complete(&mut self, id: u64) {
@@ -425,12 +464,15 @@ impl Processor {
     /// Closes a sequence, and returns it with a stage's hash of its inner activations.
     fn remove(&mut self, id: u64) -> Option<(OpenSequence, Option<Hash>)> {
         let open = self.open.remove(&id)?;
+        if let Computation::Training(stage) = &mut self.computation {
+            return Some((open, stage.remove(id)));
+        }
         let activations = open.engine_id.and_then(|engine_id| {
             self.by_engine_id.remove(&engine_id);
             match &mut self.computation {
                 Computation::Stage(stage) => return stage.remove(engine_id),
                 Computation::Whole(engine) => engine.cancel(engine_id),
-                Computation::Encoder(_) => {}
+                Computation::Encoder(_) | Computation::Training(_) => {}
             }
             None
         });

@@ -265,6 +265,11 @@ impl<'a> PipelineTrainer<'a> {
         self.model.trained()
     }
 
+    /// Returns the adapter as a model without base weights, which can be saved but not run.
+    pub const fn adapter_model(&mut self) -> &mut Transformer {
+        &mut self.model
+    }
+
     /// Serialises the adapter as an `adapter_model.safetensors`.
     #[must_use]
     pub fn to_safetensors(&self) -> Vec<u8> {

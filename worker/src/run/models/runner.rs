@@ -2,13 +2,15 @@
 //! all sessions share its forward passes.
 
 use crate::{cancel::Cancel, compute::Compute, run::failure::Failure, throttle::Pacer};
+use futures::future::OptionFuture;
 use matrixai_answers::{Completed, Processor, Progress};
 use matrixai_proto::v1;
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 
 /// The time after which a model gives other computations their turn on the cores.
 const SLICE: Duration = Duration::from_millis(200);
@@ -23,6 +25,7 @@ pub(in crate::run) struct ModelRunner {
     inbox: mpsc::Sender<Submission>,
     capacity: u64,
     sessions: u64,
+    turn: Arc<Mutex<()>>,
 }
 
 #[derive(Debug)]
@@ -48,6 +51,8 @@ pub(in crate::run) struct ModelSession {
     inbox: mpsc::Sender<Submission>,
     sender: mpsc::UnboundedSender<StepOutput>,
     outputs: mpsc::UnboundedReceiver<StepOutput>,
+    /// The lock under which a stage completes one sequence at a time.
+    turn: Arc<Mutex<()>>,
     /// See [`Processor::capacity`].
     pub(in crate::run) capacity: u64,
 }
@@ -65,7 +70,7 @@ impl ModelRunner {
         let ((sender, inbox), capacity) = (mpsc::channel(INBOX_MAX), processor.capacity());
         let driven = Driven { processor, inbox, sessions: BTreeMap::new(), uncharged_us: 0 };
         tokio::spawn(drive(driven, compute));
-        Self { inbox: sender, capacity, sessions: 0 }
+        Self { inbox: sender, capacity, sessions: 0, turn: Arc::default() }
     }
 
     /// Returns a new session, and a future that completes when the session has been dropped.
@@ -79,7 +84,8 @@ impl ModelRunner {
             // An idle stage must wake up to free the session's pages.
             woken.send(Submission { session: number, replies: watched, inputs: vec![] }).await.ok();
         };
-        (ModelSession { number, inbox, sender, outputs, capacity }, ended)
+        let turn = Arc::clone(&self.turn);
+        (ModelSession { number, inbox, sender, outputs, turn, capacity }, ended)
     }
 }
 
@@ -103,6 +109,9 @@ impl ModelSession {
         mut self,
         input: v1::SequenceInput,
     ) -> Result<(Completed, u64), Failure> {
+        // A stage cannot preempt sequences, and its KV cache may hold only one.
+        let turn = (self.capacity < u64::MAX).then(|| Arc::clone(&self.turn).lock_owned());
+        let _turn = OptionFuture::from(turn).await;
         self.send(vec![input]).await?;
         loop {
             let StepOutput { progress, cpu_us } = self.next().await?;

@@ -22,6 +22,14 @@ impl LanguageJob {
     pub fn load_model(&self, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
         load(self.language(), &self.initial_weights, seed, threads)
     }
+
+    /// Maps the file of the adapter from which the job continues, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read.
+    pub fn initial_adapter(&self) -> Result<Option<WeightFile>> {
+        self.initial_weights.adapter.as_deref().map(super::source::map_weights).transpose()
+    }
 }
 
 impl Pretrained {

@@ -1,0 +1,236 @@
+#!/usr/bin/env python3
+"""Benchmarks verified inference on clusters of real processes: python3 bench/inference.py BINARY CASE...
+
+The script must run as root, with iproute2 and nftables, and uses a network namespace that has only loopback. The two SmolLM2 models must be in
+the Hugging Face cache. Each case prints one JSON object, and the exit status is 1 if two runs that must agree do not.
+
+    batch     10,000 requests to a small random model, here on one thread and on machines of 0.8, 0.5 and 0.25 cores. The time on the
+              machines runs from the job's submission until its last check.
+    latency   The median time to the first token of SmolLM2-135M, here on one thread and on a rented machine of one core.
+    stages    The throughput of SmolLM2-135M on one machine of 0.4 cores and in four stages of 0.4 cores, and then the pause of a stream
+              when a stage is frozen. UDP is blocked, so all streams use a relay, whose 50 Mbit/s the machines share. A message takes 20 ms
+              from a machine to the buyer.
+    memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights.
+"""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import hashlib
+import itertools
+import json
+import os
+import pathlib
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from language import CACHE, Link, SlowCluster
+
+BATCH_REQUESTS = 10_000
+STAGE_REQUESTS = 96
+LATENCY_REQUESTS = 31
+MEMORY_WORKERS = 7
+CGROUPS = pathlib.Path("/sys/fs/cgroup/memory")
+IN_NAMESPACE = "MATRIXAI_BENCH_NAMESPACE"
+
+
+class Market(SlowCluster):
+    """A cluster whose workers reach the coordinator directly, each optionally in a memory cgroup."""
+
+    def __init__(self, binary: str, home: str, limits: list[float], memory_bytes: int | None = None) -> None:
+        self.memory_bytes = memory_bytes
+        self.cgroups: list[pathlib.Path] = []
+        super().__init__(binary, home, limits, throttled=False)
+
+    def start(self, line: str) -> Any:
+        if not (self.memory_bytes and line.startswith("worker")):
+            return super().start(line)
+        cgroup = CGROUPS / f"inference-{os.getpid()}-{len(self.cgroups)}"
+        cgroup.mkdir()
+        self.cgroups.append(cgroup)
+        (cgroup / "memory.limit_in_bytes").write_text(str(self.memory_bytes))
+        enter = ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$@"', "sh", self.binary]
+        child = subprocess.Popen([*enter, *line.split(), "--exit-with-parent"], cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                                 stderr=subprocess.DEVNULL, text=True)
+        self.children.append(child)
+        assert child.stdout
+        return json.loads(child.stdout.readline())
+
+    def stop(self) -> None:
+        super().stop()
+        for cgroup in self.cgroups:
+            cgroup.rmdir()
+
+    @contextlib.contextmanager
+    def serve(self, options: str) -> Iterator[str]:
+        """Runs `serve` for SmolLM2-135M, and yields its base URL."""
+        line = f"serve --model {snapshot('135M')} --name m --listen 127.0.0.1:0 --context 512 {options} --output json --cluster {self.address}"
+        with subprocess.Popen([self.binary, *line.split()], cwd=self.home, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as server:
+            assert server.stdout
+            try:
+                yield json.loads(server.stdout.readline())["base_url"]
+            finally:
+                server.terminate()
+
+
+def snapshot(size: str) -> pathlib.Path:
+    return next(pathlib.Path(CACHE, f"models--HuggingFaceTB--SmolLM2-{size}-Instruct/snapshots").iterdir())
+
+
+def digest(value: Any) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]
+
+
+def output_digest(directory: pathlib.Path) -> str:
+    return digest([json.loads(line)["response"]["body"]["choices"] for line in (directory / "output.jsonl").read_text().splitlines()])
+
+
+def post(url: str, body: dict[str, Any]) -> Any:
+    request = urllib.request.Request(f"{url}/completions", json.dumps({"model": "m", **body}).encode(), {"content-type": "application/json"})
+    return urllib.request.urlopen(request, timeout=600)
+
+
+def completion(number: int, tokens: int) -> dict[str, Any]:
+    return {"prompt": f"{number} is the number of this story, which begins on a cold morning when", "max_tokens": tokens, "seed": number}
+
+
+def write_requests(path: pathlib.Path, count: int, tokens: int) -> None:
+    lines = ({"custom_id": str(number), "url": "/v1/completions", "body": completion(number, tokens)} for number in range(count))
+    path.write_text("".join(json.dumps(line) + "\n" for line in lines))
+
+
+def batch(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    limits = [0.8, 0.5, 0.25]
+    write_requests(home / "in.jsonl", BATCH_REQUESTS, 32)
+    with contextlib.ExitStack() as stack:
+        market = Market(binary, str(home), limits)
+        stack.callback(market.stop)
+        market.run("train --here --data example:stories --layers 6 --width 256 --steps 1 --out model")
+        started = time.monotonic()
+        market.run("infer --model model --input in.jsonl --out here --here --threads 1")
+        here_s = time.monotonic() - started
+        plan = market.run("infer --model model --input in.jsonl --out paid --machines 3 --plan")
+        paid = market.run("infer --model model --input in.jsonl --out paid --machines 3")["market"]
+        job = market.run(f"job status {paid['jobs'][0]}")
+    seconds = (job["closed_ms"] - job["submitted_ms"]) / 1e3
+    return {
+        "here_s": round(here_s, 1),
+        "seconds": round(seconds, 1),
+        "planned_s": plan["expected_s"],
+        "speed_used": round(here_s / sum(limits) / seconds, 3),
+        "cores_used": round((paid["answering_cpu_us"] + paid["checking_cpu_us"]) / 1e6 / sum(limits) / seconds, 3),
+        "verification": round(paid["checking_cpu_us"] / paid["answering_cpu_us"], 4),
+        "checks": [paid["equal"], paid["checks"]],
+        "hashes": [output_digest(home / name) for name in ("here", "paid")],
+    }
+
+
+def latency(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    figures: dict[str, Any] = {"hashes": []}
+    with contextlib.ExitStack() as stack:
+        market = Market(binary, str(home), [1.0])
+        stack.callback(market.stop)
+        urls = {"here": stack.enter_context(market.serve("--here --threads 1")), "rented": stack.enter_context(market.serve("--budget 5"))}
+        times: dict[str, list[float]] = {name: [] for name in urls}
+        texts: dict[str, list[str]] = {name: [] for name in urls}
+        for number, (name, url) in itertools.product(range(LATENCY_REQUESTS), urls.items()):
+            started = time.monotonic()
+            with post(url, {**completion(number, 1), "stream": True}) as response:
+                texts[name].append(json.loads(response.readline().removeprefix(b"data: "))["choices"][0]["text"])
+                times[name].append(time.monotonic() - started)
+                response.read()
+        for name in urls:
+            figures[f"{name}_ms"] = round(1e3 * statistics.median(times[name]), 1)
+            figures["hashes"].append(digest(texts[name]))
+    return figures
+
+
+def throughput(url: str) -> tuple[float, str]:
+    """Sends all requests at once, and returns the tokens per second and the hash of the answers."""
+    post(url, completion(STAGE_REQUESTS, 1)).read()
+    started = time.monotonic()
+    with concurrent.futures.ThreadPoolExecutor(STAGE_REQUESTS) as pool:
+        responses = list(pool.map(lambda number: json.load(post(url, completion(number, 32))), range(STAGE_REQUESTS)))
+    tokens = sum(response["usage"]["total_tokens"] for response in responses)
+    return round(tokens / (time.monotonic() - started), 1), digest([response["choices"] for response in responses])
+
+
+def pause_s(market: Market, url: str) -> float:
+    """Freezes the second stage during a stream, and returns the longest time between two tokens."""
+    response_id = json.load(post(url, completion(0, 1)))["id"]
+    machine = json.load(urllib.request.urlopen(f"{url}/receipts/{response_id}"))["sequences"][0]["stages"][1]["machine"]
+    times = []
+    for line in post(url, {**completion(1, 24), "stream": True}):
+        times += [time.monotonic()] if line.strip() else []
+        if len(times) == 4:
+            market.workers[machine].send_signal(signal.SIGSTOP)
+    return round(max(later - earlier for earlier, later in itertools.pairwise(times)), 1)
+
+
+def stages(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    rules = "table inet bench { chain out { type filter hook output priority filter; meta l4proto udp drop; }; }"
+    subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    # A message crosses the link twice: to the relay, and from it.
+    link = Link(loop, "127.0.0.1:7690", 0.01)
+    os.environ["MATRIXAI__RELAY__ADDRESS"] = link.address
+    with contextlib.ExitStack() as stack:
+        stack.callback(subprocess.run, ["nft", "delete", "table", "inet", "bench"])
+        stack.callback(os.environ.pop, "MATRIXAI__RELAY__ADDRESS")
+        market = Market(binary, str(home), [0.4] * 5)
+        stack.callback(market.stop)
+        market.start(f"relay --listen 127.0.0.1:7690 --cluster {market.address}")
+        options = "--budget 20 --replicas 1 --queue 256"
+        with market.serve(f"{options} --batch 32") as url:
+            one, one_hash = throughput(url)
+        with market.serve(f"{options} --batch 16 --stages 4") as url:
+            four, four_hash = throughput(url)
+            pause = pause_s(market, url)
+    return {"tokens_per_s": [one, four], "speedup": round(four / one, 2), "pause_s": pause, "relayed_bytes": link.carried, "hashes": [one_hash, four_hash]}
+
+
+def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    model = snapshot("360M")
+    limit = (model / "model.safetensors").stat().st_size // 3
+    write_requests(home / "in.jsonl", 8, 8)
+    infer = f"infer --model {model} --input in.jsonl --context 256 --out"
+    train = f"train --model {model} --data example:stories --sequence 32 --rank 4 --batch 2 --steps 3 --validation-fraction 0 --seed 1 --out"
+    with contextlib.ExitStack() as stack:
+        market = Market(binary, str(home), [0.5] * MEMORY_WORKERS, limit)
+        stack.callback(market.stop)
+        market.run(f"{infer} here --here")
+        count = market.run(f"{infer} paid --plan")["stages"]
+        paid = market.run(f"{infer} paid")["market"]
+        roots = [market.run(f"{train} tuned-here --here --sync step")["root"], market.run(f"{train} tuned --stages {MEMORY_WORKERS}")["root"]]
+        survivors = sum(worker.poll() is None for worker in market.workers.values())
+    hashes = [digest([output_digest(home / name), root]) for name, root in zip(("here", "paid"), roots, strict=True)]
+    return {"limit_bytes": limit, "stages": count, "checks": [paid["equal"], paid["checks"]], "survivors": survivors, "hashes": hashes}
+
+
+def main() -> None:
+    cases: dict[str, Callable[[str, pathlib.Path], dict[str, Any]]] = {case.__name__: case for case in (batch, latency, stages, memory)}
+    if len(sys.argv) < 3 or not set(sys.argv[2:]) <= set(cases):
+        sys.exit(__doc__)
+    if IN_NAMESPACE not in os.environ:
+        command = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh", sys.executable, *sys.argv]
+        os.execvpe(command[0], command, {**os.environ, IN_NAMESPACE: "1"})
+    agree = True
+    for name in sys.argv[2:]:
+        with tempfile.TemporaryDirectory() as directory:
+            figures = cases[name](os.path.abspath(sys.argv[1]), pathlib.Path(directory))
+        agree &= len(set(figures["hashes"])) == 1
+        print(json.dumps({"case": name, **figures}), flush=True)
+    sys.exit(not agree)
+
+
+if __name__ == "__main__":
+    main()

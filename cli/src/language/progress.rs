@@ -1,0 +1,178 @@
+//! The loop of a training that this process drives: steps, progress lines and early stopping.
+
+use super::{interrupt::Interrupt, line};
+use crate::output;
+use indicatif::{ProgressBar, ProgressStyle};
+use matrixai_client::{Error, Result, duration, format::count};
+use matrixai_language::{
+    rounds::run::TrainingRun,
+    tokens::Example,
+    transformer::{StepOutcome, Transformer},
+};
+use std::time::{Duration, Instant};
+
+/// The number of progress lines that a training job prints. With early stopping, the validation
+/// loss is evaluated for each line.
+const PROGRESS_LINES: u32 = 20;
+
+/// The place where a training's steps are computed.
+pub(super) trait StepSource {
+    /// Takes the step with this index, counted from 0, on its batch.
+    fn step(&mut self, index: u32, batch: &[Example<'_>]) -> Result<StepOutcome>;
+    /// Returns the mean loss per target on the validation examples, in nats.
+    fn validation_loss(&mut self, examples: &[Example<'_>]) -> Result<f64>;
+    /// Returns the model that holds the trained weights.
+    fn model(&mut self) -> &mut Transformer;
+}
+
+/// The progress of a training.
+#[derive(Default)]
+pub(super) struct TrainingProgress {
+    /// The loss of each step, measured before the step's update.
+    pub(super) losses: Vec<f64>,
+    /// The number of input tokens processed. `time` counts only the time spent in training steps.
+    pub(super) tokens: u64,
+    pub(super) time: Duration,
+    /// The step that produced the model's current weights. `validation_loss` is the validation loss
+    /// of those weights.
+    pub(super) weights_step: u32,
+    pub(super) validation_loss: Option<f64>,
+    pub(super) diverged: bool,
+    pub(super) interrupted: bool,
+    /// The reason why the machines could not go on, which also counts as an interruption.
+    failure: Option<Error>,
+}
+
+/// The weights with the lowest validation loss so far.
+struct BestCheckpoint {
+    step: u32,
+    loss: f64,
+    trained: Vec<f32>,
+}
+
+impl TrainingProgress {
+    pub(super) fn run(training_run: TrainingRun<'_>, source: &mut impl StepSource, interrupt: &Interrupt) -> Self {
+        let (total_steps, patience, [_, validation]) = (
+            training_run.spec.steps(),
+            training_run.language.patience,
+            training_run.eval_examples(),
+        );
+        let (mut steps, mut best, stage) =
+            (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
+        let style = ProgressStyle::with_template("{wide_msg}")
+            .unwrap_or_else(|_| ProgressStyle::default_spinner());
+        let progress_bar = ProgressBar::no_length().with_style(style);
+        let mut sampler = training_run.sampler();
+        for step in 1..=total_steps {
+            let batch = sampler.batch((step - 1).into(), 0);
+            let started = Instant::now();
+            let Some(outcome) = steps.unless_failed(source.step(step - 1, &batch)) else { break };
+            steps.time += started.elapsed();
+            steps.tokens += batch.iter().map(|example| example.ids.len() as u64 - 1).sum::<u64>();
+            steps.diverged = !outcome.finite || !outcome.loss.is_finite();
+            if steps.diverged {
+                break;
+            }
+            steps.losses.push(outcome.loss);
+            steps.weights_step = step;
+            let staged = step % stage == 0 || step == total_steps;
+            let evaluated =
+                !validation.is_empty() && staged && (patience > 0 || step == total_steps);
+            steps.validation_loss = None;
+            if evaluated {
+                let loss = source.validation_loss(&validation);
+                let Some(loss) = steps.unless_failed(loss) else { break };
+                steps.validation_loss = Some(loss);
+            }
+            progress_bar.set_message(steps.progress(total_steps));
+            if staged || step == 1 {
+                progress_bar.suspend(|| output::note(&steps.progress(total_steps)));
+            }
+            match (steps.validation_loss.filter(|_| patience > 0), &best) {
+                (Some(loss), _) if best.as_ref().is_none_or(|best| loss < best.loss) => {
+                    best = Some(BestCheckpoint { step, loss, trained: source.model().trained().to_vec() });
+                }
+                (Some(_), Some(best)) if (step - best.step) / stage >= patience => break,
+                _ => {}
+            }
+            steps.interrupted = interrupt.is_requested() && step < total_steps;
+            if steps.interrupted {
+                break;
+            }
+        }
+        progress_bar.finish_and_clear();
+        // An interrupted training job keeps its latest weights, so that it can be resumed from
+        // them.
+        if let Some(best) = best
+            .filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
+        {
+            source.model().restart(&best.trained);
+            (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
+        }
+        steps
+    }
+
+    fn unless_failed<T>(&mut self, result: Result<T>) -> Option<T> {
+        self.interrupted = result.is_err();
+        result.map_err(|error| self.failure = Some(error)).ok()
+    }
+
+    pub(super) const fn failure(&self) -> Option<&Error> {
+        self.failure.as_ref()
+    }
+
+    pub(super) fn tokens_per_s(&self) -> f64 {
+        self.tokens as f64 / self.time.as_secs_f64().max(1e-9)
+    }
+
+    /// Formats the validation loss and the mean training loss of the most recent steps. The mean is
+    /// used because the loss of a single batch is noisy.
+    fn loss(&self, total_steps: u32) -> String {
+        let last = &self.losses[self
+            .weights_step
+            .saturating_sub(total_steps.div_ceil(PROGRESS_LINES).min(50))
+            as usize..self.weights_step as usize];
+        let validation =
+            self.validation_loss.map(|loss| format!(", validation {loss:.4}")).unwrap_or_default();
+        format!("{:.4}{validation}", last.iter().sum::<f64>() / last.len() as f64)
+    }
+
+    fn progress(&self, total_steps: u32) -> String {
+        let left =
+            match (self.time / self.weights_step * (total_steps - self.weights_step)).as_secs() {
+                0 => String::new(),
+                seconds => format!(", {} left", duration::format_approx(seconds)),
+            };
+        format!(
+            "step {}/{total_steps}: loss {}, {:.0} tokens/s{left}",
+            self.weights_step,
+            self.loss(total_steps),
+            self.tokens_per_s()
+        )
+    }
+
+    pub(super) fn lines(&self, total_steps: u32) -> Vec<String> {
+        let (taken, time) = (
+            count(self.losses.len() as u64, "step"),
+            duration::format_approx(self.time.as_secs().max(1)),
+        );
+        let mut lines = vec![line(
+            "Trained",
+            &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()),
+        )];
+        if self.weights_step < total_steps && !self.interrupted {
+            lines.push(line(
+                "",
+                &format!(
+                    "the weights of step {} are kept because they have the lowest validation loss",
+                    self.weights_step
+                ),
+            ));
+        }
+        lines.push(line(
+            "Loss",
+            &format!("from {:.4} to {}", self.losses[0], self.loss(total_steps)),
+        ));
+        lines
+    }
+}
