@@ -1,6 +1,9 @@
 //! The lines of OpenAI's batch files: requests in, responses and errors out.
 
-use crate::error::{ApiError, ApiResult, excerpt};
+use crate::{
+    error::{ApiError, ApiResult, excerpt},
+    limits::BODY_BYTES_MAX,
+};
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 use std::collections::BTreeSet;
@@ -41,6 +44,12 @@ pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
     }
     let mut seen = BTreeSet::new();
     let read = |(number, line): (usize, &str)| {
+        // Parsed JSON takes many times the memory of its text, so a line has the limit of a body.
+        if line.len() > BODY_BYTES_MAX {
+            let message = format!("The line is larger than {BODY_BYTES_MAX} bytes.");
+            let request = Err(ApiError::new(413, "request_too_large", message));
+            return BatchLine { number, custom_id: None, request };
+        }
         let (custom_id, request) = match serde_json::from_str::<LineFields<'_>>(line) {
             Ok(fields) => read_fields(fields, &mut seen),
             Err(error) => {
@@ -118,6 +127,8 @@ mod tests {
             (6, "invalid_value"),
         ];
         assert_eq!(errors.collect::<Vec<_>>(), expected);
+        let long = read_lines(&format!("{good}{}", " ".repeat(BODY_BYTES_MAX))).unwrap();
+        assert_eq!(long[0].request.clone().unwrap_err().code, "request_too_large");
         assert!(read_lines(" \n").is_err() && read_lines(&"{}\n".repeat(50_001)).is_err());
     }
 }

@@ -62,6 +62,11 @@ impl ApiError {
         Self::new(503, "model_unavailable", "A model's thread has ended. Restart the server.")
     }
 
+    pub(crate) fn stream_not_read() -> Self {
+        let message = "The request was cancelled because the client did not read the stream.";
+        Self::new(408, "stream_not_read", message)
+    }
+
     /// Returns the body of the error response.
     pub(crate) fn to_json(&self) -> Value {
         let kind = match self.status {

@@ -1,6 +1,10 @@
 //! The HTTP layer: access control, routes, and the threads of the models.
 
 mod access;
+mod batch_runner;
+mod batches;
+mod embed;
+mod files;
 pub(crate) mod fingerprint;
 mod generate;
 mod registry;

@@ -11,10 +11,13 @@
 //!
 //! `embedding` does the same for encoders. Only `http` knows actix-web, the clock and the source of
 //! random numbers, so the other modules can answer requests that arrive in any other way.
-//! [`offline`] does so for batches, and `remote` replaces step 3 with rented machines.
+//! [`offline`] does so for `matrixai infer`, and `remote` replaces step 3 with rented machines.
+//! [`BatchStore`] holds the files and batches of the API, and `http::batch_runner` passes their
+//! requests through the same four steps.
 #![forbid(unsafe_code)]
 
 pub mod batch_lines;
+mod batch_store;
 mod embedding;
 mod error;
 mod generation;
@@ -27,6 +30,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use batch_store::BatchStore;
 pub use error::{ApiError, ServerError};
 pub use http::{fingerprint::system_fingerprint, server::serve};
 pub use remote::{RemoteEvent, RemoteModel};

@@ -33,3 +33,29 @@ pub(crate) const EMBEDDING_INPUTS_MAX: usize = 2048;
 /// The number of chunks by which the client of a stream may fall behind before its request is
 /// cancelled.
 pub(crate) const UNREAD_CHUNKS_MAX: usize = 8192;
+
+/// The time within which a client must send an uploaded file.
+pub(crate) const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);
+/// The maximum size of a text field in an upload's form. The whole form may exceed the largest file
+/// by the same amount.
+pub(crate) const FORM_BYTES_MAX: usize = 64 << 10;
+pub(crate) const FORM_FIELDS_MAX: usize = 16;
+pub(crate) const FILE_NAME_BYTES_MAX: usize = 1024;
+/// The maximum size of all uploaded files and results together, which are kept in memory.
+pub(crate) const STORED_BYTES_MAX: usize = 1 << 30;
+pub(crate) const FILES_MAX: usize = 10_000;
+/// The maximum number of batches whose requests run at the same time. Further batches wait.
+pub(crate) const BATCHES_RUNNING_MAX: usize = 4;
+/// The maximum number of batches that are running or waiting.
+pub(crate) const BATCHES_UNFINISHED_MAX: usize = 100;
+/// The number of batches at which the oldest one that has ended is forgotten.
+pub(crate) const BATCHES_KEPT_MAX: usize = 1000;
+pub(crate) const FILES_PER_PAGE_MAX: u32 = 10_000;
+pub(crate) const BATCHES_PER_PAGE_MAX: u32 = 100;
+pub(crate) const METADATA_PAIRS_MAX: usize = 16;
+pub(crate) const METADATA_KEY_CHARS_MAX: usize = 64;
+pub(crate) const METADATA_VALUE_CHARS_MAX: usize = 512;
+pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+/// The age up to which a batch is taken for the result of a retried request's earlier attempt. By
+/// default, the `openai` client makes three attempts and waits up to ten minutes for each.
+pub(crate) const RETRY_WINDOW_SECONDS: i64 = 3600;

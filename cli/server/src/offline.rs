@@ -26,10 +26,7 @@ use matrixai_texts::{
 use serde_json::Value;
 use std::{fmt, sync::Arc};
 
-/// The routes that a request of a batch may name.
-pub const CHAT_URL: &str = "/v1/chat/completions";
-pub const COMPLETION_URL: &str = "/v1/completions";
-pub const EMBEDDING_URL: &str = "/v1/embeddings";
+pub use crate::request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL};
 
 /// The text processing of a model whose weights may be elsewhere.
 #[derive(Clone)]
@@ -129,9 +126,7 @@ impl ModelFrontend {
                 return Err(ApiError::of_param("invalid_url", "url", message));
             }
         };
-        if prepared.summary.options.streams {
-            return Err(ApiError::invalid("stream", "must not be true in a batch"));
-        }
+        prepared.summary.options.refuse_streaming()?;
         let (choices, summary) = prepared.into_sequences();
         let (sequences, decoders) = choices.into_iter().unzip();
         Ok(PreparedRequest { sequences, responder: Responder::Generation(summary, decoders) })
@@ -140,13 +135,16 @@ impl ModelFrontend {
     /// Returns the body of the response to a request, given an answer for each of its sequences.
     ///
     /// # Errors
-    /// Fails if one of the answers has failed.
+    /// Fails if one of the answers has failed or is missing.
     pub fn respond(
         &self,
         request: &PreparedRequest,
         answers: &[&v1::Answer],
         stamp: ResponseStamp,
     ) -> ApiResult<Value> {
+        if answers.len() != request.sequences.len() {
+            return Err(ApiError::internal("its answers do not match its sequences"));
+        }
         match (&self.0, &request.responder) {
             (FrontendKind::Decoder(frontend), Responder::Generation(summary, decoders)) => {
                 let decode = |(decoder, answer): (&ChoiceDecoder, &&v1::Answer)| {

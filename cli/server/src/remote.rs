@@ -44,33 +44,41 @@ pub(crate) async fn generate(
     choices: Vec<(v1::InferenceRequest, ChoiceDecoder)>,
     deltas: &mpsc::Sender<ApiResult<ChoiceDelta>>,
 ) {
-    // Waiting for a slow client holds up nothing else, since the machines do not wait for it.
-    let send = async |delta| deltas.send(Ok(delta)).await.map_err(ApiError::internal);
+    // The channel's last place is reserved for the error that explains the cancellation.
+    let send = |delta| match deltas.capacity() {
+        0 | 1 => Err(ApiError::stream_not_read()),
+        _ => deltas.try_send(Ok(delta)).map_err(ApiError::internal),
+    };
     let choice = async |(request, mut decoder): (v1::InferenceRequest, ChoiceDecoder)| {
         let (mut events, mut end) = (model.submit(nonce, request), v1::Answer::default());
         loop {
             match next(&mut events).await? {
                 Ok(part) => {
                     decoder.push_part(tokenizer, &part)?;
-                    end = part;
+                    if part.end() != v1::AnswerEnd::None {
+                        end = part;
+                    }
                     let delta = decoder.take_delta();
                     if !delta.is_empty() {
-                        send(delta).await?;
+                        send(delta)?;
                     }
                 }
                 Err(cached) => {
-                    return send(decoder.end_with(tokenizer, &end, cached as usize)?).await;
+                    return send(decoder.end_with(tokenizer, &end, cached as usize)?);
                 }
             }
         }
     };
     let all = async {
-        send(ChoiceDelta::default()).await?;
+        send(ChoiceDelta::default())?;
         try_join_all(choices.into_iter().map(choice)).await
     };
-    if let Err(error) = all.await {
+    tokio::select! {
         // Sending fails only if the client has left.
-        deltas.send(Err(error)).await.ok();
+        ended = all => drop(ended.map_err(|error| deltas.try_send(Err(error)))),
+        // The sequences are dropped even while they wait, so that no machine computes an answer
+        // for a client that has left, or that has sent its request again.
+        () = deltas.closed() => {}
     }
 }
 

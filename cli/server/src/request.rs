@@ -1,11 +1,14 @@
 //! Parsing and validation of request bodies. A parameter that the server does not implement is
 //! refused by name.
 
+pub(crate) mod batch;
 pub(crate) mod chat;
 pub(crate) mod completion;
 pub(crate) mod embedding;
 pub(crate) mod fields;
+pub(crate) mod list;
 mod messages;
 pub(crate) mod options;
 pub(crate) mod schema;
 pub(crate) mod tools;
+pub(crate) mod upload;

@@ -1,6 +1,6 @@
 //! The models and settings with which a server starts.
 
-use crate::{offline::ModelFrontend, remote::RemoteModel};
+use crate::{batch_store::BatchStore, offline::ModelFrontend, remote::RemoteModel};
 use matrixai_inference::{AdapterId, Encoder, InferenceEngine};
 use matrixai_kernels::exact::ThreadPool;
 use matrixai_protocol::Hash;
@@ -63,6 +63,10 @@ pub struct ServerSettings {
     pub queue_max: usize,
     /// Further host names that clients may send in the `Host` header, with any port.
     pub allowed_hosts: Vec<String>,
+    /// The maximum number of sequences that batches have running or waiting, over all models.
+    pub batch_sequences_max: usize,
+    /// The storage for files and batches.
+    pub batch_store: BatchStore,
 }
 
 impl fmt::Debug for ServedModel {
@@ -79,6 +83,7 @@ impl fmt::Debug for ServerSettings {
         f.debug_struct("ServerSettings")
             .field("queue_max", &self.queue_max)
             .field("allowed_hosts", &self.allowed_hosts)
+            .field("batch_sequences_max", &self.batch_sequences_max)
             .finish_non_exhaustive()
     }
 }

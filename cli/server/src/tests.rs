@@ -2,7 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 mod admission;
+mod batches;
 mod constraints;
 mod endpoints;
+mod files;
 mod fixture;
 mod refusals;
+mod remote;
+mod rented;

@@ -9,12 +9,16 @@ use crate::{
 use actix_web::rt::System;
 use indicatif::HumanBytes;
 use matrixai_client::{Error, Result};
-use matrixai_server::ServerSettings;
+use matrixai_server::{BatchStore, ServerSettings};
 use serde_json::json;
 use std::{
+    env,
+    fs::{self, DirBuilder},
     future::pending,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::PathBuf,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -44,10 +48,15 @@ pub(super) fn serve(
     failure: impl Future<Output = Error>,
 ) -> Result<()> {
     let address = listener.local_addr().map_err(|error| Error::local("listen", error))?;
+    let batch_store = BatchStore::default();
+    let replicas = if args.here { 1 } else { usize::from(args.replicas) };
     let settings = ServerSettings {
         api_key: args.api_key.clone(),
         queue_max: args.queue.into(),
         allowed_hosts: args.allowed_hosts.clone(),
+        // Batches leave one sequence free, so that an interactive request can start at once.
+        batch_sequences_max: (usize::from(args.batch) * replicas - 1).max(1),
+        batch_store: batch_store.clone(),
     };
 
     let base_url = base_url(address);
@@ -65,7 +74,7 @@ pub(super) fn serve(
     page.extend(context.map(|context| line("Context", &format!("{context} tokens{kv_cache}"))));
     page.push(line("API key", if args.api_key.is_some() { "required" } else { "not required" }));
 
-    System::new().block_on(async {
+    let served = System::new().block_on(async {
         let failed = |error: io::Error| Error::local("serve the models", error);
         // The signals are caught before the address is printed, so that a script may send them as
         // soon as it has read that line.
@@ -91,7 +100,28 @@ pub(super) fn serve(
         // After a failure, the requests that it has failed still get their error responses.
         handle.stop(verdict.is_err()).await;
         verdict
-    })
+    });
+    for (name, content) in batch_store.close() {
+        output::note(&match save_batch_results(&name, content.as_ref()) {
+            Ok(path) => {
+                format!("Batch results that were not downloaded are in {}.", path.display())
+            }
+            Err(error) => format!("The batch results in {name} could not be saved: {error}."),
+        });
+    }
+    served
+}
+
+/// Writes a batch's result file to a private directory. The results may have cost money, and the
+/// server stops without warning when its budget is spent.
+fn save_batch_results(name: &str, content: &[u8]) -> io::Result<PathBuf> {
+    let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let state = named.or_else(|| Some(env::home_dir()?.join(".local/state")));
+    let state = state.ok_or_else(|| io::Error::other("the user has no home directory"))?;
+    let directory = state.join("matrixai/batches");
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    let path = directory.join(name);
+    fs::write(&path, content).map(|()| path)
 }
 
 /// Resolves `--listen`, and fails if other machines could use the server without a key.

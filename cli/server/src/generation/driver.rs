@@ -105,12 +105,7 @@ impl Driver {
     /// Sends a result, and cancels all choices of the request if the result is an error.
     fn send(&mut self, deltas: &Sender<ApiResult<ChoiceDelta>>, result: ApiResult<ChoiceDelta>) {
         // The channel's last place is reserved for the error that explains the cancellation.
-        let result = if deltas.capacity() > 1 {
-            result
-        } else {
-            let message = "The request was cancelled because the client did not read the stream.";
-            Err(ApiError::new(408, "stream_not_read", message))
-        };
+        let result = if deltas.capacity() > 1 { result } else { Err(ApiError::stream_not_read()) };
         if result.is_err() {
             self.cancel_where(|choice| choice.deltas.same_channel(deltas));
         }

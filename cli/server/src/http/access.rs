@@ -3,6 +3,7 @@
 
 use crate::{
     error::{ApiError, ApiResult, ServerError},
+    http::transport::header_text,
     settings::ServerSettings,
 };
 use actix_web::http::header::HeaderMap;
@@ -33,7 +34,7 @@ impl AccessPolicy {
     /// Refuses requests that a website could send from the user's browser, either directly or under
     /// its own host name through DNS rebinding.
     pub(super) fn check_site(&self, headers: &HeaderMap) -> ApiResult<()> {
-        let Some(host) = text(headers, "host").filter(|host| self.is_own(host)) else {
+        let Some(host) = header_text(headers, "host").filter(|host| self.is_own(host)) else {
             let message = "This server does not answer under the name in the `Host` header. Use \
                            the address that it printed, or allow the name when starting it.";
             return Err(ApiError::new(403, "host_not_allowed", message));
@@ -41,7 +42,7 @@ impl AccessPolicy {
         let is_same = |origin: &str| {
             ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
         };
-        if !text(headers, "origin").is_none_or(is_same) {
+        if !header_text(headers, "origin").is_none_or(is_same) {
             let message = "Pages from another origin may not use this server.";
             return Err(ApiError::new(403, "origin_not_allowed", message));
         }
@@ -50,7 +51,8 @@ impl AccessPolicy {
 
     pub(super) fn check_key(&self, headers: &HeaderMap) -> ApiResult<()> {
         let Some(expected) = self.key_hash else { return Ok(()) };
-        let credentials = text(headers, "authorization").and_then(|value| value.split_once(' '));
+        let credentials =
+            header_text(headers, "authorization").and_then(|value| value.split_once(' '));
         let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         // The hashes have a fixed length, and all their bytes are compared, so the time of the
         // comparison does not depend on the key.
@@ -85,22 +87,20 @@ impl AccessPolicy {
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name).map(|value| value.to_str().unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::AccessPolicy;
-    use crate::{error::ServerError, settings::ServerSettings};
+    use crate::{batch_store::BatchStore, error::ServerError, settings::ServerSettings};
 
     fn policy(address: &str, key: Option<&str>) -> Result<AccessPolicy, ServerError> {
         let settings = ServerSettings {
             api_key: key.map(str::to_owned),
             queue_max: 1,
             allowed_hosts: vec!["models.example".to_owned()],
+            batch_sequences_max: 1,
+            batch_store: BatchStore::default(),
         };
         assert!(!format!("{settings:?}").contains("secret"));
         AccessPolicy::new(address.parse().unwrap(), &settings)

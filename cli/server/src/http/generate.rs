@@ -9,7 +9,7 @@ use crate::{
     http::{
         fingerprint::PendingFingerprint,
         registry::{Computer, DecoderHandle, Registry},
-        transport::{offload, receive, respond},
+        transport::{nonce, now, offload, random, receive, respond},
     },
     limits::UNREAD_CHUNKS_MAX,
     remote,
@@ -21,41 +21,51 @@ use actix_web::{
     web::{Bytes, Data, Payload},
 };
 use futures::{StreamExt, stream};
-use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::Value;
 use std::convert::Infallible;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Parses and prepares the request of one route, with a seed for the case that it has none.
 type Prepare = fn(&Registry, Fields, u64) -> ApiResult<(DecoderHandle, PreparedGeneration)>;
 
 /// A request that the engine has accepted. Dropping it cancels the request, which is how a client
 /// that disconnects frees its slot.
-struct Running {
+pub(super) struct Running {
     deltas: mpsc::Receiver<ApiResult<ChoiceDelta>>,
+    choices: usize,
     writer: ResponseWriter,
     fingerprint: PendingFingerprint,
 }
 
 pub(super) async fn chat(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
-    let prepare: Prepare = |registry, fields, seed| {
-        let request = ChatRequest::read(fields, seed)?;
-        let model = registry.decoder(&request.options.model)?;
-        Ok((model.clone(), model.frontend.prepare_chat(request, model.adapter)?))
-    };
-    generate(registry, payload, prepare).await
+    generate(registry, payload, prepare_chat).await
 }
 
 pub(super) async fn complete(
     registry: Data<Registry>,
     payload: Payload,
 ) -> ApiResult<HttpResponse> {
-    let prepare: Prepare = |registry, fields, seed| {
-        let request = CompletionRequest::read(fields, seed)?;
-        let model = registry.decoder(&request.options.model)?;
-        Ok((model.clone(), model.frontend.prepare_completion(request, model.adapter)?))
-    };
-    generate(registry, payload, prepare).await
+    generate(registry, payload, prepare_completion).await
+}
+
+pub(super) fn prepare_chat(
+    registry: &Registry,
+    fields: Fields,
+    seed: u64,
+) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
+    let request = ChatRequest::read(fields, seed)?;
+    let model = registry.decoder(&request.options.model)?;
+    Ok((model.clone(), model.frontend.prepare_chat(request, model.adapter)?))
+}
+
+pub(super) fn prepare_completion(
+    registry: &Registry,
+    fields: Fields,
+    seed: u64,
+) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
+    let request = CompletionRequest::read(fields, seed)?;
+    let model = registry.decoder(&request.options.model)?;
+    Ok((model.clone(), model.frontend.prepare_completion(request, model.adapter)?))
 }
 
 async fn generate(
@@ -64,57 +74,70 @@ async fn generate(
     prepare: Prepare,
 ) -> ApiResult<HttpResponse> {
     let (slot, body) = receive(&registry, payload).await?;
-    let (seed, nonce) = (u64::from_le_bytes(random()?), hex::encode(random::<12>()?));
+    let seed = u64::from_le_bytes(random()?);
     // The slot travels with the work, which continues even if the client disconnects meanwhile.
     let (slot, (model, prepared)) =
         offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await?;
-
-    let (streams, count) = (prepared.summary.options.streams, prepared.summary.choices);
-    // Without streaming, the handler itself takes each delta at once, whatever the client does.
-    let capacity = if streams { UNREAD_CHUNKS_MAX } else { Semaphore::MAX_PERMITS };
-    let (sender, deltas) = mpsc::channel(capacity);
-    let (tokenizer, created) = (model.frontend.tokenizer.clone(), chrono::Utc::now().timestamp());
-    let summary = match model.computer {
-        Computer::Local(jobs) => {
-            let job = GenerationJob { choices: prepared.choices, deltas: sender, slot };
-            jobs.send(job).map_err(|_| ApiError::model_stopped())?;
-            prepared.summary
-        }
-        Computer::Remote(model) => {
-            let (choices, summary) = prepared.into_sequences();
-            let (tokenizer, nonce) = (tokenizer.clone(), nonce.clone());
-            actix_web::rt::spawn(async move {
-                tokio::select! {
-                    () = remote::generate((&*model, &tokenizer), &nonce, choices, &sender) => {}
-                    () = sender.closed() => {}
-                }
-                drop(slot);
-            });
-            summary
-        }
-    };
-    let writer = ResponseWriter::new(summary, tokenizer, nonce, created);
-    let mut running = Running { deltas, writer, fingerprint: model.fingerprint };
-    // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
-    // error.
-    running.next_delta().await?;
-    if streams { Ok(running.stream()) } else { running.collect(count).await }
+    let streams = prepared.summary.options.streams;
+    let running = Running::start((model, prepared), slot, nonce()?).await?;
+    if streams {
+        return Ok(running.stream());
+    }
+    let build = running.collect().await?;
+    respond(|| Ok(build())).await
 }
 
 impl Running {
+    /// Passes a request to its model, which frees the slot when the last choice has ended.
+    pub(super) async fn start(
+        (model, prepared): (DecoderHandle, PreparedGeneration),
+        slot: OwnedSemaphorePermit,
+        nonce: String,
+    ) -> ApiResult<Self> {
+        let (streams, choices) = (prepared.summary.options.streams, prepared.summary.choices);
+        // Without streaming, the handler itself takes each delta at once, whatever the client does.
+        let capacity = if streams { UNREAD_CHUNKS_MAX } else { Semaphore::MAX_PERMITS };
+        let (sender, deltas) = mpsc::channel(capacity);
+        let tokenizer = model.frontend.tokenizer.clone();
+        let summary = match model.computer {
+            Computer::Local(jobs) => {
+                let job = GenerationJob { choices: prepared.choices, deltas: sender, slot };
+                jobs.send(job).map_err(|_| ApiError::model_stopped())?;
+                prepared.summary
+            }
+            Computer::Remote(model) => {
+                let (choices, summary) = prepared.into_sequences();
+                let (tokenizer, nonce) = (tokenizer.clone(), nonce.clone());
+                actix_web::rt::spawn(async move {
+                    remote::generate((&*model, &tokenizer), &nonce, choices, &sender).await;
+                    drop(slot);
+                });
+                summary
+            }
+        };
+        let writer = ResponseWriter::new(summary, tokenizer, nonce, now());
+        let mut running = Self { deltas, choices, writer, fingerprint: model.fingerprint };
+        // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
+        // error.
+        running.next_delta().await?;
+        Ok(running)
+    }
+
     async fn next_delta(&mut self) -> ApiResult<ChoiceDelta> {
         self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()))
     }
 
-    async fn collect(mut self, count: usize) -> ApiResult<HttpResponse> {
-        let (mut choices, mut unfinished) = (vec![ChoiceDelta::default(); count], count);
+    /// Waits for all choices, and returns a function that builds the body of the response.
+    pub(super) async fn collect(mut self) -> ApiResult<impl FnOnce() -> Value + Send> {
+        let (mut choices, mut unfinished) =
+            (vec![ChoiceDelta::default(); self.choices], self.choices);
         while unfinished > 0 {
             let delta = self.next_delta().await?;
             unfinished -= usize::from(delta.end.is_some());
             choices[delta.index].append(delta);
         }
         self.writer.fingerprint = self.fingerprint.wait().await;
-        respond(move || Ok(self.writer.whole(&choices))).await
+        Ok(move || self.writer.whole(&choices))
     }
 
     /// Returns a response of server-sent events.
@@ -151,10 +174,4 @@ impl Running {
 
 fn events(chunks: &[Value]) -> String {
     chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
-}
-
-pub(super) fn random<const N: usize>() -> ApiResult<[u8; N]> {
-    let mut bytes = [0; N];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled.map(|()| bytes).map_err(|_| ApiError::internal("the system gave no random numbers"))
 }

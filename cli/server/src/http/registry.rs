@@ -10,6 +10,7 @@ use crate::{
     http::fingerprint::PendingFingerprint,
     offline::FrontendKind,
     remote::RemoteModel,
+    request::batch::EMBEDDING_URL,
     settings::{ServedAdapter, ServedModel},
 };
 use matrixai_inference::AdapterId;
@@ -212,6 +213,17 @@ impl Registry {
                 )
             }),
         }
+    }
+
+    /// Returns the name of the first model that can answer requests to a route.
+    pub(super) fn default_model(&self, url: &str) -> ApiResult<&str> {
+        let suits =
+            |backend: &Backend| matches!(backend, Backend::Encoder(_)) == (url == EMBEDDING_URL);
+        let first = self.models.iter().find(|(_, backend)| suits(backend));
+        first.map(|(name, _)| name.as_str()).ok_or_else(|| {
+            let message = format!("No model of this server can answer requests to {url}.");
+            ApiError::of_param("unsupported_model", "endpoint", message)
+        })
     }
 
     pub(super) fn encoder(&self, name: &str) -> ApiResult<&EncoderHandle> {

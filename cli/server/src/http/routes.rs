@@ -1,15 +1,13 @@
 //! The table of routes, and the handlers of those that generate no text.
 
 use crate::{
-    embedding::{self, EmbeddingJob},
     error::{ApiError, ApiResult, excerpt},
     http::{
-        generate,
-        registry::{Computer, Registry},
-        transport::{offload, receive, respond},
+        batches, embed, files, generate,
+        registry::Registry,
+        transport::{receive, respond},
     },
-    remote,
-    request::{embedding::EmbeddingRequest, fields::Fields},
+    request::fields::Fields,
 };
 use actix_web::{
     HttpRequest, HttpResponse, ResponseError,
@@ -20,26 +18,39 @@ use actix_web::{
     web::{self, Data, Path, Payload, ServiceConfig},
 };
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
 
 /// The only route that needs no key, so that supervisors and load balancers can use it.
 pub(super) const HEALTH: &str = "/health";
+/// The only route whose body may exceed the usual limit.
+pub(super) const FILES: &str = "/v1/files";
 
 pub(super) fn configure(config: &mut ServiceConfig) {
-    for (path, method, route) in [
-        (HEALTH, Method::GET, web::to(health)),
-        ("/v1/models", Method::GET, web::to(list_models)),
-        ("/v1/models/{id:.+}", Method::GET, web::to(get_model)),
-        ("/v1/chat/completions", Method::POST, web::to(generate::chat)),
-        ("/v1/completions", Method::POST, web::to(generate::complete)),
-        ("/v1/embeddings", Method::POST, web::to(embed)),
-        ("/v1/receipts/{id}", Method::GET, web::to(get_receipt)),
-        ("/tokenize", Method::POST, web::to(tokenize)),
-        ("/detokenize", Method::POST, web::to(detokenize)),
-        ("/tokenizer_info", Method::GET, web::to(tokenizer_info)),
+    let [get, post, delete] = [Method::GET, Method::POST, Method::DELETE];
+    for (path, routes) in [
+        (HEALTH, vec![(&get, web::to(health))]),
+        ("/v1/models", vec![(&get, web::to(list_models))]),
+        ("/v1/models/{id:.+}", vec![(&get, web::to(get_model))]),
+        ("/v1/chat/completions", vec![(&post, web::to(generate::chat))]),
+        ("/v1/completions", vec![(&post, web::to(generate::complete))]),
+        ("/v1/embeddings", vec![(&post, web::to(embed::embed))]),
+        (FILES, vec![(&get, web::to(files::list)), (&post, web::to(files::upload))]),
+        ("/v1/files/{id}", vec![(&get, web::to(files::get)), (&delete, web::to(files::delete))]),
+        ("/v1/files/{id}/content", vec![(&get, web::to(files::content))]),
+        ("/v1/batches", vec![(&get, web::to(batches::list)), (&post, web::to(batches::create))]),
+        ("/v1/batches/{id}", vec![(&get, web::to(batches::get))]),
+        ("/v1/batches/{id}/cancel", vec![(&post, web::to(batches::cancel))]),
+        ("/v1/receipts/{id}", vec![(&get, web::to(get_receipt))]),
+        ("/tokenize", vec![(&post, web::to(tokenize))]),
+        ("/detokenize", vec![(&post, web::to(detokenize))]),
+        ("/tokenizer_info", vec![(&get, web::to(tokenizer_info))]),
     ] {
-        let resource = web::resource(path).route(route.method(method.clone()));
-        config.service(resource.default_service(web::to(move || wrong_method(method.clone()))));
+        let allowed: Vec<&str> = routes.iter().map(|(method, _)| method.as_str()).collect();
+        let allowed = allowed.join(", ");
+        let mut resource = web::resource(path);
+        for (method, route) in routes {
+            resource = resource.route(route.method(method.clone()));
+        }
+        config.service(resource.default_service(web::to(move || wrong_method(allowed.clone()))));
     }
     config.default_service(web::to(unknown_route));
 }
@@ -54,37 +65,6 @@ async fn list_models(registry: Data<Registry>) -> HttpResponse {
 
 async fn get_model(registry: Data<Registry>, id: Path<String>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::Ok().json(registry.describe(&id)?))
-}
-
-async fn embed(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
-    let (slot, body) = receive(&registry, payload).await?;
-    let prepare = move || {
-        let request = EmbeddingRequest::read(Fields::parse(&body)?)?;
-        let model = registry.encoder(&request.model)?;
-        Ok((model.frontend.prepare(&request)?, request, model.computer.clone(), slot))
-    };
-    let (texts, request, computer, slot) = offload(prepare).await?;
-    let (tokens, mut id) = (texts.iter().map(Vec::len).sum(), None);
-    let vectors = match computer {
-        Computer::Local(jobs) => {
-            let (reply, vectors) = oneshot::channel();
-            jobs.send(EmbeddingJob { texts, reply, slot })
-                .map_err(|_| ApiError::model_stopped())?;
-            vectors.await.map_err(|_| ApiError::model_stopped())??
-        }
-        Computer::Remote(model) => {
-            let nonce = id.insert(hex::encode(generate::random::<12>()?));
-            remote::embed(&*model, nonce, texts).await?
-        }
-    };
-    respond(move || {
-        let mut response = embedding::response(&request, tokens, &vectors);
-        if let Some(nonce) = id {
-            response["id"] = json!(format!("embd-{nonce}"));
-        }
-        Ok(response)
-    })
-    .await
 }
 
 async fn get_receipt(registry: Data<Registry>, id: Path<String>) -> ApiResult<HttpResponse> {
@@ -127,10 +107,11 @@ async fn tokenizer_info(registry: Data<Registry>) -> ApiResult<HttpResponse> {
     Ok(HttpResponse::Ok().json(info))
 }
 
-async fn wrong_method(allowed: Method) -> HttpResponse {
-    let message = format!("This route accepts only the method {allowed}.");
+async fn wrong_method(allowed: String) -> HttpResponse {
+    let methods = allowed.replace(", ", " or ");
+    let message = format!("This route accepts only the method {methods}.");
     let mut response = ApiError::new(405, "method_not_allowed", message).error_response();
-    if let Ok(value) = HeaderValue::from_str(allowed.as_str()) {
+    if let Ok(value) = HeaderValue::from_str(&allowed) {
         response.headers_mut().insert(ALLOW, value);
     }
     response
@@ -138,8 +119,8 @@ async fn wrong_method(allowed: Method) -> HttpResponse {
 
 async fn unknown_route(request: HttpRequest) -> HttpResponse {
     let message = format!(
-        "This server has no route {}. It offers /v1/models, /v1/chat/completions, /v1/completions \
-         and /v1/embeddings.",
+        "This server has no route {}. It offers /v1/models, /v1/chat/completions, \
+         /v1/completions, /v1/embeddings, /v1/files and /v1/batches.",
         excerpt(request.path())
     );
     ApiError::new(404, "unknown_url", message).error_response()

@@ -2,7 +2,9 @@
 
 use crate::{
     error::ServerError,
-    http::{access::AccessPolicy, registry::Registry, routes, transport},
+    http::{
+        access::AccessPolicy, batch_runner::BatchRunner, registry::Registry, routes, transport,
+    },
     limits::BODY_TIME_MAX,
     settings::{ServedModel, ServerSettings},
 };
@@ -37,10 +39,15 @@ pub fn serve(
 ) -> Result<Server, ServerError> {
     let policy = Data::new(AccessPolicy::new(listener.local_addr()?, &settings)?);
     let registry = Data::new(Registry::start(models, settings.queue_max)?);
+    let store = settings.batch_store;
+    let runner = BatchRunner::new(registry.clone(), store.clone(), settings.batch_sequences_max);
+    let (store, runner) = (Data::new(store), Data::new(runner));
     let server = HttpServer::new(move || {
         App::new()
             .app_data(policy.clone())
             .app_data(registry.clone())
+            .app_data(store.clone())
+            .app_data(runner.clone())
             .wrap(from_fn(check_access))
             .configure(routes::configure)
     })
@@ -68,7 +75,8 @@ async fn check_access(
         routes::HEALTH => Ok(()),
         _ => policy.check_key(request.headers()),
     });
-    match checked.and_then(|()| transport::check_declared_length(request.headers())) {
+    let limit = if request.path() == routes::FILES { transport::UPLOAD } else { transport::JSON };
+    match checked.and_then(|()| limit.check_declared_length(request.headers())) {
         Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
         Err(error) => Ok(request.error_response(error)),
     }

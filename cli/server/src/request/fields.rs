@@ -19,12 +19,16 @@ pub(crate) struct Param {
 }
 
 impl Fields {
+    pub(crate) const fn new(entries: Map<String, Value>) -> Self {
+        Self { prefix: String::new(), entries }
+    }
+
     pub(crate) fn parse(body: &[u8]) -> ApiResult<Self> {
         let entries = serde_json::from_slice(body).map_err(|error| {
             let message = format!("The request body is not a JSON object: {}.", excerpt(error));
             ApiError::new(400, "invalid_json", message)
         })?;
-        Ok(Self { prefix: String::new(), entries })
+        Ok(Self::new(entries))
     }
 
     /// Sets a parameter, whatever value the request has given it.

@@ -62,6 +62,14 @@ impl GenerationOptions {
             streams_usage,
         })
     }
+
+    /// Refuses a request for a stream, which a batch cannot deliver.
+    pub(crate) fn refuse_streaming(&self) -> ApiResult<()> {
+        if self.streams {
+            return Err(ApiError::invalid("stream", "must not be true in a batch"));
+        }
+        Ok(())
+    }
 }
 
 /// Reads a signed or unsigned 64-bit seed. A negative seed stands for its two's complement.

@@ -1,6 +1,7 @@
 //! Tiny random models, a server that runs them, and a client.
 
 use crate::{
+    batch_store::BatchStore,
     error::ApiResult,
     generation::frontend::{Frontend, PreparedGeneration},
     http::server::serve,
@@ -28,6 +29,7 @@ use std::{
     net::{SocketAddr, TcpListener},
     sync::{LazyLock, mpsc},
     thread,
+    time::Duration,
 };
 use ureq::http::{HeaderMap, Request};
 
@@ -41,6 +43,9 @@ pub(super) const CONTEXT: usize = 8192;
 pub(super) const ENCODER_WIDTH: usize = 16;
 /// The model has more tokens than the tokenizer, like models that pad their embedding matrix.
 pub(super) const VOCABULARY: u32 = 320;
+
+/// The time after which a test stops waiting for something that must happen.
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) static TOKENIZER_FILES: LazyLock<ModelTextFiles> = LazyLock::new(|| {
     scratch::tokenizer(&records::split_prose(&stories::generate(2000)), Some(300)).unwrap().0
@@ -59,22 +64,16 @@ pub(super) struct Reply {
 
 impl TestServer {
     pub(super) fn start(queue_max: usize) -> Self {
+        Self::with(local_models(), settings(queue_max))
+    }
+
+    pub(super) fn with(models: Vec<ServedModel>, settings: ServerSettings) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let settings =
-            ServerSettings { api_key: Some(KEY.to_owned()), queue_max, allowed_hosts: Vec::new() };
-        let decoder = ServedModel::Decoder {
-            name: DECODER.to_owned(),
-            engine: engine(),
-            tokenizer: tokenizer(),
-            default_adapter: None,
-            adapters: vec![ServedAdapter { name: "base".to_owned(), id: None, hash: [3; 32] }],
-            fingerprint: Box::new(|| Ok([1; 32])),
-        };
         let (sender, handle) = mpsc::channel();
         thread::spawn(move || {
             System::new().block_on(async {
-                let server = serve(listener, vec![decoder, encoder()], settings).unwrap();
+                let server = serve(listener, models, settings).unwrap();
                 sender.send(server.handle()).unwrap();
                 server.await
             })
@@ -92,7 +91,7 @@ impl TestServer {
         let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
         let agent = config.build().new_agent();
         let response = match route.0 {
-            "GET" => agent.run(request.body(()).unwrap()),
+            "GET" | "DELETE" => agent.run(request.body(()).unwrap()),
             _ => agent.run(request.body(body).unwrap()),
         };
         let (head, mut body) = response.unwrap().into_parts();
@@ -110,6 +109,24 @@ impl TestServer {
 
     pub(super) fn post(&self, path: &str, body: &Value) -> Value {
         self.call("POST", path, &body.to_string()).success()
+    }
+
+    /// Sends a form with these fields to `/v1/files`.
+    pub(super) fn send_form(&self, fields: &[(&str, &str)]) -> Reply {
+        let part = |(name, value): &(&str, &str)| {
+            let file = if *name == "file" { "; filename=\"input.jsonl\"" } else { "" };
+            format!("--b\r\nContent-Disposition: form-data; name={name:?}{file}\r\n\r\n{value}\r\n")
+        };
+        let body = fields.iter().map(part).collect::<String>() + "--b--\r\n";
+        let key = ("authorization", &*format!("Bearer {KEY}"));
+        let headers = [key, ("content-type", "multipart/form-data; boundary=b")];
+        self.send(("POST", "/v1/files"), &headers, &body)
+    }
+
+    /// Uploads the input of a batch, and returns the file's id.
+    pub(super) fn upload(&self, content: &str) -> String {
+        let file = self.send_form(&[("purpose", "batch"), ("file", content)]).success();
+        file["id"].as_str().unwrap().to_owned()
     }
 
     /// Sends a request with streaming, and returns the chunks before `[DONE]`.
@@ -143,6 +160,36 @@ impl Reply {
         assert!(error.get("param").is_some());
         error
     }
+}
+
+pub(super) fn settings(queue_max: usize) -> ServerSettings {
+    ServerSettings {
+        api_key: Some(KEY.to_owned()),
+        queue_max,
+        allowed_hosts: Vec::new(),
+        batch_sequences_max: 7,
+        batch_store: BatchStore::default(),
+    }
+}
+
+pub(super) fn local_models() -> Vec<ServedModel> {
+    let decoder = ServedModel::Decoder {
+        name: DECODER.to_owned(),
+        engine: engine(),
+        tokenizer: tokenizer(),
+        default_adapter: None,
+        adapters: vec![ServedAdapter { name: "base".to_owned(), id: None, hash: [3; 32] }],
+        fingerprint: Box::new(|| Ok([1; 32])),
+    };
+    let (config, texts) = encoder_parts();
+    let encoder = ServedModel::Encoder {
+        name: ENCODER.to_owned(),
+        encoder: Encoder::load(&config, &[encoder_weights()]).unwrap(),
+        thread_pool: ThreadPool::new(InstructionSet::fastest(), 1),
+        tokenizer: EncoderTokenizer::new(&texts).unwrap(),
+        fingerprint: Box::new(|| Ok([2; 32])),
+    };
+    vec![decoder, encoder]
 }
 
 /// Returns a JSON object with further or replaced fields.
@@ -179,12 +226,16 @@ pub(super) fn prepare(frontend: &Frontend, body: &Value) -> ApiResult<PreparedGe
     frontend.prepare_chat(ChatRequest::read(Fields::parse(body.to_string().as_bytes())?, 0)?, None)
 }
 
-pub(super) fn engine() -> InferenceEngine {
+pub(super) fn decoder_weights() -> WeightFile {
     let size =
         ModelSizeOptions { layers: Some(1), width: Some(32), heads: Some(2), inner: Some(32) };
     let decoder = scratch::decoder(size, 0, VOCABULARY, CONTEXT as u32).unwrap();
     let writer = gguf::random_model("llama", &decoder, WeightFormat::F32, 1).unwrap();
-    let file = WeightFile::from(writer.finish());
+    WeightFile::from(writer.finish())
+}
+
+pub(super) fn engine() -> InferenceEngine {
+    let file = decoder_weights();
     let model = Model::load(&gguf::decoder(&file).unwrap(), &[file]).unwrap();
     let limits = EngineLimits {
         context: CONTEXT,
@@ -196,7 +247,8 @@ pub(super) fn engine() -> InferenceEngine {
     InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), 1), limits).unwrap()
 }
 
-fn encoder() -> ServedModel {
+/// Returns the configuration and the tokenizer's files of the encoder.
+pub(super) fn encoder_parts() -> (EncoderConfig, ModelTextFiles) {
     let config = EncoderConfig {
         vocabulary: 5,
         positions: 16,
@@ -221,18 +273,11 @@ fn encoder() -> ServedModel {
             "vocab": { "[UNK]": 0, "[CLS]": 1, "[SEP]": 2, "cat": 3, "dog": 4 },
         },
     });
-    let files = ModelTextFiles::from([(TOKENIZER.to_owned(), word_piece.to_string())]);
-    ServedModel::Encoder {
-        name: ENCODER.to_owned(),
-        encoder: Encoder::load(&config, &[encoder_weights()]).unwrap(),
-        thread_pool: ThreadPool::new(InstructionSet::fastest(), 1),
-        tokenizer: EncoderTokenizer::new(&files).unwrap(),
-        fingerprint: Box::new(|| Ok([2; 32])),
-    }
+    (config, ModelTextFiles::from([(TOKENIZER.to_owned(), word_piece.to_string())]))
 }
 
 /// Returns a safetensors file with the random weights of the encoder.
-fn encoder_weights() -> WeightFile {
+pub(super) fn encoder_weights() -> WeightFile {
     let mut shapes = Vec::new();
     for (table, rows) in [("word", 5), ("position", 16), ("token_type", 1)] {
         shapes.push((format!("embeddings.{table}_embeddings.weight"), vec![rows, ENCODER_WIDTH]));
