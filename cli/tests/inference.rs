@@ -102,7 +102,8 @@ fn one_or_five_machines_and_stages_give_the_same_answers_with_a_proof() {
     let expected = answered_here(&cluster);
     assert_eq!(expected.len(), 40);
     assert_ne!(expected[0].1, expected[8].1);
-    for (out, options) in [("one", "--machines 1"), ("five", "--machines 5"), ("split", "--stages 3")]
+    for (out, options) in
+        [("one", "--machines 1"), ("five", "--machines 5"), ("split", "--stages 3")]
     {
         let result = buyer(&cluster, &format!("{INFER} --out {out} {options}")).unwrap();
         assert!(choices(&cluster, out) == expected, "{out}");
@@ -165,12 +166,14 @@ fn streamed(server: &Server, interrupt: impl FnOnce()) -> String {
     let mut body = chat(0);
     // The bias keeps the answer from ending early.
     let letters: serde_json::Map<_, _> = (97..123).map(|id| (id.to_string(), json!(30))).collect();
-    (body["stream"], body["max_tokens"], body["logit_bias"]) = (json!(true), json!(1_500), json!(letters));
+    (body["stream"], body["max_tokens"], body["logit_bias"]) =
+        (json!(true), json!(1_500), json!(letters));
     let (address, body) = (server.address(), body.to_string());
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     let head = format!("host: {address}\r\ncontent-type: application/json\r\ncontent-length");
-    let request = format!("POST /v1/chat/completions HTTP/1.0\r\n{head}: {}\r\n\r\n{body}", body.len());
+    let request =
+        format!("POST /v1/chat/completions HTTP/1.0\r\n{head}: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).unwrap();
     let events = BufReader::new(stream).lines().map(Result::unwrap);
     let mut texts = events.filter_map(|line| {
@@ -236,7 +239,8 @@ fn an_adapter_that_is_trained_in_stages_has_the_same_bits() {
     }
     for job in staged["jobs"].as_array().unwrap() {
         let id = hex::decode(job.as_str().unwrap()).unwrap();
-        let checks = cluster.follow(&id, "it exists", |_| true).array.unwrap().verification.unwrap();
+        let checks =
+            cluster.follow(&id, "it exists", |_| true).array.unwrap().verification.unwrap();
         assert!(checks.equal > 0 && checks.equal == checks.checks, "{checks:?}");
     }
     let tuned = "infer --model staged --input requests.jsonl --out";

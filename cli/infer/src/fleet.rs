@@ -128,7 +128,9 @@ impl Fleet {
         let runtime = Handle::current();
         let run = move || runtime.block_on(LocalSet::new().run_until(fleet.run(inbox)));
         let thread = std::thread::Builder::new().name("fleet".to_owned()).spawn(run);
-        thread.map(|_| (commands, from_fleet)).map_err(|error| Error::local("start a thread", error))
+        thread
+            .map(|_| (commands, from_fleet))
+            .map_err(|error| Error::local("start a thread", error))
     }
 
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<FleetCommand>) {
@@ -222,8 +224,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts a job on the best machine with this much memory whose owner is not excluded, and opens
-    /// its stream. Machines of new owners come first, because they can check the others.
+    /// Starts a job on the best machine with this much memory whose owner is not excluded, and
+    /// opens its stream. Machines of new owners come first, because they can check the others.
     async fn rent(
         &mut self,
         memory_bytes: u64,

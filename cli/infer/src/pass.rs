@@ -5,11 +5,7 @@
 //! keeps each stage's input, because the backward pass computes the forward pass again.
 
 use crate::pipeline::{Sample, StageMachine};
-use matrixai_answers::{
-    PinnedModel,
-    convert::float_bytes,
-    evidence::EvidenceWriter,
-};
+use matrixai_answers::{PinnedModel, convert::float_bytes, evidence::EvidenceWriter};
 use matrixai_language::{
     steps::pipeline::Sequence,
     transformer::{ExamplePlace, stage::StageAdapter},
@@ -69,8 +65,8 @@ pub(crate) struct TrainingPass<'a> {
 }
 
 impl<'a> TrainingPass<'a> {
-    /// Starts a pass of at least one micro-batch. Each stage comes with its adapter and with whether
-    /// its pass is sampled for a check, which the machine cannot tell.
+    /// Starts a pass of at least one micro-batch. Each stage comes with its adapter and with
+    /// whether its pass is sampled for a check, which the machine cannot tell.
     pub(crate) fn new(
         model: (&'a PinnedModel, &'a Hash),
         id: u32,
@@ -116,7 +112,8 @@ impl<'a> TrainingPass<'a> {
 
     fn call(&mut self, stage: usize, awaited: Awaited, call: Call) {
         let calls = vec![v1::TrainingCall { call: Some(call) }];
-        let (hidden, trace) = (v1::TrainingCalls { calls }.encode_to_vec(), &mut self.stages[stage]);
+        let (hidden, trace) =
+            (v1::TrainingCalls { calls }.encode_to_vec(), &mut self.stages[stage]);
         trace.evidence.push(&hidden);
         trace.awaited.push_back(awaited);
         let id = self.id.into();
@@ -164,7 +161,8 @@ impl<'a> TrainingPass<'a> {
         self.count_micro_batch(stage, true);
     }
 
-    /// Notes that a stage has had its last call for a micro-batch, and closes it after the last one.
+    /// Notes that a stage has had its last call for a micro-batch, and closes it after the last
+    /// one.
     fn count_micro_batch(&mut self, stage: usize, trains: bool) {
         self.stages[stage].remaining -= 1;
         if self.stages[stage].remaining > 0 {
@@ -187,7 +185,8 @@ impl<'a> TrainingPass<'a> {
         output: v1::SequenceOutput,
     ) -> Result<(), &'static str> {
         self.stages[stage].sent.update(&output.hidden);
-        let decoded: v1::TrainingResults = bounded::decode(&output.hidden).map_err(|_| MALFORMED)?;
+        let decoded: v1::TrainingResults =
+            bounded::decode(&output.hidden).map_err(|_| MALFORMED)?;
         decoded.results.into_iter().try_for_each(|result| self.on_result(stage, result))?;
         if output.signature.is_empty() {
             return Ok(());
@@ -212,7 +211,8 @@ impl<'a> TrainingPass<'a> {
         let (words, is_last) = (values.as_chunks().0, stage + 1 == self.stages.len());
         let rows = match awaited {
             Awaited::Gradient => {
-                self.results.gradients[stage] = words.iter().copied().map(i32::from_le_bytes).collect();
+                self.results.gradients[stage] =
+                    words.iter().copied().map(i32::from_le_bytes).collect();
                 return Ok(());
             }
             Awaited::Backward(_) if stage == 0 => 0,

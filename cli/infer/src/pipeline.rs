@@ -80,7 +80,10 @@ impl StageMachine {
         let sample = bytes.map(|evidence| {
             let (commitment, signature) = (Some(commitment.into()), signature.clone());
             let (job, memory_bytes) = (self.job.into(), model.memory_bytes(&self.layers));
-            Sample { command: v1::SampleAnswer { job, commitment, signature, memory_bytes }, evidence }
+            Sample {
+                command: v1::SampleAnswer { job, commitment, signature, memory_bytes },
+                evidence,
+            }
         });
         let (job, machine, sealed) = (self.job.into(), self.id.into(), Some(sealed));
         let evidence = evidence.into();

@@ -83,7 +83,8 @@ impl Router {
     ) -> Result<Self> {
         let (commands, inbox) = mpsc::unbounded_channel();
         let status = watch::Sender::new(Status::default());
-        let (to_fleet, from_fleet) = Fleet::start((buyer, terms, plan), pinned, settings.batch).await?;
+        let (to_fleet, from_fleet) =
+            Fleet::start((buyer, terms, plan), pinned, settings.batch).await?;
         let handle = Self { commands, status: status.subscribe() };
         let mut routing = Routing {
             model: (Arc::clone(&pinned.model), buyer.client.cluster_id()),
@@ -362,7 +363,8 @@ impl Routing {
         }
     }
 
-    /// Removes a replica that cannot be completed, and fails the waiting sequences if it is the last.
+    /// Removes a replica that cannot be completed, and fails the waiting sequences if it is the
+    /// last.
     fn give_up(&mut self, number: u64, error: Error) {
         self.remove_replica(number);
         self.crowded_since = Some(Instant::now() + UNAVAILABLE_MAX);

@@ -215,7 +215,8 @@ impl<'a> BatchRun<'a> {
             share_e6: if self.terms.uses_own_machines { 0 } else { plan.workload.share_e6() },
         };
         let router = Router::start((self.buyer, self.terms, plan), &batch.pinned, settings).await?;
-        let answered = staged::answer(self.router.insert(router), batch, progress).await;
+        let reports = (progress, &self.buyer.notify);
+        let answered = staged::answer(self.router.insert(router), batch, reports).await;
         self.release().await;
         answered
     }

@@ -9,8 +9,8 @@ use matrixai_protocol::Hash;
 use matrixai_server::{RemoteEvent, RemoteModel, offline::ModelFrontend};
 use serde_json::{Value, json};
 use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 use tokio::sync::mpsc;
 
@@ -22,14 +22,42 @@ const RECEIPTS_MAX: usize = 20_000;
 pub struct ServedRouter {
     router: Router,
     key: Hash,
-    /// The response's nonce and the receipts of each recent sequence, oldest first.
-    receipts: Arc<Mutex<VecDeque<(String, Value)>>>,
+    receipts: Mutex<RecentReceipts>,
+}
+
+/// The receipts of recent responses, which are forgotten whole and oldest first.
+#[derive(Debug, Default)]
+struct RecentReceipts {
+    /// The receipt of each of a response's sequences in order, once the sequence is complete.
+    by_nonce: BTreeMap<String, Vec<Arc<OnceLock<Value>>>>,
+    nonces: VecDeque<String>,
+    sequences: usize,
+}
+
+impl RecentReceipts {
+    fn add(&mut self, nonce: &str) -> Arc<OnceLock<Value>> {
+        let (receipt, own) = (Arc::default(), self.by_nonce.entry(nonce.to_owned()).or_default());
+        self.nonces.extend(own.is_empty().then(|| nonce.to_owned()));
+        own.push(Arc::clone(&receipt));
+        self.sequences += 1;
+        while self.sequences > RECEIPTS_MAX
+            && let Some(oldest) = self.nonces.pop_front()
+        {
+            self.sequences -= self.by_nonce.remove(&oldest).map_or(0, |all| all.len());
+        }
+        receipt
+    }
+
+    /// Returns a response's receipts, if all its sequences are complete.
+    fn get(&self, nonce: &str) -> Option<Vec<Value>> {
+        self.by_nonce.get(nonce)?.iter().map(|receipt| receipt.get().cloned()).collect()
+    }
 }
 
 impl ServedRouter {
     #[must_use]
     pub fn new(router: Router, model: &PinnedModel) -> Self {
-        Self { router, key: model.key, receipts: Arc::default() }
+        Self { router, key: model.key, receipts: Mutex::default() }
     }
 }
 
@@ -39,25 +67,18 @@ impl RemoteModel for ServedRouter {
         nonce: &str,
         request: v1::InferenceRequest,
     ) -> mpsc::UnboundedReceiver<RemoteEvent> {
-        let (receipts, nonce, key) = (Arc::clone(&self.receipts), nonce.to_owned(), self.key);
+        let receipt = self.receipts.lock().unwrap_or_else(PoisonError::into_inner).add(nonce);
+        let key = self.key;
         self.router.submit(request, move |stages| {
-            let stages = stages.iter().map(|stage| describe(&key, stage)).collect();
-            let mut receipts = receipts.lock().unwrap_or_else(PoisonError::into_inner);
-            if receipts.len() == RECEIPTS_MAX {
-                receipts.pop_front();
-            }
-            receipts.push_back((nonce, stages));
+            let stages: Value = stages.iter().map(|stage| describe(&key, stage)).collect();
+            receipt.get_or_init(|| json!({ "stages": stages }));
         })
     }
 
     fn receipt(&self, nonce: &str) -> Option<Value> {
-        let receipts = self.receipts.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = receipts
-            .iter()
-            .filter(|(of, _)| of == nonce)
-            .map(|(_, stages)| json!({ "stages": stages }));
-        let sequences: Vec<Value> = own.collect();
-        (!sequences.is_empty()).then(|| json!({ "object": "receipt", "model_key": hex::encode(self.key), "sequences": sequences }))
+        let sequences = self.receipts.lock().unwrap_or_else(PoisonError::into_inner).get(nonce)?;
+        let key = hex::encode(self.key);
+        Some(json!({ "object": "receipt", "model_key": key, "sequences": sequences }))
     }
 }
 
@@ -98,4 +119,22 @@ pub(crate) fn frontend_at(
         |reason: String| Error::usage(format!("the model's tokenizer is unusable: {reason}"));
     let texts = serde_json::from_slice(texts).map_err(|error| unusable(error.to_string()))?;
     ModelFrontend::new(shape, &texts, context, now).map_err(unusable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipts_are_complete_and_in_order_or_absent() {
+        let mut recent = RecentReceipts::default();
+        let (first, second) = (recent.add("a"), recent.add("a"));
+        second.get_or_init(|| json!(2));
+        assert_eq!(recent.get("a"), None);
+        first.get_or_init(|| json!(1));
+        (2..RECEIPTS_MAX).for_each(|number| drop(recent.add(&number.to_string())));
+        assert_eq!(recent.get("a"), Some(vec![json!(1), json!(2)]));
+        recent.add("b");
+        assert_eq!((recent.get("a"), recent.sequences), (None, RECEIPTS_MAX - 1));
+    }
 }

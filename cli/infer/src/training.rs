@@ -102,7 +102,9 @@ impl TrainingStages {
                 return Ok(StepOutcome { loss: f64::NAN, finite: false });
             };
             let refused = self.layers.iter().zip(&results.gradients).position(|(layers, sums)| {
-                trainer.add_gradients(layers.start as usize..layers.end as usize, &places, sums).is_err()
+                trainer
+                    .add_gradients(layers.start as usize..layers.end as usize, &places, sums)
+                    .is_err()
             });
             if let Some(stage) = refused {
                 trainer.restart_step();
@@ -163,11 +165,13 @@ impl TrainingStages {
             self.wait_until_loaded().await?;
             self.passes = self.passes.wrapping_add(1);
             let attempt = self.attempt(trainer, batch).await;
-            let cancel = v1::SequenceInput { id: self.passes.into(), cancel: true, ..Default::default() };
+            let cancel =
+                v1::SequenceInput { id: self.passes.into(), cancel: true, ..Default::default() };
             (0..self.stages.len()).for_each(|stage| self.send(stage, cancel.clone()));
             match attempt? {
                 Ok(results) => return Ok(Some(results)),
-                // One machine could claim a divergence to avoid a check, so another must confirm it.
+                // One machine could claim a divergence to avoid a check, so another must confirm
+                // it.
                 Err((_, reason)) if reason == NOT_FINITE && has_diverged => return Ok(None),
                 Err((stage, reason)) => {
                     has_diverged |= reason == NOT_FINITE;
@@ -241,7 +245,10 @@ impl TrainingStages {
     }
 
     /// Handles an event of the fleet, and returns any outputs with the number of their stage.
-    async fn handle(&mut self, event: FleetEvent) -> Result<Option<(usize, Vec<v1::SequenceOutput>)>> {
+    async fn handle(
+        &mut self,
+        event: FleetEvent,
+    ) -> Result<Option<(usize, Vec<v1::SequenceOutput>)>> {
         let stage_of = |job| {
             self.stages.iter().position(|of| of.as_ref().is_some_and(|of| of.machine.job == job))
         };
@@ -257,7 +264,9 @@ impl TrainingStages {
             }
             FleetEvent::Reply(job, reply) => {
                 let Some(stage) = stage_of(job) else { return Ok(None) };
-                self.stages[stage].iter_mut().for_each(|of| of.is_loaded |= reply.loaded_tokens > 0);
+                self.stages[stage]
+                    .iter_mut()
+                    .for_each(|of| of.is_loaded |= reply.loaded_tokens > 0);
                 return Ok(Some((stage, reply.outputs)));
             }
             FleetEvent::Lost(job, reason) => match stage_of(job) {
@@ -265,7 +274,9 @@ impl TrainingStages {
                 None => self.tell_fleet(FleetCommand::Release(job, true)),
             },
             FleetEvent::Contradicted => {
-                return Err(Error::refused("a check has contradicted a machine").named(CONTRADICTED));
+                return Err(
+                    Error::refused("a check has contradicted a machine").named(CONTRADICTED)
+                );
             }
         }
         Ok(None)
@@ -279,7 +290,9 @@ impl TrainingStages {
         self.tell_fleet(FleetCommand::Release(machine.job, true));
         self.losses += 1;
         if self.losses >= LOSSES_MAX {
-            let text = format!("{LOSSES_MAX} machines in a row have failed, the last one because {reason}");
+            let text = format!(
+                "{LOSSES_MAX} machines in a row have failed, the last one because {reason}"
+            );
             return Err(Error::refused(text).named("machines_failed"));
         }
         self.request(stage);

@@ -1,7 +1,11 @@
 //! Trains a language model on the local machine, as a job whose id and beacon are zero. With
 //! `--sync step` and a seed, neither affects the weights, so a cluster gets the same ones.
 
-use super::{interrupt::Interrupt, line, memory, next_steps, progress::{StepSource, TrainingProgress}};
+use super::{
+    interrupt::Interrupt,
+    line, memory, next_steps,
+    progress::{StepSource, TrainingProgress},
+};
 use crate::{args::TrainArgs, inputs, output};
 use matrixai_client::{
     Error, Result,

@@ -51,7 +51,11 @@ struct BestCheckpoint {
 }
 
 impl TrainingProgress {
-    pub(super) fn run(training_run: TrainingRun<'_>, source: &mut impl StepSource, interrupt: &Interrupt) -> Self {
+    pub(super) fn run(
+        training_run: TrainingRun<'_>,
+        source: &mut impl StepSource,
+        interrupt: &Interrupt,
+    ) -> Self {
         let (total_steps, patience, [_, validation]) = (
             training_run.spec.steps(),
             training_run.language.patience,
@@ -90,7 +94,11 @@ impl TrainingProgress {
             }
             match (steps.validation_loss.filter(|_| patience > 0), &best) {
                 (Some(loss), _) if best.as_ref().is_none_or(|best| loss < best.loss) => {
-                    best = Some(BestCheckpoint { step, loss, trained: source.model().trained().to_vec() });
+                    best = Some(BestCheckpoint {
+                        step,
+                        loss,
+                        trained: source.model().trained().to_vec(),
+                    });
                 }
                 (Some(_), Some(best)) if (step - best.step) / stage >= patience => break,
                 _ => {}

@@ -88,7 +88,8 @@ pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Opti
     let terms = market.terms(args.market.name.as_deref().unwrap_or("train"), None)?;
     let (steps, batch) = (u64::from(run.spec.steps()), u64::from(run.spec.batch));
     let tokens = PASSES_PER_TOKEN * steps * batch * u64::from(run.language.mean_tokens);
-    let plan = Plan::of(&buyer, &terms, &pinned.model, Workload { sequences: steps, tokens }).await?;
+    let plan =
+        Plan::of(&buyer, &terms, &pinned.model, Workload { sequences: steps, tokens }).await?;
     check_pass_size(run, &plan)?;
     if !market.approve(context, vec![prepared.summary()], (&plan, &pinned, &source))? {
         return Ok(None);
@@ -106,7 +107,13 @@ pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Opti
             output::hint("Waiting for the last checks.");
             let is_confirmed = Handle::current().block_on(source.stages.settle()).is_ok();
             if is_confirmed && steps.failure().is_none_or(|error| error.name() != CONTRADICTED) {
-                return local::conclude((&prepared, &options), run, &steps, source.model(), &directory);
+                return local::conclude(
+                    (&prepared, &options),
+                    run,
+                    &steps,
+                    source.model(),
+                    &directory,
+                );
             }
             if interrupt.is_requested() {
                 break;
@@ -120,7 +127,8 @@ pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Opti
     let mut outcome = outcome?;
     // The adapter is saved, so an unreachable cluster only keeps the cost unknown.
     if let Ok(cost) = buyer.committed(&jobs).await {
-        outcome.page = format!("{}\n{}", line("Cost", &format!("{} MAI", rounded(cost))), outcome.page);
+        outcome.page =
+            format!("{}\n{}", line("Cost", &format!("{} MAI", rounded(cost))), outcome.page);
         outcome.value["cost"] = json!(money::mai(cost));
     }
     outcome.value["jobs"] = json!(jobs.iter().map(hex::encode).collect::<Vec<_>>());
@@ -128,7 +136,10 @@ pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Opti
 }
 
 /// Opens the base model, and pins it in pieces together with the training's specification.
-fn pin(options: &LanguageOptions, language: &LanguageSpec) -> Result<(InferenceSource, PinnedBundle)> {
+fn pin(
+    options: &LanguageOptions,
+    language: &LanguageSpec,
+) -> Result<(InferenceSource, PinnedBundle)> {
     let name = options.model.as_deref().unwrap_or_default();
     let source = InferenceSource::open(name, options.revision.as_deref(), &inputs::reader())?;
     let source = source.without_adapter();

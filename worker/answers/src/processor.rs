@@ -109,8 +109,8 @@ pub struct Processor {
 }
 
 impl Processor {
-    /// Loads a range of a model's layers on a machine with `ram_bytes` of memory, for forward passes
-    /// over at most `batch` sequences.
+    /// Loads a range of a model's layers on a machine with `ram_bytes` of memory, for forward
+    /// passes over at most `batch` sequences.
     ///
     /// # Errors
     /// Fails if the files do not hold the model, if the range is not one of its layers, or if the
@@ -141,13 +141,17 @@ impl Processor {
         let computation = match (&model.shape, &model.training) {
             (_, Some(spec)) => {
                 let stage = Stage::load(spec, &files.weights, range, thread_pool);
-                Computation::Training(Box::new(TrainingStage::new(stage.map_err(ModelError::invalid)?)))
+                Computation::Training(Box::new(TrainingStage::new(
+                    stage.map_err(ModelError::invalid)?,
+                )))
             }
             (ModelShape::Encoder(config), _) if is_whole => {
                 let encoder = Encoder::load(config, &files.weights).map_err(ModelError::invalid)?;
                 Computation::Encoder(Box::new((encoder, thread_pool)))
             }
-            (ModelShape::Encoder(_), _) => return Err(ModelError::invalid("an encoder has no stages")),
+            (ModelShape::Encoder(_), _) => {
+                return Err(ModelError::invalid("an encoder has no stages"));
+            }
             (ModelShape::Decoder(decoder), _) => {
                 let loaded =
                     Model::load_layers(CpuBackend::default(), decoder, &files.weights, range);
@@ -182,8 +186,8 @@ impl Processor {
         })
     }
 
-    /// Returns the number of tokens that a stage's sequences may have together. A whole model has no
-    /// such limit, because it preempts sequences itself.
+    /// Returns the number of tokens that a stage's sequences may have together. A whole model has
+    /// no such limit, because it preempts sequences itself.
     #[must_use]
     pub const fn capacity(&self) -> u64 {
         self.capacity
@@ -225,7 +229,8 @@ impl Processor {
                     open.given.extend(tokens);
                 }
                 if !hidden.is_empty() {
-                    let values = convert::floats(&hidden).ok_or("the hidden states are incomplete")?;
+                    let values =
+                        convert::floats(&hidden).ok_or("the hidden states are incomplete")?;
                     stage.push_hidden(engine_id, &values).map_err(|error| error.to_string())?;
                 }
             }

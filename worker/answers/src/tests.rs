@@ -65,7 +65,10 @@ fn request() -> v1::InferenceRequest {
 }
 
 /// Applies an input, and returns the new hidden states, the new tokens and any end.
-fn run(processor: &mut Processor, input: v1::SequenceInput) -> (Vec<u8>, Vec<u32>, Option<Completed>) {
+fn run(
+    processor: &mut Processor,
+    input: v1::SequenceInput,
+) -> (Vec<u8>, Vec<u32>, Option<Completed>) {
     processor.apply(input);
     let (mut hidden, mut tokens, mut end) = (Vec::new(), Vec::new(), None);
     while !processor.is_idle() {
@@ -79,7 +82,8 @@ fn run(processor: &mut Processor, input: v1::SequenceInput) -> (Vec<u8>, Vec<u32
 }
 
 fn answer(weights: (WeightFormat, u32), start: v1::InferenceRequest, tokens: &[u32]) -> Completed {
-    let input = v1::SequenceInput { start: Some(start), tokens: tokens.into(), ..Default::default() };
+    let input =
+        v1::SequenceInput { start: Some(start), tokens: tokens.into(), ..Default::default() };
     run(&mut load(0..4, weights), input).2.unwrap()
 }
 
@@ -87,7 +91,10 @@ fn answer(weights: (WeightFormat, u32), start: v1::InferenceRequest, tokens: &[u
 fn a_check_reproduces_only_a_genuine_answer() {
     let check = |claimed: &Completed| answer(GENUINE, request(), &token_ids(&claimed.answer));
     let genuine = answer(GENUINE, request(), &[]);
-    assert_eq!((check(&genuine).opening, genuine.answer.end()), (genuine.opening, AnswerEnd::Length));
+    assert_eq!(
+        (check(&genuine).opening, genuine.answer.end()),
+        (genuine.opening, AnswerEnd::Length)
+    );
     let limited = |tokens_max| v1::InferenceRequest { tokens_max, ..request() };
     let forgeries = [
         answer((WeightFormat::F32, 2), request(), &[]),
@@ -104,7 +111,8 @@ fn a_check_reproduces_only_a_genuine_answer() {
 #[test]
 fn stages_give_the_tokens_of_the_whole_model_and_each_is_checked_alone() {
     let ranges = [0..1, 1..3, 3..4];
-    let mut stages = ranges.clone().map(|layers| (load(layers, GENUINE), EvidenceWriter::new(true)));
+    let mut stages =
+        ranges.clone().map(|layers| (load(layers, GENUINE), EvidenceWriter::new(true)));
     let (mut start, mut next, mut generated) = (Some(request()), Vec::new(), Vec::new());
     for _ in 0..request().tokens_max {
         let mut hidden = Vec::new();

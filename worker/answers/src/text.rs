@@ -23,7 +23,7 @@ use std::{
 /// The hidden subcommand that makes the executable such a child process.
 pub const TEXT_SUBCOMMAND: &str = "apply-text-rules";
 /// The error of a sequence whose child process has failed. Such a sequence has no answer.
-pub(crate) const PROCESS_FAILED: &str = "the process for grammars and stop sequences has failed";
+pub const PROCESS_FAILED: &str = "the process for grammars and stop sequences has failed";
 /// The time within which the child must reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of tokens at the end of a prompt that affect the decoding of the next ones.

@@ -143,7 +143,9 @@ impl Pass {
             false => StageInput::Hidden(&hidden),
         };
         let (output, loss, witness) = match call {
-            Call::Forward(_) => stage.forward(input, throttle).map(|of| (of.hidden, 0.0, of.witness))?,
+            Call::Forward(_) => {
+                stage.forward(input, throttle).map(|of| (of.hidden, 0.0, of.witness))?
+            }
             Call::Loss(_) => {
                 let evaluated = stage.loss(input, &batch.targets, throttle)?;
                 (Vec::new(), evaluated.loss, evaluated.witness)

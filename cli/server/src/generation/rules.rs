@@ -6,7 +6,7 @@ use crate::generation::{
     frontend::Frontend,
     grammar::{Grammar, GrammarSource, refusal_during_generation},
 };
-use matrixai_answers::text::TextConstraints;
+use matrixai_answers::text::{PROCESS_FAILED, TextConstraints};
 use matrixai_inference::{ScoredToken, TokenConstraint};
 use matrixai_proto::v1;
 use matrixai_texts::tokenizer::ModelTokenizer;
@@ -29,7 +29,11 @@ impl TextConstraints for FrontendRules {
         prompt: &[u32],
     ) -> Result<Box<dyn TokenConstraint>, String> {
         let grammar = GrammarSource::of_rules(rules).map(|source| self.0.compile(&source));
-        let grammar = grammar.transpose().map_err(refusal_during_generation)?;
+        let grammar = grammar.transpose().map_err(|error| match error.status {
+            // An internal error may not occur on another machine, so it must not become an answer.
+            500.. => PROCESS_FAILED.to_owned(),
+            _ => refusal_during_generation(error),
+        })?;
         let (is_chat, stops) = (rules.is_chat, rules.stops.as_slice().into());
         let rules = Arc::new(ChoiceRules { is_chat, stops, ..ChoiceRules::default() });
         Ok(Box::new(RuleConstraint {
