@@ -65,11 +65,13 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             failures: member.failures,
             lost: member.lost,
         });
+    // The program of a job that runs a model is small, and lists need its kind.
+    let program = state.program(row.id).filter(|of| whole || of.work.runs_model());
     v1::Array {
         done: row.done,
         failed: row.failed,
         leased: state.array_leased(row),
-        program: state.program(row.id).filter(|_| whole).map(|of| v1::Program {
+        program: program.map(|of| v1::Program {
             checkpoint: state.checkpoint_directory(row.id).unwrap_or_default().to_owned(),
             ..of.into()
         }),
