@@ -1,7 +1,10 @@
 //! JSON views of jobs: training jobs with each machine's share and the proof, and array jobs with
 //! their machines.
 
-use super::common::{list, mai, ut};
+use super::{
+    common::{list, mai, ut},
+    inference::ModelJob,
+};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -9,14 +12,14 @@ use serde_json::{Value, json};
 /// training fields are present but empty.
 pub fn job(job: &v1::Job) -> Value {
     match job.array {
-        Some(_) => merge([common_fields(job), training(job), array_fields(job)]),
+        Some(_) => merge([common_fields(job), training(job), array_fields(job), checks(job)]),
         None => merge([common_fields(job), training(job), language(job), step_fields(job)]),
     }
 }
 
 /// Returns the JSON view of an array job, without the training fields.
 pub fn array(job: &v1::Job) -> Value {
-    merge([common_fields(job), array_fields(job)])
+    merge([common_fields(job), array_fields(job), checks(job)])
 }
 
 /// Merges the fields of several JSON objects into one.
@@ -69,6 +72,12 @@ fn array_fields(job: &v1::Job) -> Value {
         "machines": list(&array.members, member),
         "ran_s": array.ran_us as f64 / 1e6,
     })
+}
+
+/// Returns the field that only an inference job or a serving job has.
+fn checks(job: &v1::Job) -> Value {
+    let model_job = job.array.as_ref().and_then(ModelJob::of);
+    model_job.map_or(Value::Null, |of| json!({ "verification": of.checks_json() }))
 }
 
 fn member(member: &v1::ArrayMember) -> Value {

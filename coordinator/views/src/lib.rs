@@ -12,6 +12,7 @@
 
 mod account;
 mod common;
+mod inference;
 mod job;
 mod machine;
 mod market;
@@ -19,6 +20,7 @@ mod progress;
 
 pub use account::account;
 pub use common::{list, mai, sorted, ut};
+pub use inference::ModelJob;
 pub use job::{
     accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,
 };

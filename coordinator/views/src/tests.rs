@@ -82,6 +82,31 @@ fn jobs_keep_their_fields() {
 }
 
 #[test]
+fn a_job_that_runs_a_model_shows_its_kind_and_its_checks() {
+    let checks = v1::VerificationSummary {
+        checks: 9,
+        equal: 6,
+        unchecked: 2,
+        rejected: vec![vec![0xab]],
+        ..Default::default()
+    };
+    let row = v1::Array {
+        program: Some(v1::Program { kind: "serving".to_owned(), ..Default::default() }),
+        verification: Some(checks),
+        ..Default::default()
+    };
+    let described = ModelJob::of(&row).map(|of| format!("{}: {}", of.kind(), of.checks_text()));
+    let expected = "serving: 9 sampled, 6 equal, 2 unchecked, 1 machine rejected";
+    assert_eq!(described.as_deref(), Some(expected));
+    let row = v1::Job { array: Some(row), ..v1::Job::default() };
+    for value in [array(&row), job(&row)] {
+        let checks = &value["verification"];
+        has(checks, "share checks equal open waiting unchecked rejected disputed cpu_s");
+        assert_eq!([&value["work"], &checks["rejected"][0]], ["serving", "ab"]);
+    }
+}
+
+#[test]
 fn live_progress_keeps_its_fields() {
     let machines = vec![v1::MachineProgress::default()];
     has(

@@ -1,0 +1,63 @@
+//! The kind and the checks of an array job that runs a language model, as JSON and as text.
+
+use matrixai_proto::v1;
+use matrixai_protocol::array::Work;
+use serde_json::{Value, json};
+
+/// An array job that answers a batch of requests or serves a model.
+#[derive(Debug, Clone, Copy)]
+pub struct ModelJob<'a> {
+    /// Whether the job answers requests from a stream instead of a batch.
+    pub is_serving: bool,
+    /// The progress of the checks of the job's answers.
+    pub checks: &'a v1::VerificationSummary,
+}
+
+impl<'a> ModelJob<'a> {
+    /// Returns `None` unless the array job runs a model.
+    pub fn of(array: &'a v1::Array) -> Option<Self> {
+        let is_serving = array.program.as_ref().is_some_and(|of| of.kind == Work::Serving.kind());
+        array.verification.as_ref().map(|checks| Self { is_serving, checks })
+    }
+
+    /// Returns the job's kind, which is "inference" or "serving".
+    pub fn kind(self) -> &'static str {
+        if self.is_serving { Work::Serving.kind() } else { Work::Inference.kind() }
+    }
+
+    /// Summarises the checks, as in `8 sampled, 6 equal, 2 unchecked`.
+    pub fn checks_text(self) -> String {
+        let v1::VerificationSummary { checks, equal, open, unchecked, .. } = *self.checks;
+        let machines = |ids: &[Vec<u8>], verdict| match ids.len() {
+            0 => None,
+            1 => Some(format!("1 machine {verdict}")),
+            count => Some(format!("{count} machines {verdict}")),
+        };
+        let parts = [
+            Some(format!("{checks} sampled")),
+            (checks > 0).then(|| format!("{equal} equal")),
+            (open > 0).then(|| format!("{open} open")),
+            (unchecked > 0).then(|| format!("{unchecked} unchecked")),
+            machines(&self.checks.rejected, "rejected"),
+            machines(&self.checks.disputed, "disputed"),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+
+    /// Returns the JSON view of the checks. `share` is the probability with which the beacon
+    /// samples an answer of a batch.
+    pub fn checks_json(self) -> Value {
+        let ids = |ids: &[Vec<u8>]| ids.iter().map(hex::encode).collect::<Value>();
+        json!({
+            "share": f64::from(self.checks.terms.unwrap_or_default().share_e6) / 1e6,
+            "checks": self.checks.checks,
+            "equal": self.checks.equal,
+            "open": self.checks.open,
+            "waiting": self.checks.waiting,
+            "unchecked": self.checks.unchecked,
+            "rejected": ids(&self.checks.rejected),
+            "disputed": ids(&self.checks.disputed),
+            "cpu_s": self.checks.cpu_us as f64 / 1e6,
+        })
+    }
+}
