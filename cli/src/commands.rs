@@ -21,6 +21,7 @@ pub(crate) mod foreground;
 pub(crate) mod generate;
 mod ids;
 pub(crate) mod infer;
+mod infer_file;
 pub(crate) mod job;
 mod join_tokens;
 pub(crate) mod listing;

@@ -14,6 +14,8 @@ from program import Command, read_command, run
 ROOT = DIRECTORY.parents[1]
 REGENERATE = "MATRIXAI_BIN=target/debug/matrixai python3 docs/reference/generate.py"
 
+INFERENCE = 'inference = { model = "m", input = "i", out = "o" }'
+
 # Each table of job-files.md: its heading, the subcommand whose options it names, and the start of a
 # job file in which the next key belongs to that table.
 KEY_TABLES = [
@@ -24,6 +26,9 @@ KEY_TABLES = [
     ("Language model jobs", "train", "language = {}"),
     ("Language model `[language]`", "train", "[language]"),
     ("Language model `[order]`", "train", "[language]\n[order]"),
+    ("Inference batches", "infer", INFERENCE),
+    ("Inference `[inference]`", "infer", "[inference]"),
+    ("Inference `[order]`", "infer", f"{INFERENCE}\n[order]"),
     ("Table jobs", "train", ""),
     ("Table `[data]`", "train", "[data]"),
     ("Table `[model]`", "train", "[model]"),
@@ -131,7 +136,14 @@ def test_every_job_file_key_is_documented(
 
 
 @pytest.mark.parametrize(
-    "heading", ["Array job example", "Workflows", "Language model example", "Table example"]
+    "heading",
+    [
+        "Array job example",
+        "Workflows",
+        "Language model example",
+        "Inference example",
+        "Table example",
+    ],
 )
 def test_the_example_job_files_are_valid(heading: str, tmp_path: Path, closed_address: str) -> None:
     (example,) = re.findall(r"```toml\n(.*?)```", section(read("job-files.md"), heading), re.DOTALL)

@@ -1,6 +1,10 @@
 //! A saved model as the subject of an inference job: its description by hashes, its pieces, and the
 //! upload of the files that machines cannot get from a hub.
 
+mod job_file;
+
+pub use job_file::{InferenceFile, InferenceOptions, InferenceOrder};
+
 use crate::{
     Client, Error, Result, Signer,
     embedding::PretrainedEncoder,

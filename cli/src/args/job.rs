@@ -57,8 +57,8 @@ pub(crate) enum JobCommand {
     /// Download the output files (`run --keep`) of an array job, into one subdirectory per task if
     /// there are several.
     Fetch(FetchArgs),
-    /// Upload the data of a job file and submit it: a training job, an array job or a pipeline of
-    /// array jobs.
+    /// Upload the data of a job file and submit it: a training job, an inference batch, an array
+    /// job or a pipeline of array jobs.
     Submit {
         /// Job file (TOML). To train on a table or on texts without a job file, use
         /// `matrixai train`.
@@ -88,8 +88,7 @@ pub(crate) enum JobCommand {
     Status { job: String },
     /// Show where an array job runs, its position in the queue and what it is waiting for.
     Explain { job: String },
-    /// Show what submitting a job file would do, without submitting it (array jobs and training on
-    /// a table).
+    /// Show what submitting a job file would do, without submitting it.
     Plan { file: PathBuf },
     /// Follow a job's progress until it ends.
     Watch { job: String },

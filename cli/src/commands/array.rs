@@ -5,7 +5,7 @@ use super::{
     CliContext, checkpoint, order,
     output_printer::OutputStream,
     outputs, plan,
-    progress::{array_progress, describe_end, watch_progress},
+    progress::{array_progress, describe_end, distrusted_machines, watch_progress},
     records::record_json,
     run_options, waiting,
 };
@@ -270,8 +270,8 @@ fn status_text(job: &v1::Job) -> String {
     let head = ["machine", "tasks", "busy", "tasks/s", "assigned", "leases lost"];
     let took =
         if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
-    let checkpoints = checkpoint::line(job, &array);
-    format!("{}{took}{checkpoints}\n\n{}", array_progress(job), output::table(&head, &rows))
+    let details = checkpoint::line(job, &array) + &distrusted_machines(&array);
+    format!("{}{took}{details}\n\n{}", array_progress(job), output::table(&head, &rows))
 }
 
 /// Implements `job tasks`, which lists the result of each task.

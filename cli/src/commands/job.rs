@@ -2,7 +2,7 @@
 //! receipts.
 
 use super::{
-    CliContext, array, artifact, cluster, fetch, listing, outputs, plan,
+    CliContext, array, artifact, cluster, fetch, infer_file, listing, outputs, plan,
     progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
     retry, spot_check,
 };
@@ -15,10 +15,11 @@ use crate::{
 };
 use matrixai_client::{
     Client, Error, JobState, Result,
-    array::{is_array_job_file, read_job_file},
+    array::{is_array_job_file, read_job_file, refuse_model_job},
     ask,
     format::short_id,
     ids::IdKind,
+    inference::InferenceFile,
     model::{self, Evaluation},
     rpc::refusal,
     training::{
@@ -75,6 +76,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 }
                 return array::submit(context, arrays, wait, yes).await;
             }
+            if let Some(mut file) = InferenceFile::parse(&file, &text, &inputs::reader())? {
+                file.order.query = query.or(file.order.query);
+                return infer_file::submit(context, file, wait, yes).await;
+            }
             if let Some(mut file) = LanguageFile::parse(&file, &text, &inputs::reader())? {
                 file.order.query = query.or(file.order.query);
 
@@ -123,6 +128,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::Explain { job } => plan::explain(context, &job).await,
         JobCommand::Plan { file } => {
             let text = job_file_text(&file)?;
+            if let Some(file) = InferenceFile::parse(&file, &text, &inputs::reader())? {
+                return infer_file::plan(context, file).await;
+            }
             match LanguageFile::parse(&file, &text, &inputs::reader())? {
                 Some(file) => {
                     let submission = Submission { plan_only: true, ..Submission::default() };
@@ -149,6 +157,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let client = context.client().await?;
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if let Some(path) = model {
+                if let Some(array) = &job.array {
+                    refuse_model_job(array, "it trains no model")?;
+                }
                 if is_language(&job) {
                     let folder = output_directory(Some(&path), &job.name)?;
                     let job = if JobState::of(&job).is_open() {
@@ -277,7 +288,8 @@ async fn logs(context: &CliContext, job: &str) -> Result<()> {
 async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
     let client = context.client().await?;
     let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
-    if job.array.is_some() {
+    if let Some(array) = &job.array {
+        refuse_model_job(array, "its answers are checked with the proof of inference")?;
         return spot_check::verify(context, &job, sample).await;
     }
     if is_language(&job) {

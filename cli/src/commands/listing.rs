@@ -4,7 +4,7 @@ use super::{CliContext, checkpoint::age, progress::displayed_state};
 use crate::{output, result};
 use matrixai_client::{Client, JobState, Result, format::short_id};
 use matrixai_proto::v1;
-use matrixai_views as views;
+use matrixai_views::{self as views, ModelJob};
 use serde_json::Value;
 
 /// The maximum number of jobs that a coordinator returns in one listing.
@@ -67,6 +67,8 @@ async fn show(
     let value =
         |job: &v1::Job| if job.array.is_some() { views::array(job) } else { result::receipt(job) };
     output::show(context.format, &jobs.iter().map(value).collect::<Value>(), || {
+        let checks = |job: &v1::Job| Some(ModelJob::of(job.array.as_ref()?)?.checks_text());
+        let has_checks = jobs.iter().any(|job| checks(job).is_some());
         let row = |job: &v1::Job| {
             let took = job
                 .closed_ms
@@ -83,11 +85,13 @@ async fn show(
             row.extend(
                 me.map(|me| if job.owner == me { "mine".to_owned() } else { short_id(&job.owner) }),
             );
+            row.extend(has_checks.then(|| checks(job).unwrap_or_default()));
             row
         };
-        let head = ["job", "name", "state", "done", "submitted", "took", "owner"];
-        let head = if me.is_some() { &head[..] } else { &head[..6] };
-        output::table(head, &jobs.iter().map(row).collect::<Vec<_>>())
+        let mut head = vec!["job", "name", "state", "done", "submitted", "took"];
+        head.extend(me.map(|_| "owner"));
+        head.extend(has_checks.then_some("checks"));
+        output::table(&head, &jobs.iter().map(row).collect::<Vec<_>>())
     });
     Ok(())
 }
@@ -103,6 +107,10 @@ fn training_column(job: &v1::Job) -> String {
 /// Formats the numbers of succeeded and failed tasks of an array job.
 fn tasks_column(array: &v1::Array) -> String {
     let succeeded = array.done.saturating_sub(array.failed);
+    if let Some(of) = ModelJob::of(array) {
+        let answers = format!("{succeeded} of {} answers", array.tasks);
+        return if of.is_serving { of.kind().to_owned() } else { answers };
+    }
     let of = if array.open {
         format!("{succeeded}, open")
     } else {

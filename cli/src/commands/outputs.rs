@@ -14,7 +14,7 @@ use crate::{
 };
 use matrixai_client::{
     Client, JobState, Result,
-    array::{OutputChunk, OutputEvent, StreamOptions, TaskStream, task_index},
+    array::{OutputChunk, OutputEvent, StreamOptions, TaskStream, refuse_model_job, task_index},
     ids::IdKind,
 };
 use matrixai_proto::v1::{self, OutputPart};
@@ -46,10 +46,11 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     let client = context.client().await?;
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let job = client.job(&id).await?;
-    if job.array.is_none() {
-        output::note(
+    match &job.array {
+        Some(array) => refuse_model_job(array, "its tasks print no text")?,
+        None => output::note(
             "the tasks of a training job have no output: `matrixai job watch` follows its progress",
-        );
+        ),
     }
     let only = match args.task {
         Some(task) => {

@@ -1,6 +1,9 @@
 //! `job explain` and `job plan`: where array jobs run or would run, and why one is waiting.
 
-use super::{CliContext, array, order, progress::progress};
+use super::{
+    CliContext, array, order,
+    progress::{distrusted_machines, progress},
+};
 use crate::{inputs, output, result};
 use matrixai_client::{
     Client, JobState, Result,
@@ -15,6 +18,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
+use matrixai_views::ModelJob;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -41,10 +45,17 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         .groups
         .iter()
         .map(|of| json!({ "tasks": of.tasks, "state": of.state, "reason": of.reason }));
-    let value = json!({
+    let mut value = json!({
         "reason": reply.reason, "waits_for": reply.waits_for, "before": reply.before, "machines": machines(&reply),
         "groups": groups.collect::<Vec<_>>(), "places": places(&reply), "failed": failures(&reply),
     });
+    let mut checks = String::new();
+    if let Some(array) = &job.array
+        && let Some(of) = ModelJob::of(array)
+    {
+        (value["work"], value["verification"]) = (of.kind().into(), of.checks_json());
+        checks = format!("{}{}\n\n", progress(&job), distrusted_machines(array));
+    }
     output::show(context.format, &value, || {
         let groups = reply
             .groups
@@ -61,7 +72,10 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         };
         let failures_text: String =
             failure_lines(&reply).iter().map(|line| format!("{line}\n")).collect();
-        format!("{reason}{before}{failures_text}\n{}", output::table(&COLUMNS, &[row(&reply)]))
+        format!(
+            "{checks}{reason}{before}{failures_text}\n{}",
+            output::table(&COLUMNS, &[row(&reply)])
+        )
     });
     Ok(())
 }

@@ -11,7 +11,7 @@ use matrixai_client::{
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::ProgressSummary;
+use matrixai_views::{ModelJob, ProgressSummary};
 use std::{
     io::IsTerminal as _,
     time::{Duration, Instant},
@@ -174,13 +174,28 @@ pub(crate) fn array_progress(job: &v1::Job) -> String {
         0 => String::new(),
         remaining => format!(", {:.0} s to go", (remaining as f64 / 1e3).ceil()),
     };
-    format!(
-        "{} {}; {} of {} tasks{failed}{remaining}{reason}",
-        short_id(&job.id),
-        displayed_state(job),
-        array.done,
-        array.tasks
-    )
+    let position = match ModelJob::of(&array) {
+        None => format!("{} of {} tasks{failed}{remaining}", array.done, array.tasks),
+        Some(of) if of.is_serving => format!("serving a model ({})", of.checks_text()),
+        Some(of) => format!(
+            "inference, {} of {} answers ({}){remaining}",
+            array.done,
+            array.tasks,
+            of.checks_text()
+        ),
+    };
+    format!("{} {}; {position}{reason}", short_id(&job.id), displayed_state(job))
+}
+
+/// Names the machines whose answers to a model's requests are not used, each on a new line.
+pub(super) fn distrusted_machines(array: &v1::Array) -> String {
+    let Some(checks) = &array.verification else { return String::new() };
+    let lines = |(ids, verdict): (&Vec<Vec<u8>>, &str)| -> String {
+        let line =
+            |id: &Vec<u8>| format!("\nThe answers of machine {} were {verdict}.", short_id(id));
+        ids.iter().map(line).collect()
+    };
+    [(&checks.rejected, "rejected"), (&checks.disputed, "disputed")].map(lines).concat()
 }
 
 /// Describes a job's final state, with the reason if it is known.

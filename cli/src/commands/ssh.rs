@@ -10,7 +10,9 @@ use crate::{
     args::{SshArgs, TaskArgs},
     task_stream::{RemoteTask, StreamDriver, lost},
 };
-use matrixai_client::{Error, JobState, Result, format::short_id, ids::IdKind};
+use matrixai_client::{
+    Error, JobState, Result, array::refuse_model_job, format::short_id, ids::IdKind,
+};
 use matrixai_proto::v1;
 use matrixai_ssh::{SessionProgram, SshClient};
 use std::{
@@ -115,11 +117,12 @@ pub(super) async fn find_task(
     let id = client.resolve_id(IdKind::OpenJob, job, Some(&signer)).await?;
     let job = client.job(&id).await?;
     let short = short_id(&id);
-    if job.array.is_none() {
+    let Some(array) = &job.array else {
         return Err(Error::usage(format!(
             "job {short} is a training job; you can connect only to the tasks of `matrixai run`"
         )));
-    }
+    };
+    refuse_model_job(array, "it has no shell and no ports")?;
     if !JobState::of(&job).is_open() {
         let text = format!("job {short} is {}, so it has no running task", job.state);
         return Err(Error::refused(text).named("job_closed"));

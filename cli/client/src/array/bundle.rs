@@ -1,7 +1,7 @@
 //! Uploads job bundles (a job's private command, environment and list of files), and downloads them
 //! for authorised readers.
 
-use super::{bundling::PendingBundle, prepare::PreparedArray};
+use super::{bundling::PendingBundle, model_jobs::refuse_model_job, prepare::PreparedArray};
 use crate::{
     Client, Error, Result, TransferDirection, ask,
     transfer::{self, Readers, Uploader, packing},
@@ -115,8 +115,9 @@ impl Client {
     /// program on the ledger.
     ///
     /// # Errors
-    /// Fails if the bundle is private and this key may not read it.
+    /// Fails if the bundle is private and this key may not read it, or if the job runs a model.
     pub async fn fetch_bundle(&self, array: &v1::Array) -> Result<v1::Bundle> {
+        refuse_model_job(array, "it has no command and no files")?;
         let Some(hash) = bundle_hash(array) else {
             let v1::Program { argv, env, outputs, checkpoint, .. } =
                 array.program.clone().unwrap_or_default();
@@ -129,7 +130,8 @@ impl Client {
     /// Fills in a job's command line from its bundle for display, if the reader may access the
     /// bundle.
     pub async fn with_bundle_fields(&self, mut job: v1::Job) -> v1::Job {
-        let Some(array) = job.array.as_mut().filter(|array| bundle_hash(array).is_some()) else {
+        let has_command = |of: &v1::Array| bundle_hash(of).is_some() && of.verification.is_none();
+        let Some(array) = job.array.as_mut().filter(|array| has_command(array)) else {
             return job;
         };
         let bundle = self.fetch_bundle(array).await;

@@ -57,6 +57,7 @@ impl Client {
             return Err(Error::usage("only array jobs have output files")
                 .with_hint(": `job result --model` fetches a model"));
         };
+        super::refuse_model_job(array, "it has no output files")?;
         if let Some(task) = task {
             must_exist(self, array, task).await?;
         }

@@ -15,8 +15,8 @@ impl Client {
     /// tasks that never finished. Tasks resume from their checkpoints.
     ///
     /// # Errors
-    /// Fails if the job is not an array job, if no task has failed, or if the signer may not use
-    /// the job's inputs.
+    /// Fails if the job is not an array job or runs a model, if no task has failed, or if the
+    /// signer may not use the job's inputs.
     pub async fn prepare_retry(&self, signer: &Signer, job: &v1::Job) -> Result<PreparedArray> {
         let Some(array) = &job.array else {
             return Err(Error::usage(
@@ -24,6 +24,7 @@ impl Client {
                  again",
             ));
         };
+        super::refuse_model_job(array, "its tasks cannot be retried on their own")?;
         self.check_repeatable(job, &self.own_account(signer).await?).await?;
         let positions = unsuccessful(self, job, array.tasks).await?;
         if positions.is_empty() {

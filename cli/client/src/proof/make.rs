@@ -55,6 +55,9 @@ pub async fn make_with_local_weights(
     directory: &Path,
     local_weights: &[PathBuf],
 ) -> Result<SavedProof> {
+    if let Some(array) = &job.array {
+        crate::array::refuse_model_job(array, "it has no proof of training")?;
+    }
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
         let reason = format!(

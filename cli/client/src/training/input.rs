@@ -88,7 +88,7 @@ impl InputReader {
     }
 
     /// Returns the path at which a file is opened. Messages use the path as the caller gave it.
-    pub(super) fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {
+    pub(crate) fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {
         self.base_dir.join(path)
     }
 

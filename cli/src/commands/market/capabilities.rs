@@ -12,6 +12,8 @@ pub(in crate::commands) struct Capabilities {
     pub(in crate::commands) programs: bool,
     /// Whether a renter's containers have internet access.
     internet: bool,
+    /// Whether the worker's version answers requests to language models.
+    inference: bool,
 }
 
 impl Capabilities {
@@ -19,7 +21,8 @@ impl Capabilities {
         let features = machine.features.as_ref();
         let containers = features.is_some_and(|features| features.containers == RENTERS);
         let internet = containers && features.is_some_and(|features| features.internet == RENTERS);
-        Self { containers, programs: machine.programs == RENTERS, internet }
+        let inference = features.is_some_and(|features| features.inference);
+        Self { containers, programs: machine.programs == RENTERS, internet, inference }
     }
 
     pub(super) const fn runs_programs(self) -> bool {
@@ -33,6 +36,7 @@ impl Capabilities {
             (self.internet, "internet"),
             (self.programs, "programs"),
             (true, "trainings"),
+            (self.inference, "inference"),
         ];
         all.into_iter().filter_map(|(has, name)| has.then_some(name)).collect()
     }
@@ -44,19 +48,20 @@ impl Capabilities {
         } else {
             "containers without internet access"
         };
+        let jobs = if self.inference { "training or inference jobs" } else { "training jobs" };
         match (self.containers, self.programs) {
             (true, true) => {
-                format!("Renters can run {containers}, plain programs and training jobs on it.")
+                format!("Renters can run {containers}, plain programs and {jobs} on it.")
             }
-            (true, false) => format!(
-                "Renters can run {containers} and training jobs on it, but no plain programs."
-            ),
-            (false, true) => "Renters can run plain programs and training jobs on it, but no \
-                              containers."
-                .to_owned(),
-            (false, false) => "Renters can run only training jobs on it: no containers and no \
-                               plain programs."
-                .to_owned(),
+            (true, false) => {
+                format!("Renters can run {containers} and {jobs} on it, but no plain programs.")
+            }
+            (false, true) => {
+                format!("Renters can run plain programs and {jobs} on it, but no containers.")
+            }
+            (false, false) => {
+                format!("Renters can run only {jobs} on it: no containers and no plain programs.")
+            }
         }
     }
 }
@@ -104,6 +109,14 @@ mod tests {
             !of("owner", "owner").runs_programs()
                 && of("owner", "owner").sentence().contains("only training jobs")
         );
+    }
+
+    #[test]
+    fn inference_is_listed_if_the_worker_supports_it() {
+        let features = Some(v1::Features { inference: true, ..Default::default() });
+        let capabilities = Capabilities::of(&v1::Machine { features, ..Default::default() });
+        assert_eq!(capabilities.names(), ["trainings", "inference"]);
+        assert!(capabilities.sentence().contains("only training or inference jobs"));
     }
 
     #[test]

@@ -100,3 +100,37 @@ fn a_log_gets_every_ledger_change_but_live_figures_only_now_and_then() {
     job.rounds_done = 2;
     assert!(log.next_line(&job, Some(&live(32)), start + 2 * LOG_INTERVAL).is_some());
 }
+
+#[test]
+fn a_job_that_runs_a_model_shows_its_kind_and_its_checks() {
+    let checks = v1::VerificationSummary {
+        checks: 3,
+        equal: 2,
+        rejected: vec![vec![0xcd; 20]],
+        ..Default::default()
+    };
+    let array = |kind: &str| v1::Array {
+        tasks: 10,
+        done: 4,
+        leased: 1,
+        program: Some(v1::Program { kind: kind.to_owned(), ..Default::default() }),
+        verification: Some(checks.clone()),
+        ..Default::default()
+    };
+    let line = |kind| {
+        let (id, state) = (vec![0xab; 20], "running".to_owned());
+        progress(&v1::Job { id, state, array: Some(array(kind)), ..Default::default() })
+    };
+    assert_eq!(
+        ["inference", "serving"].map(line),
+        [
+            "ababababab running; inference, 4 of 10 answers (3 sampled, 2 equal, 1 machine \
+             rejected)",
+            "ababababab running; serving a model (3 sampled, 2 equal, 1 machine rejected)"
+        ]
+    );
+    assert_eq!(
+        distrusted_machines(&array("inference")),
+        "\nThe answers of machine cdcdcdcdcd were rejected."
+    );
+}
