@@ -43,6 +43,8 @@ pub(crate) struct Capabilities {
     pub(crate) programs: bool,
     /// The number of the machine's GPUs that containers can use.
     pub(crate) container_gpus: u32,
+    /// Whether the worker's version answers requests to language models.
+    inference: bool,
 }
 
 impl Capabilities {
@@ -62,6 +64,7 @@ impl Capabilities {
             internet: containers && allows(&features.internet),
             programs: allows(&machine.programs),
             container_gpus: if containers { features.gpus } else { 0 },
+            inference: features.inference,
         }
     }
 
@@ -72,11 +75,15 @@ impl Capabilities {
 
     /// Returns a short description of the kinds of work that a machine runs, for the market page.
     pub(crate) const fn summary(self) -> &'static str {
-        match (self.containers, self.programs) {
-            (true, true) => "containers, plain programs and training",
-            (true, false) => "containers and training",
-            (false, true) => "plain programs and training, no containers",
-            (false, false) => "training only",
+        match (self.containers, self.programs, self.inference) {
+            (true, true, true) => "containers, plain programs, training and inference",
+            (true, true, false) => "containers, plain programs and training",
+            (true, false, true) => "containers, training and inference",
+            (true, false, false) => "containers and training",
+            (false, true, true) => "plain programs, training and inference, no containers",
+            (false, true, false) => "plain programs and training, no containers",
+            (false, false, true) => "training and inference only",
+            (false, false, false) => "training only",
         }
     }
 
@@ -105,6 +112,7 @@ impl Capabilities {
             JobFormKind::Image => self.containers,
             JobFormKind::Folder => self.is_rentable(),
             JobFormKind::Table | JobFormKind::Language => true,
+            JobFormKind::Inference => self.inference,
         }
     }
 
@@ -117,6 +125,10 @@ impl Capabilities {
         let in_container = has("image") || has("requirements");
         let reason = match JobFormKind::from_form(form) {
             JobFormKind::Table | JobFormKind::Language => return Ok(()),
+            JobFormKind::Inference if self.inference => return Ok(()),
+            JobFormKind::Inference => {
+                "This machine's worker is too old for inference. Choose another machine."
+            }
             _ if !self.is_rentable() => {
                 "This machine only trains models. Choose another machine for a program."
             }
@@ -159,6 +171,8 @@ mod tests {
         let (plain, boxed) =
             (machine("renters", "none", "none"), machine("none", "renters", "owner"));
         let private = machine("owner", "owner", "owner");
+        let features = Some(v1::Features { inference: true, ..Default::default() });
+        let current = v1::Machine { features, ..Default::default() };
         for (machine, form, refusal) in [
             (&plain, "kind=image&image=a", Some("cannot run containers")),
             (&plain, "kind=folder&requirements=r.txt", Some("cannot run containers")),
@@ -169,6 +183,8 @@ mod tests {
             (&boxed, "kind=image&image=a&gpus=0", None),
             (&private, "kind=image&image=a", Some("only trains")),
             (&private, "kind=table", None),
+            (&private, "kind=inference", Some("too old")),
+            (&current, "kind=inference", None),
         ] {
             let found = Capabilities::for_renters(machine).check(&Form::parse(form)).err();
             assert_eq!(found.is_some(), refusal.is_some(), "{form}");

@@ -60,10 +60,11 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     let form = signing::form(body).await?;
     let kind = JobFormKind::from_form(&form);
     check_machine(context, &form).await?;
-    let Some(agent) = context.site.agent.as_deref() else {
+    let Some(agent) = context.site.agent.as_deref().filter(|_| kind != JobFormKind::Inference)
+    else {
         return Ok(response::page(
             context,
-            &new_job::command(context, &kind.command_line(&form, form.text("path"))?).await?,
+            &new_job::command(context, kind, &kind.command_line(&form, form.text("path"))?).await?,
         ));
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
@@ -170,6 +171,9 @@ pub(crate) async fn sources(
         None => PathBuf::from(named),
     };
     match (kind, named.as_os_str().is_empty()) {
+        (JobFormKind::Inference, _) => Err(PageError::bad_request(
+            "A batch of prompts is started with `matrixai infer`, whose options the form shows.",
+        )),
         (JobFormKind::Image, _) => Ok((here()?, String::new())),
         (JobFormKind::Folder, false) if named.is_dir() => Ok((named, String::new())),
         (JobFormKind::Folder, false) => Err(PageError::bad_request(format!(

@@ -4,6 +4,7 @@ use crate::{
     array_form,
     form::Form,
     host::{ArrayRequest, TrainingRequest},
+    inference_form,
     problem::{PageError, Result},
     training_form,
 };
@@ -19,15 +20,17 @@ pub(crate) enum JobFormKind {
     Folder,
     Table,
     Language,
+    Inference,
 }
 
 impl JobFormKind {
     /// Every kind of job, with its value in the new-job form and its title.
-    pub(crate) const ALL: [(Self, &'static str, &'static str); 4] = [
+    pub(crate) const ALL: [(Self, &'static str, &'static str); 5] = [
         (Self::Image, "image", "An image and a command"),
         (Self::Folder, "folder", "A folder"),
         (Self::Table, "table", "A table"),
         (Self::Language, "language", "A language model"),
+        (Self::Inference, "inference", "A batch of prompts"),
     ];
 
     /// Returns the kind that a form names. The default is an image.
@@ -45,6 +48,9 @@ impl JobFormKind {
     /// # Errors
     /// Fails if a form field is missing or invalid.
     pub(crate) fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
+        if self == Self::Inference {
+            return Ok((inference_form::arguments(form)?, Vec::new()));
+        }
         if !self.trains() {
             return self.array_request(form, PathBuf::new()).map(array_form::arguments);
         }
@@ -78,12 +84,12 @@ impl JobFormKind {
         training_form::request(form, directory, data, self == Self::Table)
     }
 
-    /// Describes, for the plan, which files a program's tasks save. Returns `None` for a training
-    /// job.
+    /// Describes, for the plan, which files a program's tasks save. Returns `None` for a job that
+    /// runs no program.
     pub(crate) fn saved_files(self, form: &Form) -> Option<String> {
         let in_container = !form.text("image").is_empty() || !form.text("requirements").is_empty();
         Some(match (self, form.text("keep")) {
-            (Self::Table | Self::Language, _) => return None,
+            (Self::Table | Self::Language | Self::Inference, _) => return None,
             (Self::Folder, "") if in_container => {
                 "All files that the job creates or changes in the folder will be saved.".to_owned()
             }
@@ -142,6 +148,14 @@ mod tests {
             command_line("kind=table&label=a;b&budget=2").unwrap(),
             "matrixai train --data='my rows.csv' --label='a;b' --total=2"
         );
+        assert_eq!(
+            command_line(
+                "kind=inference&model=a/b&path=p.txt&out=o&system=Be+brief&tokens=9&budget=2"
+            )
+            .unwrap(),
+            "matrixai infer --model=a/b --input=p.txt --out=o --system='Be brief' --max-tokens=9 \
+             --budget=2"
+        );
     }
 
     #[test]
@@ -151,6 +165,8 @@ mod tests {
             "kind=folder",
             "kind=table&budget=1",
             "kind=language",
+            "kind=inference&path=p&out=o&budget=1",
+            "kind=inference&model=m&path=p&out=o&budget=1&stages=many",
             "image=a&command='",
             "image=a%0Ab",
             "image=a&machine=x",

@@ -21,6 +21,7 @@ mod form;
 mod generation;
 mod host;
 mod html;
+mod inference_form;
 mod job_form;
 mod layout;
 

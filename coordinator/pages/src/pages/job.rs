@@ -3,6 +3,7 @@
 
 mod array;
 mod curves;
+mod inference;
 mod language;
 mod steps;
 mod stop;
@@ -157,9 +158,10 @@ fn actions(
             ]),
         )
     });
-    let unfinished = own
-        && !open
-        && job.array.as_ref().is_some_and(|array| array.failed > 0 || array.done < array.tasks);
+    // Only the buyer's directory knows which answers of a batch are missing.
+    let program = job.array.as_ref().filter(|array| array.verification.is_none());
+    let unfinished =
+        own && !open && program.is_some_and(|array| array.failed > 0 || array.done < array.tasks);
     let again =
         if stop::is_stopped(job) { "Run the unfinished tasks" } else { "Retry failed tasks" };
     let retry = match agent {

@@ -12,7 +12,7 @@ use crate::{
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
-use matrixai_views::steps_before;
+use matrixai_views::{ModelJob, steps_before};
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
@@ -55,8 +55,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let content = stack([
         html(
             "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New \
-             job</a></div><p class=\"lead\">Run a program or train a model. You see the price \
-             before the job starts, and unused funds are refunded.</p>",
+             job</a></div><p class=\"lead\">Run a program, train a model or answer a batch of \
+             prompts. You see the price before the job starts, and unused funds are refunded.</p>",
             &[],
         ),
         widgets::filters("/jobs", &fields, "Show"),
@@ -144,6 +144,15 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
 }
 
 fn progress_text(job: &v1::Job) -> String {
+    if let Some(array) = &job.array
+        && let Some(of) = ModelJob::of(array)
+    {
+        let position = match of.is_serving {
+            true => "serving a model".to_owned(),
+            false => format!("{} of {}", array.done, units::count(array.tasks, "answer")),
+        };
+        return format!("{position} ({})", of.checks_text());
+    }
     match &job.array {
         Some(array) if job.state == "cancelled" => {
             format!(

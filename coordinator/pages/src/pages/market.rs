@@ -66,7 +66,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let training_only = match found.total.saturating_sub(rentable) {
         0 => String::new(),
         count => {
-            format!(" {} can be used for training only.", units::count(count, "other machine"))
+            format!(
+                " {} can be used only for training or inference.",
+                units::count(count, "other machine")
+            )
         }
     };
     let lead = format!(

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 impl Submitted {
     /// Fetches the command of an array job that the visitor owns. Returns `None` if it cannot be
-    /// read.
+    /// read, or if the job runs a model and therefore has no command.
     pub(crate) async fn fetch(context: &RequestContext, job: &v1::Job) -> Option<Arc<Self>> {
         let array = job
             .array
             .as_ref()
+            .filter(|array| array.verification.is_none())
             .filter(|_| context.site.agent.is_some() && context.is_own(&job.owner))?;
         let Some(hash) =
             array.custody.as_ref().map(|custody| &custody.bundle).filter(|hash| !hash.is_empty())

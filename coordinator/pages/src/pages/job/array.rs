@@ -1,7 +1,10 @@
 //! The page of an array job: why it is waiting, which tasks failed, their logs and output files,
 //! and the machines that run it.
 
-use super::stop::{self, StoppedTasks};
+use super::{
+    inference,
+    stop::{self, StoppedTasks},
+};
 use crate::{
     components::{
         self, badge, card, collapsible, definition_list, note, paragraph, stack, stat_cards, table,
@@ -19,6 +22,7 @@ use crate::{
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_protocol::{array::Work, money};
+use matrixai_views::ModelJob;
 
 /// The maximum numbers of failed, running and finished tasks on one page.
 const FAILED: usize = 5;
@@ -52,8 +56,12 @@ pub(super) async fn content(
     )?;
     let (rentals, stopped) =
         (jobs::rentals_of(job, agreements), StoppedTasks::of(context, job, array).await?);
-    let read =
-        if can_read { Some(tasks(context, job, array, (&outlook, &stopped)).await) } else { None };
+    let (model_job, is_own) = (ModelJob::of(array), context.is_own(&job.owner));
+    let read = match model_job {
+        Some(of) => Some(Ok((inference::cards(of, is_own), false))),
+        None if can_read => Some(tasks(context, job, array, (&outlook, &stopped)).await),
+        None => None,
+    };
     let (tasks, has_files) = match read {
         Some(Ok(tasks)) => tasks,
         Some(Err(problem)) if problem.status != StatusCode::FORBIDDEN => {
@@ -114,14 +122,15 @@ pub(super) async fn content(
         false => ("Failed", failed, "after all retries".to_owned()),
     };
     let so_far = if outlook.leases.is_empty() { "" } else { " so far" };
+    let is_serving = model_job.is_some_and(|of| of.is_serving);
     let content = stack([
-        if open {
+        if open && !is_serving {
             components::progress("Tasks done", array.done, array.tasks)
         } else {
             Html::default()
         },
         if open {
-            wait_reasons(job, &outlook, context.is_own(&job.owner) && rentals.is_empty())
+            wait_reasons(job, &outlook, is_own && rentals.is_empty() && model_job.is_none())
         } else {
             Html::default()
         },
@@ -130,15 +139,22 @@ pub(super) async fn content(
         } else {
             Html::default()
         },
-        stat_cards(&[
-            ("Succeeded", &format!("{succeeded} of {}", array.tasks), &remaining),
-            (unsuccessful.0, &unsuccessful.1, &unsuccessful.2),
-            (
-                "Time",
-                &units::duration(ran_ms(array, &outlook.leases, context.status.now_ms)),
-                &format!("of all tasks{so_far}, on {}", units::count(array.machines, "machine")),
-            ),
-        ]),
+        if is_serving {
+            Html::default()
+        } else {
+            stat_cards(&[
+                ("Succeeded", &format!("{succeeded} of {}", array.tasks), &remaining),
+                (unsuccessful.0, &unsuccessful.1, &unsuccessful.2),
+                (
+                    "Time",
+                    &units::duration(ran_ms(array, &outlook.leases, context.status.now_ms)),
+                    &format!(
+                        "of all tasks{so_far}, on {}",
+                        units::count(array.machines, "machine")
+                    ),
+                ),
+            ])
+        },
         tasks,
         cost_card(&rentals),
         card("members", "Machines", &members(array)),
@@ -146,7 +162,10 @@ pub(super) async fn content(
             &card("terms", "Task settings", &task_settings(array, job.private, submitted)),
             &card("times", "Timeline", &timeline),
         ),
-        collapsible("checked", "Verification", &checked),
+        match model_job {
+            Some(_) => Html::default(),
+            None => collapsible("checked", "Verification", &checked),
+        },
     ]);
     Ok((content, has_files))
 }

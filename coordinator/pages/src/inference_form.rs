@@ -1,0 +1,83 @@
+//! The new-job form of an inference batch, and its conversion to the options of `matrixai infer`.
+//!
+//! The pages never start a batch themselves. Its prompts are tokenized on the buyer's computer, and
+//! its answers are collected there into a directory that must outlive the pages.
+
+use crate::{
+    array_form::{machine_query, number},
+    components::{collapsible, note, stack},
+    form::Form,
+    html::{Html, html},
+    problem::{PageError, Result},
+    widgets::{self, input},
+};
+use matrixai_protocol::money;
+
+/// Renders the form's fields. `any_machine` is false if the form selects one machine.
+pub(crate) fn fields(budget: &str, any_machine: bool) -> Html {
+    let machines = stack([
+        input(
+            "Machines (chosen automatically if empty)",
+            ("machines", ""),
+            "type=\"number\" min=\"1\" max=\"64\"",
+        ),
+        input(
+            "Stages (if empty, the model is split only if no machine has enough memory)",
+            ("stages", ""),
+            "type=\"number\" min=\"1\" max=\"16\"",
+        ),
+    ]);
+    let more = stack([
+        input("System message", ("system", ""), ""),
+        input(
+            "Maximum number of tokens in each answer",
+            ("tokens", ""),
+            "type=\"number\" min=\"1\" placeholder=\"256\"",
+        ),
+        note(&"These two settings apply to prompts. The requests in a .jsonl file have their own."),
+        if any_machine { machines } else { Html::default() },
+    ]);
+    stack([
+        input(
+            "Model: a name on Hugging Face, a directory or a GGUF file",
+            ("model", ""),
+            "required placeholder=\"HuggingFaceTB/SmolLM2-135M-Instruct\"",
+        ),
+        input(
+            "Your prompts (.txt, .csv or .parquet), or requests in OpenAI's batch format (.jsonl)",
+            ("path", ""),
+            "required placeholder=\"file name\"",
+        ),
+        input("Directory for the answers and their proof", ("out", "answers"), "required"),
+        widgets::amount("Spending limit in MAI", ("budget", budget)),
+        collapsible("more", "More settings", &html("<div class=\"fields\">{}</div>", &[&more])),
+    ])
+}
+
+/// Returns the `infer` subcommand with the options that the form describes.
+///
+/// # Errors
+/// Fails if a field is missing or invalid.
+pub(crate) fn arguments(form: &Form) -> Result<Vec<String>> {
+    let text = |name| Some(form.text(name)).filter(|text| !text.is_empty()).map(str::to_owned);
+    let required =
+        |name, advice| text(name).map(Some).ok_or_else(|| PageError::bad_request(advice));
+    let count = |name| number::<u32>(form, name).map(|count| count.map(|of| of.to_string()));
+    let query = Some(machine_query(form)?).filter(|query| !query.is_empty());
+    // A query from the form selects exactly one machine.
+    let machines = if query.is_some() { Some("1".to_owned()) } else { count("machines")? };
+    let options = [
+        ("model", required("model", "Enter the model that should answer.")?),
+        ("input", required("path", "Enter the name of the file with the prompts.")?),
+        ("out", required("out", "Enter a directory for the answers.")?),
+        ("system", text("system")),
+        ("max-tokens", count("tokens")?),
+        ("machines", machines),
+        ("stages", count("stages")?),
+        ("budget", Some(money::exact(form.amount("budget")?))),
+        ("where", query),
+    ];
+    let options =
+        options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
+    Ok(std::iter::once("infer".to_owned()).chain(options).collect())
+}
