@@ -1,9 +1,11 @@
-"""Run programs and Python functions on a MatrixAI cluster. The entry point is `Cluster`.
+"""Run programs, Python functions and language models on a MatrixAI cluster. The entry point is `Cluster`.
 
 The package runs the `matrixai` program, which handles all keys, signatures and uploads. The program's messages about a
 new job, such as why it is waiting and what it may cost, are logged as warnings to the logger "matrixai".
 """
 
+from ._answers import Answer, InferencePlan, Verification
+from ._batch import Batch, BatchStatus
 from ._cluster import Cluster
 from ._errors import (
     JobFailed,
@@ -17,6 +19,7 @@ from ._errors import (
     UnsafeResult,
     UsageError,
 )
+from ._infer_options import InferenceOptions, MachineOptions, Requests
 from ._job import Job
 from ._options import Duration, JobOptions, Money
 from ._records import Agreement, KeptFile, Status, Task
@@ -24,23 +27,31 @@ from ._rent import Rent
 
 __all__ = [
     "Agreement",
+    "Answer",
+    "Batch",
+    "BatchStatus",
     "Cluster",
     "Duration",
+    "InferenceOptions",
+    "InferencePlan",
     "Job",
     "JobFailed",
     "JobOptions",
     "KeptFile",
     "LocalError",
+    "MachineOptions",
     "MatrixAIError",
     "Money",
     "OutcomeUnknown",
     "Refused",
     "RemoteError",
     "Rent",
+    "Requests",
     "Status",
     "Task",
     "Timeout",
     "Unreachable",
     "UnsafeResult",
     "UsageError",
+    "Verification",
 ]

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _map, _options, _program
+from . import _batch, _infer_options, _map, _options, _program
+from ._answers import InferencePlan, plan_of
+from ._batch import Batch, BatchStatus
 from ._errors import MatrixAIError, UsageError
+from ._infer_options import InferenceOptions, Requests
 from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
 from ._rent import Rent, rented
@@ -178,6 +183,66 @@ class Cluster:
         """
         call = _map.Call(function, list(items), chunk_size, python, trust_results, return_exceptions)
         return _map.run(self, call, timeout, options)
+
+    def infer(
+        self,
+        model: FilePath,
+        requests: Requests,
+        out: FilePath,
+        *,
+        detach: bool = False,
+        timeout: float | None = None,
+        **options: Unpack[InferenceOptions],
+    ) -> BatchStatus:
+        """Answers a batch of requests with a language model, and saves the answers and their proof in a directory.
+
+        One of the options `budget`, `own_machines` and `here` is required. An invalid request fails alone. After a
+        timeout or Ctrl-C, a job keeps running unless the model is in stages. Repeating the call continues the batch,
+        as `Batch.resume` does, and pays for no answer twice.
+
+        Args:
+            model: The directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face model name. An embedding
+                model gives embeddings.
+            requests: A list of prompts, a list of requests, or the path of a file for `matrixai infer --input`. A
+                request is the body of an OpenAI request, with "messages", "prompt" or "input", or a line of OpenAI's
+                batch format, with "body". Requests have their own settings, so `system`, `max_tokens` and
+                `temperature` apply only to prompts.
+            out: The batch's directory, which is created if it does not exist.
+            detach: Whether to return once the job is submitted. `Batch.resume` collects its answers. A model in
+                stages needs this process, so it cannot be detached.
+            timeout: The maximum time to wait, in seconds.
+            options: See `InferenceOptions`.
+
+        Raises:
+            UsageError: An argument is invalid, or `out` holds another batch.
+            Refused: No machine can run the model, the budget is too low, or no request is valid ("bad_input").
+            Timeout: The batch did not finish within `timeout`.
+        """
+        args = [f"--model={os.fspath(model)}", *_infer_options.arguments(options, InferenceOptions)]
+        if not _infer_options.names_machines(options):
+            raise UsageError("a batch needs machines: pass budget, own_machines=True or here=True")
+        batch = Batch(Path(os.path.abspath(out)), self._program)
+        with _infer_options.input_file(requests) as path:
+            return _batch.run(batch, [*args, f"--input={path}"], bool(options.get("here")), detach, timeout)
+
+    def plan_inference(self, model: FilePath, requests: Requests, **options: Unpack[InferenceOptions]) -> InferencePlan:
+        """Returns the machines, time and cost that `infer` would need with these arguments. Nothing is rented.
+
+        Raises:
+            UsageError: An argument is invalid. The option `here` has no plan.
+            Refused: No machine can run the model, or the budget is too low.
+        """
+        args = [f"--model={os.fspath(model)}", *_infer_options.arguments(options, InferenceOptions)]
+        with _infer_options.input_file(requests) as path, tempfile.TemporaryDirectory() as out:
+            return plan_of(self._program.ask("infer", "--plan", *args, f"--input={path}", f"--out={out}"))
+
+    def batch(self, directory: FilePath) -> Batch:
+        """Returns the batch in a directory, to read, continue or verify it. The cluster is not contacted.
+
+        Raises:
+            UsageError: The directory holds no batch.
+        """
+        return _batch.existing(directory, self._program)
 
     def rent(
         self,

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
@@ -54,13 +54,22 @@ class Program:
         secrets: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
         remarks: bool = False,
+        grace_s: float = 0,
     ) -> Any:
-        """Runs a subcommand and returns its JSON result. With `remarks`, its standard error is logged."""
+        """Runs a subcommand and returns its JSON result. With `remarks`, its standard error is logged.
+
+        After a timeout or Ctrl-C, the program gets SIGTERM and `grace_s` seconds to clean up before it is killed.
+        """
         with self.start(["--output=json", *args], secrets=secrets) as child:
             try:
                 stdout, stderr = child.communicate(stdin, timeout_s)
             except subprocess.TimeoutExpired:
                 raise Timeout(f"`matrixai {' '.join(args[:2])}` did not finish within {timeout_s} s") from None
+            finally:
+                if grace_s and child.poll() is None:
+                    child.terminate()
+                    with suppress(subprocess.TimeoutExpired):
+                        child.communicate(timeout=grace_s)
         value = _value(child.returncode, stdout, stderr)
         if remarks and stderr.strip():
             log.warning("%s", stderr.strip())
