@@ -254,10 +254,6 @@ impl Buyer {
                 .is_some_and(|of| of.vault == vault)
         });
         jobs.sort_by_key(|job| job.submitted_ms);
-        for job in &mut jobs {
-            // A list leaves out the programs, which tell the kinds of job apart.
-            *job = self.client.job(&job.id).await?;
-        }
         Ok(jobs)
     }
 
