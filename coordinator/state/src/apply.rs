@@ -254,8 +254,8 @@ impl State {
             Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),
             Command::Block(c) => blocks::decide(self, ctx, (machine(), node()), *c)?,
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
-            Command::SampleAnswer(c) => arrays::verification::sample(self, ctx, account()?, &c),
-            Command::AnswerChecked(c) => arrays::verdicts::checked(self, ctx, machine()?, &c),
+            Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),
+            Command::AnswerChecked(c) => arrays::verifiers::checked(self, ctx, machine()?, &c),
         })
     }
 }

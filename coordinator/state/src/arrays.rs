@@ -35,7 +35,7 @@
 //!    the job closes when its last chunk is reported (`close.rs`).
 //!
 //! An inference job completes only once a sample of its answers has been checked
-//! (`verification.rs`, `verdicts.rs`).
+//! (`verification.rs`, `verifiers.rs`, `verdicts.rs`).
 
 pub(crate) mod append;
 pub(crate) mod assignments;
@@ -79,8 +79,9 @@ pub(crate) mod tables;
 mod task_dependencies;
 pub(crate) mod trials;
 mod unavailable;
-pub(crate) mod verdicts;
+mod verdicts;
 pub(crate) mod verification;
+pub(crate) mod verifiers;
 pub(crate) mod views;
 
 pub use crate::rows::arrays::{

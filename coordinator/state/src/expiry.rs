@@ -45,7 +45,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             }
             Timer::Open { job, segment } => verdicts::on_open_due(state, ctx, job, segment),
             Timer::Job(job) => jobs::deadlines::on_due(state, ctx, job),
-            Timer::Checks(job) => arrays::verification::advance(state, ctx, job),
+            Timer::Checks(job) => arrays::verifiers::advance(state, ctx, job),
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),
             Timer::Agreement(agreement) => agreements::ending::on_due(state, ctx, agreement),
             Timer::Power(machine) => power::effective::on_due(state, ctx, machine),

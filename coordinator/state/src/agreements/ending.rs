@@ -103,6 +103,15 @@ pub(crate) fn machine_gone(state: &mut State, ctx: &mut Context, machine: Machin
     }
 }
 
+/// Closes an agreement whose work was rejected, if it is still open, and refunds its locked pay.
+pub(crate) fn forfeit(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
+    if state.agreements.rows.get(&agreement).is_some_and(|row| row.closed.is_some()) {
+        pay::refund_locked(state, ctx, agreement);
+    } else {
+        close(state, ctx, agreement, CloseReason::ProofRejected);
+    }
+}
+
 pub(crate) fn close(
     state: &mut State,
     ctx: &mut Context,

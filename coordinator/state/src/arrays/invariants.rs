@@ -27,7 +27,9 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     for ((job, agreement), ()) in state.arrays.rentals.iter() {
         let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
         let has_timer = || state.timers.has(Timer::Job(*job));
-        ensure(open || state.array_leases(*job).next().is_some() || has_timer(), || {
+        let is_in_use = state.array_leases(*job).next().is_some()
+            || verification::retains_verifiers(state, *job);
+        ensure(open || is_in_use || has_timer(), || {
             format!("agreement {agreement} is for array {job}, which is closed")
         })?;
     }

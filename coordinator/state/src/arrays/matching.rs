@@ -1,7 +1,7 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
 //! for which accounts it works.
 
-use super::{gang_networks::NetworkKind, grace, lending};
+use super::{gang_networks::NetworkKind, grace, lending, verification};
 use crate::{
     command::arrays::Abilities,
     ids::{AccountId, JobId, MachineId},
@@ -9,7 +9,6 @@ use crate::{
     rows::{
         arrays::{CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
         machines::MachineRow,
-        verification::ProverStanding,
     },
     state::State,
 };
@@ -148,8 +147,7 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
     if state.verification(needs.job).is_some() {
         return state.abilities(machine.id).contains(Abilities::INFERENCE)
-            && state.arrays.provers.get(&(needs.job, machine.id))
-                != Some(&ProverStanding::Rejected);
+            && !verification::is_rejected(state, needs.job, machine.id);
     }
     if !custody.container {
         return allowed_on_host;

@@ -1,6 +1,7 @@
 //! Machines that are rented for a single array job. The job has its own order, which ends with the
 //! job, as do all agreements that it produced.
 
+use super::verification;
 use crate::{
     agreements::ending,
     command::market::{CancelOrder, EndAgreement, PlaceOrder},
@@ -23,7 +24,8 @@ pub(super) fn rent(
     orders::place_with_id(state, ctx, owner, order, job.into(), Some(job))
 }
 
-/// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended.
+/// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended and
+/// its checks need no more verifiers.
 pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
     let rented: Vec<AgreementId> =
@@ -37,7 +39,7 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     for order in ordered {
         orders::cancel(state, ctx, owner, &CancelOrder { order });
     }
-    if state.array_leases(job).next().is_some() {
+    if state.array_leases(job).next().is_some() || verification::retains_verifiers(state, job) {
         return;
     }
     for agreement in rented {

@@ -2,7 +2,7 @@
 
 use super::{
     checkpoints, close, failed_starts, gang_failures, lease, lost_leases, partial_reports,
-    remaining, returns, stealing, task_dependencies, trials, verdicts, verification,
+    remaining, returns, stealing, task_dependencies, trials, verification,
 };
 use crate::{
     closing::CloseReason,
@@ -151,10 +151,10 @@ pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
         close::close(state, ctx, job, CloseReason::BadInput, &reason);
     } else if all && verification::is_pending(state, job) {
         // A check may still send answers back to be computed again.
-    } else if let Some(machine) = all.then(|| verdicts::disputed_prover(state, job)).flatten() {
+    } else if let Some(machine) = all.then(|| verification::disputed_prover(state, job)).flatten() {
         let reason = format!(
-            "A verifier contradicts an answer of machine {machine}, and no machine of a third \
-             owner has agreed with either."
+            "A verifier contradicts or cannot find an answer of machine {machine}, and no machine \
+             of a third owner has decided the dispute."
         );
         close::close(state, ctx, job, CloseReason::Undecided, &reason);
     } else if all && failed > 0 {

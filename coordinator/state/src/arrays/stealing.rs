@@ -166,8 +166,13 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
             }
             LeaseState::Begun => lease.end,
             // The machine that holds the lease should have answered the request to give back tasks
-            // by now.
-            LeaseState::Asked { from, .. } if late => from,
+            // by now. A machine that ignores the request would stall an inference job and be paid
+            // meanwhile, so the requested chunks of such a job are copied once the others are done.
+            LeaseState::Asked { from, .. } if late => {
+                let is_stalled = state.verification(job).is_some()
+                    && remaining::in_lease(state, job, attempt, lease.first, from).is_empty();
+                if is_stalled { lease.end } else { from }
+            }
             // The lease's unfinished chunks of tasks will be returned to the job soon.
             LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => {
                 continue;

@@ -85,6 +85,8 @@ subsystem! {
         /// The open checks that have a verifier, indexed by that machine.
         pub(super) elected: Table<(MachineId, JobId, u32), (), 64> = "elected",
         pub(super) provers: Table<(JobId, MachineId), ProverStanding, 64> = "provers",
+        /// The machines that have missed the deadline of a check in a job.
+        pub(super) late_verifiers: Table<(JobId, MachineId), (), 64> = "late_verifiers",
     }
 }
 

@@ -41,6 +41,10 @@ pub(super) fn check(
         return bad("tasks can depend only on the tasks of a job that is not recurring and whose \
                     indices start at 0");
     }
+    if state.verification(dependency).is_some() {
+        return bad("tasks cannot depend on single answers of a model, because a check may still \
+                    discard them; depend on the whole job instead");
+    }
     if !runs && other_job.done < tasks {
         return Err(Refusal::JobClosed);
     }

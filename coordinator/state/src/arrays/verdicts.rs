@@ -6,42 +6,21 @@
 
 use super::{lease, remaining, returns, verification};
 use crate::{
-    command::verification::{AnswerChecked, AnswerFinding},
+    agreements::ending,
+    command::verification::AnswerFinding,
     context::Context,
-    ids::{JobId, MachineId},
+    ids::{AgreementId, Hash, JobId, MachineId},
     machines::presence,
-    outcome::{Outcome, Refusal},
     rows::verification::{CheckVerdict, ProverStanding},
     stakes::slash::{self, Fraud},
     state::State,
 };
 
-/// The number of verifiers that must miss a report's records before its machine is blamed.
-const MISSING_MIN: u32 = 2;
+/// The number of owners whose verifiers must miss a report's records before its machine is blamed.
+const MISSING_MIN: usize = 2;
 
-/// Handles a verifier's finding. Refuses a machine that is not the check's current verifier.
-pub(crate) fn checked(
-    state: &mut State,
-    ctx: &mut Context,
-    machine: MachineId,
-    cmd: &AnswerChecked,
-) -> Outcome {
-    let key @ (job, _) = (cmd.job, cmd.check);
-    let is_current = state.arrays.elected.contains(&(machine, job, cmd.check))
-        && state.arrays.checks.get(&key).is_some_and(|check| check.attempt == cmd.attempt);
-    let Some(row) = state.arrays.verifications.get_mut(&job) else {
-        return Refusal::UnknownJob.into();
-    };
-    if !is_current {
-        return Refusal::StaleAttempt.into();
-    }
-    row.cpu_us = row.cpu_us.saturating_add(cmd.cpu_us);
-    judge(state, ctx, key, machine, &cmd.finding);
-    verification::advance(state, ctx, job);
-    Outcome::DONE
-}
-
-fn judge(
+/// Applies the finding of a check's current verifier.
+pub(super) fn judge(
     state: &mut State,
     ctx: &mut Context,
     key @ (job, _): (JobId, u32),
@@ -55,28 +34,29 @@ fn judge(
             if check.commitment.is_opened_by(task, opening, path) =>
         {
             decide(state, ctx, key, CheckVerdict::Equal, Some(verifier));
-            if let Some((dissenter, _)) = dissent {
+            // A dissenter with the same hashes has computed correctly. It lacked only the audit
+            // path, which a prover can withhold by storing other records than it committed to.
+            let is_wrong = |(of, leaf): &(MachineId, Hash)| opening.leaf(&of.0, task) != *leaf;
+            if let Some((dissenter, _)) = dissent.filter(is_wrong) {
                 let reason = "it contradicted an answer that another verifier confirmed";
                 convict(state, ctx, job, dissenter, reason);
             }
             return;
         }
-        (AnswerFinding::Opened(opening, _), Some((dissenter, leaf))) => {
-            if opening.leaf(&dissenter.0, task) != leaf {
-                return leave_disputed(state, ctx, key, Some(verifier));
-            }
+        (AnswerFinding::Opened(opening, _), Some((dissenter, leaf)))
+            if opening.leaf(&dissenter.0, task) == leaf =>
+        {
             decide(state, ctx, key, CheckVerdict::Rejected, Some(verifier));
             let reason = "its answer differs from what two verifiers computed";
             return convict(state, ctx, job, prover, reason);
         }
         (AnswerFinding::Opened(opening, _), None) => opening.leaf(&verifier.0, task),
         (AnswerFinding::Differs(leaf), None) => *leaf,
-        (AnswerFinding::Differs(_), Some(_))
-        | (AnswerFinding::Missing | AnswerFinding::Failed, _) => {
-            check.missing =
-                check.missing.saturating_add((*finding == AnswerFinding::Missing).into());
-            return check.failed.push(verifier);
-        }
+        (AnswerFinding::Missing, _) => return check.missing.push(verifier),
+        // A second verifier that agrees with neither party is replaced. If its finding ended the
+        // check, any hashes at all would save a forger from conviction.
+        (AnswerFinding::Opened(..) | AnswerFinding::Differs(_), Some(_))
+        | (AnswerFinding::Failed, _) => return check.failed.push(verifier),
     };
     check.dissent = Some((verifier, own_leaf));
     let text = format!(
@@ -89,35 +69,36 @@ fn judge(
 /// Ends a check for which no further verifier can be found.
 pub(super) fn give_up(state: &mut State, ctx: &mut Context, key @ (job, _): (JobId, u32)) {
     let Some(check) = state.arrays.checks.get(&key) else { return };
-    let (prover, is_reported) =
-        (check.prover(), state.verification(job).is_some_and(|row| !row.is_serving));
-    if check.dissent.is_some() {
-        leave_disputed(state, ctx, key, None);
-    } else if is_reported && check.missing >= MISSING_MIN {
-        // The coordinators may have lost the records, so the machine keeps its deposit.
+    // The buyer stores the evidence of a streamed answer, so its absence says nothing of the prover.
+    let is_reported = state.verification(job).is_some_and(|row| !row.is_serving);
+    let (prover, missing) = (check.prover(), if is_reported { check.missing.len() } else { 0 });
+    if missing >= MISSING_MIN {
+        // The coordinators may have lost the records, so the machine keeps its deposit. It loses its
+        // pay, or withholding the records of a sampled forgery would cost nothing.
         let text = format!("The answers of machine {prover} in job {job} cannot be found.");
         ctx.event("job.answers_missing", job, text);
         reject(state, ctx, job, prover);
+        forfeit_pay(state, ctx, job, prover);
+    } else if missing > 0 || check.dissent.is_some() {
+        state.arrays.provers.insert((job, prover), ProverStanding::Disputed);
+        decide(state, ctx, key, CheckVerdict::Disputed, None);
     } else {
         decide(state, ctx, key, CheckVerdict::Unchecked, None);
     }
 }
 
-fn leave_disputed(
-    state: &mut State,
-    ctx: &mut Context,
-    key @ (job, _): (JobId, u32),
-    verifier: Option<MachineId>,
-) {
-    let Some(prover) = state.arrays.checks.get(&key).map(|check| check.prover()) else { return };
-    state.arrays.provers.insert((job, prover), ProverStanding::Disputed);
-    decide(state, ctx, key, CheckVerdict::Disputed, verifier);
-}
-
-/// Returns a machine with an answer that stayed disputed in a job.
-pub(super) fn disputed_prover(state: &State, job: JobId) -> Option<MachineId> {
-    let mut provers = state.provers(job);
-    provers.find(|(_, standing)| *standing == ProverStanding::Disputed).map(|(machine, _)| machine)
+/// Ends the rentals under which a machine has worked for a job, and refunds their locked pay.
+fn forfeit_pay(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+    let current = state.machines.get(&machine).and_then(|row| row.agreement);
+    let is_for_job = |id: &AgreementId| {
+        let row = state.agreements.get(id);
+        row.is_some_and(|row| row.machine == machine && Some(row.buyer) == state.owner_of(job))
+    };
+    let rentals: Vec<AgreementId> =
+        lease::rentals(state, job).chain(current).filter(is_for_job).collect();
+    for agreement in rentals {
+        ending::forfeit(state, ctx, agreement);
+    }
 }
 
 fn decide(
@@ -158,8 +139,10 @@ fn reject(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) 
             check.dissent = None;
         }
     }
-    let is_live = state.arrays.rows.get(&job).is_some_and(|row| row.state.is_live());
-    if !is_live {
+    // A batch loses the answers even if it is closed, because its buyer may still fetch them. The
+    // report of a serving job holds no answers.
+    let is_closed = state.arrays.rows.get(&job).is_none_or(|row| row.state.closed());
+    if is_closed && state.verification(job).is_some_and(|row| row.is_serving) {
         return;
     }
     let own = state.array_reports(job, 0).filter(|(_, report)| report.machine == machine);

@@ -67,7 +67,7 @@ impl State {
             .chain(rows)
             .chain(of_jobs)
             .chain(steps::alongside(self, row))
-            .chain(arrays::verification::assignments(self, row))
+            .chain(arrays::verifiers::assignments(self, row))
             .chain(blocks::assignments(self, row))
             .collect()
     }

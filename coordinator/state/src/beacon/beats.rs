@@ -2,7 +2,7 @@
 
 use super::JOBS_PER_BEAT_MAX;
 use crate::{
-    arrays::verification,
+    arrays::verifiers,
     blocks,
     command::Beat,
     context::Context,
@@ -34,7 +34,7 @@ pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &
     roots::beat_applied(state, ctx, next.number);
     for job in take_due(state) {
         beats::on_beat(state, ctx, job);
-        verification::on_beat(state, ctx, job);
+        verifiers::on_beat(state, ctx, job);
     }
     sampling::on_beacon_round(state, ctx);
     solo::on_beacon_round(state, ctx, unbiased);

@@ -1,11 +1,11 @@
 //! Decodes the commands for checks of answers from their wire forms.
 
-use super::{array, job, malformed};
 use crate::{
     command::verification::{AnswerChecked, AnswerFinding, SampleAnswer},
-    outcome::Refusal,
+    ids::JobId,
+    outcome::{Detail, Refusal},
 };
-use matrixai_proto::v1;
+use matrixai_proto::{convert::bytes, v1};
 use matrixai_protocol::{array::CHUNKS_MAX, verification::AnswerOpening};
 
 /// The maximum length of the audit path from an answer's leaf to a commitment.
@@ -15,9 +15,9 @@ pub(super) fn sample(c: &v1::SampleAnswer) -> Result<SampleAnswer, Refusal> {
     let commitment = c.commitment.as_ref().filter(|of| (of.first, of.count) == (0, 1));
     let commitment = commitment.ok_or_else(|| malformed("the commitment must cover one answer"))?;
     Ok(SampleAnswer {
-        job: job(&c.job)?,
+        job: JobId(bytes("job", &c.job)?),
         commitment: commitment.try_into()?,
-        signature: array("signature", &c.signature)?,
+        signature: bytes("signature", &c.signature)?,
         memory_bytes: c.memory_bytes,
     })
 }
@@ -28,15 +28,19 @@ pub(super) fn checked(c: &v1::AnswerChecked) -> Result<AnswerChecked, Refusal> {
     }
     let finding = match c.finding.as_str() {
         "opened" => {
-            let (result, witness) = (array("result", &c.result)?, array("witness", &c.witness)?);
-            let path = c.path.iter().map(|hash| array("path", hash)).collect::<Result<_, _>>()?;
+            let (result, witness) = (bytes("result", &c.result)?, bytes("witness", &c.witness)?);
+            let path = c.path.iter().map(|hash| bytes("path", hash)).collect::<Result<_, _>>()?;
             AnswerFinding::Opened(AnswerOpening { result, witness }, path)
         }
-        "differs" => AnswerFinding::Differs(array("dissent", &c.dissent)?),
+        "differs" => AnswerFinding::Differs(bytes("dissent", &c.dissent)?),
         "missing" => AnswerFinding::Missing,
         "failed" => AnswerFinding::Failed,
         _ => return Err(malformed("finding must be opened, differs, missing or failed")),
     };
     let v1::AnswerChecked { check, attempt, cpu_us, .. } = *c;
-    Ok(AnswerChecked { job: job(&c.job)?, check, attempt, finding, cpu_us })
+    Ok(AnswerChecked { job: JobId(bytes("job", &c.job)?), check, attempt, finding, cpu_us })
+}
+
+fn malformed(reason: &str) -> Refusal {
+    Refusal::Malformed(Detail::new(reason))
 }

@@ -45,10 +45,10 @@ pub struct AnswerCheck {
     pub(crate) due_ms: u64,
     /// The first verifier that contradicted the answer, and its own leaf for the task.
     pub dissent: Option<(MachineId, Hash)>,
-    /// The machines that were elected and reported no finding.
+    /// The machines that were elected, and were late or reported no usable finding.
     pub(crate) failed: Vec<MachineId>,
-    /// The number of those machines that reported the evidence as missing.
-    pub(crate) missing: u32,
+    /// The machines that reported the evidence as missing, each of another owner.
+    pub(crate) missing: Vec<MachineId>,
     /// The verdict, once there is one.
     pub verdict: Option<CheckVerdict>,
 }
@@ -67,7 +67,7 @@ pub enum CheckVerdict {
     Equal,
     /// The prover's answers are discarded, because of this check or another one.
     Rejected,
-    /// A verifier contradicted the answer, and no third owner's machine agreed with either.
+    /// A verifier contradicted the answer or missed its evidence, and no third owner decided.
     Disputed,
     /// No machine could do the check.
     Unchecked,

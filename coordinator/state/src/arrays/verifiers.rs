@@ -1,0 +1,295 @@
+//! Draws the samples of an inference job's answers, elects their verifiers, and advances their
+//! checks (protocol.md §2.11).
+//!
+//! Verifiers are machines that the job's owner rents, so their time is paid like any other. A check
+//! needs no slot, because a machine that serves a model never frees its own.
+
+use super::{
+    lending, matching, renting, reports, verdicts,
+    verification::{self, ELECTED_MAX},
+};
+use crate::{
+    assignments::{Assignment, Task},
+    command::{
+        arrays::Abilities,
+        verification::{AnswerChecked, SampleAnswer},
+    },
+    context::Context,
+    ids::{AccountId, JobId, MachineId},
+    outcome::{Detail, Outcome, Refusal},
+    rows::{
+        arrays::expected_ms,
+        machines::MachineRow,
+        time::Timer,
+        verification::{AnswerCheck, ProverStanding},
+    },
+    state::State,
+};
+use matrixai_protocol::{blocks::is_signed, training::verifier_draw};
+
+/// The maximum number of open checks of a serving job.
+const SERVING_OPEN_MAX: u32 = 4_096;
+/// The time after the end of a serving job within which its answers may be sampled, in ms.
+const SAMPLING_WINDOW_MS: u64 = 3_600_000;
+/// The maximum number of the buyer's machines among which a verifier is elected.
+const CANDIDATES_MAX: usize = 256;
+/// The number of elections after which a check is given up. Every election counts, because a
+/// verifier could otherwise delay a job forever by going offline just before each deadline.
+const ELECTIONS_MAX: u32 = 16;
+/// The interval at which open checks are reconsidered, in ms.
+const RECHECK_MS: u64 = 1_000;
+/// The time that a verifier has besides the computation, in ms.
+const MARGIN_MS: u64 = 60_000;
+/// The longest time that a verifier has for a check, in ms. One that has not answered any task of
+/// the job gets all of it, because it may have to download the model.
+const ALLOWED_MS_MAX: u64 = 1_800_000;
+
+/// A machine that may verify the answers of other owners in a job.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    id: MachineId,
+    owner: AccountId,
+    ram_bytes: u64,
+    /// Whether the machine has missed the deadline of any check of the job.
+    was_late: bool,
+}
+
+/// Samples the reports that were waiting for the newest beacon round. A machine's first report
+/// always has an answer checked, so that a machine that cheats throughout is found in any job.
+pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
+    let (Some(row), Some(array)) = (state.verification(job), state.arrays.rows.get(&job)) else {
+        return;
+    };
+    let (share_e6, memory_bytes) = (row.terms.share_e6, array.spec.memory_bytes);
+    let newest = *state.beats.newest();
+    let due = state.arrays.unsampled.range((job, 0, 0)..=(job, newest.number, u32::MAX));
+    for (key, commitment) in due.map(|(key, of)| (*key, *of)).collect::<Vec<_>>() {
+        state.arrays.unsampled.remove(&key);
+        let standing = state.arrays.provers.get(&(job, MachineId(commitment.prover))).copied();
+        if standing != Some(ProverStanding::Rejected) {
+            for task in commitment.sample(&newest.r, share_e6, standing.is_none().into()) {
+                verification::open(
+                    state,
+                    ctx.now_ms,
+                    job,
+                    (commitment, task),
+                    memory_bytes,
+                    newest.r,
+                );
+            }
+        }
+    }
+    advance(state, ctx, job);
+}
+
+/// Opens a check of an answer that the buyer has received over a stream. The refusals are, in
+/// order: the job is unknown, belongs to another account, serves no model, ended over an hour ago or
+/// has too many open checks; the machine has not worked for the job or has not signed the
+/// commitment.
+pub(crate) fn sample(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    cmd: &SampleAnswer,
+) -> Outcome {
+    let (job, prover) = (cmd.job, MachineId(cmd.commitment.prover));
+    let bad = |reason| Refusal::BadArray(Detail::new(reason)).into();
+    let Some(array) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
+    if array.owner != owner {
+        return Refusal::NotYourJob.into();
+    }
+    let Some(row) = state.verification(job).filter(|row| row.is_serving) else {
+        return bad("this job does not serve a model");
+    };
+    if array.state.closed() && ctx.now_ms.saturating_sub(array.closed_ms) > SAMPLING_WINDOW_MS {
+        return Refusal::JobClosed.into();
+    }
+    if row.open >= SERVING_OPEN_MAX {
+        return bad("the job has 4,096 open checks, which is the maximum");
+    }
+    let statement = cmd.commitment.statement(&state.cluster_id, &job.0);
+    let signer =
+        state.machines.get(&prover).filter(|_| state.arrays.members.contains(&(job, prover)));
+    if !signer.is_some_and(|machine| is_signed(&machine.key, &statement, &cmd.signature)) {
+        return bad("no machine of this job has signed the commitment");
+    }
+    if !verification::is_rejected(state, job, prover) {
+        let beacon = state.beats.newest().r;
+        verification::open(state, ctx.now_ms, job, (cmd.commitment, 0), cmd.memory_bytes, beacon);
+        advance(state, ctx, job);
+    }
+    Outcome::DONE
+}
+
+/// Handles a verifier's finding. Refuses a machine that is not the check's current verifier.
+pub(crate) fn checked(
+    state: &mut State,
+    ctx: &mut Context,
+    machine: MachineId,
+    cmd: &AnswerChecked,
+) -> Outcome {
+    let key @ (job, _) = (cmd.job, cmd.check);
+    let is_current = state.arrays.elected.contains(&(machine, job, cmd.check))
+        && state.arrays.checks.get(&key).is_some_and(|check| check.attempt == cmd.attempt);
+    let Some(row) = state.arrays.verifications.get_mut(&job) else {
+        return Refusal::UnknownJob.into();
+    };
+    if !is_current {
+        return Refusal::StaleAttempt.into();
+    }
+    row.cpu_us = row.cpu_us.saturating_add(cmd.cpu_us);
+    verdicts::judge(state, ctx, key, machine, &cmd.finding);
+    advance(state, ctx, job);
+    Outcome::DONE
+}
+
+/// Derives everything that follows from a job's open checks: it replaces verifiers that are late or
+/// gone, elects new ones, gives up checks that nobody can do, and completes the job.
+pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some(buyer) = state.verification(job).and(state.owner_of(job)) else { return };
+    let numbers: Vec<u32> = verification::open_checks(state, job).take(ELECTED_MAX).collect();
+    for number in &numbers {
+        dismiss_if_late(state, ctx, (job, *number));
+    }
+    let mut available = candidates(state, job, buyer);
+    for number in numbers {
+        if let Err(NoVerifier) = keep_or_elect(state, ctx, (job, number), &available) {
+            verdicts::give_up(state, ctx, (job, number));
+            // Giving up can reject a machine and end its rental.
+            available.retain(|machine| !verification::is_rejected(state, job, machine.id));
+        }
+    }
+    let Some(row) = state.arrays.verifications.get_mut(&job) else { return };
+    if row.open > 0 && row.due_ms <= ctx.now_ms {
+        row.due_ms = ctx.now_ms.saturating_add(RECHECK_MS);
+        state.timers.set(row.due_ms, Timer::Checks(job));
+    }
+    if state.arrays.rows.get(&job).is_some_and(|row| row.state.closed()) {
+        renting::release_rentals(state, ctx, buyer, job);
+    } else {
+        reports::close_if_done(state, ctx, job);
+    }
+}
+
+fn dismiss_if_late(state: &mut State, ctx: &mut Context, key @ (job, _): (JobId, u32)) {
+    let overdue = state.arrays.checks.get(&key).filter(|check| check.due_ms <= ctx.now_ms);
+    let Some(verifier) = overdue.and_then(|check| check.verifier) else { return };
+    if let Some(check) = verification::vacate(state, ctx, key) {
+        check.failed.push(verifier);
+    }
+    state.arrays.late_verifiers.insert((job, verifier), ());
+}
+
+/// Returns the machines that may verify a job's answers, in order of id.
+fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
+    let Some(array) = state.arrays.rows.get(&job) else { return Vec::new() };
+    let is_serving = state.verification(job).is_some_and(|row| row.is_serving);
+    // A buyer could use machines that it owns or borrows to have an honest prover convicted at no
+    // cost. A batch's query limits who may read its prompts, while that of a serving job only
+    // selects the machine that serves.
+    let is_eligible = |machine: &&MachineRow| {
+        machine.agreement.is_some()
+            && machine.owner != buyer
+            && state.abilities(machine.id).contains(Abilities::INFERENCE)
+            && !verification::is_rejected(state, job, machine.id)
+            && (is_serving || matching::matches_query(state, &array.requirements(), machine))
+    };
+    let candidate = |machine: &MachineRow| Candidate {
+        id: machine.id,
+        owner: machine.owner,
+        ram_bytes: machine.inventory.ram_bytes,
+        was_late: state.arrays.late_verifiers.contains(&(job, machine.id)),
+    };
+    let held = lending::own_machines(state, buyer).take(CANDIDATES_MAX);
+    held.filter_map(|id| state.machines.get(&id)).filter(is_eligible).map(candidate).collect()
+}
+
+/// The error that says that a check has run out of elections, or of time to find a verifier.
+struct NoVerifier;
+
+/// Elects a verifier for an open check, unless its current one is still available.
+fn keep_or_elect(
+    state: &mut State,
+    ctx: &mut Context,
+    key @ (job, number): (JobId, u32),
+    available: &[Candidate],
+) -> Result<(), NoVerifier> {
+    let is_available = |verifier| available.iter().any(|machine| machine.id == verifier);
+    let check = state.arrays.checks.get(&key);
+    if check.is_none_or(|of| of.verdict.is_some() || of.verifier.is_some_and(is_available)) {
+        return Ok(());
+    }
+    verification::vacate(state, ctx, key);
+    let Some(check) = state.arrays.checks.get(&key) else { return Ok(()) };
+    if check.attempt >= ELECTIONS_MAX {
+        return Err(NoVerifier);
+    }
+    let Some(verifier) = draw_verifier(state, check, number, available) else {
+        return if check.due_ms <= ctx.now_ms { Err(NoVerifier) } else { Ok(()) };
+    };
+    let due_ms = ctx.now_ms.saturating_add(allowed_ms(state, job, verifier));
+    let Some(check) = state.arrays.checks.get_mut(&key) else { return Ok(()) };
+    (check.verifier, check.due_ms) = (Some(verifier), due_ms);
+    check.attempt = check.attempt.saturating_add(1);
+    state.arrays.elected.insert((verifier, job, number), ());
+    ctx.notify_machine(verifier);
+    Ok(())
+}
+
+/// Draws one of the eligible machines with the best record. Owners that have not failed this check
+/// come first, so that one owner's machines cannot use up its elections. Machines that were never
+/// late come next, so that a silent one delays the job only once.
+fn draw_verifier(
+    state: &State,
+    check: &AnswerCheck,
+    number: u32,
+    available: &[Candidate],
+) -> Option<MachineId> {
+    let involved = state.involved_owners(check);
+    let failed_owners: Vec<AccountId> =
+        check.failed.iter().filter_map(|id| Some(state.machines.get(id)?.owner)).collect();
+    let eligible = available.iter().filter(|machine| {
+        !involved.contains(&machine.owner)
+            && !check.failed.contains(&machine.id)
+            && machine.ram_bytes >= check.memory_bytes
+    });
+    let rank = |machine: &Candidate| (failed_owners.contains(&machine.owner), machine.was_late);
+    let best = eligible.clone().map(rank).min()?;
+    let preferred: Vec<&Candidate> = eligible.filter(|machine| rank(machine) == best).collect();
+    let mut draw = verifier_draw(&check.beacon, number.into(), check.attempt);
+    preferred.get(draw.below(preferred.len() as u64) as usize).map(|machine| machine.id)
+}
+
+/// Returns the time that a verifier has for a check, in ms. It suffices for all checks that the job
+/// can give the machine at once, while the machine spends half its time on other work. The limit is
+/// needed because a machine can make its own speed as low as it likes.
+fn allowed_ms(state: &State, job: JobId, verifier: MachineId) -> u64 {
+    match state.arrays.members.get(&(job, verifier)).map_or(0, |member| member.speed) {
+        0 => ALLOWED_MS_MAX,
+        speed => expected_ms((ELECTED_MAX as u64).saturating_mul(2), speed)
+            .saturating_add(MARGIN_MS)
+            .min(ALLOWED_MS_MAX),
+    }
+}
+
+/// Returns the assignments of the checks that a machine has to do.
+pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment> {
+    let assignment = |(job, number): (JobId, u32)| {
+        let check = state.arrays.checks.get(&(job, number))?;
+        let task = Task::CheckAnswer {
+            job,
+            owner: state.owner_of(job)?,
+            agreement: machine.agreement?,
+            bundle: state.custodies.get(&job)?.bundle?,
+            check: number,
+            attempt: check.attempt,
+            commitment: check.commitment,
+            task: check.task,
+            streamed: state.verification(job)?.is_serving,
+            decides: check.dissent.is_some(),
+        };
+        let key = format!("answer/{job}/{number}/{}", check.attempt);
+        Some(Assignment { key, deadline_ms: check.due_ms, task })
+    };
+    verification::elected(state, machine.id).filter_map(assignment).collect()
+}
