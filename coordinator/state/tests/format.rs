@@ -15,7 +15,7 @@ fn check(name: &str, golden: &str, now: &str) {
     assert!(golden == now, "tests/golden/{name}.txt differs; it is now:\n{now}");
 }
 
-/// One example of each command, in order of field number.
+/// At least one example of each command, in order of field number.
 const COMMANDS: &[&str] = &[
     "create_account recovery=other",
     "faucet amount=5MAI",
@@ -85,6 +85,9 @@ const COMMANDS: &[&str] = &[
     "checked job=j attempt=3 round=1 totals=9",
     "aggregator_lost job=j attempt=2",
     "delivered job=j attempt=2",
+    "sample job=j by=rig1 ram=4096",
+    "verified job=j check=3 attempt=2 finding=opened",
+    "verified job=j check=3 attempt=2 finding=differs",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -199,6 +202,33 @@ fn step_rows_keep_their_bytes() {
         (5, 1)
     );
     check("step_rows", include_str!("golden/step_rows.txt"), &now);
+}
+
+/// Checks the hashes of the tables of inference jobs and of their timers, while a report waits for
+/// its sample, an answer is contradicted and a verifier has been late.
+#[test]
+fn verification_rows_keep_their_bytes() {
+    let mut world = crate::properties::verification::inference_world();
+    language::run_lines(
+        &mut world,
+        "m1: blocks job=batch forged=1 => done
+         bob: sample job=served by=rig1 => done
+         beats 2
+         at +30m
+         tick
+         answer m2",
+    );
+    let tables =
+        "timers verifications unsampled answer_checks open_checks elected provers late_verifiers";
+    let mut now = String::new();
+    for (name, hash) in world.state.part_hashes() {
+        if tables.split(' ').any(|table| table == name) {
+            writeln!(now, "{name} {}", hex::encode(hash)).unwrap();
+        }
+    }
+    assert_eq!(now.lines().count(), 8, "a table is empty:\n{now}");
+    assert!(world.state.answer_checks(world.job("batch")).any(|check| check.dissent.is_some()));
+    check("verification_rows", include_str!("golden/verification_rows.txt"), &now);
 }
 
 #[test]

@@ -8,6 +8,8 @@
 
 mod snapshots;
 pub(crate) mod steps;
+mod templates;
+pub(crate) mod verification;
 
 use crate::common::{
     EnvelopeOptions, LIFE_MS, TestGenesis, World,
@@ -18,137 +20,12 @@ use matrixai_state::{Outcome, ids::Hash};
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRunner};
 use prost::Message;
 use std::cell::Cell;
+use templates::TEMPLATES;
 
 /// The possible signers, weighted towards those for whom most commands are valid.
 const SIGNERS: &[&str] = &[
     "alice", "alice", "bob", "bob", "carol", "admin", "m1", "m2", "m3", "n1", "n2", "stranger",
     "alice2", "alice3", "bob2", "spare",
-];
-
-/// Command templates. `A` stands for an account, `M` a machine, `X` a previously created id, `N` a
-/// small number and `P` an amount of money.
-const TEMPLATES: &[&str] = &[
-    "create_account",
-    "faucet amount=P",
-    "burn amount=P",
-    "transfer to=A amount=P",
-    "transfer to=A amount=P",
-    "enrol machine=M",
-    "enrol machine=A",
-    "revoke machine=M",
-    "campaign units=N redundancy=N",
-    "commit unit=X attempt=N",
-    "reveal unit=X",
-    "rows unit=X",
-    "finding unit=X shown=N wrong=N row=N",
-    "offer machine=M price=P min=N max=N",
-    "offer machine=M price=P",
-    "offer machine=M price=1MAI buyers=age>=1",
-    "offer machine=M price=1MAI reserve=2MAI grace=1",
-    "withdraw offer=X",
-    "submit machines=N price=P total=P duration=N",
-    "submit machines=1 price=P total=P",
-    "cancel job=X",
-    "task_done job=X round=N v=N attempt=N",
-    "reduced job=X round=N",
-    "replayed job=X segment=N attempt=N",
-    "opened job=X segment=N",
-    "failed job=X attempt=N",
-    "beat",
-    "beat number=N",
-    "online machine=M",
-    "online machine=M",
-    "lost machine=M",
-    "attest epoch=N index=N",
-    "announce version=N",
-    "propose do=add_node key=A port=N",
-    "propose do=promote node=N",
-    "propose do=remove node=N",
-    "propose do=move node=N port=N",
-    "propose do=fee bp=N",
-    "propose do=limits of=A rate=N burst=N open_max=N",
-    "propose do=limits open_max=N",
-    "propose do=limits of=A default=1",
-    "propose do=role of=A role=R",
-    "propose do=role of=A role=R",
-    "propose do=threshold of=N",
-    "propose do=campaign units=N redundancy=N",
-    "propose do=rules version=N",
-    "propose do=minimum amount=P",
-    "propose do=disagreement policy=wrong_lose",
-    "propose do=stake amount=P",
-    "propose do=issue amount=P ref=A",
-    "propose do=redeem amount=P ref=R",
-    "propose do=grant from=campaigns to=A amount=P ref=M",
-    "approve proposal=X",
-    "take_back proposal=X",
-    "transfer to=A amount=P open=1",
-    "hold to=A amount=P for=N",
-    "hold to=A amount=P",
-    "post hold=X amount=P",
-    "post hold=X",
-    "void hold=X",
-    "order machines=N least=N price=P total=P duration=N",
-    "order machines=1 price=P total=P",
-    "order machines=2 least=1 price=2MAI total=5MAI",
-    "order price=P total=P now=1",
-    "order machines=N least=1 price=2MAI total=9MAI duration=N prefer=-price",
-    "order price=1MAI total=5MAI interruptible=1",
-    "order price=3MAI total=9MAI duration=60",
-    "order offer=X total=P",
-    "amend order=X machines=N price=P total=P",
-    "amend order=X price=P",
-    "cancel_order order=X",
-    "reprice offer=X price=P",
-    "end agreement=X",
-    "begin agreement=X",
-    "renew agreement=X for=N",
-    "rotate new=K",
-    "recover of=A new=K",
-    "recover of=alice new=K recovery=K",
-    "payout to=A",
-    "payout",
-    "array tasks=N",
-    "array tasks=N away=N",
-    "array tasks=100 nothing=1 fails=N",
-    "array tasks=200000 limit=N cores=N",
-    "array tasks=N each_of=X",
-    "array tasks=100 each_of=X",
-    "blocks job=X",
-    "blocks job=X attempt=N first=N count=N failed=N",
-    "blocks job=X first=N count=1",
-    "blocks job=X first=N count=1 failed=1",
-    "part job=X tasks=N",
-    "part job=X block=N tasks=N",
-    "unable job=X",
-    "unable job=X reason=cannot_start",
-    "unable job=X reason=unreachable",
-    "array tasks=2 gang=1 grace=30",
-    "array tasks=1 interactive=1 alone=1 grace=30",
-    "unable job=X reason=program",
-    "unable job=X reason=program block=N",
-    "capacity",
-    "capacity cores=N programs=owner",
-    "room cores=N",
-    "capacity containers=renters",
-    "capacity containers=owner gpus=N model=T4",
-    "array tasks=N vault=R bundle=b",
-    "array tasks=N vault=R bundle=b container=1 limit=N",
-    "share job=X with=A",
-    "unshare job=X with=A",
-    "offer machine=M price=P by_second=1",
-    "fetched bytes=N took=90s",
-    "propose do=blocks bp=N epochs=N",
-    "propose do=blocks bp=3000 epochs=1",
-    "own",
-    "own number=N size=N",
-    "ticket by=rig1",
-    "draw",
-    "write by=rig1",
-    "write by=rig1 block=N root=other",
-    "vouch",
-    "vouch block=N root=other",
-    "hand_over",
 ];
 
 /// One random event in a test run.
@@ -196,6 +73,18 @@ fn step() -> impl Strategy<Value = Step> {
             wait_ms,
             twice,
             linked,
+        },
+    )
+}
+
+/// Generates a step in which one of these signers sends one of these commands.
+fn submission(
+    signers: &'static [&'static str],
+    templates: &'static [&'static str],
+) -> impl Strategy<Value = TestEvent> {
+    (step(), select(signers), select(templates), any::<u64>(), 0..8_000u64).prop_map(
+        |(step, signer, template, seed, wait_ms)| {
+            TestEvent::Submit(Step { signer, commands: vec![(template, seed)], wait_ms, ..step })
         },
     )
 }
@@ -376,7 +265,7 @@ fn populated_world() -> World {
 }
 
 /// Runs a sequence of events and returns the number of commands submitted.
-fn play(mut world: World, events: &[TestEvent]) -> usize {
+fn play(world: &mut World, events: &[TestEvent]) -> usize {
     let run_event = |world: &mut World, event: &TestEvent| match event {
         TestEvent::Submit(step) => {
             apply_step(world, step);
@@ -409,7 +298,7 @@ fn play(mut world: World, events: &[TestEvent]) -> usize {
             (*count).into()
         }
     };
-    let count = events.iter().map(|event| run_event(&mut world, event)).sum();
+    let count = events.iter().map(|event| run_event(world, event)).sum();
     world.finish();
     count
 }
@@ -431,7 +320,7 @@ fn nothing_that_is_asked_for_breaks_the_state() {
         let config =
             ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
         let played = TestRunner::new(config).run(&vec(event(), 1..longest), |events| {
-            said.set(said.get() + play(populated_world(), &events));
+            said.set(said.get() + play(&mut populated_world(), &events));
             Ok(())
         });
         played.unwrap_or_else(|broken| panic!("{broken}"));

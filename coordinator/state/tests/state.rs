@@ -19,3 +19,4 @@ mod steps;
 mod table;
 mod training;
 mod verdicts;
+mod verification;

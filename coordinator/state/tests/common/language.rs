@@ -32,6 +32,7 @@ mod blocks;
 mod commands;
 mod market;
 pub mod steps;
+pub mod verification;
 mod words;
 
 use super::{EnvelopeOptions, TestGenesis, World, key};
@@ -215,7 +216,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
     let mut submitted = Vec::new();
     for assignment in world.state.assignments(world.machine(name)) {
         // A lease that an earlier report has just completed has no chunks left to return to the
-        // scheduler.
+        // scheduler, and a conviction ends the prover's other checks.
         let still_owed = || {
             world
                 .state
@@ -223,7 +224,11 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
                 .iter()
                 .any(|owed| owed.key == assignment.key)
         };
-        if matches!(assignment.task, Task::ReturnBlocks { .. } | Task::Block(_)) && !still_owed() {
+        let may_have_ended = matches!(
+            assignment.task,
+            Task::ReturnBlocks { .. } | Task::Block(_) | Task::CheckAnswer { .. }
+        );
+        if may_have_ended && !still_owed() {
             continue;
         }
         let place = assignment.key.as_str();
@@ -262,7 +267,11 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             }
             Task::Block(task) => blocks::answer(world, name, task),
             Task::Member(task) => steps::answer(world, task),
-            Task::Show { .. } | Task::CheckAnswer { .. } => Vec::new(),
+            Task::Show { .. } => Vec::new(),
+            Task::CheckAnswer { job, check, .. } => {
+                world.names.insert("owed".into(), job.0);
+                vec![format!("verified job=owed check={check}")]
+            }
             Task::Open { job, segment, .. } => {
                 world.names.insert("owed".into(), job.0);
                 vec![format!("opened job=owed segment={segment}")]

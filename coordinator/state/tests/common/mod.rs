@@ -195,6 +195,24 @@ impl World {
         }
     }
 
+    /// Returns a world that continues independently from this one. No block may be open, because
+    /// its hasher starts anew.
+    pub fn fork(&self) -> Self {
+        Self {
+            state: self.state.clone(),
+            twin: self.twin.clone(),
+            #[cfg(feature = "measure")]
+            naive: self.naive.clone(),
+            log: self.log.clone(),
+            genesis: self.genesis.clone(),
+            names: self.names.clone(),
+            last: self.last.clone(),
+            scribe: BlockHasher::after(&self.state),
+            findings: self.findings.clone(),
+            ..*self
+        }
+    }
+
     /// Returns the account id for a name.
     pub fn account(&self, name: &str) -> AccountId {
         AccountId::SYSTEM

@@ -1,6 +1,6 @@
 //! The properties of random command sequences, starting from a running step-synchronous job.
 
-use super::{Step, TestEvent, event, play, populated_world, step};
+use super::{TestEvent, event, play, populated_world, submission};
 use crate::common::{World, language};
 use matrixai_state::{Outcome, jobs::JobState};
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -52,17 +52,6 @@ pub(crate) fn training_world() -> World {
     world
 }
 
-fn submission(
-    signers: &'static [&'static str],
-    templates: &'static [&'static str],
-) -> impl Strategy<Value = TestEvent> {
-    (step(), select(signers), select(templates), any::<u64>(), 0..8_000u64).prop_map(
-        |(step, signer, template, seed, wait_ms)| {
-            TestEvent::Submit(Step { signer, commands: vec![(template, seed)], wait_ms, ..step })
-        },
-    )
-}
-
 fn training_event() -> impl Strategy<Value = TestEvent> {
     prop_oneof![
         8 => select(&["m1", "m2", "m3"][..]).prop_map(TestEvent::Answer),
@@ -93,6 +82,6 @@ proptest! {
 
     #[test]
     fn no_report_breaks_a_step_synchronous_job(events in vec(training_event(), 20..100)) {
-        play(training_world(), &events);
+        play(&mut training_world(), &events);
     }
 }

@@ -1,6 +1,6 @@
 //! Scenario syntax for array jobs and machines' reports on them.
 
-use super::{Args, World, named_hash};
+use super::{Args, World, named_hash, verification};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     arrays::{ArrayLease, LeaseState},
@@ -22,7 +22,9 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                     .get("indices")
                     .map(|name| named_hash(name).to_vec())
                     .unwrap_or_default(),
-                kind: if args.get("bundle").is_some() { "bundle" } else { "" }.to_owned(),
+                kind: (args.get("model").or(args.get("bundle").map(|_| "bundle")))
+                    .unwrap_or_default()
+                    .to_owned(),
                 argv: if args.get("nothing").or(args.get("drill")).or(args.get("bundle")).is_some()
                 {
                     Vec::new()
@@ -120,7 +122,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
-            verification: None,
+            verification: verification::terms(args),
             // The offline allowance is 0 by default, because most scenarios do not test outages.
             // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
@@ -154,14 +156,16 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             let first = args.number("first", lease.first.into()) as u32;
+            let count = args.number("count", lease.end.saturating_sub(first).into()) as u32;
+            let root = verification::root(world, (JobId(job), signer), (first, count), args);
             Kind::BlocksDone(v1::BlocksDone {
                 job: job.to_vec(),
                 attempt: args.number("attempt", attempt.into()) as u32,
                 first,
-                count: args.number("count", lease.end.saturating_sub(first).into()) as u32,
+                count,
                 failed: args.number("failed", 0),
                 ran_us: 1_000,
-                root: named_hash("root").to_vec(),
+                root: root.unwrap_or_else(|| named_hash("root")).to_vec(),
                 records: args
                     .get("records")
                     .map(|name| named_hash(name).to_vec())

@@ -79,10 +79,11 @@ pub(super) fn begin(world: &mut World, name: &str, place: &str) {
         return;
     }
     let started = Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
-    let names = (0..100).map(|number| format!("m{number}"));
+    let names = (0..100).map(|number| format!("m{number}")).chain(["rig1".to_owned()]);
     let signer = names.into_iter().find(|name| world.machine(name) == row.machine);
-    let signer =
-        signer.unwrap_or_else(|| panic!("{place}: machines that are rented are called m0 to m99"));
+    let signer = signer.unwrap_or_else(|| {
+        panic!("{place}: machines that are rented are called m0 to m99, or rig1")
+    });
     assert_eq!(world.submit_one(&signer, started), Outcome::DONE, "{place}");
 }
 
