@@ -5,6 +5,7 @@
 //! chance cancels out.
 
 pub mod cost;
+pub mod inference;
 mod network;
 mod ordering;
 pub mod steps;

@@ -1,16 +1,18 @@
-//! Measures what dishonest machines earn from blocks and from step-synchronous training, and the
-//! cost of checking a block.
+//! Measures what dishonest machines earn from blocks, step-synchronous training and inference, and
+//! the cost of checking a block.
 //!
 //! Run `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30]
-//! [--accounts 10000] [--epochs 75] [--jobs 2000]`. The program prints a line for each strategy,
-//! played by a tenth and by a third of the machines, and then a line of JSON. The exit status is 1
-//! if a strategy gains more than the rules allow, if false shares are caught later or less often
-//! than they say, or if checking 1,000 commands per second takes more than 5 % of a core.
+//! [--accounts 10000] [--epochs 75] [--jobs 2000] [--batches 200]`. The program prints a line for
+//! each strategy, and then a line of JSON. Block strategies are played by a tenth and by a third of
+//! the machines. The exit status is 1 if a strategy gains more than the rules allow, if false shares
+//! or answers are caught later or less often than they say, or if checking 1,000 commands per second
+//! takes more than 5 % of a core.
 
 use clap::Parser;
 use matrixai_bench::{
     incentives::{
         Strategy, cost,
+        inference::InferenceStrategy,
         steps::{NAMED_WITHIN_STEPS, StepIncentives},
         weighing::WeightStrategy,
     },
@@ -38,6 +40,33 @@ struct Args {
     /// Number of step-synchronous training jobs in which a machine falsifies one step in ten.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..))]
     jobs: u32,
+    /// Number of inference jobs to simulate for each dishonest strategy.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    batches: u32,
+}
+
+/// Plays and prints the strategies for inference jobs. Returns their results as JSON, and whether
+/// all of them are within the protocol's guarantees.
+fn report_inference(batches: u32) -> (Vec<serde_json::Value>, bool) {
+    let (mut rows, mut good) = (Vec::new(), true);
+    report::note("inference strategy   caught: formula  measured   profit: formula  measured");
+    for strategy in InferenceStrategy::ALL {
+        let (name, income) = (format!("{strategy:?}"), strategy.play(batches));
+        let (caught, profit) = (income.caught_formula, income.profit_formula());
+        let [least, found, most, gain] =
+            [caught, income.caught, profit, income.profit].map(|part| 100.0 * part);
+        report::note(&format!(
+            "{name:26} ≥ {least:5.1} % {found:7.1} %        ≤ {most:+6.1} % {gain:+7.1} %"
+        ));
+        good &= strategy.is_bounded(&income);
+        rows.push(json!({
+            "strategy": name,
+            "caught": { "formula": caught, "measured": income.caught },
+            "profit": { "formula": profit, "measured": income.profit },
+            "wrong_verdicts": income.wrong_verdicts,
+        }));
+    }
+    (rows, good)
 }
 
 /// Prints the results of cheating in step-synchronous training, and returns them as JSON.
@@ -70,7 +99,7 @@ fn report_steps(steps: &StepIncentives) -> serde_json::Value {
 }
 
 fn main() -> ExitCode {
-    let Args { blocks, machines, accounts, epochs, jobs } = Args::parse();
+    let Args { blocks, machines, accounts, epochs, jobs, batches } = Args::parse();
     let (machines, mut rows, mut good) = (usize::from(machines), Vec::new(), true);
     report::note("strategy            weight  formula  measured");
     for strategy in Strategy::ALL {
@@ -97,10 +126,12 @@ fn main() -> ExitCode {
     let steps = StepIncentives::measure(jobs);
     good &= steps.is_bounded();
     let steps = report_steps(&steps);
+    let (inference, is_bounded) = report_inference(batches);
+    good &= is_bounded;
     report::finish(cost::checking_cpu_share(accounts, COMMANDS_PER_S, epochs).map(|checking| {
         report::note(&format!("checking takes {:.1} % of a core", 100.0 * checking));
         (
-            json!({ "strategies": rows, "steps": steps, "checking": checking }),
+            json!({ "strategies": rows, "steps": steps, "inference": inference, "checking": checking }),
             good && checking <= CHECKING_MAX,
         )
     }))

@@ -1,7 +1,9 @@
 //! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates
 //! many.
 
-use matrixai_bench::incentives::{Strategy, cost, steps::StepIncentives, weighing::WeightStrategy};
+use matrixai_bench::incentives::{
+    Strategy, cost, inference::InferenceStrategy, steps::StepIncentives, weighing::WeightStrategy,
+};
 
 #[test]
 fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
@@ -33,6 +35,19 @@ fn cheating_in_step_synchronous_training_gains_nothing_and_is_caught_as_predicte
     // Honest work must earn something, or the comparisons would prove nothing.
     assert!(steps.honest_pay > 0 && steps.unseeded_credit > 0, "{steps:?}");
     assert!(steps.repeated_money < 0, "the fee is lost: {steps:?}");
+}
+
+#[test]
+fn cheating_in_inference_gains_nothing_and_is_caught_as_predicted() {
+    use InferenceStrategy::{AbstainingVerifier, Honest};
+    for strategy in InferenceStrategy::ALL {
+        let income = strategy.play(20);
+        assert!(strategy.is_bounded(&income), "{strategy:?}: {income:?}");
+        let is_provable = ![Honest, AbstainingVerifier].contains(&strategy);
+        assert_eq!(income.caught > 0.0, is_provable, "{strategy:?}: {income:?}");
+        // An honest machine must keep its pay and its deposit, or the losses would prove nothing.
+        assert!(strategy != Honest || income.profit.abs() < 1e-9, "{income:?}");
+    }
 }
 
 #[test]
