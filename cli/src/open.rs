@@ -7,6 +7,7 @@ mod background;
 mod evaluation;
 mod gateway;
 mod generation;
+mod inference;
 mod key_holder;
 mod training;
 

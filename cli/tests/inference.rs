@@ -44,7 +44,7 @@ fn chat(number: usize) -> Value {
 }
 
 /// Starts a cluster with a model and this many requests, of which the third line is invalid.
-fn market(workers: &[&str], requests: usize) -> Cluster {
+pub(crate) fn market(workers: &[&str], requests: usize) -> Cluster {
     let mut cluster = with_buyer();
     cluster.add_workers(workers);
     let line = |number: usize| {
@@ -59,14 +59,14 @@ fn market(workers: &[&str], requests: usize) -> Cluster {
 }
 
 /// Returns the id and the choices of each line of a batch's output.
-fn choices(cluster: &Cluster, directory: &str) -> Vec<(Value, Value)> {
+pub(crate) fn choices(cluster: &Cluster, directory: &str) -> Vec<(Value, Value)> {
     let text = fs::read_to_string(cluster.home.path().join(directory).join("output.jsonl"));
     let lines = text.unwrap().lines().map(|line| line.parse().unwrap()).collect::<Vec<Value>>();
     let choices = |of: &Value| (of["custom_id"].clone(), of["response"]["body"]["choices"].clone());
     lines.iter().map(choices).collect()
 }
 
-fn answered_here(cluster: &Cluster) -> Vec<(Value, Value)> {
+pub(crate) fn answered_here(cluster: &Cluster) -> Vec<(Value, Value)> {
     buyer(cluster, &format!("{INFER} --here --out here")).unwrap();
     choices(cluster, "here")
 }

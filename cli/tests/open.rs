@@ -4,6 +4,7 @@
 
 use crate::{
     harness::{Cluster, DEADLINE, PROGRAM, trainings::Trainings},
+    inference,
     language_models::{buyer, with_buyer},
 };
 use serde_json::Value;
@@ -284,4 +285,28 @@ fn only_the_users_browser_runs_a_model(
         let (status, text) = read(pages.agent.post(public).send_form(fields).unwrap());
         assert!(status == 404 && text.contains("only available"), "{status}: {text}");
     }
+}
+
+#[test]
+fn the_pages_start_a_batch_and_collect_its_answers() {
+    let cluster = inference::market(&["0.3"; 2], 6);
+    let pages = Pages::open(&cluster, "buyer.key");
+    let headers = [JSON, ("cookie", &pages.cookie), ("origin", &pages.origin)];
+    let post = |path: &str, input: &str| {
+        let batch = [("model", "model.gguf"), ("path", input), ("out", "paid"), ("budget", "1")];
+        pages.post_with(
+            path,
+            &headers,
+            &[&[("once", ONCE), ("kind", "inference")], &batch[..]].concat(),
+        )
+    };
+    let (status, refusal) = post("/jobs/plan", "absent.txt");
+    assert!(status >= 400 && refusal.contains("absent.txt"), "{refusal}");
+    let (status, plan) = post("/jobs/plan", "requests.jsonl");
+    assert!(status == 200 && plan.contains("per million tokens"), "{plan}");
+    let (status, started) = post("/jobs/start", "requests.jsonl");
+    assert!(status < 400, "{started}");
+    let output = cluster.home.path().join("paid/output.jsonl");
+    cluster.until("the answers are collected", |_| output.exists());
+    assert_eq!(inference::choices(&cluster, "paid"), inference::answered_here(&cluster));
 }

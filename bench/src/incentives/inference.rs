@@ -269,7 +269,7 @@ impl Batch {
             }
             Task::CheckAnswer { check, attempt, commitment, task, decides, .. } => {
                 let finding = self.check(machine, &commitment, task, decides);
-                Kind::AnswerChecked(v1::AnswerChecked { job, check, attempt, ..finding }.into())
+                Kind::AnswerChecked(v1::AnswerChecked { job, check, attempt, ..finding })
             }
             _ => return None,
         })

@@ -126,7 +126,9 @@ impl<'a> BatchRun<'a> {
         replace(&directory.join(BUNDLE), &bundle).map(drop).map_err(|error| batch.failed(error))
     }
 
-    /// Uploads the model and submits an array job for the missing sequences, without waiting for it.
+    /// Uploads the model and submits an array job for the missing sequences, without waiting for
+    /// it.
+    /// Returns the job's id.
     ///
     /// # Errors
     /// Fails if an upload fails or the cluster refuses the job.
@@ -135,12 +137,12 @@ impl<'a> BatchRun<'a> {
         batch: &mut Batch,
         source: &InferenceSource,
         plan: &Plan,
-    ) -> Result<()> {
+    ) -> Result<Vec<u8>> {
         batch.save()?;
         batch.pinned.upload(self.buyer, source).await?;
-        self.submitted
-            .push(array_job::submit(self.buyer, batch, self.terms, plan, plan.budget).await?);
-        Ok(())
+        let job = array_job::submit(self.buyer, batch, self.terms, plan, plan.budget).await?;
+        self.submitted.push(job.clone());
+        Ok(job)
     }
 
     /// Answers the missing sequences within the plan's budget. If machines fail or cheat, the

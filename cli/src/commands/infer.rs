@@ -8,7 +8,9 @@ use crate::{
     output,
 };
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use matrixai_client::{Error, Result, format::count, inference::InferenceSource, money};
+use matrixai_client::{
+    Error, Result, format::count, inference::InferenceSource, money, training::InputReader,
+};
 use matrixai_infer::{
     Batch, BatchRun, BatchSettings, BatchTotals, MarketTotals, Placement, Plan, PromptOptions,
     Workload, answer_here, is_batch_directory, read_input,
@@ -18,10 +20,10 @@ use serde_json::json;
 use std::path::Path;
 
 /// The public name of a batch's jobs, which must not reveal the names of its files.
-const JOB_NAME: &str = "infer";
+pub(crate) const JOB_NAME: &str = "infer";
 
 pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
-    let (mut batch, source) = open(args)?;
+    let (mut batch, source) = open(args, &inputs::reader())?;
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} answers, {eta} left");
     let bar = ProgressBar::no_length()
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
@@ -66,15 +68,12 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
                     "a model in stages needs this process, so --detach is not possible",
                 ));
             }
-            let lines = vec![
-                line("Model", &batch.settings().name),
-                line("Requests", &describe_requests(&batch)),
-            ];
+            let lines = describe(&batch);
             if !args.market.approve(context, lines, (&plan, batch.pinned(), &source))? {
                 return Ok(false);
             }
             match args.detach {
-                true => run.submit(&mut batch, &source, &plan).await.map(|()| true),
+                true => run.submit(&mut batch, &source, &plan).await.map(|_| true),
                 false => until_interrupted(run.complete(&mut batch, &source, plan, &progress))
                     .await
                     .map(|()| true),
@@ -100,7 +99,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
 }
 
 /// Returns the batch that the options describe, and its model if that had to be opened.
-fn open(args: &InferArgs) -> Result<(Batch, Option<InferenceSource>)> {
+pub(crate) fn open(
+    args: &InferArgs,
+    reader: &InputReader,
+) -> Result<(Batch, Option<InferenceSource>)> {
     let exists = is_batch_directory(&args.out);
     let Some((model, input)) = args.model.as_ref().zip(args.input.as_ref()) else {
         if !exists {
@@ -115,8 +117,7 @@ fn open(args: &InferArgs) -> Result<(Batch, Option<InferenceSource>)> {
     // A mistyped file is reported before gigabytes of weights are downloaded.
     std::fs::metadata(input)
         .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
-    let reader = inputs::reader();
-    let source = InferenceSource::open(model, args.revision.as_deref(), &reader)?;
+    let source = InferenceSource::open(model, args.revision.as_deref(), reader)?;
     let absolute = Path::new(model).canonicalize().map(|path| path.display().to_string());
     let settings = BatchSettings {
         name: default_name(Path::new(model)),
@@ -133,7 +134,7 @@ fn open(args: &InferArgs) -> Result<(Batch, Option<InferenceSource>)> {
         temperature,
     };
     let batch =
-        Batch::new(&args.out, &source, settings, |url| read_input(input, url, &options, &reader))?;
+        Batch::new(&args.out, &source, settings, |url| read_input(input, url, &options, reader))?;
     match exists.then(|| Batch::read(&args.out)).transpose()? {
         None => Ok((batch, Some(source))),
         Some(earlier) if earlier.is_same_work(&batch) => Ok((earlier, Some(source))),
@@ -170,6 +171,11 @@ async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T
         result = work => result,
         _ = interrupted => Err(Error::refused("the command was interrupted").named("interrupted")),
     }
+}
+
+/// Returns the lines of a plan that describe the model and the requests.
+pub(crate) fn describe(batch: &Batch) -> Vec<String> {
+    vec![line("Model", &batch.settings().name), line("Requests", &describe_requests(batch))]
 }
 
 fn describe_requests(batch: &Batch) -> String {

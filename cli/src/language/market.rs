@@ -6,17 +6,28 @@ use crate::{
 };
 use futures::FutureExt as _;
 use matrixai_answers::ModelShape;
-use matrixai_client::{Error, Result, Signer, format, inference::InferenceSource, money};
-use matrixai_infer::{Buyer, MarketTerms, PinnedBundle, Plan};
+use matrixai_client::{Client, Error, Result, Signer, format, inference::InferenceSource, money};
+use matrixai_infer::{Buyer, MarketTerms, Notifier, PinnedBundle, Plan};
 use matrixai_protocol::language::SEQUENCE_MAX;
+use matrixai_transport::Dialer;
 use serde_json::json;
 use std::sync::Arc;
 
 /// Connects to the cluster for the signing account.
 pub(crate) async fn buyer(context: &CliContext) -> Result<Buyer> {
-    let (client, signer) = (context.client().await?, Arc::new(context.signer()?));
+    let means = (context.client().await?, Arc::new(context.signer()?));
+    let notify = Arc::new(|text: &str| output::note(&output::one_line(text)));
+    buyer_with(means, context.dialer.clone(), notify).await
+}
+
+/// Returns the buyer that acts with this connection and key.
+pub(crate) async fn buyer_with(
+    (client, signer): (Client, Arc<Signer>),
+    dialer: Dialer,
+    notify: Notifier,
+) -> Result<Buyer> {
     let account = client.own_account(&signer).await?;
-    let means = (client.clone(), *signer.seed(), context.dialer.clone());
+    let means = (client.clone(), *signer.seed(), dialer);
     let connect = Arc::new(move |job| {
         let (client, seed, dialer) = means.clone();
         let open = async move {
@@ -28,13 +39,7 @@ pub(crate) async fn buyer(context: &CliContext) -> Result<Buyer> {
         };
         open.boxed_local()
     });
-    Ok(Buyer {
-        client,
-        signer,
-        account,
-        connect,
-        notify: Arc::new(|text| output::note(&output::one_line(text))),
-    })
+    Ok(Buyer { client, signer, account, connect, notify })
 }
 
 impl ModelMarketArgs {

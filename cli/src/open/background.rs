@@ -17,7 +17,7 @@ use tokio::{
 const CALLS_MAX: usize = 4;
 
 /// The executor that runs the web pages' client library calls in the background.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Background {
     permits: Arc<Semaphore>,
 }
@@ -26,7 +26,7 @@ pub(super) struct Background {
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
     cluster: Vec<String>,
-    dialer: Dialer,
+    pub(super) dialer: Dialer,
     acknowledgements: Option<PathBuf>,
 }
 

@@ -5,10 +5,11 @@ use super::{
     arrays,
     background::{Background, Connector},
     generation::ModelCache,
-    training,
+    inference, training,
 };
 use crate::{commands::CliContext, keys};
 use matrixai_client::{Client, Error, Result, transfer::random};
+use matrixai_infer::Buyer;
 use matrixai_pages::{
     AgentError, AnswerEvent, AnswerSummary, ArrayRequest, CheckpointFit, JobPlan, LocalAgent,
     PredictedTable, PredictionRequest, PromptRequest, TrainingRequest,
@@ -52,6 +53,8 @@ pub(super) struct LocalKeyHolder {
     signer: OnceLock<Arc<Signer>>,
     scratch: PathBuf,
     background: Background,
+    /// The executor of the long calls that collect the answers of batches.
+    collectors: Background,
     connector: Connector,
     models: Arc<Mutex<ModelCache>>,
 }
@@ -70,6 +73,7 @@ impl LocalKeyHolder {
             models: Arc::new(Mutex::new(ModelCache::new(scratch.join("models")))),
             scratch,
             background: Background::new(),
+            collectors: Background::new(),
             connector: Connector::new(context),
         })
     }
@@ -84,6 +88,22 @@ impl LocalKeyHolder {
         self.background
             .run(async move || call(&connector.connect(Some(&signer)).await?, &signer).await)
             .await
+    }
+
+    /// Returns a future that runs an inference call on an executor, for the key's account.
+    fn with_buyer<T: Send + 'static, F: AsyncFnOnce(&Buyer) -> Result<T> + Send + 'static>(
+        &self,
+        executor: &Background,
+        call: F,
+    ) -> impl Future<Output = Result<T, AgentError>> + use<T, F> {
+        let (executor, connector, signer) =
+            (executor.clone(), self.connector.clone(), self.signer());
+        async move {
+            let signer = signer.ok_or_else(|| AgentError::Refused(NO_KEY.to_owned()))?;
+            executor
+                .run(async move || call(&inference::buyer(connector, signer).await?).await)
+                .await
+        }
     }
 
     /// Runs a library call that only reads in the background. The results of a public job can be
@@ -173,6 +193,20 @@ impl LocalAgent for LocalKeyHolder {
     async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError> {
         self.with_client(async move |client, signer| training::start(client, signer, request).await)
             .await
+    }
+
+    async fn plan_inference(&self, arguments: Vec<String>) -> Result<JobPlan, AgentError> {
+        let plan = async move |buyer: &Buyer| inference::plan(buyer, arguments).await;
+        self.with_buyer(&self.background, plan).await
+    }
+
+    async fn start_inference(&self, arguments: Vec<String>) -> Result<Vec<u8>, AgentError> {
+        let start = async move |buyer: &Buyer| inference::start(buyer, arguments).await;
+        let (job, out) = self.with_buyer(&self.background, start).await?;
+        // If collecting fails, the job's page has the command that continues it.
+        let collect = async move |buyer: &Buyer| inference::collect(buyer, &out).await;
+        tokio::spawn(self.with_buyer(&self.collectors, collect));
+        Ok(job)
     }
 
     async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError> {

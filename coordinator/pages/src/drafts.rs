@@ -5,6 +5,7 @@ use crate::{
     capability::Capabilities,
     form::Form,
     host::{AgentError, LocalAgent},
+    inference_form,
     job_form::JobFormKind,
     pages::new_job,
     problem::{PageError, Result},
@@ -60,15 +61,16 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     let form = signing::form(body).await?;
     let kind = JobFormKind::from_form(&form);
     check_machine(context, &form).await?;
-    let Some(agent) = context.site.agent.as_deref().filter(|_| kind != JobFormKind::Inference)
-    else {
+    let Some(agent) = context.site.agent.as_deref() else {
         return Ok(response::page(
             context,
-            &new_job::command(context, kind, &kind.command_line(&form, form.text("path"))?).await?,
+            &new_job::command(context, &kind.command_line(&form, form.text("path"))?).await?,
         ));
     };
     let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
-    let planned = if kind.trains() {
+    let planned = if kind == JobFormKind::Inference {
+        agent.plan_inference(inference_form::arguments(&form)?).await?
+    } else if kind.trains() {
         agent.plan_training(kind.training_request(&form, work_dir, &data)?).await?
     } else {
         agent.plan_array(kind.array_request(&form, work_dir)?).await?
@@ -82,6 +84,11 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     check_machine(context, &form).await?;
     let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
     let kind = JobFormKind::from_form(&form);
+    if kind == JobFormKind::Inference {
+        let arguments = inference_form::arguments(&form)?;
+        let start = async move |agent: &dyn LocalAgent| agent.start_inference(arguments).await;
+        return submit_once(context, &form, start).await;
+    }
     if kind.trains() {
         let request = kind.training_request(&form, work_dir, &data)?;
         return submit_once(context, &form, async move |agent| agent.start_training(request).await)
@@ -171,10 +178,7 @@ pub(crate) async fn sources(
         None => PathBuf::from(named),
     };
     match (kind, named.as_os_str().is_empty()) {
-        (JobFormKind::Inference, _) => Err(PageError::bad_request(
-            "A batch of prompts is started with `matrixai infer`, whose options the form shows.",
-        )),
-        (JobFormKind::Image, _) => Ok((here()?, String::new())),
+        (JobFormKind::Image | JobFormKind::Inference, _) => Ok((here()?, String::new())),
         (JobFormKind::Folder, false) if named.is_dir() => Ok((named, String::new())),
         (JobFormKind::Folder, false) => Err(PageError::bad_request(format!(
             "{} is not a directory on this computer.",

@@ -70,6 +70,14 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Uploads the data of a training job and submits it. Returns the job's id.
     async fn start_training(&self, request: TrainingRequest) -> Result<Vec<u8>, AgentError>;
 
+    /// Plans the batch that the `infer` subcommand with these arguments would start. Fails if the
+    /// batch would be refused.
+    async fn plan_inference(&self, arguments: Vec<String>) -> Result<JobPlan, AgentError>;
+
+    /// Submits such a batch and returns its job's id. The answers are collected into the batch's
+    /// directory for as long as the agent runs.
+    async fn start_inference(&self, arguments: Vec<String>) -> Result<Vec<u8>, AgentError>;
+
     /// Writes a training job's model into a directory, with its proof if the job has settled.
     async fn save_model(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
 

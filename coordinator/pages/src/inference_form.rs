@@ -1,7 +1,4 @@
 //! The new-job form of an inference batch, and its conversion to the options of `matrixai infer`.
-//!
-//! The pages never start a batch themselves. Its prompts are tokenized on the buyer's computer, and
-//! its answers are collected there into a directory that must outlive the pages.
 
 use crate::{
     array_form::{machine_query, number},

@@ -74,7 +74,9 @@ impl Jobs for JobsService {
         let id = JobId(convert::id("job", &request.into_inner().job)?);
         let record = query_blocking(state, move |state| {
             state.array(id).and_then(|row| {
-                let is_final = row.state.closed() && state.verification(id)?.open == 0;
+                let is_decided =
+                    state.verification(id)?.open == 0 && state.unsampled_reports(id) == 0;
+                let is_final = row.state.closed() && is_decided;
                 Some((convert::inference_record(state, row)?, is_final))
             })
         });

@@ -123,6 +123,7 @@ fn remote(
     let text = matches!(shape, ModelShape::Decoder(_))
         .then(|| text_constraints(&serde_json::to_vec(texts).unwrap(), VOCABULARY).unwrap().into());
     let model = PinnedModel {
+        training: None,
         shape,
         weights: BaseModel { hub: None, files: Vec::new() },
         adapter: None,

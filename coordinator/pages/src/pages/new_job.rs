@@ -46,7 +46,6 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let (job_kind, kind, title) =
         supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
     let job_kind = *job_kind;
-    let agent = agent && job_kind != JobFormKind::Inference;
     let tab = |(of, name, title): &&(JobFormKind, &str, &str)| {
         components::tab(&query.with("kind", name), title, *of == job_kind)
     };
@@ -79,12 +78,6 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         ),
     };
     let lead = match agent {
-        _ if job_kind == JobFormKind::Inference => html(
-            "A language model answers your prompts on rented machines, and other machines check \
-             a sample of the answers. This form generates the command to run on your computer. \
-             The prompts and answers are private, except from the machines that answer or check.",
-            &[],
-        ),
         true => html(
             "You see the machines, the time and the price before anything starts. {}",
             &[&PRIVACY],
@@ -209,34 +202,8 @@ fn render_summary(summary: &str) -> Html {
     lines.chunk_by(|one, other| titled(one) == titled(other)).map(part).collect()
 }
 
-/// Renders the command that submits the job. A coordinator shows this page instead of a plan, and
-/// so does `matrixai open` for an inference batch.
-pub(crate) async fn command(
-    context: &RequestContext,
-    kind: JobFormKind,
-    line: &str,
-) -> Result<Page> {
-    let setting = "Run this command in the directory that contains your files. It shows the price \
-                   and asks for confirmation before it spends anything.";
-    let lead = match kind {
-        JobFormKind::Inference => {
-            "A batch is started from the command line, which tokenizes the prompts and collects \
-             the answers on your computer. Its progress and its checks appear under Jobs."
-        }
-        _ => {
-            "To start jobs from the browser instead, run `matrixai open`, which serves these same \
-             pages from your own computer."
-        }
-    };
-    let content = stack([
-        heading("Submit the job", &components::prose(lead)),
-        card("command", "Command to copy", &stack([widgets::command(line), paragraph(&setting)])),
-        if context.site.agent.is_some() { Html::default() } else { login_card(context).await? },
-    ]);
-    Ok(Page::new(Section::Jobs, "Submit the job", content).without_refresh())
-}
-
-async fn login_card(context: &RequestContext) -> Result<Html> {
+/// Renders the command that submits the job. A coordinator shows this page instead of a plan.
+pub(crate) async fn command(context: &RequestContext, line: &str) -> Result<Page> {
     let installer = ask!(context.site, ClusterClient.get_installer, v1::GetInstallerRequest {})?;
     let login = stack([
         widgets::command(&share_command::login(&installer, &context.status)?),
@@ -246,7 +213,19 @@ async fn login_card(context: &RequestContext) -> Result<Html> {
             &[],
         )),
     ]);
-    Ok(card("login", "If you have not logged in yet", &login))
+    let setting = "Run this command in the directory that contains your files. It shows the price \
+                   and asks for confirmation before it spends anything.";
+    let pages = html(
+        "To start jobs from the browser instead, run <code>matrixai open</code>, which serves \
+         these same pages from your own computer.",
+        &[],
+    );
+    let content = stack([
+        heading("Submit the job", &pages),
+        card("command", "Command to copy", &stack([widgets::command(line), paragraph(&setting)])),
+        card("login", "If you have not logged in yet", &login),
+    ]);
+    Ok(Page::new(Section::Jobs, "Submit the job", content).without_refresh())
 }
 
 /// Renders the fields of a program job. `capabilities` describes the selected machine, and

@@ -20,7 +20,8 @@ pub(super) fn summary(state: &State, job: JobId) -> Option<v1::VerificationSumma
     Some(v1::VerificationSummary {
         terms: Some(row.terms.into()),
         checks: row.checks,
-        open: row.open,
+        // A report whose sample is not drawn yet may still lead to checks.
+        open: row.open.saturating_add(state.unsampled_reports(job) as u32),
         equal: row.equal,
         unchecked: row.unchecked,
         waiting: state.waiting_checks(job).count() as u32,

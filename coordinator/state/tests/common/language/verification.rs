@@ -78,8 +78,8 @@ pub(super) fn terms(args: &Args<'_>) -> Option<v1::VerificationTerms> {
 /// Builds a command about checks of answers, or returns `None` if `name` is not one.
 pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) -> Option<Kind> {
     match name {
-        "sample" => Some(Kind::SampleAnswer(sample(world, args).into())),
-        "verified" => Some(Kind::AnswerChecked(verified(world, signer, args).into())),
+        "sample" => Some(Kind::SampleAnswer(sample(world, args))),
+        "verified" => Some(Kind::AnswerChecked(verified(world, signer, args))),
         _ => None,
     }
 }
