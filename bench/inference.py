@@ -10,6 +10,7 @@ the Hugging Face cache. Each case prints one JSON object, and the exit status is
     stages    The throughput of SmolLM2-135M on one machine of 0.4 cores and in four stages of 0.4 cores, and then the pause of a stream
               when a stage is frozen. UDP is blocked, so all streams use a relay, whose 50 Mbit/s the machines share. A message takes 20 ms
               from a machine to the buyer.
+    layers    The same for a random model of 24 layers with a small vocabulary, whose output head is negligible, as that of a large model is.
     memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights.
 """
 
@@ -45,19 +46,23 @@ IN_NAMESPACE = "MATRIXAI_BENCH_NAMESPACE"
 class Market(SlowCluster):
     """A cluster whose workers reach the coordinator directly, each optionally in a memory cgroup."""
 
-    def __init__(self, binary: str, home: str, limits: list[float], memory_bytes: int | None = None) -> None:
-        self.memory_bytes = memory_bytes
+    def __init__(self, binary: str, home: str, limits: list[float], memory_bytes: int | None = None, relay: str | None = None) -> None:
+        self.memory_bytes, self.relay = memory_bytes, relay
         self.cgroups: list[pathlib.Path] = []
         super().__init__(binary, home, limits, throttled=False)
 
     def start(self, line: str) -> Any:
+        if self.relay and line.startswith("coordinator"):
+            pathlib.Path(self.home, "coordinator.toml").write_text(f"[relay]\naddress = '{self.relay}'\n")
+            line += " --config coordinator.toml"
         if not (self.memory_bytes and line.startswith("worker")):
             return super().start(line)
         cgroup = CGROUPS / f"inference-{os.getpid()}-{len(self.cgroups)}"
         cgroup.mkdir()
         self.cgroups.append(cgroup)
         (cgroup / "memory.limit_in_bytes").write_text(str(self.memory_bytes))
-        enter = ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$@"', "sh", self.binary]
+        # The allocator's huge pages would take most of so small a limit.
+        enter = ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && MIMALLOC_ALLOW_THP=0 exec "$@"', "sh", self.binary]
         child = subprocess.Popen([*enter, *line.split(), "--exit-with-parent"], cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                  stderr=subprocess.DEVNULL, text=True)
         self.children.append(child)
@@ -67,12 +72,13 @@ class Market(SlowCluster):
     def stop(self) -> None:
         super().stop()
         for cgroup in self.cgroups:
-            cgroup.rmdir()
+            for directory, _, _ in os.walk(cgroup, topdown=False):
+                os.rmdir(directory)
 
     @contextlib.contextmanager
-    def serve(self, options: str) -> Iterator[str]:
-        """Runs `serve` for SmolLM2-135M, and yields its base URL."""
-        line = f"serve --model {snapshot('135M')} --name m --listen 127.0.0.1:0 --context 512 {options} --output json --cluster {self.address}"
+    def serve(self, options: str, model: pathlib.Path | None = None) -> Iterator[str]:
+        """Runs `serve`, by default for SmolLM2-135M, and yields its base URL."""
+        line = f"serve --model {model or snapshot('135M')} --name m --listen 127.0.0.1:0 --context 128 {options} --output json --cluster {self.address}"
         with subprocess.Popen([self.binary, *line.split()], cwd=self.home, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as server:
             assert server.stdout
             try:
@@ -113,7 +119,7 @@ def batch(binary: str, home: pathlib.Path) -> dict[str, Any]:
     with contextlib.ExitStack() as stack:
         market = Market(binary, str(home), limits)
         stack.callback(market.stop)
-        market.run("train --here --data example:stories --layers 6 --width 256 --steps 1 --out model")
+        market.run("train --here --data example:stories --layers 3 --width 128 --steps 1 --out model")
         started = time.monotonic()
         market.run("infer --model model --input in.jsonl --out here --here --threads 1")
         here_s = time.monotonic() - started
@@ -175,27 +181,33 @@ def pause_s(market: Market, url: str) -> float:
     return round(max(later - earlier for earlier, later in itertools.pairwise(times)), 1)
 
 
-def stages(binary: str, home: pathlib.Path) -> dict[str, Any]:
+def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None) -> dict[str, Any]:
     rules = "table inet bench { chain out { type filter hook output priority filter; meta l4proto udp drop; }; }"
     subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()
+    # Workers try the relay before it has started.
+    loop.set_exception_handler(lambda *_: None)
     # A message crosses the link twice: to the relay, and from it.
     link = Link(loop, "127.0.0.1:7690", 0.01)
-    os.environ["MATRIXAI__RELAY__ADDRESS"] = link.address
     with contextlib.ExitStack() as stack:
         stack.callback(subprocess.run, ["nft", "delete", "table", "inet", "bench"])
-        stack.callback(os.environ.pop, "MATRIXAI__RELAY__ADDRESS")
-        market = Market(binary, str(home), [0.4] * 5)
+        market = Market(binary, str(home), [0.4] * 5, relay=link.address)
         stack.callback(market.stop)
-        market.start(f"relay --listen 127.0.0.1:7690 --cluster {market.address}")
+        market.start(f"relay --listen 127.0.0.1:7690 --cluster {market.address} --output json")
         options = "--budget 20 --replicas 1 --queue 256"
-        with market.serve(f"{options} --batch 32") as url:
+        with market.serve(f"{options} --batch 32", model) as url:
             one, one_hash = throughput(url)
-        with market.serve(f"{options} --batch 16 --stages 4") as url:
+        with market.serve(f"{options} --batch 16 --stages 4", model) as url:
             four, four_hash = throughput(url)
             pause = pause_s(market, url)
     return {"tokens_per_s": [one, four], "speedup": round(four / one, 2), "pause_s": pause, "relayed_bytes": link.carried, "hashes": [one_hash, four_hash]}
+
+
+def layers(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    line = "train --here --data example:stories --layers 24 --width 576 --heads 9 --steps 1 --batch 1 --validation-fraction 0 --out model"
+    subprocess.run([binary, *line.split()], cwd=home, check=True, capture_output=True)
+    return stages(binary, home, home / "model")
 
 
 def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
@@ -217,7 +229,8 @@ def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
 
 
 def main() -> None:
-    cases: dict[str, Callable[[str, pathlib.Path], dict[str, Any]]] = {case.__name__: case for case in (batch, latency, stages, memory)}
+    all_cases: list[Callable[[str, pathlib.Path], dict[str, Any]]] = [batch, latency, stages, layers, memory]
+    cases = {case.__name__: case for case in all_cases}
     if len(sys.argv) < 3 or not set(sys.argv[2:]) <= set(cases):
         sys.exit(__doc__)
     if IN_NAMESPACE not in os.environ:
