@@ -11,12 +11,14 @@ the Hugging Face cache. Each case prints one JSON object, and the exit status is
               when a stage is frozen. UDP is blocked, so all streams use a relay, whose 50 Mbit/s the machines share. A message takes 20 ms
               from a machine to the buyer.
     layers    The same for a random model of 24 layers with a small vocabulary, whose output head is negligible, as that of a large model is.
+              Each machine's stream has 50 Mbit/s of its own.
     memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights.
 """
 
 import asyncio
 import concurrent.futures
 import contextlib
+import copy
 import hashlib
 import itertools
 import json
@@ -41,6 +43,15 @@ LATENCY_REQUESTS = 31
 MEMORY_WORKERS = 7
 CGROUPS = pathlib.Path("/sys/fs/cgroup/memory")
 IN_NAMESPACE = "MATRIXAI_BENCH_NAMESPACE"
+
+
+class SeparateLinks(Link):
+    """A proxy that gives each connection a link of its own."""
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        own = copy.copy(self)
+        own.free_at = [0.0, 0.0]
+        await Link.serve(own, reader, writer)
 
 
 class Market(SlowCluster):
@@ -119,7 +130,7 @@ def batch(binary: str, home: pathlib.Path) -> dict[str, Any]:
     with contextlib.ExitStack() as stack:
         market = Market(binary, str(home), limits)
         stack.callback(market.stop)
-        market.run("train --here --data example:stories --layers 3 --width 128 --steps 1 --out model")
+        market.run("train --here --data example:stories --layers 4 --width 192 --steps 1 --out model")
         started = time.monotonic()
         market.run("infer --model model --input in.jsonl --out here --here --threads 1")
         here_s = time.monotonic() - started
@@ -181,7 +192,7 @@ def pause_s(market: Market, url: str) -> float:
     return round(max(later - earlier for earlier, later in itertools.pairwise(times)), 1)
 
 
-def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None) -> dict[str, Any]:
+def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None, link_type: type[Link] = Link) -> dict[str, Any]:
     rules = "table inet bench { chain out { type filter hook output priority filter; meta l4proto udp drop; }; }"
     subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
     loop = asyncio.new_event_loop()
@@ -189,7 +200,7 @@ def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None) -
     # Workers try the relay before it has started.
     loop.set_exception_handler(lambda *_: None)
     # A message crosses the link twice: to the relay, and from it.
-    link = Link(loop, "127.0.0.1:7690", 0.01)
+    link = link_type(loop, "127.0.0.1:7690", 0.01)
     with contextlib.ExitStack() as stack:
         stack.callback(subprocess.run, ["nft", "delete", "table", "inet", "bench"])
         market = Market(binary, str(home), [0.4] * 5, relay=link.address)
@@ -207,7 +218,7 @@ def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None) -
 def layers(binary: str, home: pathlib.Path) -> dict[str, Any]:
     line = "train --here --data example:stories --layers 24 --width 576 --heads 9 --steps 1 --batch 1 --validation-fraction 0 --out model"
     subprocess.run([binary, *line.split()], cwd=home, check=True, capture_output=True)
-    return stages(binary, home, home / "model")
+    return stages(binary, home, home / "model", SeparateLinks)
 
 
 def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
