@@ -98,7 +98,7 @@ pub(crate) struct Sample {
     pub(crate) evidence: Vec<u8>,
 }
 
-/// What the buyer has seen of one sequence in one stage.
+/// The buyer's record of the input and output of one sequence in one stage.
 #[derive(Debug, Default)]
 struct Trace {
     evidence: EvidenceWriter,

@@ -3,6 +3,7 @@
 import itertools
 import json
 import subprocess
+import sys
 from collections.abc import Iterator
 from decimal import Decimal
 from pathlib import Path
@@ -155,11 +156,18 @@ def test_resume_rents_nothing_without_a_budget(live: Live, buyer: Cluster, model
 
 def test_a_timeout_lets_the_program_release_its_machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mock, communicate = tmp_path / "matrixai", subprocess.Popen.communicate
-    mock.write_text("#!/bin/sh\ntrap 'touch \"$0.released\"; exit 1' TERM\necho ready\nwhile :; do sleep 0.1; done\n")
+    mock.write_text(f"""#!{sys.executable}
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("ready", flush=True)
+if signal.sigtimedwait([signal.SIGTERM], {DEADLINE_S}):
+    open(sys.argv[0] + ".released", "w").close()
+sys.exit(1)
+""")
     mock.chmod(0o755)
 
     def once_ready(child: "subprocess.Popen[str]", stdin: str | None = None, timeout: float | None = None) -> Any:
-        """Starts the timeout only when the mock has installed its signal handler."""
+        """Starts the timeout only when the mock is waiting for the signal."""
         if timeout == 0 and child.stdout is not None:
             child.stdout.readline()
         return communicate(child, stdin, timeout)

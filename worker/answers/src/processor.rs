@@ -45,7 +45,7 @@ pub struct ModelFiles {
     pub text: Option<Arc<dyn TextConstraints>>,
 }
 
-/// What a step has added to one sequence.
+/// The output that one forward pass has added to a sequence.
 #[derive(Debug, Default)]
 pub struct Progress {
     pub id: u64,
