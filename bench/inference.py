@@ -5,7 +5,8 @@ The script must run as root, with iproute2 and nftables, and uses a network name
 the Hugging Face cache. Each case prints one JSON object, and the exit status is 1 if two runs that must agree do not.
 
     batch     10,000 requests to a small random model, here on one thread and on machines of 0.8, 0.5 and 0.25 cores. The time on the
-              machines runs from the job's submission until its last check.
+              machines runs from the job's submission until its last check. Virtual cores may slow each other down, so the time here is
+              measured both alone and beside a second run.
     latency   The median time to the first token of SmolLM2-135M, here on one thread and on a rented machine of one core.
     stages    The throughput of SmolLM2-135M on one machine of 0.4 cores and in four stages of 0.4 cores, and then the pause of a stream
               when a stage is frozen. UDP is blocked, so all streams use a relay, whose 50 Mbit/s the machines share. A message takes 20 ms
@@ -38,7 +39,7 @@ from typing import Any
 from language import CACHE, Link, SlowCluster
 
 BATCH_REQUESTS = 10_000
-STAGE_REQUESTS = 96
+STAGE_REQUESTS = 192
 LATENCY_REQUESTS = 31
 MEMORY_WORKERS = 7
 CGROUPS = pathlib.Path("/sys/fs/cgroup/memory")
@@ -72,8 +73,7 @@ class Market(SlowCluster):
         cgroup.mkdir()
         self.cgroups.append(cgroup)
         (cgroup / "memory.limit_in_bytes").write_text(str(self.memory_bytes))
-        # The allocator's huge pages would take most of so small a limit.
-        enter = ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && MIMALLOC_ALLOW_THP=0 exec "$@"', "sh", self.binary]
+        enter = ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$@"', "sh", self.binary]
         child = subprocess.Popen([*enter, *line.split(), "--exit-with-parent"], cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                  stderr=subprocess.DEVNULL, text=True)
         self.children.append(child)
@@ -134,15 +134,20 @@ def batch(binary: str, home: pathlib.Path) -> dict[str, Any]:
         started = time.monotonic()
         market.run("infer --model model --input in.jsonl --out here --here --threads 1")
         here_s = time.monotonic() - started
+        started = time.monotonic()
+        with concurrent.futures.ThreadPoolExecutor(2) as pool:
+            list(pool.map(market.run, (f"infer --model model --input in.jsonl --out {out} --here --threads 1" for out in ("left", "right"))))
+        beside_s = time.monotonic() - started
         plan = market.run("infer --model model --input in.jsonl --out paid --machines 3 --plan")
         paid = market.run("infer --model model --input in.jsonl --out paid --machines 3")["market"]
         job = market.run(f"job status {paid['jobs'][0]}")
     seconds = (job["closed_ms"] - job["submitted_ms"]) / 1e3
     return {
         "here_s": round(here_s, 1),
+        "beside_s": round(beside_s, 1),
         "seconds": round(seconds, 1),
         "planned_s": plan["expected_s"],
-        "speed_used": round(here_s / sum(limits) / seconds, 3),
+        "speed_used": [round(one_core_s / sum(limits) / seconds, 3) for one_core_s in (here_s, beside_s)],
         "cores_used": round((paid["answering_cpu_us"] + paid["checking_cpu_us"]) / 1e6 / sum(limits) / seconds, 3),
         "verification": round(paid["checking_cpu_us"] / paid["answering_cpu_us"], 4),
         "checks": [paid["equal"], paid["checks"]],
@@ -209,7 +214,7 @@ def stages(binary: str, home: pathlib.Path, model: pathlib.Path | None = None, l
         options = "--budget 20 --replicas 1 --queue 256"
         with market.serve(f"{options} --batch 32", model) as url:
             one, one_hash = throughput(url)
-        with market.serve(f"{options} --batch 16 --stages 4", model) as url:
+        with market.serve(f"{options} --batch 32 --stages 4", model) as url:
             four, four_hash = throughput(url)
             pause = pause_s(market, url)
     return {"tokens_per_s": [one, four], "speedup": round(four / one, 2), "pause_s": pause, "relayed_bytes": link.carried, "hashes": [one_hash, four_hash]}

@@ -34,6 +34,12 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The environment variable that tells a re-executed process to wait for `DISK_FULL_RETRY` before
 /// starting.
 const DISK_FULL_ENV: &str = "MATRIXAI_WAITS_FOR_ROOM";
+/// A worker with less memory than this restarts itself with `FRUGAL_ALLOCATOR`.
+const SCARCE_MEMORY_BYTES: u64 = 2 << 30;
+/// The settings with which mimalloc returns freed memory at once and uses no huge pages. The
+/// allocator reads them only when the process starts.
+const FRUGAL_ALLOCATOR: [(&str, &str); 2] =
+    [("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
 
 /// Runs a coordinator until it is stopped, or prints its settings or node key.
 pub(crate) fn coordinator(
@@ -155,6 +161,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
              --owner-account ID instead",
         ));
     }
+    save_memory_if_scarce();
     if args.detached {
         detach();
     }
@@ -166,6 +173,23 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         block_check: Some(block_check::new),
         ..config
     }))
+}
+
+/// Re-executes a worker that has little memory with a frugal allocator, whose defaults retain
+/// about 100 MB. Variables that the owner has set are kept.
+fn save_memory_if_scarce() {
+    let unset = FRUGAL_ALLOCATOR.into_iter().filter(|(name, _)| std::env::var_os(name).is_none());
+    let unset: Vec<_> = unset.collect();
+    if unset.is_empty() || !(1..SCARCE_MEMORY_BYTES).contains(&matrixai_worker::total_bytes()) {
+        return;
+    }
+    let mut args = std::env::args_os();
+    let program_name = args.next().unwrap_or_default();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(program_name).args(args).envs(unset).exec(),
+        Err(error) => error,
+    };
+    output::note(&format!("cannot restart with the allocator set to save memory: {error}"));
 }
 
 /// The command-line option for each setting that has one, sorted by setting name.

@@ -47,7 +47,7 @@ pub(crate) fn inventory(data: &Path, region: &str, gpus: &Gpus, first: bool) -> 
         ),
         cores: cores(),
         isa: cpu::isa(),
-        ram_bytes: ram_bytes(&read("/proc/meminfo"), cgroup_memory()),
+        ram_bytes: total_bytes(),
         disk_bytes: disk_bytes(data),
         gpus: gpu::with_drivers(
             gpu::find(Path::new("/")),
@@ -95,6 +95,12 @@ fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
 /// Returns the memory limit and free memory of this process's cgroups.
 fn cgroup_memory() -> cgroup::Memory {
     cgroup::Memory::read(Path::new(cgroup::ROOT), &read("/proc/self/cgroup"))
+}
+
+/// Returns the size of the memory that this process may use in bytes, or 0 if it is unknown.
+#[must_use]
+pub fn total_bytes() -> u64 {
+    ram_bytes(&read("/proc/meminfo"), cgroup_memory())
 }
 
 /// Returns the number of bytes of memory that can be allocated now, less a small reserve.

@@ -29,6 +29,8 @@ const EFFICIENCY: f64 = 0.6;
 const ANSWER_TOKENS_EXPECTED: u32 = 256;
 /// The share of the tokens that pass through the output head, which prompts mostly skip.
 const HEAD_SHARE: f64 = 0.6;
+/// The time for sampling from one logit, in operations of a matrix product.
+const SAMPLING_OPS: f64 = 600.0;
 /// The share of the answers that is checked, in millionths.
 pub const SHARE_E6: u32 = 50_000;
 /// The least number of a batch's answers that is checked on average.
@@ -344,7 +346,8 @@ fn operations(model: &PinnedModel, layers: &Range<u32>) -> f64 {
             let sizes = decoder.projections().iter().map(|projection| decoder.dims(*projection));
             let weights: f64 =
                 sizes.map(|(inputs, outputs)| f64::from(inputs) * f64::from(outputs)).sum();
-            (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * f64::from(decoder.width))
+            let per_logit = f64::from(decoder.width) + SAMPLING_OPS / 2.0;
+            (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * per_logit)
         }
         ModelShape::Encoder(config) => {
             (f64::from(config.width) * f64::from(4 * config.width + 2 * config.inner), 0.0)

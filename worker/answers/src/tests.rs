@@ -136,7 +136,8 @@ fn stages_give_the_tokens_of_the_whole_model_and_each_is_checked_alone() {
         let (layers, input) = evidence::read(&bytes.unwrap()).unwrap();
         let check = |weights| run(&mut load(layers.clone(), weights), input.clone()).2.unwrap();
         assert_eq!(check(GENUINE).opening, proven.opening, "{layers:?}");
-        assert_ne!(check((WeightFormat::Q8_0, 1)).opening, proven.opening, "{layers:?}");
+        let forged = check((WeightFormat::Q8_0, 1)).opening;
+        assert_ne!(forged.witness, proven.opening.witness, "{layers:?}");
     }
 }
 
