@@ -1,7 +1,8 @@
 """Compiles every kernel to PTX for Turing and for Ampere or later, and reports on the machine code. build.sh runs this script.
 
-The first line of each PTX file holds the hash of its sources (the .cu file and every .cuh file, sorted by name). A test
-compares that hash, so stale PTX is detected without a compiler."""
+The first line of each PTX file holds the hash of its sources (the .cu file, every .cuh file beside it and those in the
+directory of its name, sorted by name). A test compares that hash, so stale PTX is detected without a compiler. Arguments after
+the compiler's directory select the kernels to compile."""
 
 import hashlib
 import pathlib
@@ -17,6 +18,8 @@ PTX = HERE.parent / "ptx"
 PTX_VERSION = "7.0"
 # Maps each PTX target to the architectures that a driver would compile it for.
 TARGETS = {75: [75], 80: [80, 86, 89, 90]}
+# The operators of language models use no instruction that Turing lacks, so one file serves every architecture.
+EXACT_TARGETS = {75: [75, 80, 86, 89, 90]}
 INNER = ["IMMA", "IDP", "FFMA", "FMUL", "FADD", "LDG", "LDS", "MOV"]
 
 
@@ -29,7 +32,7 @@ def run(*command: object) -> str:
 
 def source_hash(source: pathlib.Path) -> str:
     digest = hashlib.sha256()
-    for path in [source, *sorted(HERE.glob("*.cuh"))]:
+    for path in [source, *sorted(HERE.glob("*.cuh")), *sorted(HERE.glob(f"{source.stem}/*.cuh"))]:
         digest.update(path.read_bytes())
     return digest.hexdigest()
 
@@ -85,7 +88,9 @@ def main() -> None:
     spilled = False
     with tempfile.TemporaryDirectory() as folder:
         for source in sorted(HERE.glob("*.cu")):
-            for target, architectures in TARGETS.items():
+            if sys.argv[2:] and source.stem not in sys.argv[2:]:
+                continue
+            for target, architectures in (EXACT_TARGETS if source.stem == "exact" else TARGETS).items():
                 ptx = compile_ptx(tools / "nvcc", source, target)
                 for architecture in architectures:
                     spilled |= report(tools, ptx, architecture, folder)

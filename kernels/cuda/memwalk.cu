@@ -1,4 +1,4 @@
-// K3 `memwalk`: 2^q lanes walk through a table of 2^p words, and the address of each read depends
+// K3 `memwalk`: 2^q lanes walk through a table, and the address of each read depends
 // on the previous read. Each thread walks one lane.
 //
 // Roofline: a read moves a 32-byte sector and a step writes 8 bytes, so bandwidth / 40 bytes
@@ -39,7 +39,7 @@ KERNEL void memwalk_table(u64 *table, u64 *state, uint2 key, u32 lanes, u32 bloc
 
 // Runs steps `from..to` of every lane in one round, reading the previous round's table and
 // writing the next.
-KERNEL void memwalk_round(const u64 *before, u64 *after, u64 *state, u32 round, u32 lanes, u32 block, u32 from, u32 to, u32 shift) {
+KERNEL void memwalk_round(const u64 *before, u64 *after, u64 *state, u32 round, u32 lanes, u32 block, u32 from, u32 to, u64 words_in_table) {
     u32 lane = blockIdx.x * blockDim.x + threadIdx.x;
     if (lane >= lanes) return;
     // The state holds the last word of this lane's block from the previous round.
@@ -49,7 +49,7 @@ KERNEL void memwalk_round(const u64 *before, u64 *after, u64 *state, u32 round, 
 #pragma unroll
         for (u32 e = 0; e < 4; e++) {
             // The load bypasses L1, which is far too small for the table.
-            words[e] = w = mix64(w ^ __ldcg((const unsigned long long *)before + (w >> shift)));
+            words[e] = w = mix64(w ^ __ldcg((const unsigned long long *)before + __umul64hi(w, words_in_table)));
         }
         store(after + (u64)lane * block + i, words);
     }

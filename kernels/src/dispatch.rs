@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-use crate::gpu::{self, GpuError, Gpus};
+use crate::gpu::{GpuError, Gpus};
 use crate::{Compute, Reference, SimdKernels, Stopped, Throttle, selftest_of};
 
 /// The result of one implementation's known-answer tests for one kernel.
@@ -136,12 +136,16 @@ impl Compute for KernelDispatcher {
         throttle: &mut dyn Throttle,
     ) -> Result<Vec<u64>, Stopped> {
         if let Some(offload) =
-            self.offload(workload.kernel()).filter(|_| gpu::is_supported(workload))
+            self.offload(workload.kernel()).filter(|of| of.gpus.supports(workload))
         {
             match offload.gpus.rows(workload, seed, throttle) {
                 Ok(rows) => return Ok(rows),
                 Err(GpuError::Stopped(stopped)) => return Err(stopped),
                 Err(error) => (offload.on_error)(&error),
+            }
+            // The host's memory must not stand in for the GPU's.
+            if offload.gpus.is_measured_by(workload) {
+                return Err(Stopped);
             }
         }
         self.of(workload.kernel()).unwrap_or(&Reference).rows(workload, seed, throttle)

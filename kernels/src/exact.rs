@@ -6,6 +6,7 @@
 //! tiles are not reused here: those continue a single accumulator over packed operands with a fixed
 //! stride, whereas these operators add up blocks and read activations in place.
 
+mod activation;
 mod attention;
 mod floats;
 mod helper_threads;
@@ -21,13 +22,14 @@ mod stored;
 mod thread_pool;
 mod tile;
 
+pub use activation::Activation;
 pub use attention::{AttentionHead, HeadGradients};
 pub use floats::Floats;
 pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
 pub use packed::BLOCK;
 pub use paged::{PAGE_TOKENS, PageLayout, PagedAttention};
-pub use product::{Factor, MatmulDevice, Product, ProductScratch};
+pub use product::{Factor, Product, ProductScratch};
 pub use projection::ProjectionScratch;
 pub use rounding::{GradientScale, Rounding};
 pub use rows::{AdamStep, PIECE};

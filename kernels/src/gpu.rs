@@ -13,7 +13,7 @@
 
 mod device;
 mod duty_cycle;
-mod exact;
+pub mod exact;
 mod launch;
 mod mock;
 mod module;
@@ -34,8 +34,7 @@ use matrixai_protocol::drilling::{Kernel, Workload, digest};
 use crate::selftest::{Case, cases};
 use crate::throttle::{Stopped, Throttle};
 use device::Device;
-pub use exact::ExactGpu;
-pub use mock::build_mock_driver;
+pub use mock::{MockDriver, MockTraffic, build_mock_driver};
 pub use peak::Peak;
 use unit::UnitShare;
 
@@ -126,12 +125,18 @@ impl Gpu {
     }
 
     fn passes_self_test(&self, kernel: Kernel, path: GpuVariant) -> bool {
-        cases(kernel).filter(|case| is_supported(&case.workload)).all(
+        cases(kernel).all(
             |Case { workload, seed, digest }| {
                 self.run(path, &workload, &seed, &AtomicBool::new(false))
                     .is_ok_and(|found| found == digest)
             },
         )
+    }
+
+    /// Returns the driver's number of this GPU, as in `cuda:N`.
+    #[must_use]
+    pub const fn ordinal(&self) -> u32 {
+        self.device.ordinal
     }
 
     /// Returns the GPU's name as the driver reports it.
@@ -215,6 +220,8 @@ pub struct Gpus {
     all: Vec<Gpu>,
     /// The ratio of idle time to working time, which limits the GPUs' duty cycle.
     idle_ratio: f64,
+    /// Whether the work units that measure memory run on a GPU instead of in the host's memory.
+    measures_memory: bool,
 }
 
 impl Gpus {
@@ -236,7 +243,27 @@ impl Gpus {
         if !device::open_driver(library) {
             return Self::default();
         }
-        Self { all: Device::all().into_iter().map(Gpu::new).collect(), idle_ratio: 0.0 }
+        let devices = Device::ordinals().into_iter().filter_map(|number| Device::new(number).ok());
+        Self { all: devices.map(Gpu::new).collect(), ..Self::default() }
+    }
+
+    /// Keeps only the GPU with this number, for a machine that consists of that GPU. Its memory is
+    /// then the one that is measured.
+    #[must_use]
+    pub fn only(mut self, ordinal: u32) -> Self {
+        self.all.retain(|gpu| gpu.ordinal() == ordinal);
+        Self { measures_memory: true, ..self }
+    }
+
+    /// Whether a work unit must be computed by a GPU, because it measures that GPU's memory.
+    pub(crate) fn is_measured_by(&self, workload: &Workload) -> bool {
+        self.measures_memory && measures_memory(workload)
+    }
+
+    /// Whether a work unit is meant for these GPUs. One that measures memory usually refers to the
+    /// host's.
+    pub(crate) fn supports(&self, workload: &Workload) -> bool {
+        self.measures_memory || !measures_memory(workload)
     }
 
     /// Limits work units to the fraction `share` of each GPU's time, which must be above 0 and at
@@ -284,7 +311,7 @@ impl Gpus {
         throttle: &mut dyn Throttle,
     ) -> Result<Vec<u64>, GpuError> {
         let kernel = workload.kernel();
-        if !is_supported(workload) {
+        if !self.supports(workload) {
             return Err(GpuError::None(kernel));
         }
         let capable = self.all.iter().filter_map(|gpu| Some((gpu, gpu.path(kernel)?)));
@@ -313,11 +340,8 @@ impl Gpus {
     }
 }
 
-/// Whether GPUs can compute a workload. Work units that measure memory refer to the host's RAM, and
-/// only the CPU supports tables whose size is not a power of two.
-pub(crate) fn is_supported(workload: &Workload) -> bool {
-    workload.kernel() != Kernel::Memwalk
-        || workload.table_words().is_power_of_two() && !workload.measures_memory()
+fn measures_memory(workload: &Workload) -> bool {
+    workload.kernel() == Kernel::Memwalk && workload.measures_memory()
 }
 
 /// Returns the number of rows that can be split among GPUs: those of each product, or of the batch.

@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::{env, fs};
 
-use matrixai_kernels::gpu::{self, GpuError, Gpus, Peak, build_mock_driver};
+use matrixai_kernels::gpu::{self, GpuError, Gpus, MockDriver, Peak};
 use matrixai_kernels::{Compute as _, KernelDispatcher, Reference, Stopped, Throttle, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 
@@ -17,7 +17,7 @@ const SEED: [u8; 32] = [9; 32];
 
 /// The test workloads. Their shapes lie around every tile and panel size, and some have more
 /// products than one batch.
-const UNITS: [(Kernel, &[u32]); 14] = [
+const UNITS: [(Kernel, &[u32]); 15] = [
     (Kernel::Igemm, &[1, 1, 1, 1]),
     (Kernel::Igemm, &[129, 257, 65, 2]),
     (Kernel::Igemm, &[2, 16, 128, 3]),
@@ -27,6 +27,7 @@ const UNITS: [(Kernel, &[u32]); 14] = [
     (Kernel::Fgemm, &[2, 5, 1000, 3, 1]),
     (Kernel::Memwalk, &[8, 0, 3]),
     (Kernel::Memwalk, &[14, 7, 2]),
+    (Kernel::Memwalk, &[14, 3, 2, 5]),
     // In this case, each lane of the memory benchmark has more steps than fit in one GPU kernel
     // launch.
     (Kernel::Memwalk, &[18, 1, 1]),
@@ -47,14 +48,14 @@ fn workload(kernel: Kernel, params: &[u32]) -> Workload {
 #[test]
 fn the_mock_driver_runs_every_kernel() {
     let directory = tempfile::tempdir().unwrap();
-    let library = match build_mock_driver(directory.path()) {
+    let driver = match MockDriver::new(Path::new(env!("CARGO_TARGET_TMPDIR")), directory.path()) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
             return;
         }
         built => built.unwrap(),
     };
-    let gpus = Gpus::mocked(&library);
+    let gpus = Gpus::mocked(&driver.library());
     both_pass_the_self_tests(&gpus);
     results_match_the_reference(&gpus);
     peak_loops_run(&gpus);
@@ -62,13 +63,13 @@ fn the_mock_driver_runs_every_kernel() {
     oversized_units_fall_back_to_the_cpu(gpus);
 
     // With a faulty tensor core kernel, the ordinary cores are used instead.
-    fs::write(directory.path().join("fault"), "igemm_mma").unwrap();
-    let gpus = Gpus::mocked(&library).limited(0.5);
+    driver.inject("igemm_mma").unwrap();
+    let gpus = Gpus::mocked(&driver.library()).limited(0.5);
     assert_eq!(gpus.path(Kernel::Igemm), Some(gpu::GpuVariant::Cores));
     assert_eq!(gpus.path(Kernel::Qmlp), Some(gpu::GpuVariant::TensorCores));
     results_match_the_reference(&gpus);
 
-    a_lost_device_is_not_used_again(&gpus, directory.path());
+    a_lost_device_is_not_used_again(&gpus, &driver);
     assert!(Gpus::find().all().is_empty(), "a process has one driver");
 }
 
@@ -136,9 +137,9 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
     }
 }
 
-fn a_lost_device_is_not_used_again(gpus: &Gpus, directory: &Path) {
+fn a_lost_device_is_not_used_again(gpus: &Gpus, driver: &MockDriver) {
     let unit = workload(Kernel::Qmlp, &[1, 64, 2, 8]);
-    fs::write(directory.join("fault"), "lost qmlp_mma").unwrap();
+    driver.inject("lost qmlp_mma").unwrap();
     // With one row, only the first working device is used. It fails, then the second one, and then
     // none is left.
     for _ in gpus.all() {

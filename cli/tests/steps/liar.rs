@@ -142,7 +142,7 @@ async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask
             backlog_tokens: 0,
         }))
     };
-    let (mut codec, mut total) = (BlockCodec::default(), vec![0; model.trained().len()]);
+    let (mut codec, mut total) = (BlockCodec::default(), vec![0; model.parameters()]);
     assert!(total.len() <= BLOCK_VALUES, "the script handles a single block");
     let (mut records, mut faked) = (Vec::new(), BTreeSet::new());
     submit_to_any(&coordinators, machine.seal(report(&mut model, 0, &[]))).await;

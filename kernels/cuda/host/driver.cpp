@@ -2,25 +2,42 @@
 // executes the kernels' own source, contains no other implementation of them, and names every device as a mock.
 //
 // The mock is stricter than a real driver. Streams do no work until they are synchronised, so a missing wait shows up. Memory
-// starts as garbage, writes past its end are reported, and each device rejects the other's handles.
+// starts as garbage, every access is checked (`memory.h`), and each device rejects the other's handles.
+//
+// A test injects a fault by writing one of these lines to a file named `fault` beside the library:
+//
+//   KERNEL              The kernel does nothing.
+//   flip KERNEL         One bit of the last word that the kernel writes is flipped.
+//   lost KERNEL         The kernel's launch breaks its device.
+//   race KERNEL         The kernel's barriers are skipped.
+//   overrun KERNEL      The kernel's first pointer is moved to the last word of its allocation.
+//   misaligned KERNEL   That pointer is moved by one byte.
+//   memory BYTES        A device has only this much memory.
+//
+// If a file named `counters` exists there, each synchronisation replaces it with the numbers of bytes uploaded, bytes
+// downloaded, device allocations, synchronisations and launches so far.
 #include "driver.h"
+#include "memory.h"
+#include <algorithm>
 #include <cstdio>
 #include <cstdlib>
 #include <deque>
+#include <dlfcn.h>
 #include <fstream>
 #include <map>
 #include <memory>
 #include <mutex>
 #include <string>
+#include <unistd.h>
 
-extern const std::vector<Kernel> TURING, AMPERE;
+extern const std::vector<Kernel> TURING, AMPERE, EXACT;
 
 namespace {
 enum Result {
     OK = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, INVALID_DEVICE = 101, INVALID_IMAGE = 200, INVALID_CONTEXT = 201, NO_BINARY = 209,
     INVALID_PTX = 218, INVALID_HANDLE = 400, NOT_FOUND = 500, NOT_READY = 600, LAUNCH_FAILED = 719,
 };
-constexpr size_t MEMORY_BYTES = 256 << 20, GUARD_BYTES = 256, SHARED_BYTES_DEFAULT = 48 << 10;
+constexpr size_t MEMORY_BYTES = 256 << 20, SHARED_BYTES_DEFAULT = 48 << 10;
 
 struct Device {
     const char *name;
@@ -28,7 +45,8 @@ struct Device {
     size_t shared_bytes_max;
     const std::vector<Kernel> &kernels;
     size_t used = 0;
-    bool lost = false;
+    // As on a real device, the first error of a kernel is reported by every later synchronisation.
+    int error = OK;
 };
 Device devices[] = {
     {"MatrixAI mock GPU (Turing, runs on the CPU)", 7, 5, 64 << 10, TURING},
@@ -75,6 +93,9 @@ std::map<char *, Memory> memories;
 // Every stream that has ever been created.
 std::vector<Stream *> streams;
 thread_local Device *current;
+struct {
+    uint64_t uploaded, downloaded, allocations, synchronisations, launches;
+} counters;
 
 [[noreturn]] void blame(const char *what) {
     fprintf(stderr, "mock GPU: %s\n", what);
@@ -89,22 +110,51 @@ bool within(uint64_t at, size_t bytes, Device *device) {
     return memory.device == device && (char *)at + bytes <= from + memory.bytes;
 }
 
-// Returns the number of parameters that a kernel has in the PTX, or -1 if there is no such kernel.
-long parameters(const std::string &ptx, const std::string &name) {
+// Returns the sizes of a kernel's parameters in the PTX, in which the kernel must exist.
+std::vector<size_t> parameters(const std::string &ptx, const std::string &name) {
+    std::vector<size_t> sizes;
     size_t at = ptx.find(".entry " + name + "(");
-    if (at == std::string::npos) return -1;
-    long count = 0;
-    for (size_t end = ptx.find(')', at); (at = ptx.find(".param", at + 1)) < end;) count++;
-    return count;
+    for (size_t end = ptx.find(')', at); (at = ptx.find(".param", at + 1)) < end;) {
+        std::string line = ptx.substr(at, ptx.find('\n', at) - at);
+        size_t length = line.find('[');
+        sizes.push_back(length != std::string::npos ? atoi(&line[length + 1]) : line.find("64 ") != std::string::npos ? 8 : 4);
+    }
+    return sizes;
 }
 
-// Reads the fault that a test injects. A file next to the library names a kernel that does nothing or, with the prefix "lost ", a
-// kernel whose launch breaks its device.
+// Returns the path of a file in the library's directory.
+std::string beside_library(const char *name) {
+    Dl_info info;
+    dladdr(devices, &info);
+    std::string path = info.dli_fname;
+    return path.substr(0, path.rfind('/') + 1) + name;
+}
+
 std::string fault() {
-    std::ifstream file(FOLDER "/fault");
+    static const std::string path = beside_library("fault");
     std::string text;
-    std::getline(file, text);
+    if (access(path.c_str(), F_OK) == 0) std::getline(std::ifstream(path), text);
     return text;
+}
+
+size_t memory_bytes() {
+    std::string text = fault();
+    return text.rfind("memory ", 0) == 0 ? std::stoull(text.substr(7)) : MEMORY_BYTES;
+}
+
+void catch_up(Device *device) {
+    for (Stream *stream : streams)
+        if (stream->device == device) stream->catch_up(stream->issued());
+}
+
+// Counts a synchronisation, and returns its result.
+int synchronised(Device *device) {
+    static const std::string path = beside_library("counters");
+    auto &[uploaded, downloaded, allocations, synchronisations, launches] = counters;
+    synchronisations++;
+    if (access(path.c_str(), F_OK) == 0)
+        std::ofstream(path) << uploaded << ' ' << downloaded << ' ' << allocations << ' ' << synchronisations << ' ' << launches;
+    return device->error;
 }
 
 Result later(Stream *stream, std::function<void()> work) {
@@ -118,12 +168,15 @@ Result later(Stream *stream, std::function<void()> work) {
 #define ALONE std::lock_guard<std::recursive_mutex> alone(all)
 
 API cuInit(unsigned) {
-    for (Device &device : devices) device.lost = false;
+    for (Device &device : devices) device.error = OK;
     return OK;
 }
 API cuDriverGetVersion(int *version) { return *version = 13000, OK; }
 API cuGetErrorString(int error, const char **text) {
-    static const std::map<int, const char *> texts = {{OUT_OF_MEMORY, "out of memory"}, {LAUNCH_FAILED, "unspecified launch failure"}};
+    static const std::map<int, const char *> texts = {
+        {OUT_OF_MEMORY, "out of memory"}, {LAUNCH_FAILED, "unspecified launch failure"},
+        {memory::OUT_OF_BOUNDS, "an illegal memory access was encountered"}, {memory::MISALIGNED, "misaligned address"},
+    };
     auto found = texts.find(error);
     return *text = found == texts.end() ? "an error of the mock GPU" : found->second, OK;
 }
@@ -145,9 +198,8 @@ API cuCtxSetCurrent(void *context) { return current = (Device *)context, OK; }
 API cuCtxSynchronize() {
     ALONE;
     if (!current) return INVALID_CONTEXT;
-    for (Stream *stream : streams)
-        if (stream->device == current) stream->catch_up(stream->issued());
-    return current->lost ? LAUNCH_FAILED : OK;
+    catch_up(current);
+    return synchronised(current);
 }
 
 API cuModuleLoadDataEx(void **module, const char *ptx, unsigned, void *, void *) {
@@ -157,17 +209,18 @@ API cuModuleLoadDataEx(void **module, const char *ptx, unsigned, void *, void *)
     size_t target = text.find(".target sm_");
     if (target == std::string::npos) return INVALID_PTX;
     int wanted = atoi(&text[target + 11]);
-    // A real Ampere also runs Turing's kernels, but the mock does not, so that loading the wrong PTX is detected.
-    if (wanted > current->major * 10 + current->minor || wanted / 10 != current->major) return NO_BINARY;
+    // A real Ampere also runs Turing's drilling kernels, but the mock does not, so that loading the wrong PTX is detected.
+    bool is_portable = text.find(".entry exact_") != std::string::npos;
+    if (wanted > current->major * 10 + current->minor || (wanted / 10 != current->major && !is_portable)) return NO_BINARY;
     return *module = new Module{current, std::move(text), {}}, OK;
 }
 API cuModuleUnload(void *module) { return delete (Module *)module, OK; }
 API cuModuleGetFunction(void **function, Module *module, const char *name) {
     ALONE;
-    long wanted = parameters(module->text, name);
-    for (const Kernel &kernel : module->device->kernels) {
-        if (wanted < 0 || strcmp(kernel.name, name)) continue;
-        if (wanted != (long)kernel.parameters) blame("PTX and source disagree about a kernel's parameters");
+    if (module->text.find(std::string(".entry ") + name + "(") == std::string::npos) return NOT_FOUND;
+    for (const Kernel &kernel : strncmp(name, "exact_", 6) ? module->device->kernels : EXACT) {
+        if (strcmp(kernel.name, name)) continue;
+        if (parameters(module->text, name) != kernel.parameters) blame("PTX and source disagree about a kernel's parameters");
         module->functions.push_back({module->device, &kernel});
         return *function = &module->functions.back(), OK;
     }
@@ -195,7 +248,7 @@ API cuStreamSynchronize(Stream *stream) {
     ALONE;
     if (!stream || stream->device != current) return INVALID_HANDLE;
     stream->catch_up(stream->issued());
-    return stream->device->lost ? LAUNCH_FAILED : OK;
+    return synchronised(stream->device);
 }
 API cuStreamWaitEvent(Stream *stream, Event *event, unsigned) {
     ALONE;
@@ -214,22 +267,27 @@ API cuMemAlloc_v2(uint64_t *at, size_t bytes) {
     ALONE;
     if (!current) return INVALID_CONTEXT;
     if (bytes == 0) return INVALID_VALUE;
-    if (current->used + bytes > MEMORY_BYTES) return OUT_OF_MEMORY;
-    char *memory = (char *)aligned_alloc(256, (bytes + GUARD_BYTES + 255) / 256 * 256);
-    memset(memory, 0xa5, bytes + GUARD_BYTES);
+    char *memory = current->used + bytes <= memory_bytes() ? memory::allocate(bytes) : nullptr;
+    if (!memory) return OUT_OF_MEMORY;
     memories[memory] = {current, bytes};
-    current->used += bytes;
+    current->used += bytes, counters.allocations++;
     return *at = (uint64_t)memory, OK;
 }
 API cuMemFree_v2(char *at) {
     ALONE;
     auto found = memories.find(at);
     if (found == memories.end()) return INVALID_VALUE;
-    for (size_t i = 0; i < GUARD_BYTES; i++)
-        if ((unsigned char)at[found->second.bytes + i] != 0xa5) blame("a kernel wrote past the end of its memory");
+    // The real driver also waits for the device before it frees memory.
+    catch_up(found->second.device);
     found->second.device->used -= found->second.bytes;
-    memories.erase(found);
-    return free(at), OK;
+    memory::release(at, found->second.bytes);
+    return memories.erase(found), OK;
+}
+API cuMemGetInfo_v2(size_t *available, size_t *total) {
+    ALONE;
+    if (!current) return INVALID_CONTEXT;
+    *total = memory_bytes();
+    return *available = *total - std::min(*total, current->used), OK;
 }
 API cuMemAllocHost_v2(void **at, size_t bytes) { return *at = memset(malloc(bytes), 0xa5, bytes), OK; }
 API cuMemFreeHost(void *at) { return free(at), OK; }
@@ -238,17 +296,21 @@ API cuMemsetD8Async(char *at, unsigned char value, size_t bytes, Stream *stream)
     if (!within((uint64_t)at, bytes, current)) return INVALID_VALUE;
     return later(stream, [=] { memset(at, value, bytes); });
 }
-API cuMemcpyHtoD_v2(uint64_t to, const void *from, size_t bytes) {
+API cuMemsetD32Async(uint32_t *at, uint32_t value, size_t count, Stream *stream) {
     ALONE;
-    return within(to, bytes, current) ? (memcpy((void *)to, from, bytes), OK) : INVALID_VALUE;
+    if ((uint64_t)at % 4 || !within((uint64_t)at, 4 * count, current)) return INVALID_VALUE;
+    return later(stream, [=] { std::fill_n(at, count, value); });
 }
-API cuMemcpyDtoH_v2(void *to, uint64_t from, size_t bytes) {
+API cuMemcpyHtoDAsync_v2(uint64_t to, const void *from, size_t bytes, Stream *stream) {
     ALONE;
-    return within(from, bytes, current) ? (memcpy(to, (void *)from, bytes), OK) : INVALID_VALUE;
+    if (!within(to, bytes, current)) return INVALID_VALUE;
+    counters.uploaded += bytes;
+    return later(stream, [=] { memcpy((void *)to, from, bytes); });
 }
 API cuMemcpyDtoHAsync_v2(void *to, uint64_t from, size_t bytes, Stream *stream) {
     ALONE;
     if (!within(from, bytes, current)) return INVALID_VALUE;
+    counters.downloaded += bytes;
     return later(stream, [=] { memcpy(to, (void *)from, bytes); });
 }
 
@@ -260,9 +322,26 @@ API cuLaunchKernel(Function *function, unsigned grid_x, unsigned grid_y, unsigne
     if (!fits) return INVALID_VALUE;
     if (function->device != current) return INVALID_HANDLE;
     std::string name = function->kernel->name, wrong = fault();
+    counters.launches++;
     if (wrong == name) return later(stream, [] {});
-    if (wrong == "lost " + name) return later(stream, [device = current] { device->lost = true; });
-    return later(stream, [=, work = function->kernel->bind(arguments)] {
-        fibers::run({grid_x, grid_y, grid_z}, {block_x, 1, 1}, shared_bytes, work);
+    if (wrong == "lost " + name) return later(stream, [device = current] { device->error = LAUNCH_FAILED; });
+    const std::vector<size_t> &sizes = function->kernel->parameters;
+    std::vector<void *> given(arguments, arguments + sizes.size());
+    std::vector<char *> moved(sizes[0] / sizeof(char *));
+    if (wrong == "overrun " + name || wrong == "misaligned " + name) {
+        given[0] = memcpy(moved.data(), given[0], sizes[0]);
+        auto &[start, allocation] = *std::prev(memories.upper_bound(moved[0]));
+        moved[0] = wrong[0] == 'o' ? start + allocation.bytes - 4 : moved[0] + 1;
+    }
+    fibers::Launch launch = {{grid_x, grid_y, grid_z}, block_x, shared_bytes, wrong == "race " + name};
+    return later(stream, [=, device = current, work = function->kernel->bind(given.data())] {
+        if (device->error) return;
+        device->error = fibers::run(launch, work);
+        if (device->error) {
+            const char *what = device->error == memory::RACE ? "races" : device->error == memory::MISALIGNED ? "is misaligned" : "is out of bounds";
+            fprintf(stderr, "mock GPU: an access of %s %s\n", name.c_str(), what);
+        } else if (wrong == "flip " + name && memory::last_written()) {
+            *memory::last_written() ^= 1 << 22;
+        }
     });
 }

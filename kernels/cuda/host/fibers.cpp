@@ -1,9 +1,14 @@
-// Runs the threads of a CUDA block as fibers.
+// Runs the threads of a CUDA block as fibers. Blocks and threads take their turns in a pseudo-random
+// order, so that a kernel cannot rely on any.
+#include "memory.h"
 #include "shim.h"
+#include <algorithm>
 #include <csetjmp>
 #include <cstdio>
 #include <cstdlib>
 #include <memory>
+#include <numeric>
+#include <random>
 #include <ucontext.h>
 #include <vector>
 
@@ -11,7 +16,7 @@ namespace fibers {
 dim3 block_index, thread_index, block_size, grid_size;
 
 namespace {
-constexpr size_t STACK_BYTES = 64 << 10;
+constexpr size_t STACK_BYTES = 64 << 10, STATIC_SHARED_BYTES_MAX = 48 << 10;
 
 struct Barrier {
     unsigned arrived = 0, generation = 0;
@@ -26,7 +31,7 @@ struct Fiber {
     std::unique_ptr<char[]> stack{new char[STACK_BYTES]};
     ucontext_t first;
     jmp_buf later;
-    bool begun, done;
+    bool begun = false, done;
     // The number of warp-wide instructions that this thread has executed.
     unsigned exchanges;
     std::vector<std::vector<Copy>> copies;
@@ -38,25 +43,33 @@ struct Warp {
     alignas(16) char slots[2][32 * 32];
 };
 
-std::vector<Fiber> all;
+// A suspended fiber must not move, so there is always one for each thread of the largest block.
+std::vector<Fiber> all(1024);
 std::vector<Warp> warps;
-std::vector<uint4> memory;
 Barrier block_barrier;
+// The number of threads that have voted yes at the last three barriers.
+unsigned votes[3];
+Launch options;
+int violation;
+std::minstd_rand order;
 const std::function<void()> *running;
 unsigned current;
 // Counts passed barriers and finished threads. A scheduling round without either means a deadlock.
 unsigned progress;
 jmp_buf scheduler;
 
-void begin() {
-    (*running)();
-    all[current].done = true;
-    progress++;
-    _longjmp(scheduler, 1);
-}
-
 void give_way() {
     if (!_setjmp(all[current].later)) _longjmp(scheduler, 1);
+}
+
+// A fiber is reused for later blocks, because creating a context takes system calls.
+void begin() {
+    for (;;) {
+        (*running)();
+        all[current].done = true;
+        progress++;
+        give_way();
+    }
 }
 
 void wait(Barrier &barrier, unsigned threads) {
@@ -64,6 +77,7 @@ void wait(Barrier &barrier, unsigned threads) {
     if (++barrier.arrived == threads) {
         barrier.arrived = 0;
         barrier.generation++;
+        if (&barrier == &block_barrier) memory::pass_barrier();
         progress++;
         return;
     }
@@ -74,33 +88,35 @@ void enter(Fiber &fiber) {
     if (_setjmp(scheduler)) return;
     if (fiber.begun) _longjmp(fiber.later, 1);
     fiber.begun = true;
+    getcontext(&fiber.first);
+    fiber.first.uc_stack.ss_sp = fiber.stack.get();
+    fiber.first.uc_stack.ss_size = STACK_BYTES;
+    fiber.first.uc_link = nullptr;
+    makecontext(&fiber.first, begin, 0);
     setcontext(&fiber.first);
 }
 
 void run_block(unsigned threads) {
+    std::vector<unsigned> turns(threads);
+    std::iota(turns.begin(), turns.end(), 0);
+    std::shuffle(turns.begin(), turns.end(), order);
     for (unsigned i = 0; i < threads; i++) {
         Fiber &fiber = all[i];
-        getcontext(&fiber.first);
-        fiber.first.uc_stack.ss_sp = fiber.stack.get();
-        fiber.first.uc_stack.ss_size = STACK_BYTES;
-        fiber.first.uc_link = nullptr;
-        makecontext(&fiber.first, begin, 0);
-        fiber.begun = fiber.done = false;
-        fiber.exchanges = 0;
-        fiber.copies.assign(1, {});
+        fiber.done = false, fiber.exchanges = 0;
+        fiber.copies.resize(1), fiber.copies[0].clear();
     }
-    block_barrier = {};
-    warps.assign((threads + 31) / 32, Warp());
-    for (bool more = true; more;) {
+    block_barrier = {}, votes[0] = votes[1] = votes[2] = 0;
+    warps.resize((threads + 31) / 32);
+    for (Warp &warp : warps) warp.barrier = {};
+    memory::begin_block();
+    while (!turns.empty() && !violation) {
         unsigned before = progress;
-        more = false;
-        for (current = 0; current < threads; current++) {
-            if (all[current].done) continue;
-            more = true;
-            thread_index = {current, 0, 0};
+        for (size_t turn = 0; turn < turns.size() && !violation; turn++) {
+            thread_index = {current = turns[turn], 0, 0};
             enter(all[current]);
         }
-        if (more && progress == before) {
+        turns.erase(std::remove_if(turns.begin(), turns.end(), [](unsigned thread) { return all[thread].done; }), turns.end());
+        if (progress == before && !violation) {
             fprintf(stderr, "mock GPU: the threads of a block wait for each other for ever\n");
             abort();
         }
@@ -108,21 +124,45 @@ void run_block(unsigned threads) {
 }
 } // namespace
 
-void run(dim3 grid, dim3 block, size_t shared_bytes, const std::function<void()> &kernel) {
-    while (all.size() < block.x) all.emplace_back();
-    running = &kernel;
-    grid_size = grid, block_size = block;
-    for (block_index.z = 0; block_index.z < grid.z; block_index.z++)
-        for (block_index.y = 0; block_index.y < grid.y; block_index.y++)
-            for (block_index.x = 0; block_index.x < grid.x; block_index.x++) {
-                memory.assign(shared_bytes / sizeof(uint4) + 1, {0xdeadbeef, 0xdeadbeef, 0xdeadbeef, 0xdeadbeef});
-                run_block(block.x);
-            }
+int run(const Launch &launch, const std::function<void()> &kernel) {
+    options = launch, running = &kernel, violation = 0;
+    grid_size = launch.grid, block_size = {launch.threads, 1, 1};
+    std::vector<uint64_t> blocks((uint64_t)grid_size.x * grid_size.y * grid_size.z);
+    std::iota(blocks.begin(), blocks.end(), 0);
+    std::shuffle(blocks.begin(), blocks.end(), order);
+    memory::begin_launch();
+    for (size_t n = 0; n < blocks.size() && !violation; n++) {
+        uint64_t line = blocks[n] / grid_size.x;
+        block_index = {uint32_t(blocks[n] % grid_size.x), uint32_t(line % grid_size.y), uint32_t(line / grid_size.y)};
+        run_block(launch.threads);
+    }
+    if (violation)
+        for (Fiber &fiber : all) fiber.begun = false;
+    return violation;
 }
 
-void *shared() { return memory.data(); }
+void abort_launch(int error) {
+    violation = error;
+    _longjmp(scheduler, 1);
+}
 
-void wait_for_block() { wait(block_barrier, block_size.x); }
+void *shared() { return memory::shared(options.shared_bytes); }
+
+void *static_shared(size_t bytes) {
+    if (bytes > STATIC_SHARED_BYTES_MAX) abort_launch(memory::OUT_OF_BOUNDS);
+    return memory::shared(bytes);
+}
+
+void wait_for_block() {
+    if (!options.skips_barriers) wait(block_barrier, block_size.x);
+}
+
+bool vote(bool yes) {
+    unsigned generation = block_barrier.generation;
+    votes[generation % 3] += yes, votes[(generation + 1) % 3] = 0;
+    wait(block_barrier, block_size.x);
+    return votes[generation % 3] > 0;
+}
 
 const void *exchange(const void *mine, size_t bytes) {
     Warp &warp = warps[current / 32];
@@ -133,6 +173,7 @@ const void *exchange(const void *mine, size_t bytes) {
 }
 
 void copy_begins(void *shared, const void *global) {
+    memory::check(global, sizeof(uint4), false), memory::check(shared, sizeof(uint4), true);
     memset(shared, 0xa5, sizeof(uint4));
     all[current].copies.back().push_back({shared, global});
 }

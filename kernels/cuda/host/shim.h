@@ -34,12 +34,25 @@ inline ulonglong2 make_ulonglong2(unsigned long long x, unsigned long long y) { 
 #define __launch_bounds__(...)
 #define KERNEL static
 #define SHARED(TYPE, NAME) TYPE *NAME = (TYPE *)fibers::shared()
+#define BLOCK_SHARED(TYPE, NAME) TYPE &NAME = *(TYPE *)fibers::static_shared(sizeof(TYPE))
 
 namespace fibers {
-// Runs every block of a grid, one after the other.
-void run(dim3 grid, dim3 block, size_t shared_bytes, const std::function<void()> &kernel);
+struct Launch {
+    dim3 grid;
+    unsigned threads;
+    size_t shared_bytes;
+    // A test sets this to plant a race.
+    bool skips_barriers;
+};
+
+// Runs every block of a grid, one after the other. Returns 0 or a `memory::Violation`.
+int run(const Launch &launch, const std::function<void()> &kernel);
+[[noreturn]] void abort_launch(int violation);
 void *shared();
+void *static_shared(size_t bytes);
 void wait_for_block();
+// Waits for the block, and returns whether any of its threads has voted yes.
+bool vote(bool yes);
 // Exchanges a value among all 32 threads of the warp, and returns once all have contributed.
 const void *exchange(const void *mine, size_t bytes);
 void copy_begins(void *shared, const void *global);
@@ -54,17 +67,19 @@ extern dim3 block_index, thread_index, block_size, grid_size;
 #define gridDim fibers::grid_size
 
 inline void __syncthreads() { fibers::wait_for_block(); }
+inline int __syncthreads_or(int yes) { return fibers::vote(yes); }
 
 template <class T> T __shfl_xor_sync(unsigned, T value, int apart) {
     return ((const T *)fibers::exchange(&value, sizeof value))[threadIdx.x % 32 ^ apart];
 }
 
-template <class T> T atomicAdd(T *at, T value) {
-    T before = *at;
-    *at += value;
-    return before;
-}
+// Atomic operations do not race, so their accesses are not instrumented.
+#define ATOMIC __attribute__((no_sanitize("thread"), noinline))
+template <class T> ATOMIC void atomicAdd(T *at, T value) { *at += value; }
+template <class T> ATOMIC void atomicOr(T *at, T value) { *at |= value; }
 
+inline uint64_t __umul64hi(uint64_t a, uint64_t b) { return (unsigned __int128)a * b >> 64; }
+inline uint32_t max(uint32_t a, uint32_t b) { return a > b ? a : b; }
 inline uint32_t min(uint32_t a, uint32_t b) { return a < b ? a : b; }
 inline int min(int a, int b) { return a < b ? a : b; }
 inline int max(int a, int b) { return a > b ? a : b; }
@@ -82,8 +97,11 @@ inline float __uint_as_float(uint32_t value) { return bits_of<float>(value); }
 inline float __fmul_rn(float a, float b) { return a * b; }
 inline float __fadd_rn(float a, float b) { return a + b; }
 inline float __fdiv_rn(float a, float b) { return a / b; }
+inline float __int2float_rn(int a) { return (float)a; }
+inline float __uint2float_rn(uint32_t a) { return (float)a; }
+inline int __float2int_rd(float a) { return (int)std::floor(a); }
 inline float __fsqrt_rn(float a) { return std::sqrt(a); }
-inline float __fmaf_rn(float a, float b, float c) { return std::fmaf(a, b, c); }
+inline float __fmaf_rn(float a, float b, float c) { return __builtin_fmaf(a, b, c); }
 
 inline uint32_t __funnelshift_r(uint32_t low, uint32_t high, uint32_t bits) {
     return (uint32_t)(((uint64_t)high << 32 | low) >> bits % 32);

@@ -54,16 +54,10 @@ pub(super) enum CausalMask {
 pub struct Product<'a> {
     pub(super) left: Matrix<'a>,
     pub(super) right: Factor<'a>,
-    pub(crate) adds: bool,
-    pub(crate) fused: bool,
+    adds: bool,
+    fused: bool,
     ends: Option<&'a [usize]>,
     triangle: Option<CausalMask>,
-}
-
-/// A device that computes matrix products in place of the CPU, with bit-identical results.
-pub trait MatmulDevice: Send + Sync {
-    /// Computes the product and returns true, or returns false and leaves `out` unchanged.
-    fn multiply(&self, product: &Product<'_>, out: &mut MatrixMut<'_>) -> bool;
 }
 
 /// A thread's scratch buffers for matrix products, reused between calls.
@@ -117,12 +111,6 @@ impl Factor<'_> {
             }
         }
     }
-}
-
-fn stored_entry(matrix: &StoredMatrix<'_>, row: usize, column: usize) -> f32 {
-    let mut entry = [0.0];
-    InstructionSet::fastest().widen(matrix, row, column, &mut entry);
-    entry[0]
 }
 
 impl<'a> Product<'a> {
@@ -194,34 +182,12 @@ impl<'a> Product<'a> {
         self.compute_part(instructions, (0, 0), out, scratch, record_ops)
     }
 
-    pub(crate) fn check(&self, out: &MatrixMut<'_>) {
+    pub(super) fn check(&self, out: &MatrixMut<'_>) {
         assert_eq!(
             (out.rows(), out.columns()),
             (self.left.rows(), self.right.shape().1),
             "the shape of a result"
         );
-    }
-
-    /// Returns the inputs for a device: copies of both operands with one row per term, and the ends
-    /// of the summation blocks.
-    pub(crate) fn by_terms(&self) -> ([Vec<f32>; 2], Vec<u32>) {
-        let copy = |factor: Factor<'_>| {
-            let (terms, columns) = factor.shape();
-            let entry = |place| match factor {
-                Factor::Plain(matrix) => matrix.at(place / columns, place % columns),
-                Factor::Stored(matrix) => stored_entry(&matrix, place / columns, place % columns),
-                Factor::StoredTransposed(matrix) => {
-                    stored_entry(&matrix, place % columns, place / columns)
-                }
-            };
-            (0..terms * columns).map(entry).collect()
-        };
-        let mut blocks = Vec::new();
-        self.list_blocks(&mut blocks);
-        (
-            [Factor::Plain(self.left.transposed()), self.right].map(copy),
-            blocks.iter().map(|block| block.end as u32).collect(),
-        )
     }
 
     fn list_blocks(&self, blocks: &mut Vec<Range<usize>>) {

@@ -11,7 +11,9 @@ use super::lanes::{LANES, Lanes, Window, sweep, vectorised};
 pub const PIECE: usize = 4096;
 
 /// The constants of one AdamW step. Each pair holds the values for the first and the second moment.
+/// The layout is that of the CUDA kernel's argument.
 #[derive(Debug, Clone, Copy)]
+#[repr(C)]
 pub struct AdamStep {
     pub rate: f32,
     pub betas: [f32; 2],

@@ -6,13 +6,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Mutex, PoisonError, RwLock};
 
 use super::floats::Floats;
 use super::helper_threads::{HelperThreads, locked};
 use super::lanes::{InstructionSet, LANES};
 use super::matrix::MatrixMut;
-use super::product::{COLUMNS_MAX, MatmulDevice, OPS_PER_FETCH, Product, ProductScratch};
+use super::product::{COLUMNS_MAX, OPS_PER_FETCH, Product, ProductScratch};
 use super::tile::TILE_ROWS;
 use crate::throttle::{Stopped, Throttle};
 
@@ -32,7 +32,6 @@ type RowWork<'a, const N: usize> = &'a (dyn Fn(InstructionSet, usize, [&mut [f32
 /// is dropped.
 pub struct ThreadPool {
     instructions: InstructionSet,
-    device: Option<Arc<dyn MatmulDevice>>,
     helper_threads: HelperThreads,
     caller_scratch: ThreadScratch,
     helper_scratch: Vec<Mutex<ThreadScratch>>,
@@ -49,7 +48,6 @@ pub struct PoolScope<'a> {
 /// The context of one worker thread within a [`PoolScope`].
 pub struct ThreadContext<'a> {
     pub instructions: InstructionSet,
-    device: Option<&'a dyn MatmulDevice>,
     pub(super) scratch: &'a mut ThreadScratch,
     record_ops: &'a mut dyn FnMut(usize) -> Result<(), Stopped>,
 }
@@ -68,17 +66,10 @@ impl ThreadPool {
         let helper_scratch = (1..threads.min(THREADS_MAX)).map(|_| Mutex::default()).collect();
         Self {
             instructions,
-            device: None,
             helper_threads: HelperThreads::default(),
             caller_scratch: ThreadScratch::default(),
             helper_scratch,
         }
-    }
-
-    /// Sets a device, such as a GPU, to which every matrix product is offered first.
-    #[must_use]
-    pub fn with_device(self, device: Arc<dyn MatmulDevice>) -> Self {
-        Self { device: Some(device), ..self }
     }
 
     pub fn scope<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> PoolScope<'a> {
@@ -137,14 +128,6 @@ impl PoolScope<'_> {
         mut out: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
         product.check(&out);
-        if self
-            .thread_pool
-            .device
-            .as_ref()
-            .is_some_and(|device| device.multiply(&product, &mut out))
-        {
-            return self.throttle.tick();
-        }
         let ops = (2 * out.rows() + OPS_PER_FETCH) * out.columns() * product.left.columns();
         let threads = self.threads().min(ops / TASK_OPS_MIN).max(1);
         let (tiles, panels) = (out.rows().div_ceil(TILE_ROWS), out.columns().div_ceil(LANES));
@@ -197,12 +180,10 @@ impl PoolScope<'_> {
         let threads = self.threads().min(wanted);
         let ThreadPool {
             instructions,
-            ref device,
             helper_threads: ref mut pool,
             ref mut caller_scratch,
             ref helper_scratch,
         } = *self.thread_pool;
-        let device = device.as_deref();
         let (ticking, stopped) = (RwLock::new(()), AtomicBool::new(false));
         let slowness = if instructions.has_fma() { 1 } else { 32 };
         let mut lead = |ops: usize| {
@@ -220,7 +201,6 @@ impl PoolScope<'_> {
         if threads <= 1 {
             return work(&mut ThreadContext {
                 instructions,
-                device,
                 scratch: caller_scratch,
                 record_ops: &mut lead,
             });
@@ -234,7 +214,6 @@ impl PoolScope<'_> {
             // thread reports the error.
             work(&mut ThreadContext {
                 instructions,
-                device,
                 scratch: &mut locked(&helper_scratch[number]),
                 record_ops: &mut follow,
             })
@@ -243,7 +222,6 @@ impl PoolScope<'_> {
         pool.run(threads - 1, &help, |offer| {
             work(&mut ThreadContext {
                 instructions,
-                device,
                 scratch: caller_scratch,
                 record_ops: &mut lead,
             })?;
@@ -267,11 +245,8 @@ impl ThreadContext<'_> {
     pub(super) fn multiply(
         &mut self,
         product: Product<'_>,
-        mut out: MatrixMut<'_>,
+        out: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
-        if self.device.is_some_and(|device| device.multiply(&product, &mut out)) {
-            return self.record_ops(TICK_OPS);
-        }
         product.compute(self.instructions, out, &mut self.scratch.product, self.record_ops)
     }
 }

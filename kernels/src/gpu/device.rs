@@ -11,7 +11,7 @@ use cust::context::{Context, ContextFlags, CurrentContext};
 use cust::device::DeviceAttribute;
 use cust::error::CudaResult;
 
-use super::module::Modules;
+use super::module::{Modules, TURING};
 
 /// The driver that this process has opened, if any. A process can open only one.
 static OPENED: Mutex<Option<Option<CString>>> = Mutex::new(None);
@@ -43,6 +43,8 @@ pub(super) fn open_driver(library: Option<&Path>) -> bool {
 /// A GPU, ready to compute.
 #[derive(Debug)]
 pub(super) struct Device {
+    /// The driver's number of this device.
+    pub(super) ordinal: u32,
     pub(super) name: String,
     pub(super) memory_bytes: u64,
     /// The memory bandwidth in bytes per second, or 0 if it is unknown.
@@ -56,27 +58,27 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Returns all devices that can run the kernels. The list is empty if no driver is open.
-    pub(super) fn all() -> Vec<Self> {
+    /// Returns the numbers of all devices that can run the kernels. The list is empty if no driver
+    /// is open.
+    pub(super) fn ordinals() -> Vec<u32> {
         if cust::init(CudaFlags::empty()).is_err() {
             return Vec::new();
         }
-        let count = cust::device::Device::num_devices().unwrap_or(0);
-        (0..count).filter_map(|ordinal| Self::new(ordinal).ok()).collect()
+        let is_recent = |ordinal: &u32| {
+            cust::device::Device::get_device(*ordinal).and_then(capability).is_ok_and(|of| of >= TURING)
+        };
+        (0..cust::device::Device::num_devices().unwrap_or(0)).filter(is_recent).collect()
     }
 
-    fn new(ordinal: u32) -> CudaResult<Self> {
+    pub(super) fn new(ordinal: u32) -> CudaResult<Self> {
         let device = cust::device::Device::get_device(ordinal)?;
-        let attribute = |which| device.get_attribute(which);
-        let capability = (
-            attribute(DeviceAttribute::ComputeCapabilityMajor)?,
-            attribute(DeviceAttribute::ComputeCapabilityMinor)?,
-        );
+        let (attribute, capability) = (|which| device.get_attribute(which), capability(device)?);
         let context = Context::new(device)?;
         // Block instead of spinning, so that waiting does not occupy a CPU core. Drivers that
         // cannot change this flag keep spinning.
         context.set_flags(ContextFlags::SCHED_BLOCKING_SYNC).ok();
         Ok(Self {
+            ordinal,
             name: device.name()?,
             memory_bytes: device.total_memory()? as u64,
             // The memory does two transfers per cycle. The clock rate is in kHz and the bus width
@@ -99,4 +101,9 @@ impl Device {
     pub(super) fn make_current(&self) -> CudaResult<()> {
         CurrentContext::set_current(&self.context)
     }
+}
+
+fn capability(device: cust::device::Device) -> CudaResult<(i32, i32)> {
+    let major = device.get_attribute(DeviceAttribute::ComputeCapabilityMajor)?;
+    Ok((major, device.get_attribute(DeviceAttribute::ComputeCapabilityMinor)?))
 }

@@ -266,15 +266,15 @@ impl<'a> Queue<'a> {
         &self,
         function: &Function<'_>,
         (before, after, state): (&DeviceBuffer<u64>, &DeviceBuffer<u64>, &DeviceBuffer<u64>),
-        (round, shift): (u32, u32),
+        round: u32,
         (lanes, block, from, to): (u32, u32, u32, u32),
     ) -> CudaResult<()> {
+        let words = before.len() as u64;
         let (stream, before, after) = (&self.stream, before.as_device_ptr(), after.as_device_ptr());
         let (state, grid) = (state.as_device_ptr(), lanes.div_ceil(MEMWALK_THREADS));
-        // SAFETY: the sizes are as in `walk_table`, and a word shifted by `shift` is a valid table
-        // index.
+        // SAFETY: the sizes are as in `walk_table`, and every index is below `words`.
         unsafe {
-            launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(before, after, state, round, lanes, block, from, to, shift))
+            launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(before, after, state, round, lanes, block, from, to, words))
         }
     }
 

@@ -7,14 +7,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{fs, io};
 
+use matrixai_protocol::sha256;
+
 macro_rules! files {
     ($($name:literal),* $(,)?) => { [$(($name, include_str!(concat!("../../cuda/", $name)))),*] };
 }
 
-const FILES: [(&str, &str); 19] = files![
+const FILES: [(&str, &str); 32] = files![
     "common.cuh",
     "digest.cuh",
     "exact.cu",
+    "exact/attention.cuh",
+    "exact/decoding.cuh",
+    "exact/heads.cuh",
+    "exact/optimiser.cuh",
+    "exact/product.cuh",
+    "exact/quantised.cuh",
+    "exact/real.cuh",
+    "exact/rows.cuh",
+    "exact/sums.cuh",
+    "exact/weights.cuh",
     "fgemm.cu",
     "fill.cu",
     "igemm.cu",
@@ -27,48 +39,112 @@ const FILES: [(&str, &str); 19] = files![
     "tile.cuh",
     "host/driver.cpp",
     "host/driver.h",
+    "host/exact.cpp",
     "host/fibers.cpp",
     "host/kernels.cpp",
+    "host/memory.cpp",
+    "host/memory.h",
     "host/shim.h",
     "host/flags",
 ];
 
-/// Builds the mock driver in `directory` and returns the path of its library. For tests, a file
-/// named `fault` there injects kernel faults: see `cuda/host/driver.cpp`.
+const LIBRARY: &str = "libcuda_mock.so";
+/// The instrumentation of the kernels, whose hooks are in `host/memory.cpp`.
+const CHECKED: &str = "-fsanitize=thread,alignment";
+
+/// A private copy of the mock driver, through which a test injects faults and reads counters.
+#[derive(Debug)]
+pub struct MockDriver {
+    directory: PathBuf,
+}
+
+/// The totals of a mock driver at its last synchronisation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MockTraffic {
+    pub uploaded_bytes: u64,
+    pub downloaded_bytes: u64,
+    pub allocations: u64,
+    pub synchronisations: u64,
+    pub launches: u64,
+}
+
+impl MockDriver {
+    /// Puts a copy of the driver into `directory`. It is built only if `cache` does not have one of
+    /// the present sources yet.
+    ///
+    /// # Errors
+    /// Fails like [`build_mock_driver`].
+    pub fn new(cache: &Path, directory: &Path) -> io::Result<Self> {
+        let sources: Vec<_> = FILES.iter().map(|(_, text)| text.as_bytes()).collect();
+        let hash = sha256(&sources);
+        let cache = cache.join(format!("mock-{:08x}", u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])));
+        fs::create_dir_all(&cache)?;
+        let lock = fs::File::create(cache.join("lock"))?;
+        lock.lock()?;
+        if !cache.join(LIBRARY).exists() {
+            fs::rename(build_mock_driver(&cache.join("build"))?, cache.join(LIBRARY))?;
+        }
+        fs::create_dir_all(directory)?;
+        fs::copy(cache.join(LIBRARY), directory.join(LIBRARY))?;
+        fs::write(directory.join("counters"), "")?;
+        Ok(Self { directory: directory.to_owned() })
+    }
+
+    #[must_use]
+    pub fn library(&self) -> PathBuf {
+        self.directory.join(LIBRARY)
+    }
+
+    /// Sets the fault of all later launches, as `cuda/host/driver.cpp` describes. The empty text
+    /// clears it.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be written.
+    pub fn inject(&self, fault: &str) -> io::Result<()> {
+        fs::write(self.directory.join("fault"), fault)
+    }
+
+    /// Returns the driver's counters.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn traffic(&self) -> io::Result<MockTraffic> {
+        let text = fs::read_to_string(self.directory.join("counters"))?;
+        let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
+        let [uploaded_bytes, downloaded_bytes, allocations, synchronisations, launches] =
+            std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        Ok(MockTraffic { uploaded_bytes, downloaded_bytes, allocations, synchronisations, launches })
+    }
+}
+
+/// Builds the mock driver in `directory` and returns the path of its library.
 ///
 /// # Errors
 /// Fails if there is no C++ compiler or the directory cannot be written.
 pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(directory.join("host"))?;
+    fs::create_dir_all(directory.join("exact"))?;
     for (name, text) in FILES {
         fs::write(directory.join(name), text)?;
     }
     let compiler = std::env::var_os("CXX").unwrap_or_else(|| "c++".into());
-    let compile = |arguments: &[&str]| {
+    let compile = |arguments: &str| {
         let mut command = Command::new(&compiler);
-        command.current_dir(directory.join("host")).arg("@flags").args(arguments);
+        command.current_dir(directory.join("host")).arg("@flags").args(arguments.split(' '));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
     };
-    let directory_define = format!("-DFOLDER=\"{}\"", directory.display());
     let parts = [
-        compile(&["-D__CUDA_ARCH__=750", "-DTABLE=TURING", "-c", "kernels.cpp", "-o", "turing.o"])?,
-        compile(&["-D__CUDA_ARCH__=860", "-DTABLE=AMPERE", "-c", "kernels.cpp", "-o", "ampere.o"])?,
-        compile(&["-c", "fibers.cpp", "-o", "fibers.o"])?,
-        compile(&[&directory_define, "-c", "driver.cpp", "-o", "driver.o"])?,
+        compile(&format!("{CHECKED} -D__CUDA_ARCH__=750 -DTABLE=TURING -c kernels.cpp -o turing.o"))?,
+        compile(&format!("{CHECKED} -D__CUDA_ARCH__=860 -DTABLE=AMPERE -c kernels.cpp -o ampere.o"))?,
+        compile(&format!("{CHECKED} -c exact.cpp"))?,
+        compile("-O2 -c driver.cpp fibers.cpp memory.cpp")?,
     ];
     for part in parts {
         finish(part)?;
     }
-    finish(compile(&[
-        "-shared",
-        "turing.o",
-        "ampere.o",
-        "fibers.o",
-        "driver.o",
-        "-o",
-        "libcuda_mock.so",
-    ])?)?;
-    Ok(directory.join("host/libcuda_mock.so"))
+    let objects = "turing.o ampere.o exact.o driver.o fibers.o memory.o";
+    finish(compile(&format!("-shared {objects} -ldl -o {LIBRARY}"))?)?;
+    Ok(directory.join("host").join(LIBRARY))
 }
 
 fn finish(compiler: Child) -> io::Result<()> {

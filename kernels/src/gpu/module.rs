@@ -27,15 +27,16 @@ const IGEMM: Source = source!("igemm");
 const FGEMM: Source = source!("fgemm");
 const QMLP: Source = source!("qmlp");
 const MEMWALK: Source = source!("memwalk");
-const EXACT: Source = source!("exact");
 const PEAK: Source = source!("peak");
+/// The operators of language models, which need nothing newer than Turing.
+pub(super) const EXACT: &str = include_str!("../../ptx/exact.sm_75.ptx");
 
 /// The depth of a packed matrix panel along the inner dimension, in bytes per row.
 pub(super) const PANEL_BYTES: u32 = 64;
 /// The lowest compute capability that runs the Ampere code. `TURING` is the lowest that is
 /// supported at all.
 const AMPERE: (i32, i32) = (8, 0);
-const TURING: (i32, i32) = (7, 5);
+pub(super) const TURING: (i32, i32) = (7, 5);
 /// The amount of shared memory that a kernel may use without opting in.
 const SHARED_BYTES_USUAL: u32 = 48 << 10;
 
@@ -75,12 +76,6 @@ impl Modules {
     /// do not need.
     pub(super) fn load_peaks(&self) -> CudaResult<Module> {
         load(&PEAK, self.ampere)
-    }
-
-    /// Loads the CUDA operators for language models, which the verified benchmarks (drilling) do
-    /// not need.
-    pub(super) fn load_exact(&self) -> CudaResult<Module> {
-        load(&EXACT, self.ampere)
     }
 
     /// Returns a tiled matrix product kernel and the amount of shared memory that it needs.
@@ -130,10 +125,14 @@ mod tests {
 
     /// Hashes a kernel's source followed by every header, as `cuda/build.py` does.
     fn source_hash(directory: &Path, kernel: &str) -> String {
-        let mut headers: Vec<_> =
-            fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
-        headers.retain(|path| path.extension().is_some_and(|ending| ending == "cuh"));
-        headers.sort();
+        let mut headers = Vec::new();
+        for directory in [directory.to_owned(), directory.join(kernel)] {
+            let entries = fs::read_dir(directory).into_iter().flatten();
+            let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+            paths.retain(|path| path.extension().is_some_and(|ending| ending == "cuh"));
+            paths.sort();
+            headers.extend(paths);
+        }
         let mut hasher =
             Sha256::new_with_prefix(fs::read(directory.join(format!("{kernel}.cu"))).unwrap());
         headers.iter().for_each(|path| hasher.update(fs::read(path).unwrap()));
@@ -144,42 +143,42 @@ mod tests {
     /// mock driver would never reveal.
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
-        for code in [super::EXACT.turing, super::EXACT.ampere] {
-            assert!([".ftz", ".approx", ".f64"].iter().all(|mark| !code.contains(mark)));
-            let named = |operation: &'static str| {
-                code.split_whitespace()
-                    .filter(move |word| word.ends_with(".f32") && word.starts_with(operation))
-            };
-            for operation in ["add", "sub", "mul", "mad", "fma", "div", "rcp", "sqrt"] {
-                named(operation).for_each(|word| assert_eq!(word, format!("{operation}.rn.f32")));
-            }
-            assert!(
-                ["add", "mul", "fma", "div", "sqrt"]
-                    .into_iter()
-                    .all(|operation| named(operation).count() > 0)
-            );
+        let code = super::EXACT;
+        let marks = [".ftz", ".approx", ".full", ".f64", ".f16", "atom.global.add.f32"];
+        assert_eq!(marks.into_iter().find(|mark| code.contains(mark)), None);
+        let named = |operation: &'static str| {
+            code.split_whitespace()
+                .filter(move |word| word.contains(".f32") && word.starts_with(operation))
+        };
+        for operation in ["add", "sub", "mul", "mad", "fma", "div", "rcp", "sqrt"] {
+            named(operation).for_each(|word| assert_eq!(word, format!("{operation}.rn.f32")));
         }
+        let conversions = ["cvt.rn.f32.s32", "cvt.rn.f32.u32", "cvt.rn.f32.s16", "cvt.rn.f32.u16", "cvt.rmi.s32.f32"];
+        named("cvt").for_each(|word| assert!(conversions.contains(&word), "{word}"));
+        let used = ["add", "mul", "fma", "div", "sqrt", "cvt"];
+        assert!(used.into_iter().all(|operation| named(operation).count() > 0));
     }
 
     #[test]
     fn the_committed_code_is_of_the_present_source() {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("cuda");
-        for (name, source) in [
+        let drilling = [
             ("fill", &super::FILL),
             ("igemm", &super::IGEMM),
             ("fgemm", &super::FGEMM),
             ("qmlp", &super::QMLP),
             ("memwalk", &super::MEMWALK),
             ("peak", &super::PEAK),
-            ("exact", &super::EXACT),
-        ] {
-            for (code, target) in [(source.turing, "sm_75"), (source.ampere, "sm_80")] {
-                let head: Vec<&str> = code.lines().take(3).collect();
-                let expected = format!("// source {}", source_hash(&directory, name));
-                assert_eq!(head[0], expected, "{name} has changed: run kernels/cuda/build.sh");
-                // This is the PTX version of CUDA 11.0, which every driver since 2020 supports.
-                assert_eq!(head[1..], [".version 7.0", &format!(".target {target}")]);
-            }
+        ];
+        let both = drilling.into_iter().flat_map(|(name, source)| {
+            [(name, source.turing, "sm_75"), (name, source.ampere, "sm_80")]
+        });
+        for (name, code, target) in both.chain([("exact", super::EXACT, "sm_75")]) {
+            let head: Vec<&str> = code.lines().take(3).collect();
+            let expected = format!("// source {}", source_hash(&directory, name));
+            assert_eq!(head[0], expected, "{name} has changed: run kernels/cuda/build.sh");
+            // This is the PTX version of CUDA 11.0, which every driver since 2020 supports.
+            assert_eq!(head[1..], [".version 7.0", &format!(".target {target}")]);
         }
     }
 }

@@ -233,9 +233,10 @@ impl UnitShare<'_> {
 
     /// Runs all lanes (chains of random reads) of the `memwalk` memory benchmark on the GPU.
     fn walk(&self, device: &Device, duty_cycle: &DutyCycle<'_>) -> Result<Vec<u64>, GpuError> {
-        let [p, q, rounds, ..] = *self.workload.params();
-        let (lanes, block) = (1u32 << q, 1u32 << (p - q));
-        let mut tables = [allocate::<u64>(1 << p)?, allocate(1 << p)?];
+        let ([_, q, rounds, ..], words) = (*self.workload.params(), self.workload.table_words());
+        let lanes = 1u32 << q;
+        let block = u32::try_from(words >> q).map_err(|_| GpuError::None(Kernel::Memwalk))?;
+        let mut tables = [allocate::<u64>(words as usize)?, allocate(words as usize)?];
         let state = allocate::<u64>(lanes as usize)?;
         let mut host_buffer = LockedBuffer::new(&0u64, lanes as usize)?;
         let mut queue = Queue::new(duty_cycle)?;
@@ -245,7 +246,7 @@ impl UnitShare<'_> {
         let pieces = || {
             (0..block)
                 .step_by(STEPS_AT_ONCE as usize)
-                .map(|from| (from, block.min(from + STEPS_AT_ONCE)))
+                .map(|from| (from, block.min(from.saturating_add(STEPS_AT_ONCE))))
         };
         for (from, to) in pieces() {
             queue.walk_table(&first, (&tables[0], &state), self.key(), (lanes, block, from, to))?;
@@ -254,7 +255,7 @@ impl UnitShare<'_> {
         for round in 1..=rounds {
             for (from, to) in pieces() {
                 let tables = (&tables[0], &tables[1], &state);
-                queue.walk(&next, tables, (round, 64 - p), (lanes, block, from, to))?;
+                queue.walk(&next, tables, round, (lanes, block, from, to))?;
                 queue.add(u64::from(to - from) * OPS_PER_STEP)?;
             }
             tables.swap(0, 1);

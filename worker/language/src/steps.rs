@@ -16,14 +16,13 @@ use crate::{
 use checkpoint::StepCheckpoint;
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS};
-use share::Share;
 
 /// Takes whole steps on one machine.
 #[derive(Debug)]
 pub struct LocalTrainer<'a> {
     training_run: TrainingRun<'a>,
     sampler: BatchSampler<'a>,
-    share: Share,
+    sums: Vec<i32>,
     /// The losses of the steps since the start of the last segment, in [`LOSS_UNITS`].
     losses: Vec<u64>,
 }
@@ -31,8 +30,8 @@ pub struct LocalTrainer<'a> {
 impl<'a> LocalTrainer<'a> {
     #[must_use]
     pub fn new(training_run: TrainingRun<'a>) -> Self {
-        let share = Share::new(training_run.language.trainable_parameters() as usize);
-        Self { training_run, sampler: training_run.sampler(), share, losses: Vec::new() }
+        let sums = vec![0; training_run.language.trainable_parameters() as usize];
+        Self { training_run, sampler: training_run.sampler(), sums, losses: Vec::new() }
     }
 
     /// Takes a step, counted from 0. The model must have taken exactly the steps before it. The
@@ -47,13 +46,9 @@ impl<'a> LocalTrainer<'a> {
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
         let batch = self.sampler.batch(step.into(), 0);
-        self.share.restart(step, [0; 32]);
-        for position in 0..batch.len() as u32 {
-            self.share.add(model, (&batch, position), &mut |_, _| {}, throttle)?;
-        }
-        let units = self.share.loss();
+        let rate = self.training_run.rate(0, step);
+        let (units, finite) = model.integer_step((&batch, step), rate, &mut self.sums, throttle)?;
         self.losses.push(units);
-        let finite = apply(&self.training_run, model, step, self.share.sums_mut(), throttle)?;
         Ok(StepOutcome { loss: nats(units), finite })
     }
 

@@ -1,10 +1,26 @@
 //! A GPT-2 or Llama-style decoder that trains with bit-identical results on every machine (§2.9).
 //!
 //! `reference` defines those results in plain loops and is compiled only for tests. The other
-//! modules compute them with the SIMD kernels.
+//! modules compute them with the SIMD kernels or on a GPU.
+
+/// Evaluates an expression with a pass on the model's device, whose type depends on that device.
+macro_rules! with_pass {
+    ($model:expr, $throttle:expr, |$pass:ident| $work:expr) => {
+        if let Some(gpu) = &mut $model.gpu {
+            let $pass = &mut gpu.pass((&$model.plan, &$model.store), $throttle);
+            $work
+        } else {
+            let $pass = &mut $model.cpu_pass($throttle).0;
+            $work
+        }
+    };
+}
 
 mod attention;
+mod costs;
+mod cpu;
 mod files;
+mod gpu;
 mod initialisation;
 mod layers;
 mod micro_batch;
@@ -20,20 +36,22 @@ mod synchronous;
 pub(crate) mod tests;
 mod witness;
 
+pub use attention::KvCache;
 pub use matrixai_model::{
     ModelLoadError, WeightFile,
     plan::{Initialiser, TensorInfo},
 };
 pub use optimiser::BadCheckpoint;
-pub use pass::KvCache;
 pub use rounding::{ExampleOutcome, ExamplePlace};
 
 use crate::tokens::Example;
 use attention::Attention;
-use layers::Layers;
+use cpu::CpuLayers;
+use gpu::GpuModel;
 use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
     exact::{Floats, InstructionSet, ThreadPool},
+    gpu::exact::{ComputeDevice, DeviceError},
 };
 use matrixai_model::plan::Plan;
 use matrixai_protocol::{
@@ -43,6 +61,7 @@ use matrixai_protocol::{
 use optimiser::Optimiser;
 use pass::{Activations, Pass};
 use rounding::{Rounder, TensorLevel};
+use std::collections::BTreeMap;
 use store::{ParameterStore, UNTHROTTLED};
 
 const WRONG_FILES: &str = "the given files are not those that its spec names";
@@ -60,6 +79,9 @@ pub struct StepOutcome {
 ///
 /// Methods that take token ids panic if an id is outside the vocabulary or a sequence exceeds
 /// GPT-2's learned positions: see [`crate::tokens::TokenDataset::check_against`].
+///
+/// On a GPU, `Stopped` may also mean that the device has failed. Nothing that such a model has
+/// computed may be signed or saved until [`Transformer::confirm`] has succeeded.
 #[derive(Debug)]
 pub struct Transformer {
     plan: Plan,
@@ -67,9 +89,13 @@ pub struct Transformer {
     optimiser: Optimiser,
     rounder: Rounder,
     attention: Attention,
-    activations: Activations,
+    activations: Activations<Floats>,
     scratch: [Floats; 2],
     thread_pool: ThreadPool,
+    /// The maximum number of tokens in a sequence.
+    tokens_max: usize,
+    /// The model's state on a GPU. If there is one, the weights, moments and levels above are unused.
+    gpu: Option<Box<GpuModel>>,
 }
 
 impl Transformer {
@@ -189,7 +215,66 @@ impl Transformer {
             plan,
             store,
             thread_pool,
+            tokens_max: spec.sequence as usize,
+            gpu: None,
         }
+    }
+
+    /// Moves a model that has taken no step to a device. Its sequences may then have at most the
+    /// spec's number of tokens.
+    ///
+    /// # Errors
+    /// Fails if the device fails or has too little memory.
+    pub fn on_device(self, device: &ComputeDevice) -> Result<Self, DeviceError> {
+        let mut model = self.without_activations(device);
+        if let Some(gpu) = &mut model.gpu {
+            gpu.reserve(&model.plan, &model.store);
+        }
+        model.confirm().map(|()| model)
+    }
+
+    fn without_activations(mut self, device: &ComputeDevice) -> Self {
+        let model = device.gpu().map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
+        self.gpu = model.map(Box::new);
+        self.upload_weights();
+        self
+    }
+
+    /// Hands the store's trainable parameters over to the GPU, if there is one.
+    fn upload_weights(&mut self) {
+        if let Some(gpu) = &mut self.gpu {
+            gpu.set_weights(self.store.trained());
+            self.store.release_trained();
+        }
+    }
+
+    /// Hands the optimiser's moments and the levels over to the GPU, if there is one.
+    fn upload_optimiser(&mut self) {
+        if let Some(gpu) = &mut self.gpu {
+            gpu.set_optimiser(self.optimiser.moments.each_ref().map(|of| &of[..]), &self.rounder.levels);
+            self.optimiser.release_moments();
+        }
+    }
+
+    /// Checks that the model's GPU has not failed, and repeats its known-answer tests. On the CPU
+    /// this does nothing.
+    ///
+    /// # Errors
+    /// Returns the device's failure. The model is then unusable.
+    pub fn confirm(&self) -> Result<(), DeviceError> {
+        self.gpu.as_deref().map_or(Ok(()), GpuModel::confirm)
+    }
+
+    /// Returns the failure that has made the model's GPU stop.
+    #[must_use]
+    pub fn device_failure(&self) -> Option<&DeviceError> {
+        self.gpu.as_ref()?.failure()
+    }
+
+    /// Returns the number of trainable parameters.
+    #[must_use]
+    pub fn parameters(&self) -> usize {
+        self.store.trained().len()
     }
 
     /// Returns the layout of the trainable tensors within [`Transformer::trained`]. They are named
@@ -200,15 +285,19 @@ impl Transformer {
         &self.store.layout
     }
 
+    /// Returns the trainable parameters. A GPU's are copied to the host if they have changed.
     #[must_use]
     pub fn trained(&self) -> &[f32] {
-        self.store.trained()
+        self.gpu.as_deref().map_or(self.store.trained(), GpuModel::weights)
     }
 
     /// Returns AdamW's first and second moments.
     #[must_use]
     pub fn moments(&self) -> [&[f32]; 2] {
-        self.optimiser.moments.each_ref().map(|moment| &moment[..])
+        match &self.gpu {
+            Some(gpu) => gpu.optimiser().moments.each_ref().map(Vec::as_slice),
+            None => self.optimiser.moments.each_ref().map(|moment| &moment[..]),
+        }
     }
 
     /// Sets the trainable parameters and resets the optimiser's moments and step count. This clears
@@ -218,6 +307,10 @@ impl Transformer {
     /// Panics if `trained` has the wrong length.
     pub fn restart(&mut self, trained: &[f32]) {
         self.set_parameters(trained);
+        if let Some(gpu) = &mut self.gpu {
+            gpu.reset_optimiser();
+            self.optimiser.powers = [1.0; 2];
+        }
         self.optimiser.restart();
         self.rounder.levels.fill(TensorLevel::default());
     }
@@ -228,7 +321,10 @@ impl Transformer {
     /// # Panics
     /// Panics if `trained` has the wrong length.
     pub fn set_parameters(&mut self, trained: &[f32]) {
-        self.store.trained_mut().copy_from_slice(trained);
+        match &mut self.gpu {
+            Some(gpu) => gpu.set_weights(trained),
+            None => self.store.trained_mut().copy_from_slice(trained),
+        }
     }
 
     /// Takes one AdamW step on the batch's mean loss per unmasked token.
@@ -242,10 +338,12 @@ impl Transformer {
         rate: f32,
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
-        self.optimiser.begin();
-        let loss = self.pass(throttle).loss(batch, true)?;
-        let finite =
-            self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?;
+        self.begin();
+        let loss = with_pass!(self, throttle, |pass| pass.loss(batch, true))?;
+        let finite = match &mut self.gpu {
+            Some(gpu) => gpu.update(self.optimiser.advance(rate), None)?,
+            None => self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?,
+        };
         Ok(StepOutcome { loss, finite })
     }
 
@@ -259,21 +357,22 @@ impl Transformer {
         examples: &[Example<'_>],
         throttle: &mut dyn Throttle,
     ) -> Result<f64, Stopped> {
-        self.pass(throttle).loss(examples, false)
+        with_pass!(self, throttle, |pass| pass.loss(examples, false))
     }
 
     /// Serialises the trainable tensors as f32 in layout order, as a `model.safetensors` or an
     /// `adapter_model.safetensors`.
     #[must_use]
     pub fn to_safetensors(&self) -> Vec<u8> {
-        self.store.to_safetensors()
+        self.store.to_safetensors(self.trained())
     }
 
     /// Serialises the whole model as f32, with the LoRA adapters merged into their layers.
     #[must_use]
     pub fn to_merged_safetensors(&self) -> Vec<u8> {
         let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
-        self.store
+        let downloaded = self.gpu.as_ref().map(|gpu| self.store.fork(gpu.weights()));
+        (downloaded.as_ref().unwrap_or(&self.store))
             .to_merged_safetensors(&self.plan, &mut thread_pool.scope(&mut Unthrottled))
             .expect(UNTHROTTLED)
     }
@@ -282,22 +381,39 @@ impl Transformer {
     /// logits of training, against which the much faster `matrixai-inference` is tested.
     ///
     /// # Panics
-    /// Panics if `ids` is empty.
+    /// Panics if `ids` is empty, or if the model is on a GPU.
     pub fn logits(&mut self, kv_cache: &mut KvCache, ids: &[u32]) -> Vec<f32> {
         assert!(!ids.is_empty(), "logits follow a token");
-        self.pass(&mut Unthrottled).logits(kv_cache, ids).expect(UNTHROTTLED)
+        assert!(self.gpu.is_none(), "only the CPU has this KV cache");
+        let (position, throttle) = (kv_cache.tokens, &mut Unthrottled);
+        kv_cache.tokens += ids.len();
+        let (mut pass, ..) = self.cpu_pass(throttle);
+        pass.layers.kv_cache = Some(kv_cache);
+        pass.logits(ids, position).expect(UNTHROTTLED)
     }
 
-    fn pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> Pass<'a> {
-        let Self { plan, store, optimiser, attention, activations, scratch, thread_pool, .. } =
-            self;
-        let layers = Layers {
+    /// Starts to accumulate gradients, clearing any that an unfinished step has left.
+    fn begin(&mut self) {
+        match &mut self.gpu {
+            Some(gpu) => gpu.begin(),
+            None => self.optimiser.begin(),
+        }
+    }
+
+    /// Returns a pass on the CPU, with the rounder and the second moments that its gradient needs.
+    fn cpu_pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> (Pass<'a, CpuLayers<'a>>, &'a Rounder, &'a [f32]) {
+        let Self { plan, store, optimiser, rounder, attention, activations, scratch, thread_pool, .. } = self;
+        let layers = CpuLayers {
+            plan,
             scope: thread_pool.scope(throttle),
             store,
             gradients: &mut optimiser.gradients,
             scratch,
+            attention,
+            kv_cache: None,
+            embedded: BTreeMap::new(),
         };
-        Pass { plan, layers, attention, buffers: activations }
+        (Pass { plan, layers, buffers: activations }, rounder, &optimiser.moments[1])
     }
 }
 

@@ -1,6 +1,7 @@
 //! The tensors of a decoder: their names in `transformers` and PEFT, their shapes, their
 //! initialisation, and the layers that use them.
 
+use matrixai_kernels::exact::Activation;
 use matrixai_protocol::language::{Decoder, E12, Family, Lora, Projection};
 use std::ops::Range;
 
@@ -216,6 +217,15 @@ impl Plan {
 
     pub const fn width(&self) -> usize {
         self.decoder.width as usize
+    }
+
+    /// Returns the activation function of the feed-forward networks.
+    pub const fn activation(&self) -> Activation {
+        match self.decoder.family {
+            Family::Gpt2 => Activation::Gelu,
+            Family::Llama if self.decoder.features.gelu_gate => Activation::GeGlu,
+            Family::Llama => Activation::SwiGlu,
+        }
     }
 
     /// Returns the factor of the attention scores.

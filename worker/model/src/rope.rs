@@ -41,6 +41,12 @@ impl RopeTable {
         }
     }
 
+    /// Returns the cosines and then the sines of each position so far.
+    #[must_use]
+    pub fn angles(&self) -> &[f32] {
+        &self.angles
+    }
+
     /// Rotates the consecutive heads in `heads`. `sign` is 1, or −1 in the backward pass.
     ///
     /// # Panics

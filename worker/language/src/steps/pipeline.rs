@@ -113,7 +113,7 @@ impl<'a> PipelineTrainer<'a> {
         let mut trainer = Self {
             training_run,
             sampler: training_run.sampler(),
-            total: vec![0; model.trained().len()],
+            total: vec![0; model.parameters()],
             model,
             step: 0,
             batch: Vec::new(),

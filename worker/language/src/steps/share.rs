@@ -51,10 +51,43 @@ impl Share {
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let example = (batch[position as usize], ExamplePlace::new(self.step, batch, position));
+        let example = self.prepare(model, batch, position);
         let outcome = model.add_example(example, &self.salt, &mut self.sums, on_block, throttle)?;
         self.examples.insert(position, outcome);
         Ok(())
+    }
+
+    /// Works like [`Share::add`], but a GPU keeps the gradient. The sums are incomplete until the
+    /// next [`Share::add`] or [`Share::collect`] with the same model.
+    ///
+    /// # Errors
+    /// Fails like [`Share::add`].
+    pub fn add_deferred(
+        &mut self,
+        model: &mut Transformer,
+        (batch, position): (&[Example<'_>], u32),
+        throttle: &mut dyn Throttle,
+    ) -> Result<(), Stopped> {
+        let example = self.prepare(model, batch, position);
+        let outcome = model.defer_example(example, &self.salt, &mut self.sums, throttle)?;
+        self.examples.insert(position, outcome);
+        Ok(())
+    }
+
+    /// Completes the sums with the gradients that a GPU has kept.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the GPU has failed.
+    pub fn collect(&mut self, model: &mut Transformer) -> Result<(), Stopped> {
+        model.collect_sums(&mut self.sums)
+    }
+
+    fn prepare<'a>(&self, model: &mut Transformer, batch: &[Example<'a>], position: u32) -> (Example<'a>, ExamplePlace) {
+        if self.is_empty() {
+            // A GPU may still hold the gradients of a share that was abandoned.
+            model.discard_sums();
+        }
+        (batch[position as usize], ExamplePlace::new(self.step, batch, position))
     }
 
     #[must_use]

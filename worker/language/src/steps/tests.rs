@@ -50,7 +50,7 @@ fn any_division_of_the_steps_gives_the_same_weights() {
     let context = job(&tokens, true);
     let run = TrainingRun::new(&context, &tokens);
     let (mut model, mut rng) = (model(&run), Draw::new(&[1; 32], 0));
-    let parameters = model.trained().len();
+    let parameters = model.parameters();
     for step in 0..context.spec.steps() {
         let batch = run.sampler().batch(step.into(), 0);
         let mut shares: Vec<Share> = (0..=rng.below(5)).map(|_| Share::new(parameters)).collect();

@@ -1,7 +1,7 @@
 //! Multi-head attention over a micro-batch, with RoPE and with the heads distributed over threads.
 //! Each input row holds the queries, keys and values of one token.
 
-use super::{layers::LIGHT, micro_batch::MicroBatch};
+use super::{costs::LIGHT, micro_batch::MicroBatch};
 use matrixai_kernels::{
     Stopped,
     exact::{AttentionHead, HeadGradients, Matrix, MatrixMut, PoolScope},
@@ -27,6 +27,27 @@ struct LayerKind {
     rope: Option<RopeTable>,
 }
 
+/// The KV cache of one sequence.
+#[derive(Debug, Clone, Default)]
+pub struct KvCache {
+    pub(super) tokens: usize,
+    /// The keys and values of each transformer block, with one row per token.
+    blocks: Vec<Vec<f32>>,
+}
+
+impl KvCache {
+    /// Returns the number of tokens in the KV cache.
+    #[must_use]
+    pub const fn tokens(&self) -> usize {
+        self.tokens
+    }
+
+    pub(super) fn block(&mut self, block: usize) -> &mut Vec<f32> {
+        self.blocks.resize(self.blocks.len().max(block + 1), Vec::new());
+        &mut self.blocks[block]
+    }
+}
+
 impl Attention {
     pub(super) fn new(plan: &Plan) -> Self {
         let decoder = &plan.decoder;
@@ -44,12 +65,6 @@ impl Attention {
             kinds: kinds.collect(),
             layer_kinds: (0..decoder.layers as usize).map(|i| decoder.layer_kind(i)).collect(),
         }
-    }
-
-    /// Returns the columns of the queries and of the keys within an input row.
-    pub(super) const fn query_and_key_columns(&self) -> [Range<usize>; 2] {
-        let queries = self.heads * self.head_dim;
-        [0..queries, queries..queries + self.kv_heads * self.head_dim]
     }
 
     /// Applies RoPE to the queries and keys of `qkv` in place, and writes the concatenated outputs

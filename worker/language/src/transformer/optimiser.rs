@@ -1,7 +1,7 @@
 //! The multi-threaded AdamW optimiser with gradient clipping.
 
 use super::{
-    layers::{HEAVY, LIGHT},
+    costs::{HEAVY, LIGHT},
     store::ParameterStore,
 };
 use matrixai_kernels::{
@@ -44,6 +44,11 @@ impl Optimiser {
         }
     }
 
+    /// Frees the memory of the moments, whose values a GPU has taken over.
+    pub(super) fn release_moments(&mut self) {
+        self.moments = [self.gradients.len(); 2].map(Floats::zeros);
+    }
+
     /// Starts an optimiser step, clearing any gradients left by an unfinished one.
     pub(super) fn begin(&mut self) {
         if std::mem::replace(&mut self.begun, true) {
@@ -56,6 +61,23 @@ impl Optimiser {
         self.begun = false;
     }
 
+    /// Counts a step, and returns its constants without clipping, and any limit of the gradient's norm.
+    pub(super) fn advance(&mut self, rate: f32) -> (AdamStep, Option<f32>) {
+        let AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } = self.settings;
+        let betas = [beta1_e12, beta2_e12].map(fraction);
+        self.powers = [self.powers[0] * betas[0], self.powers[1] * betas[1]];
+        let step = AdamStep {
+            rate,
+            betas: betas.map(|beta| beta as f32),
+            rests: betas.map(|beta| (1.0 - beta) as f32),
+            corrections: self.powers.map(|power| (1.0 - power) as f32),
+            epsilon: fraction(epsilon_e12) as f32,
+            decay: fraction(weight_decay_e12) as f32,
+            clip_factor: 1.0,
+        };
+        (step, (clip_norm_e12 > 0).then(|| fraction(clip_norm_e12) as f32))
+    }
+
     /// Updates the weights and returns whether all of them are still finite.
     pub(super) fn finish(
         &mut self,
@@ -63,17 +85,10 @@ impl Optimiser {
         rate: f32,
         scope: &mut PoolScope<'_>,
     ) -> Result<bool, Stopped> {
-        let betas = [self.settings.beta1_e12, self.settings.beta2_e12].map(fraction);
-        self.powers = [self.powers[0] * betas[0], self.powers[1] * betas[1]];
-        let step = AdamStep {
-            rate,
-            betas: betas.map(|beta| beta as f32),
-            rests: betas.map(|beta| (1.0 - beta) as f32),
-            corrections: self.powers.map(|power| (1.0 - power) as f32),
-            epsilon: fraction(self.settings.epsilon_e12) as f32,
-            decay: fraction(self.settings.weight_decay_e12) as f32,
-            clip_factor: self.clip_factor(&store.layout, scope)?,
-        };
+        let (mut step, clip_norm) = self.advance(rate);
+        if let Some(limit) = clip_norm {
+            step.clip_factor = self.clip_factor(limit, &store.layout, scope)?;
+        }
         let ([first, second], finite) = (&mut self.moments, AtomicBool::new(true));
         let moments = first.chunks_mut(CHUNK).zip(second.chunks_mut(CHUNK));
         let chunks = store
@@ -96,12 +111,10 @@ impl Optimiser {
     /// tensors' sums are added in order.
     fn clip_factor(
         &self,
+        limit: f32,
         layout: &[TensorInfo],
         scope: &mut PoolScope<'_>,
     ) -> Result<f32, Stopped> {
-        if self.settings.clip_norm_e12 == 0 {
-            return Ok(1.0);
-        }
         let pieces: Vec<&[f32]> = layout
             .iter()
             .flat_map(|tensor| self.gradients[tensor.range.clone()].chunks(PIECE))
@@ -117,7 +130,7 @@ impl Optimiser {
                 .take(tensor.range.len().div_ceil(PIECE))
                 .fold(0.0, |total, sum| total + sum);
         }
-        let factor = fraction(self.settings.clip_norm_e12) as f32 / (square.sqrt() + 1e-6);
+        let factor = limit / (square.sqrt() + 1e-6);
         Ok(if factor < 1.0 { factor } else { 1.0 })
     }
 }

@@ -2,11 +2,12 @@
 //! under a scale that all machines share, so that a batch's sum does not depend on how the batch is
 //! divided. `reference/rounding.rs` defines the results.
 
-use super::{layers::HEAVY, store::ParameterStore};
+use super::{costs::HEAVY, store::ParameterStore};
 use crate::tokens::Example;
 use matrixai_kernels::{
     Stopped,
     exact::{GradientScale, PIECE, PoolScope, Rounding},
+    gpu::exact::ExampleDither,
 };
 use matrixai_model::plan::{Plan, TensorInfo};
 use matrixai_protocol::{
@@ -109,9 +110,7 @@ pub(super) struct Rounder {
 pub(super) struct ExampleRounding<'a> {
     rounder: &'a Rounder,
     second: &'a [f32],
-    batch: u32,
-    dither: u32,
-    key: u32,
+    constants: ExampleDither,
     digests: Vec<AtomicU32>,
 }
 
@@ -144,22 +143,22 @@ impl Rounder {
         Self { levels: vec![TensorLevel::default(); store.layout.len()], offset: 0, blocks }
     }
 
-    pub(super) fn begin_example<'a>(
-        &'a self,
-        second: &'a [f32],
-        place: &ExamplePlace,
-        salt: &Hash,
-    ) -> ExampleRounding<'a> {
+    /// Returns the constants with which an example's gradient is rounded.
+    pub(super) fn dither(&self, place: &ExamplePlace, salt: &Hash) -> ExampleDither {
         let ExamplePlace { step, position, examples: batch, .. } = *place;
         let stratum = (u64::from(position) << 32) / u64::from(batch);
-        ExampleRounding {
-            rounder: self,
-            second,
+        ExampleDither {
             batch,
+            limit: gradient_limit(batch).cast_unsigned(),
             dither: (mix64(step.into()) >> 32).wrapping_add(stratum) as u32,
             key: u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]),
-            digests: self.levels.iter().map(|_| AtomicU32::new(0)).collect(),
+            first: self.offset as u32,
         }
+    }
+
+    pub(super) fn begin_example<'a>(&'a self, second: &'a [f32], constants: ExampleDither) -> ExampleRounding<'a> {
+        let digests = self.levels.iter().map(|_| AtomicU32::new(0)).collect();
+        ExampleRounding { rounder: self, second, constants, digests }
     }
 
     /// Converts a batch's total to gradients. The total is left holding their bits, which
@@ -222,12 +221,13 @@ impl ExampleRounding<'_> {
             let lengths = || block.runs.iter().map(|run| run.range.len());
             let slices = split(gradients, lengths()).into_iter().zip(split(sums, lengths()));
             scope.each(slices.zip(&block.runs), |thread, ((gradients, sums), run)| {
+                let ExampleDither { batch, limit, dither, key, first } = self.constants;
                 let rounding = Rounding {
-                    scale: self.rounder.levels[run.tensor].scale(self.batch),
-                    limit: gradient_limit(self.batch),
-                    dither: self.dither,
-                    key: self.key,
-                    first: (self.rounder.offset + run.range.start) as u32,
+                    scale: self.rounder.levels[run.tensor].scale(batch),
+                    limit: limit.cast_signed(),
+                    dither,
+                    key,
+                    first: first.wrapping_add(run.range.start as u32),
                 };
                 let second = &self.second[run.range.clone()];
                 let digest =
@@ -240,14 +240,17 @@ impl ExampleRounding<'_> {
         Ok(())
     }
 
-    /// Returns the hash of the tensors' digests.
-    pub(super) fn digest(self) -> Hash {
-        let mut hasher = Sha256::new();
-        for digest in self.digests {
-            hasher.update(&digest.into_inner().to_le_bytes());
-        }
-        hasher.finish()
+    /// Returns the digest of each tensor's gradient.
+    pub(super) fn digests(self) -> Vec<u32> {
+        self.digests.into_iter().map(AtomicU32::into_inner).collect()
     }
+}
+
+/// Returns the hash of the tensors' digests.
+pub(super) fn combined_digest(digests: &[u32]) -> Hash {
+    let mut hasher = Sha256::new();
+    digests.iter().for_each(|digest| hasher.update(&digest.to_le_bytes()));
+    hasher.finish()
 }
 
 /// Splits a slice into consecutive parts of these lengths.

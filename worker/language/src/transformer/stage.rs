@@ -16,10 +16,21 @@ pub use messages::{
 };
 
 use super::{
-    ExamplePlace, ModelLoadError, Transformer, WRONG_FILES, WeightFile, layers::Layers, lora_plan,
-    micro_batch::MicroBatch, pass::Pass, rounding::TensorLevel, store::ParameterStore,
+    ExamplePlace, ModelLoadError, Transformer, WRONG_FILES, WeightFile,
+    layers::Layers,
+    lora_plan,
+    micro_batch::MicroBatch,
+    pass::{OnStage, Pass},
+    rounding::TensorLevel,
+    store::ParameterStore,
+    synchronous::GradientWork,
+    witness::Witness,
 };
-use matrixai_kernels::{Throttle, Unthrottled, exact::ThreadPool};
+use matrixai_kernels::{
+    Stopped, Throttle, Unthrottled,
+    exact::ThreadPool,
+    gpu::exact::{ComputeDevice, DeviceError},
+};
 use matrixai_protocol::{language::LanguageSpec, spec::BATCH_MAX};
 use std::ops::Range;
 
@@ -31,9 +42,36 @@ pub struct Stage {
     /// moments are never written and so take no physical memory.
     model: Transformer,
     layers: Range<usize>,
-    tokens_max: usize,
     /// The step of the adapter's weights, once they have been set.
     step: Option<u32>,
+}
+
+/// The forward and the backward pass of a micro-batch through a stage.
+struct StageWork<'a> {
+    input: (&'a MicroBatch, Option<&'a [f32]>),
+    layers: &'a Range<usize>,
+    start: BackwardStart<'a>,
+    place: ExamplePlace,
+}
+
+impl GradientWork for StageWork<'_> {
+    /// The gradient of the input, the loss and the witness of the forward pass.
+    type Output = (Vec<f32>, Option<f64>, Witness);
+
+    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<Self::Output, Stopped> {
+        let Self { input: (micro_batch, hidden), layers, start, place } = self;
+        let mut witness = pass.layers_forward((micro_batch, hidden), layers, true)?;
+        let loss = if let BackwardStart::Gradient(gradient) = start {
+            pass.set_residual(gradient);
+            None
+        } else {
+            let share = 1.0 / place.loss_tokens as f32;
+            Some(pass.output_loss(micro_batch, Some(share), &mut witness)?)
+        };
+        pass.layers_backward(micro_batch, layers, on_stage)?;
+        let gradient = if hidden.is_some() { pass.residual()? } else { Vec::new() };
+        Ok((gradient, loss, witness))
+    }
 }
 
 impl Stage {
@@ -67,14 +105,31 @@ impl Stage {
         )?;
         let mut model = Transformer::assemble(spec, plan, store, thread_pool);
         // All layers have adapters of the same size.
-        model.rounder.offset = model.trained().len() / layers.len() * layers.start;
-        Ok(Self { model, layers, tokens_max: spec.sequence as usize, step: None })
+        model.rounder.offset = model.parameters() / layers.len() * layers.start;
+        Ok(Self { model, layers, step: None })
+    }
+
+    /// Moves a stage that has no adapter yet to a device.
+    ///
+    /// # Errors
+    /// Fails if the device fails or has too little memory.
+    pub fn on_device(self, device: &ComputeDevice) -> Result<Self, DeviceError> {
+        let model = self.model.without_activations(device);
+        model.confirm().map(|()| Self { model, ..self })
+    }
+
+    /// Works like [`Transformer::confirm`].
+    ///
+    /// # Errors
+    /// Returns the device's failure.
+    pub fn confirm(&self) -> Result<(), DeviceError> {
+        self.model.confirm()
     }
 
     /// Returns the number of adapter weights in this stage's layers.
     #[must_use]
     pub fn trainable_parameters(&self) -> usize {
-        self.model.trained().len()
+        self.model.parameters()
     }
 
     /// Sets the adapter for all following calls.
@@ -98,6 +153,7 @@ impl Stage {
         {
             *to = TensorLevel { floor, level };
         }
+        self.model.upload_optimiser();
         self.step = Some(*step);
         Ok(())
     }
@@ -113,9 +169,10 @@ impl Stage {
         throttle: &mut dyn Throttle,
     ) -> Result<ForwardOutput, StageError> {
         let (micro_batch, hidden) = self.micro_batch(input)?;
-        let mut pass = self.model.pass(throttle);
-        let witness = pass.layers_forward((&micro_batch, hidden), &self.layers, false)?;
-        Ok(ForwardOutput { hidden: pass.residual(), witness: witness.finish() })
+        with_pass!(self.model, throttle, |pass| {
+            let witness = pass.layers_forward((&micro_batch, hidden), &self.layers, false)?;
+            Ok(ForwardOutput { hidden: pass.residual()?, witness: witness.finish() })
+        })
     }
 
     /// Evaluates a sequence in the last stage. `targets` holds the id that each token should
@@ -131,10 +188,11 @@ impl Stage {
     ) -> Result<LossOutput, StageError> {
         let (mut micro_batch, hidden) = self.micro_batch(input)?;
         self.add_targets(&mut micro_batch, targets)?;
-        let mut pass = self.model.pass(throttle);
-        let mut witness = pass.layers_forward((&micro_batch, hidden), &self.layers, false)?;
-        let loss = pass.output_loss(&micro_batch, None, &mut witness)?;
-        Ok(LossOutput { loss, witness: witness.finish() })
+        with_pass!(self.model, throttle, |pass| {
+            let mut witness = pass.layers_forward((&micro_batch, hidden), &self.layers, false)?;
+            let loss = pass.output_loss(&micro_batch, None, &mut witness)?;
+            Ok(LossOutput { loss, witness: witness.finish() })
+        })
     }
 
     /// Runs the forward and the backward pass, and adds the adapter's integer gradient to `sums`,
@@ -164,35 +222,11 @@ impl Stage {
         self.check_place(&place, micro_batch.targets.len())?;
         check_length("gradient sums", sums.len(), self.trainable_parameters())?;
 
-        let Transformer {
-            plan,
-            store,
-            optimiser,
-            rounder,
-            attention,
-            activations,
-            scratch,
-            thread_pool,
-        } = &mut self.model;
-        optimiser.begin();
-        let rounding = rounder.begin_example(&optimiser.moments[1], &place, &[0; 32]);
-        let (scope, gradients) = (thread_pool.scope(throttle), &mut optimiser.gradients);
-        let layers = Layers { scope, store, gradients, scratch };
-        let mut pass = Pass { plan, layers, attention, buffers: activations };
-        let mut witness = pass.layers_forward((&micro_batch, hidden), &self.layers, true)?;
-        let loss = if let BackwardStart::Gradient(gradient) = start {
-            pass.set_residual(gradient);
-            None
-        } else {
-            let share = 1.0 / place.loss_tokens as f32;
-            Some(pass.output_loss(&micro_batch, Some(share), &mut witness)?)
-        };
-        pass.layers_backward(&micro_batch, &self.layers, &mut |stage, layers| {
-            rounding.round_stage(stage, (layers.gradients, sums), &mut layers.scope, &mut |_, _| {})
-        })?;
-        let gradient = if hidden.is_some() { pass.residual() } else { Vec::new() };
-        witness.add_digest(&rounding.digest());
-        optimiser.gradients_consumed();
+        let work = StageWork { input: (&micro_batch, hidden), layers: &self.layers, start, place };
+        let ((gradient, loss, mut witness), digests) =
+            self.model.round(work, (&place, &[0; 32]), (sums, &mut |_, _| {}), throttle)?;
+        witness.add_digest(&self.model.digest(digests)?);
+        self.model.collect_sums(sums)?;
         Ok(BackwardOutput { gradient, loss, witness: witness.finish() })
     }
 
@@ -242,7 +276,7 @@ impl Stage {
     }
 
     const fn check_tokens(&self, found: usize) -> Result<(), StageError> {
-        let max = self.tokens_max;
+        let max = self.model.tokens_max;
         if found == 0 || found > max { Err(StageError::Tokens { found, max }) } else { Ok(()) }
     }
 

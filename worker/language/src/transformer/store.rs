@@ -26,14 +26,14 @@ pub(super) struct ParameterStore {
     pub(super) layout_ids: Vec<TensorId>,
     trained: Floats,
     /// The storage of each of the model's tensors, indexed as in the plan that lists them.
-    slots: Vec<Slot>,
+    pub(super) slots: Vec<Slot>,
     /// The frozen (untrained) tensors, named and ordered as in their weight files.
     frozen: Vec<(TensorId, TensorInfo)>,
 }
 
 /// The storage of one tensor. Forked models share everything but the trainable parameters.
 #[derive(Debug, Clone)]
-enum Slot {
+pub(super) enum Slot {
     /// A range of the trainable parameters.
     Trained(Range<usize>),
     /// A small frozen tensor, converted to f32: a norm, a bias or GPT-2's position embedding.
@@ -157,10 +157,10 @@ impl ParameterStore {
         Ok(())
     }
 
-    /// Returns a store with a copy of the trainable parameters, which shares the frozen ones.
-    pub(super) fn fork(&self) -> Self {
+    /// Returns a store with these trainable parameters, which shares the frozen ones.
+    pub(super) fn fork(&self, values: &[f32]) -> Self {
         let mut trained = Floats::zeros(self.trained.len());
-        trained.copy_from_slice(&self.trained);
+        trained.copy_from_slice(values);
         Self {
             layout: self.layout.clone(),
             layout_ids: self.layout_ids.clone(),
@@ -168,6 +168,11 @@ impl ParameterStore {
             slots: self.slots.clone(),
             frozen: self.frozen.clone(),
         }
+    }
+
+    /// Frees the memory of the trainable parameters, whose values a GPU has taken over.
+    pub(super) fn release_trained(&mut self) {
+        self.trained = Floats::zeros(self.trained.len());
     }
 
     pub(super) fn trained(&self) -> &[f32] {
@@ -230,9 +235,10 @@ impl ParameterStore {
         }
     }
 
-    pub(super) fn to_safetensors(&self) -> Vec<u8> {
+    /// Serialises values that have the layout of the trainable parameters.
+    pub(super) fn to_safetensors(&self, trained: &[f32]) -> Vec<u8> {
         let mut file = files::header(&self.layout.iter().collect::<Vec<_>>());
-        files::append(&mut file, &self.trained);
+        files::append(&mut file, trained);
         file
     }
 
@@ -242,7 +248,7 @@ impl ParameterStore {
         scope: &mut PoolScope<'_>,
     ) -> Result<Vec<u8>, Stopped> {
         if self.frozen.is_empty() {
-            return Ok(self.to_safetensors());
+            return Ok(self.to_safetensors(&self.trained));
         }
         let mut file =
             files::header(&self.frozen.iter().map(|(_, tensor)| tensor).collect::<Vec<_>>());

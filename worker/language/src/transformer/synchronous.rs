@@ -6,15 +6,33 @@ use super::{
     attention::Attention,
     layers::Layers,
     optimiser::{BadCheckpoint, Optimiser},
-    pass::{Activations, Pass},
-    rounding::{ExampleOutcome, ExamplePlace, TensorLevel},
+    pass::{Activations, OnStage, Pass},
+    rounding::{ExampleOutcome, ExamplePlace, TensorLevel, combined_digest},
 };
 use crate::tokens::Example;
 use matrixai_kernels::{
     Stopped, Throttle,
     exact::{InstructionSet, ThreadPool},
 };
-use matrixai_protocol::Hash;
+use matrixai_protocol::{Hash, steps::BLOCK_VALUES};
+
+/// A forward and a backward pass whose gradient is rounded to integers, on any device.
+pub(super) trait GradientWork {
+    type Output;
+
+    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<Self::Output, Stopped>;
+}
+
+/// The passes of one example through the whole model, which yield its loss in units.
+impl GradientWork for (Example<'_>, ExamplePlace) {
+    type Output = u64;
+
+    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<u64, Stopped> {
+        let (example, place) = self;
+        let loss = pass.loss_sum(&[example], Some(1.0 / place.loss_tokens as f32), on_stage)?;
+        Ok(place.loss_units(loss))
+    }
+}
 
 impl Transformer {
     /// Returns a second model that shares this one's frozen weights, and starts with a copy of its
@@ -23,16 +41,22 @@ impl Transformer {
     pub fn fork(&mut self, threads: usize) -> Self {
         let mut rounder = self.rounder.clone();
         rounder.levels.fill(TensorLevel::default());
-        Self {
+        let mut gpu = self.gpu.as_ref().map(|gpu| Box::new(gpu.fork(&self.plan, &self.store)));
+        gpu.iter_mut().for_each(|gpu| gpu.reserve(&self.plan, &self.store));
+        let mut fork = Self {
             plan: self.plan.clone(),
-            store: self.store.fork(),
-            optimiser: Optimiser::new(self.optimiser.settings, self.trained().len()),
+            store: self.store.fork(self.trained()),
+            optimiser: Optimiser::new(self.optimiser.settings, self.parameters()),
             rounder,
             attention: Attention::new(&self.plan),
             activations: Activations::default(),
             scratch: Default::default(),
             thread_pool: ThreadPool::new(InstructionSet::fastest(), threads),
-        }
+            tokens_max: self.tokens_max,
+            gpu,
+        };
+        fork.upload_weights();
+        fork
     }
 
     /// Adds the integer gradient of an example's part of its batch's mean loss to `sums`, which has
@@ -47,29 +71,99 @@ impl Transformer {
     /// Panics if `sums` has the wrong length.
     pub fn add_example(
         &mut self,
-        (example, place): (Example<'_>, ExamplePlace),
+        example: (Example<'_>, ExamplePlace),
         salt: &Hash,
         sums: &mut [i32],
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
-        assert_eq!(sums.len(), self.trained().len(), "there is one sum per trainable parameter");
-        self.optimiser.begin();
-        let Self { plan, store, optimiser, rounder, attention, activations, scratch, thread_pool } =
-            self;
-        let rounding = rounder.begin_example(&optimiser.moments[1], &place, salt);
-        let (scope, gradients) = (thread_pool.scope(throttle), &mut optimiser.gradients);
-        let layers = Layers { scope, store, gradients, scratch };
-        let loss = Pass { plan, layers, attention, buffers: activations }.loss_sum(
-            &[example],
-            Some(1.0 / place.loss_tokens as f32),
-            &mut |stage, Layers { scope, gradients, .. }| {
-                rounding.round_stage(stage, (gradients, sums), scope, on_block)
-            },
-        )?;
-        let digest = rounding.digest();
-        optimiser.gradients_consumed();
-        Ok(ExampleOutcome { loss: place.loss_units(loss), digest })
+        let (loss, digests) = self.round(example, (&example.1, salt), (sums, on_block), throttle)?;
+        let digest = self.digest(digests)?;
+        if self.gpu.is_some() {
+            self.collect_sums(sums)?;
+            sums.chunks(BLOCK_VALUES).enumerate().for_each(|(index, block)| on_block(index, block));
+        }
+        Ok(ExampleOutcome { loss, digest })
+    }
+
+    /// Works like [`Transformer::add_example`], but a GPU keeps the gradient until the next call of
+    /// that method or of [`Transformer::collect_sums`].
+    pub(crate) fn defer_example(
+        &mut self,
+        example: (Example<'_>, ExamplePlace),
+        salt: &Hash,
+        sums: &mut [i32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<ExampleOutcome, Stopped> {
+        let (loss, digests) = self.round(example, (&example.1, salt), (sums, &mut |_, _| {}), throttle)?;
+        Ok(ExampleOutcome { loss, digest: self.digest(digests)? })
+    }
+
+    /// Adds the gradients that a GPU has kept to `sums`.
+    pub(crate) fn collect_sums(&mut self, sums: &mut [i32]) -> Result<(), Stopped> {
+        self.gpu.as_mut().map_or(Ok(()), |gpu| gpu.collect_sums(sums))
+    }
+
+    /// Forgets the gradients that a GPU has kept.
+    pub(crate) fn discard_sums(&mut self) {
+        self.gpu.iter_mut().for_each(|gpu| gpu.discard_sums());
+    }
+
+    /// Takes a whole step, and returns its loss in units and whether the weights are still finite.
+    /// The CPU adds the gradients in `sums`, and a GPU in its own memory.
+    pub(crate) fn integer_step(
+        &mut self,
+        (batch, step): (&[Example<'_>], u32),
+        rate: f32,
+        sums: &mut [i32],
+        throttle: &mut dyn Throttle,
+    ) -> Result<(u64, bool), Stopped> {
+        match &mut self.gpu {
+            Some(gpu) => gpu.discard_sums(),
+            None => sums.fill(0),
+        }
+        let (mut units, examples) = (0, batch.len() as u32);
+        for (position, &example) in (0..).zip(batch) {
+            let place = ExamplePlace::new(step, batch, position);
+            units += self.round((example, place), (&place, &[0; 32]), (sums, &mut |_, _| {}), throttle)?.0;
+        }
+        let finite = match &mut self.gpu {
+            Some(gpu) => gpu.update(self.optimiser.advance(rate), Some(examples))?,
+            None => self.apply_total((sums, examples), rate, throttle)?,
+        };
+        Ok((units, finite))
+    }
+
+    /// Runs `work` and rounds its gradient. The CPU adds it to `sums`, and also returns the tensors'
+    /// digests. A GPU keeps both.
+    pub(super) fn round<W: GradientWork>(
+        &mut self,
+        work: W,
+        (place, salt): (&ExamplePlace, &Hash),
+        (sums, on_block): (&mut [i32], &mut dyn FnMut(usize, &[i32])),
+        throttle: &mut dyn Throttle,
+    ) -> Result<(W::Output, Vec<u32>), Stopped> {
+        assert_eq!(sums.len(), self.parameters(), "there is one sum per trainable parameter");
+        let dither = self.rounder.dither(place, salt);
+        self.begin();
+        if let Some(gpu) = &mut self.gpu {
+            let output = work.run(&mut gpu.pass((&self.plan, &self.store), throttle), &mut |_, _| Ok(()))?;
+            gpu.round(dither);
+            return Ok((output, Vec::new()));
+        }
+        let (mut pass, rounder, second) = self.cpu_pass(throttle);
+        let rounding = rounder.begin_example(second, dither);
+        let output = work.run(&mut pass, &mut |stage, layers| {
+            rounding.round_stage(stage, (layers.gradients, sums), &mut layers.scope, on_block)
+        })?;
+        let digests = rounding.digests();
+        self.optimiser.gradients_consumed();
+        Ok((output, digests))
+    }
+
+    /// Returns the digest of the last rounded gradient, given what [`Transformer::round`] returned.
+    pub(super) fn digest(&self, digests: Vec<u32>) -> Result<Hash, Stopped> {
+        Ok(combined_digest(&self.gpu.as_ref().map_or(Ok(digests), |gpu| gpu.digests())?))
     }
 
     /// Takes one AdamW step with the total of the integer gradients of a batch of `examples`, and
@@ -86,7 +180,12 @@ impl Transformer {
         rate: f32,
         throttle: &mut dyn Throttle,
     ) -> Result<bool, Stopped> {
-        assert_eq!(total.len(), self.trained().len(), "there is one sum per trainable parameter");
+        assert_eq!(total.len(), self.parameters(), "there is one sum per trainable parameter");
+        if let Some(gpu) = &mut self.gpu {
+            gpu.set_sums(total);
+            total.fill(0);
+            return gpu.update(self.optimiser.advance(rate), Some(examples));
+        }
         let Self { store, optimiser, rounder, thread_pool, .. } = self;
         let scope = &mut thread_pool.scope(throttle);
         optimiser.begin();
@@ -100,7 +199,7 @@ impl Transformer {
     /// Returns the size of [`Transformer::optimiser_state`] in bytes.
     #[must_use]
     pub fn optimiser_state_bytes(&self) -> usize {
-        16 + 8 * self.layout().len() + 8 * self.trained().len()
+        16 + 8 * self.layout().len() + 8 * self.parameters()
     }
 
     /// Serialises everything besides the weights on which later steps depend. The format is β₁ᵗ and
@@ -110,7 +209,8 @@ impl Transformer {
     pub fn optimiser_state(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.optimiser_state_bytes());
         bytes.extend(self.optimiser.powers.iter().flat_map(|power| power.to_le_bytes()));
-        let levels = self.rounder.levels.iter().flat_map(|tensor| [tensor.floor, tensor.level]);
+        let levels = self.gpu.as_ref().map_or(&self.rounder.levels, |gpu| &gpu.optimiser().levels);
+        let levels = levels.iter().flat_map(|tensor| [tensor.floor, tensor.level]);
         bytes.extend(levels.flat_map(f32::to_le_bytes));
         for moment in self.moments() {
             bytes.extend(moment.iter().flat_map(|number| number.to_le_bytes()));
@@ -123,7 +223,7 @@ impl Transformer {
     /// # Errors
     /// Fails without changing the model if either has the wrong length.
     pub fn restore(&mut self, weights: &[u8], optimiser: &[u8]) -> Result<(), BadCheckpoint> {
-        let count = self.trained().len();
+        let count = self.parameters();
         if weights.len() != 4 * count || optimiser.len() != self.optimiser_state_bytes() {
             return Err(BadCheckpoint);
         }
@@ -145,6 +245,8 @@ impl Transformer {
         for (moment, bytes) in self.optimiser.moments.iter_mut().zip(moments.chunks(4 * count)) {
             read(bytes, moment);
         }
+        self.upload_weights();
+        self.upload_optimiser();
         Ok(())
     }
 }

@@ -11,14 +11,11 @@ impl Witness {
         Self(Sha256::with_prefix(b"MatrixAI/stage/witness/v1"))
     }
 
-    /// Adds a matrix, as the integer sum of each row's bit patterns. Such a sum depends on the
+    /// Adds a matrix, as the [`row_bits`] of its rows. Such a sum depends on the
     /// rounding of every value, and costs much less than hashing the row. Collisions do no harm,
     /// because a verifier compares the outputs themselves.
-    pub(super) fn add_rows(&mut self, values: &[f32], columns: usize) {
-        for row in values.chunks(columns) {
-            let bits = row.iter().map(|&value| u64::from(canonical(value).to_bits()));
-            self.0.update(&bits.fold(0, u64::wrapping_add).to_le_bytes());
-        }
+    pub(super) fn add_rows(&mut self, sums: impl IntoIterator<Item = u64>) {
+        sums.into_iter().for_each(|sum| self.0.update(&sum.to_le_bytes()));
     }
 
     pub(super) fn add_digest(&mut self, digest: &Hash) {
@@ -28,6 +25,11 @@ impl Witness {
     pub(super) fn finish(self) -> Hash {
         self.0.finish()
     }
+}
+
+/// Returns the integer sum of a row's canonical bit patterns.
+pub(super) fn row_bits(row: &[f32]) -> u64 {
+    row.iter().map(|&value| u64::from(canonical(value).to_bits())).fold(0, u64::wrapping_add)
 }
 
 /// Replaces −0 with +0 and every NaN with the same one. The bits of both depend on the CPU, and

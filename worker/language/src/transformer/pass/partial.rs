@@ -3,13 +3,14 @@
 
 use super::{OnStage, Pass, sequence_loss};
 use crate::transformer::{
+    layers::Layers,
     micro_batch::MicroBatch,
-    witness::{Witness, canonical},
+    witness::{Witness, canonical, row_bits},
 };
 use matrixai_kernels::Stopped;
 use std::ops::Range;
 
-impl Pass<'_> {
+impl<L: Layers> Pass<'_, L> {
     /// Runs the forward pass of `layers`, from `hidden` or else from the micro-batch's token ids.
     /// Returns a witness of the input of every output projection.
     pub(in crate::transformer) fn layers_forward(
@@ -18,15 +19,17 @@ impl Pass<'_> {
         layers: &Range<usize>,
         saves_activations: bool,
     ) -> Result<Witness, Stopped> {
+        self.layers.begin(micro_batch);
         match hidden {
             Some(hidden) => self.set_residual(hidden),
-            None => self.embed(micro_batch)?,
+            None => self.layers.embed(micro_batch, &mut self.buffers.residual)?,
         }
         let mut witness = Witness::new();
         for index in 2 * layers.start..2 * layers.end {
-            self.sublayers_forward(micro_batch, index..index + 1, saves_activations, None)?;
+            self.sublayers_forward(micro_batch, index..index + 1, saves_activations)?;
             let saved = &self.buffers.saved[if saves_activations { index } else { 0 }];
-            witness.add_rows(&saved.mixed, self.plan.sublayers[index].output_projection.inputs);
+            let width = self.plan.sublayers[index].output_projection.inputs;
+            witness.add_rows(self.layers.row_bits(&saved.mixed, width)?);
         }
         Ok(witness)
     }
@@ -42,7 +45,7 @@ impl Pass<'_> {
     ) -> Result<f64, Stopped> {
         self.final_norm()?;
         let losses = self.head(micro_batch, share)?;
-        witness.add_rows(&losses, 1);
+        witness.add_rows(losses.chunks(1).map(row_bits));
         if share.is_some() {
             self.final_norm_backward(micro_batch)?;
         }
@@ -56,18 +59,18 @@ impl Pass<'_> {
         &mut self,
         micro_batch: &MicroBatch,
         layers: &Range<usize>,
-        on_stage: &mut OnStage<'_>,
+        on_stage: &mut OnStage<'_, L>,
     ) -> Result<(), Stopped> {
         self.sublayers_backward(micro_batch, 2 * layers.start..2 * layers.end, on_stage)
     }
 
     /// Replaces the residual stream or its gradient.
     pub(in crate::transformer) fn set_residual(&mut self, values: &[f32]) {
-        self.buffers.residual.fit(values.len()).copy_from_slice(values);
+        self.layers.write(values, &mut self.buffers.residual);
     }
 
-    /// Returns the residual stream or its gradient, with the same bits on every CPU.
-    pub(in crate::transformer) fn residual(&self) -> Vec<f32> {
-        self.buffers.residual.iter().copied().map(canonical).collect()
+    /// Returns the residual stream or its gradient, with the same bits on every device.
+    pub(in crate::transformer) fn residual(&mut self) -> Result<Vec<f32>, Stopped> {
+        Ok(self.layers.read(&self.buffers.residual)?.into_iter().map(canonical).collect())
     }
 }

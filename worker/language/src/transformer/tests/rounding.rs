@@ -71,7 +71,7 @@ fn reference_outcome(spec: &LanguageSpec, batch: &[Example<'_>]) -> Outcome {
 /// example, with its final sums.
 fn train(model: &mut Transformer, batch: &[Example<'_>]) -> Outcome {
     let (size, mut outcomes) = (batch.len() as u32, Vec::new());
-    let mut total = vec![0; model.trained().len()];
+    let mut total = vec![0; model.parameters()];
     for step in 0..STEPS {
         let first = outcomes.len();
         for position in (0..size).rev() {
@@ -180,7 +180,7 @@ fn a_cancelled_example_leaves_no_trace_in_the_model() {
     // On a single thread, the number of ticks is the same in every run.
     let (batch, mut model) =
         (texts.batch(), model(&spec, ThreadPool::new(InstructionSet::fastest(), 1)));
-    let mut sums = vec![0; model.trained().len()];
+    let mut sums = vec![0; model.parameters()];
     let example = (batch[0], ExamplePlace::new(0, &batch, 0));
     let mut add =
         |ticks| model.add_example(example, &SALT, &mut sums, &mut |_, _| {}, &mut StopAfter(ticks));

@@ -16,7 +16,6 @@ use crate::{
 use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
     exact::{InstructionSet, ThreadPool},
-    gpu::{ExactGpu, build_mock_driver},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Projection::*};
 use std::{
@@ -128,7 +127,7 @@ pub(super) fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     for instructions in InstructionSet::available() {
         for threads in if instructions.has_fma() { 1..=3 } else { 2..=2 } {
             let mut model = model(spec, ThreadPool::new(instructions, threads));
-            assert_eq!(model.trained().len() as u64, spec.trainable_parameters());
+            assert_eq!(model.parameters() as u64, spec.trainable_parameters());
             assert_eq!(
                 train(&mut model, &texts.batch()),
                 reference_outcome,
@@ -199,52 +198,6 @@ fn adapters_on_parts_of_llama_with_clipping() {
         &[45, 12, 3],
         "3aaff4c2a3d0a017693947fac4daefbf",
     );
-}
-
-/// Runs on this machine's GPUs if `MATRIXAI_TEST_GPU` is set, and on the mock driver otherwise.
-#[test]
-fn cuda_has_the_same_bits() {
-    let directory = tempfile::tempdir().unwrap();
-    let mock = match std::env::var_os("MATRIXAI_TEST_GPU")
-        .is_none()
-        .then(|| build_mock_driver(directory.path()))
-    {
-        Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            return writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler")
-                .unwrap();
-        }
-        built => built.transpose().unwrap(),
-    };
-    let gpus: Vec<_> = ExactGpu::all(mock.as_deref()).into_iter().map(Arc::new).collect();
-    let full = spec(Decoder { layers: 1, vocabulary: 270, ..gpt2() }, 1, &[]);
-    let adapted = spec(Decoder { layers: 1, ..llama() }, 1, &[Query, Down]);
-    for (spec, gpu) in [(full, gpus.first()), (adapted, gpus.last())] {
-        let (gpu, texts) = (gpu.expect("a GPU"), Texts::new(&spec.decoder, &[50, 21]));
-        let mut model =
-            model(&spec, ThreadPool::new(InstructionSet::fastest(), 2).with_device(gpu.clone()));
-        assert_eq!(
-            reference_outcome(&spec, &model, &texts.batch()),
-            train(&mut model, &texts.batch())
-        );
-        assert!(matches!(gpu.products(), [100..=u64::MAX, 0]), "{:?}", gpu.products());
-        assert_eq!(gpu.wrong_operator(), None);
-    }
-    if mock.is_some() {
-        std::fs::write(directory.path().join("fault"), "exact_softmax").unwrap();
-        assert_eq!(gpus[0].wrong_operator(), Some("exact_softmax"));
-        // The CPU takes over the training when the GPU is lost.
-        std::fs::write(directory.path().join("fault"), "lost exact_product").unwrap();
-        let (spec, texts) = (spec(llama(), 0, &[]), Texts::new(&llama(), &[9]));
-        let mut model = model(
-            &spec,
-            ThreadPool::new(InstructionSet::fastest(), 1).with_device(gpus[0].clone()),
-        );
-        assert_eq!(
-            reference_outcome(&spec, &model, &texts.batch()),
-            train(&mut model, &texts.batch())
-        );
-        assert!(gpus[0].products()[1] > 0);
-    }
 }
 
 #[test]

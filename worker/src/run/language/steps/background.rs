@@ -196,7 +196,7 @@ impl Background<'_> {
         start.restore(self.model).map_err(Failure::internal)?;
         drop(start);
         let (mut share, mut codec) =
-            (Share::new(self.model.trained().len()), BlockCodec::default());
+            (Share::new(self.model.parameters()), BlockCodec::default());
         let mut report = v1::SharesChecked {
             job: task.job.to_vec(),
             attempt: task.attempt,

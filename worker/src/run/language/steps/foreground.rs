@@ -151,7 +151,7 @@ pub(super) fn run(
         batches: [step, step + 1].map(|step| sampler.batch(step.into(), 0)),
         sampler,
         position: Position { step, ..Position::default() },
-        share: Share::new(model.trained().len()),
+        share: Share::new(model.parameters()),
         codec: BlockCodec::default(),
     };
     loop {

@@ -1,0 +1,97 @@
+//! A device with the kernels of language models loaded, and the ways in which it can fail.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use cust::error::CudaError;
+use cust::module::Module;
+
+use crate::gpu::{device::Device, module::EXACT};
+
+/// The reason why a GPU cannot compute for a model.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DeviceError {
+    /// This failure affects only the model that met it.
+    #[error("the GPU has too little free memory")]
+    OutOfMemory,
+    #[error("the CUDA driver reports {0}")]
+    Driver(String),
+    /// The text names the computation.
+    #[error("the GPU gives a wrong result for {0}")]
+    WrongAnswer(String),
+}
+
+impl From<CudaError> for DeviceError {
+    fn from(error: CudaError) -> Self {
+        match error {
+            CudaError::OutOfMemory => Self::OutOfMemory,
+            error => Self::Driver(error.to_string()),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct LoadedKernel {
+    /// The address of the driver's handle, which is valid as long as the module.
+    pub(super) handle: usize,
+    /// The size of each parameter in bytes.
+    pub(super) parameters: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(super) struct LoadedDevice {
+    pub(super) kernels: BTreeMap<&'static str, LoadedKernel>,
+    /// The ratio of idle time to working time, which limits the GPU's duty cycle.
+    pub(super) idle_ratio: f64,
+    failure: OnceLock<DeviceError>,
+    // The module is declared first, so that it is unloaded before the context is released.
+    _module: Module,
+    pub(super) device: Device,
+}
+
+impl LoadedDevice {
+    pub(super) fn open(ordinal: u32, share: f64) -> Result<Self, DeviceError> {
+        let device = Device::new(ordinal)?;
+        let (module, mut kernels) = (Module::from_ptx(EXACT, &[])?, BTreeMap::new());
+        for (name, parameters) in declarations() {
+            let handle = module.get_function(name)?.to_raw().expose_provenance();
+            let parameters = parameters.split(',').map(parameter_bytes).collect();
+            kernels.insert(name, LoadedKernel { handle, parameters });
+        }
+        let (idle_ratio, failure) = (share.recip() - 1.0, OnceLock::new());
+        Ok(Self { kernels, idle_ratio, failure, _module: module, device })
+    }
+
+    /// Stops all further work on this device. The first reason is kept.
+    pub(super) fn withdraw(&self, reason: DeviceError) {
+        self.failure.get_or_init(|| reason);
+    }
+
+    pub(super) fn failure(&self) -> Option<&DeviceError> {
+        self.failure.get()
+    }
+}
+
+impl Drop for LoadedDevice {
+    fn drop(&mut self) {
+        // A module is unloaded from the calling thread's context.
+        self.device.make_current().ok();
+    }
+}
+
+pub(super) fn kernel_names() -> impl Iterator<Item = &'static str> {
+    declarations().map(|(name, _)| name)
+}
+
+/// Yields the name and the parameter list of each kernel in the PTX.
+fn declarations() -> impl Iterator<Item = (&'static str, &'static str)> {
+    EXACT.split(".entry ").skip(1).filter_map(|text| text.split_once(')')?.0.split_once('('))
+}
+
+/// Returns the size of a parameter that is declared as `.b8 name[N]`, or as a number of 32 or 64
+/// bits.
+fn parameter_bytes(declaration: &str) -> usize {
+    let length = declaration.split_once('[').and_then(|(_, rest)| rest.split_once(']'));
+    let scalar = if declaration.contains("64 ") { 8 } else { 4 };
+    length.and_then(|(digits, _)| digits.parse().ok()).unwrap_or(scalar)
+}

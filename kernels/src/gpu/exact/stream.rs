@@ -1,0 +1,326 @@
+//! A CUDA stream: allocations, copies and launches, which the device executes in order.
+//!
+//! Queuing work never fails. The first error is recorded, all later work is skipped, and the next
+//! wait returns `Stopped`. A failure therefore cannot be overlooked, since every result needs a wait.
+//! Copies pass through pinned memory, because the driver would otherwise wait for the device.
+#![allow(unsafe_code)]
+
+use std::ffi::c_void;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
+use std::{ptr, slice, thread};
+
+use cust::memory::{DeviceBuffer, LockedBuffer};
+use cust::stream::{Stream, StreamFlags};
+use cust::sys::{self, CUresult, CUstream};
+
+use super::arrays::{Allocation, DeviceArray, DeviceMatrix, DeviceWeights, Word, dimension};
+use super::loaded::{DeviceError, LoadedDevice};
+use crate::exact::StoredMatrix;
+use crate::throttle::Stopped;
+
+/// The number of threads in every block (`THREADS` in `cuda/exact/real.cuh`).
+pub(super) const THREADS: usize = 256;
+/// The bounds of a stream's pinned memory. Larger copies are made in pieces.
+const PINNED_BYTES_MIN: usize = 1 << 20;
+const PINNED_BYTES_MAX: usize = 64 << 20;
+
+/// A value that is passed to a kernel. Its layout must be that of the kernel's parameter.
+pub(super) trait Argument {}
+impl<T: Copy> Argument for T {}
+
+/// A queue of work on one GPU. Its methods panic if the shapes of their operands do not agree.
+#[derive(Debug)]
+pub struct GpuStream {
+    // The stream and the pinned memory are declared first, so that the context outlives them.
+    stream: Option<Stream>,
+    staging: Mutex<Staging>,
+    pub(super) device: Arc<LoadedDevice>,
+    /// A failure that concerns only this stream.
+    failure: OnceLock<DeviceError>,
+    is_rehearsing: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Staging {
+    pinned: Option<LockedBuffer<u8>>,
+    /// The number of bytes that queued copies still use.
+    used: usize,
+    /// The time of the first copy since the last wait, with which a period of work begins.
+    busy_since: Option<Instant>,
+}
+
+// SAFETY: pinned memory is ordinary host memory, which the buffer owns.
+unsafe impl Send for Staging {}
+
+/// A copy to the host, which [`GpuStream::download`] performs.
+#[derive(Debug)]
+pub struct Download<'a> {
+    address: u64,
+    to: &'a mut [u8],
+}
+
+impl<'a, T: Word> DeviceMatrix<'a, T> {
+    /// Describes a copy of a contiguous view to a slice of the same length.
+    pub fn to(self, values: &'a mut [T]) -> Download<'a> {
+        Download::new(self.list(values.len()), values)
+    }
+}
+
+impl<'a> Download<'a> {
+    fn new<T: Word>(address: u64, values: &'a mut [T]) -> Self {
+        // SAFETY: a word has no padding, and every bit pattern is a valid one.
+        let to = unsafe { slice::from_raw_parts_mut(values.as_mut_ptr().cast(), 4 * values.len()) };
+        Self { address, to }
+    }
+}
+
+impl<T: Word> DeviceArray<T> {
+    /// Describes a copy of the whole array, which may have more than 2³² elements.
+    pub fn whole<'a>(&'a self, values: &'a mut [T]) -> Download<'a> {
+        assert_eq!(self.len(), values.len(), "a copy has its array's length");
+        Download::new(self.address(), values)
+    }
+}
+
+impl GpuStream {
+    pub(super) fn new(device: &Arc<LoadedDevice>) -> Self {
+        let mut opened = Self {
+            stream: None,
+            staging: Mutex::default(),
+            device: Arc::clone(device),
+            failure: OnceLock::new(),
+            is_rehearsing: AtomicBool::new(false),
+        };
+        opened.stream = opened.attempt(|| Ok(Stream::new(StreamFlags::NON_BLOCKING, None)?));
+        opened
+    }
+
+    /// Returns the failure that has stopped this stream or its whole device.
+    #[must_use]
+    pub fn failure(&self) -> Option<&DeviceError> {
+        self.device.failure().or(self.failure.get())
+    }
+
+    /// Switches kernel launches off or on. A rehearsal of the largest batch allocates all memory
+    /// that later batches need, and takes no time.
+    pub fn set_rehearsing(&self, is_rehearsing: bool) {
+        self.is_rehearsing.store(is_rehearsing, Ordering::Relaxed);
+    }
+
+    /// Returns the device's free memory in bytes, or 0 after a failure.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        self.attempt(|| Ok(cust::memory::mem_get_info()?.0 as u64)).unwrap_or(0)
+    }
+
+    /// Sets an array's length. The contents are then arbitrary.
+    pub fn fit<T>(&self, array: &mut DeviceArray<T>, length: usize) {
+        array.length = length;
+        if length > array.allocation.as_ref().map_or(0, |of| of.buffer.len()) {
+            // An array that grows gets spare capacity, since batches differ a little in length.
+            let capacity = length + array.allocation.take().map_or(0, |_| length / 8);
+            array.allocation = self.attempt(|| {
+                // SAFETY: the host reads the memory only as words, for which all bits are valid.
+                let buffer = unsafe { DeviceBuffer::uninitialized(capacity) }?;
+                Ok(Allocation { buffer, device: Arc::clone(&self.device) })
+            });
+        }
+    }
+
+    /// Resizes an array and views it as a matrix that is about to be written.
+    pub fn shaped<'a, T>(
+        &self,
+        array: &'a mut DeviceArray<T>,
+        rows: usize,
+        columns: usize,
+    ) -> DeviceMatrix<'a, T> {
+        self.fit(array, rows * columns);
+        array.matrix(columns)
+    }
+
+    #[must_use]
+    pub fn zeros<T: Default>(&self, length: usize) -> DeviceArray<T> {
+        let mut array = DeviceArray::default();
+        self.fit(&mut array, length);
+        self.fill(&array, 0);
+        array
+    }
+
+    /// Sets every element of an array to a bit pattern.
+    pub fn fill<T>(&self, array: &DeviceArray<T>, bits: u32) {
+        if !array.is_empty() {
+            // SAFETY: the array has this many words.
+            self.call(|on| unsafe { sys::cuMemsetD32Async(array.address(), bits, array.len(), on) });
+        }
+    }
+
+    /// Replaces an array's contents and length.
+    pub fn upload<T: Word>(&self, values: &[T], to: &mut DeviceArray<T>) {
+        self.fit(to, values.len());
+        // SAFETY: a word has no padding.
+        let bytes = unsafe { slice::from_raw_parts(values.as_ptr().cast(), 4 * values.len()) };
+        self.send(bytes, to.address());
+    }
+
+    #[must_use]
+    pub fn array<T: Word + Default>(&self, values: &[T]) -> DeviceArray<T> {
+        let mut array = DeviceArray::default();
+        self.upload(values, &mut array);
+        array
+    }
+
+    /// Copies a weight matrix to the device without converting it.
+    #[must_use]
+    pub fn weights(&self, matrix: &StoredMatrix<'_>) -> DeviceWeights {
+        let (mut words, mut offset) = (DeviceArray::default(), 0);
+        self.fit(&mut words, matrix.natural_order().map(<[u8]>::len).sum::<usize>().div_ceil(4));
+        for bytes in matrix.natural_order() {
+            self.send(bytes, words.address() + offset);
+            offset += bytes.len() as u64;
+        }
+        DeviceWeights { words, format: matrix.format(), shape: [matrix.rows(), matrix.columns()] }
+    }
+
+    /// Waits for all queued work, and copies results to the host. Up to 64 MiB take one wait.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the stream has failed, in which case the results are invalid.
+    pub fn download<const N: usize>(&self, parts: [Download<'_>; N]) -> Result<(), Stopped> {
+        let staging = &mut *self.staging();
+        let total: usize = parts.iter().map(|part| part.to.len()).sum();
+        let mut pieces = parts.into_iter().flat_map(|Download { address, to }| {
+            (address..).step_by(PINNED_BYTES_MAX).zip(to.chunks_mut(PINNED_BYTES_MAX))
+        });
+        let mut next = pieces.next();
+        loop {
+            let mut room = total.min(PINNED_BYTES_MAX);
+            let (mut offset, mut pending) = (self.reserve(staging, room)?, Vec::new());
+            while let Some((address, to)) = next.take_if(|(_, to)| to.len() <= room) {
+                let (pinned, bytes) = (staging.bytes()[offset..].as_mut_ptr().cast(), to.len());
+                // SAFETY: both ranges have this length, and the pinned one is untouched until the wait.
+                self.call(|on| unsafe { sys::cuMemcpyDtoHAsync_v2(pinned, address, bytes, on) });
+                pending.push((offset, to));
+                (offset, room, next) = (offset + bytes, room - bytes, pieces.next());
+            }
+            self.wait(staging)?;
+            for (offset, to) in pending {
+                to.copy_from_slice(&staging.bytes()[offset..][..to.len()]);
+            }
+            if next.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for all queued work.
+    ///
+    /// # Errors
+    /// Returns the stream's failure.
+    pub fn synchronise(&self) -> Result<(), DeviceError> {
+        self.wait(&mut self.staging()).ok();
+        self.failure().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Queues a kernel on a grid of blocks. An empty grid does nothing.
+    pub(super) fn launch(&self, name: &str, grid: [usize; 3], arguments: &[&dyn Argument]) {
+        let kernel = &self.device.kernels[name];
+        let sizes = arguments.iter().map(|argument| size_of_val(*argument));
+        assert!(sizes.eq(kernel.parameters.iter().copied()), "the arguments suit {name}");
+        if grid.contains(&0) || self.is_rehearsing.load(Ordering::Relaxed) {
+            return;
+        }
+        let address = |argument: &&dyn Argument| ptr::from_ref(*argument).cast_mut().cast();
+        let mut addresses: Vec<*mut c_void> = arguments.iter().map(address).collect();
+        let (function, list) = (ptr::with_exposed_provenance_mut(kernel.handle), addresses.as_mut_ptr());
+        let ([x, y, z], threads) = (grid.map(dimension), dimension(THREADS));
+        // SAFETY: the driver copies the arguments, whose sizes are right, before it returns. A kernel
+        // can reach only device memory.
+        self.call(|on| unsafe {
+            sys::cuLaunchKernel(function, x, y, z, threads, 1, 1, 0, on, list, ptr::null_mut())
+        });
+    }
+
+    fn send(&self, bytes: &[u8], address: u64) {
+        let staging = &mut *self.staging();
+        staging.busy_since.get_or_insert_with(Instant::now);
+        let addresses = (address..).step_by(PINNED_BYTES_MIN);
+        for (address, piece) in addresses.zip(bytes.chunks(PINNED_BYTES_MIN)) {
+            let Ok(offset) = self.reserve(staging, piece.len()) else { return };
+            let pinned = &mut staging.bytes()[offset..][..piece.len()];
+            pinned.copy_from_slice(piece);
+            let from = pinned.as_ptr().cast();
+            // SAFETY: both ranges have this length, and the pinned one is untouched until the wait.
+            self.call(|on| unsafe { sys::cuMemcpyHtoDAsync_v2(address, from, piece.len(), on) });
+        }
+    }
+
+    /// Returns the offset of unused pinned memory, for which it may have to wait.
+    fn reserve(&self, staging: &mut Staging, bytes: usize) -> Result<usize, Stopped> {
+        if staging.used + bytes > staging.bytes().len() {
+            self.wait(staging)?;
+            // The margin leaves room for a step's uploads before its largest download.
+            if bytes + PINNED_BYTES_MIN > staging.bytes().len() {
+                // SAFETY: the bytes are read only after a copy has written them.
+                let allocate = || Ok(unsafe { LockedBuffer::uninitialized(bytes + PINNED_BYTES_MIN) }?);
+                staging.pinned = Some(self.attempt(allocate).ok_or(Stopped)?);
+            }
+        }
+        staging.used += bytes;
+        Ok(staging.used - bytes)
+    }
+
+    fn wait(&self, staging: &mut Staging) -> Result<(), Stopped> {
+        // Copies that were queued before a failure may still use the pinned memory.
+        if let Some(stream) = &self.stream {
+            let waited = self.device.device.make_current().and_then(|()| stream.synchronize());
+            self.attempt(|| Ok(waited?));
+        }
+        staging.used = 0;
+        if let Some(since) = staging.busy_since.take().filter(|_| self.device.idle_ratio > 0.0) {
+            thread::sleep(since.elapsed().mul_f64(self.device.idle_ratio));
+        }
+        self.failure().map_or(Ok(()), |_| Err(Stopped))
+    }
+
+    fn staging(&self) -> MutexGuard<'_, Staging> {
+        self.staging.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes a call that cust does not wrap.
+    fn call(&self, call: impl FnOnce(CUstream) -> CUresult) {
+        let Some(stream) = &self.stream else { return };
+        self.attempt(|| match call(stream.as_inner()) {
+            CUresult::CUDA_SUCCESS => Ok(()),
+            CUresult::CUDA_ERROR_OUT_OF_MEMORY => Err(DeviceError::OutOfMemory),
+            code => Err(DeviceError::Driver(format!("{code:?}"))),
+        });
+    }
+
+    /// Calls the driver unless the stream has failed, and records any error.
+    fn attempt<T>(&self, call: impl FnOnce() -> Result<T, DeviceError>) -> Option<T> {
+        if self.failure().is_some() {
+            return None;
+        }
+        match self.device.device.make_current().map_err(DeviceError::from).and_then(|()| call()) {
+            Ok(value) => return Some(value),
+            Err(DeviceError::OutOfMemory) => self.failure.set(DeviceError::OutOfMemory).unwrap_or(()),
+            Err(error) => self.device.withdraw(error),
+        }
+        None
+    }
+}
+
+impl Staging {
+    fn bytes(&mut self) -> &mut [u8] {
+        self.pinned.as_mut().map_or(&mut [], LockedBuffer::as_mut_slice)
+    }
+}
+
+impl Drop for GpuStream {
+    fn drop(&mut self) {
+        // Queued copies must end before their pinned memory is freed.
+        self.synchronise().ok();
+    }
+}
