@@ -437,9 +437,14 @@ pub(crate) struct WorkerArgs {
     /// default. For programs, see --cores.
     #[arg(long)]
     pub(crate) cpu_limit: Option<f64>,
-    /// Fraction of each GPU's time that drilling (benchmarks) may use, from 0.01 to 1, e.g. 0.5.
+    /// Fraction of each GPU's time that drilling (benchmarks) and language models may use, from
+    /// 0.01 to 1, e.g. 0.5.
     #[arg(long)]
     pub(crate) gpu_limit: Option<f64>,
+    /// Device for language models: auto (the default), cpu, cuda:N, or all to make each GPU a
+    /// machine of its own. A GPU is used only if it passes a self-test.
+    #[arg(long, value_name = "DEVICE")]
+    pub(crate) device: Option<String>,
     /// Total CPU cores that the tasks of array jobs may use; all by default.
     #[arg(long)]
     pub(crate) cores: Option<u32>,

@@ -1,5 +1,6 @@
 //! The subcommands that run a network's processes: `coordinator` and `worker`.
 
+mod all_gpus;
 mod block_check;
 mod control;
 
@@ -135,6 +136,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     push(&mut flags, "invitation", args.invitation.clone());
     push(&mut flags, "cpu_limit", args.cpu_limit.map(|limit| limit.to_string()));
     push(&mut flags, "gpu_limit", args.gpu_limit.map(|limit| limit.to_string()));
+    push(&mut flags, "device", args.device.clone());
     push(&mut flags, "region", args.region.clone());
     push(&mut flags, "cores", args.cores.map(|cores| cores.to_string()));
     push(&mut flags, "task_gpus", args.task_gpus.clone());
@@ -147,8 +149,14 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }
-    let config = matrixai_worker::Config::load(args.config.as_deref(), &flags)
+    let mut config = matrixai_worker::Config::load(args.config.as_deref(), &flags)
         .map_err(|error| config_error(&error))?;
+    let is_member = all_gpus::narrow_to_own_gpu(&mut config);
+    if let Some(gpus) = all_gpus::wanted(&config) {
+        args.detached.then(detach);
+        args.exit_with_parent.then(exit_when_stdin_closes);
+        return all_gpus::supervise(&gpus);
+    }
     let known = StoredIdentity::read(&config.data)
         .map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
@@ -162,10 +170,10 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         ));
     }
     save_memory_if_scarce();
-    if args.detached {
+    if args.detached && !is_member {
         detach();
     }
-    if args.exit_with_parent {
+    if args.exit_with_parent || is_member {
         exit_when_stdin_closes();
     }
     delay_after_disk_full();
@@ -198,6 +206,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
     ("data", "--data FOLDER"),
+    ("device", "--device"),
     ("gpu_limit", "--gpu-limit"),
     ("host", "--host"),
     ("introduce", "--members-from"),

@@ -144,7 +144,7 @@ impl Compute for KernelDispatcher {
                 Err(error) => (offload.on_error)(&error),
             }
             // The host's memory must not stand in for the GPU's.
-            if offload.gpus.is_measured_by(workload) {
+            if crate::gpu::measures_memory(workload) {
                 return Err(Stopped);
             }
         }

@@ -79,6 +79,9 @@ pub enum GpuError {
     /// No working GPU has passed the known-answer tests for this kernel.
     #[error("no GPU of this machine supports the kernel {0}")]
     None(Kernel),
+    /// A GPU that had passed its known-answer tests has failed them after a work unit.
+    #[error("a GPU has begun to give wrong answers for the kernel {0}")]
+    WrongAnswer(Kernel),
     /// The CUDA driver returned an error.
     #[error("the CUDA driver reports: {0}")]
     Driver(CudaError),
@@ -104,7 +107,7 @@ pub struct GpuSelfTestResult {
 pub struct Gpu {
     device: Device,
     self_tests: Vec<GpuSelfTestResult>,
-    /// Whether the driver has reported an error. A broken CUDA context does not recover.
+    /// Whether the GPU has failed since its self-tests. A broken CUDA context does not recover.
     lost: AtomicBool,
 }
 
@@ -203,6 +206,17 @@ impl Gpu {
         Ok(digest(&workload.header(seed), &rows))
     }
 
+    /// Computes a part and then repeats the kernel's known-answer tests, so that a GPU that has
+    /// become faulty commits to nothing.
+    fn confirmed_part(&self, part: &UnitShare<'_>) -> Result<Vec<u64>, GpuError> {
+        let (rows, kernel) = (self.part(part)?, part.workload.kernel());
+        if self.passes_self_test(kernel, part.path) {
+            return Ok(rows);
+        }
+        self.lost.store(true, Ordering::Relaxed);
+        Err(GpuError::WrongAnswer(kernel))
+    }
+
     fn part(&self, part: &UnitShare<'_>) -> Result<Vec<u64>, GpuError> {
         let result = part.compute(&self.device);
         // Running out of memory on a large benchmark work unit does not mean that the GPU is
@@ -220,8 +234,9 @@ pub struct Gpus {
     all: Vec<Gpu>,
     /// The ratio of idle time to working time, which limits the GPUs' duty cycle.
     idle_ratio: f64,
-    /// Whether the work units that measure memory run on a GPU instead of in the host's memory.
-    measures_memory: bool,
+    /// The number of the GPU that computes language models. Its speed at `fgemm` and its memory
+    /// stand for the machine's.
+    model_gpu: Option<u32>,
 }
 
 impl Gpus {
@@ -247,23 +262,29 @@ impl Gpus {
         Self { all: devices.map(Gpu::new).collect(), ..Self::default() }
     }
 
-    /// Keeps only the GPU with this number, for a machine that consists of that GPU. Its memory is
-    /// then the one that is measured.
+    /// Keeps only the GPU with this number.
     #[must_use]
     pub fn only(mut self, ordinal: u32) -> Self {
         self.all.retain(|gpu| gpu.ordinal() == ordinal);
-        Self { measures_memory: true, ..self }
+        self
     }
 
-    /// Whether a work unit must be computed by a GPU, because it measures that GPU's memory.
-    pub(crate) fn is_measured_by(&self, workload: &Workload) -> bool {
-        self.measures_memory && measures_memory(workload)
+    /// Makes the GPU with this number compute `fgemm` alone, and also the work units that measure
+    /// memory, which otherwise refer to the host's.
+    #[must_use]
+    pub fn with_models_on(self, ordinal: u32) -> Self {
+        Self { model_gpu: Some(ordinal), ..self }
     }
 
-    /// Whether a work unit is meant for these GPUs. One that measures memory usually refers to the
-    /// host's.
+    /// Stops using the GPU with this number, which has failed at other work.
+    pub fn withdraw(&self, ordinal: u32) {
+        let failed = self.all.iter().filter(|gpu| gpu.ordinal() == ordinal);
+        failed.for_each(|gpu| gpu.lost.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether a work unit is meant for these GPUs.
     pub(crate) fn supports(&self, workload: &Workload) -> bool {
-        self.measures_memory || !measures_memory(workload)
+        self.model_gpu.is_some() || !measures_memory(workload)
     }
 
     /// Limits work units to the fraction `share` of each GPU's time, which must be above 0 and at
@@ -316,6 +337,11 @@ impl Gpus {
         }
         let capable = self.all.iter().filter_map(|gpu| Some((gpu, gpu.path(kernel)?)));
         let mut capable: Vec<_> = capable.collect();
+        if let Some(ordinal) = self.model_gpu
+            && (kernel == Kernel::Fgemm || measures_memory(workload))
+        {
+            capable.retain(|(gpu, _)| gpu.ordinal() == ordinal);
+        }
         // The `memwalk` memory benchmark runs on a single GPU, because its parallel lanes read each
         // other's words.
         if kernel == Kernel::Memwalk {
@@ -340,7 +366,7 @@ impl Gpus {
     }
 }
 
-fn measures_memory(workload: &Workload) -> bool {
+pub(crate) fn measures_memory(workload: &Workload) -> bool {
     workload.kernel() == Kernel::Memwalk && workload.measures_memory()
 }
 
@@ -359,7 +385,7 @@ fn run_concurrently(
     thread::scope(|scope| {
         let (done, finished) = mpsc::channel::<()>();
         let work = |(gpu, part): &(&Gpu, UnitShare<'_>), done: mpsc::Sender<()>| {
-            let rows = gpu.part(part);
+            let rows = gpu.confirmed_part(part);
             if rows.is_err() {
                 stop.store(true, Ordering::Relaxed);
             }

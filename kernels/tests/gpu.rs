@@ -69,6 +69,7 @@ fn the_mock_driver_runs_every_kernel() {
     assert_eq!(gpus.path(Kernel::Qmlp), Some(gpu::GpuVariant::TensorCores));
     results_match_the_reference(&gpus);
 
+    a_device_that_turns_faulty_gives_no_result(&driver);
     a_lost_device_is_not_used_again(&gpus, &driver);
     assert!(Gpus::find().all().is_empty(), "a process has one driver");
 }
@@ -135,6 +136,13 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
         let expected = Reference.run(&workload, &SEED, &mut Unthrottled).unwrap();
         assert_eq!(dispatcher.run(&workload, &SEED, &mut Unthrottled).unwrap(), expected);
     }
+}
+
+fn a_device_that_turns_faulty_gives_no_result(driver: &MockDriver) {
+    let (gpus, unit) = (Gpus::mocked(&driver.library()).only(1), workload(Kernel::Memwalk, &[8, 0, 3]));
+    driver.inject("flip memwalk_round").unwrap();
+    assert!(matches!(gpus.run(&unit, &SEED, &mut Unthrottled), Err(GpuError::WrongAnswer(_))));
+    assert_eq!(gpus.path(Kernel::Igemm), None);
 }
 
 fn a_lost_device_is_not_used_again(gpus: &Gpus, driver: &MockDriver) {

@@ -3,9 +3,11 @@
 //! limit that was silently ignored could use more of the owner's machine than intended.
 
 mod containers;
+mod device;
 mod telemetry;
 
 pub use containers::Containers;
+pub use device::WorkerDevice;
 pub use telemetry::WorkerTelemetry;
 
 use crate::{
@@ -73,9 +75,11 @@ pub struct Config {
     /// machine writes no blocks.
     #[serde(skip)]
     pub block_check: Option<NewBlockCheck>,
-    /// Whether GPUs may be used for verified benchmarks (drilling).
+    /// Whether GPUs may be used for verified benchmarks (drilling) and language models.
     pub gpus: bool,
-    /// The share of each GPU's time used for verified benchmarks (drilling), above 0 and at most 1.
+    /// The device on which language models run.
+    pub device: WorkerDevice,
+    /// The share of each GPU's time used for drilling and language models, above 0 and at most 1.
     pub gpu_limit: f64,
     /// The GPUs that array tasks may use.
     #[serde(deserialize_with = "task_gpus")]

@@ -5,7 +5,7 @@
 //! clock changes, so each is saved to disk before it is sent.
 
 use crate::{
-    agent::Report, availability::WorkerStatus, clock::Clock, convert, hardware::free_bytes,
+    agent::Report, availability::WorkerStatus, clock::Clock, convert, devices::Devices,
     identity::write_atomically,
 };
 use matrixai_proto::v1::{DeclareCapacity, Features, command::Kind};
@@ -25,16 +25,17 @@ pub(crate) struct Declaration {
     /// The part of the declaration that does not change while the worker runs.
     base: DeclareCapacity,
     clock: Arc<Clock>,
+    devices: Arc<Devices>,
     file: PathBuf,
     declared_ms: u64,
 }
 
 impl Declaration {
-    pub(crate) fn new(base: DeclareCapacity, clock: Arc<Clock>, data: &Path) -> Self {
+    pub(crate) fn new(base: DeclareCapacity, clock: Arc<Clock>, devices: Arc<Devices>, data: &Path) -> Self {
         let file = data.join(FILE);
         let said_ms =
             fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        Self { base, clock, file, declared_ms: said_ms }
+        Self { base, clock, devices, file, declared_ms: said_ms }
     }
 
     /// Sets the features that the machine supports besides native programs, or `None` if the
@@ -67,7 +68,7 @@ impl Declaration {
             tracing::warn!(%error, "failed to save the timestamp of the capacity declaration");
         }
         let declared =
-            DeclareCapacity { free_bytes: free_bytes(), said_ms: self.declared_ms, ..declared };
+            DeclareCapacity { free_bytes: self.devices.free_bytes(), said_ms: self.declared_ms, ..declared };
         convert::report(&format!("{kind}{}", self.declared_ms), 0, Kind::DeclareCapacity(declared))
     }
 }
@@ -81,7 +82,7 @@ mod tests {
     fn declaration_timestamps_increase_across_restarts() {
         let data = tempfile::tempdir().unwrap();
         let clock = Arc::new(Clock::start());
-        let new = || Declaration::new(DeclareCapacity::default(), Arc::clone(&clock), data.path());
+        let new = || Declaration::new(DeclareCapacity::default(), Arc::clone(&clock), Arc::default(), data.path());
         let timestamp =
             |report: Report| report.key.split_once('/').unwrap().1.parse::<u64>().unwrap();
         clock.observe(1_000_000);

@@ -21,6 +21,7 @@ pub mod convert;
 mod coordinators;
 mod counters;
 mod declaration;
+mod devices;
 mod enrolment;
 mod enrolment_request;
 mod hardware;
@@ -32,6 +33,7 @@ mod launcher;
 mod mailbox;
 mod mesh;
 mod metrics;
+mod ready;
 mod run;
 mod sealer;
 mod self_test;
@@ -52,6 +54,7 @@ pub use hardware::{free_bytes, total_bytes};
 pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
 pub use mesh::relay_route;
+pub use ready::{READY_FILE, Ready};
 pub use throttle::{LimitError, limit, set_limit};
 
 use artifacts::{Artifacts, Cache};
@@ -61,26 +64,26 @@ use clock::Clock;
 use compute::Compute;
 use coordinators::{Backoff, Coordinators};
 use declaration::Declaration;
+use devices::Devices;
 use identity::{DataDir, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
-use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, ids::machine_id};
 use matrixai_streams::QUIET_LIBRARIES;
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
+use ready::{print_ready, write_ready_file};
 use run::{
     ArrayEnv, ContainerHost, Leases, Recorder, RowCache, RunnerEnv, Runners, Tenants, Workspace,
 };
 use sealer::Sealer;
 use self_test::tested_kernels;
-use serde::Serialize;
 use session::{CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use shutdown::{GracePeriod, signals};
 use std::{
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, IsTerminal as _},
     process::ExitCode,
     sync::{Arc, Mutex},
     time::Duration,
@@ -88,9 +91,6 @@ use std::{
 use streams::TaskStreams;
 use tokio::sync::watch;
 
-/// The file in the data directory that holds the latest ready line, for callers that run the worker
-/// as a service and cannot read its output.
-pub const READY_FILE: &str = "ready.json";
 /// The number of async runtime threads for network and disk I/O. Computation uses separate threads.
 const RUNTIME_THREADS: usize = 2;
 /// The maximum time to wait for running work at shutdown.
@@ -124,6 +124,9 @@ pub enum Error {
     /// The trace exporter could not be set up.
     #[error(transparent)]
     Traces(#[from] matrixai_telemetry::ExportError),
+    /// The GPU that the setting `device` names does not exist.
+    #[error(transparent)]
+    Device(#[from] matrixai_devices::SelectionError),
     /// The configuration pins a different cluster from that of the data directory or the
     /// coordinators.
     #[error("the configuration requires cluster {wanted}, but {who} belongs to {found}")]
@@ -139,35 +142,6 @@ pub enum Error {
     /// to standard output.
     #[error("{0}: {1}")]
     System(&'static str, #[source] io::Error),
-}
-
-/// The line of JSON that a worker prints on standard output once it has started.
-#[derive(Debug, Clone, Serialize)]
-pub struct Ready {
-    /// The name of the event that announces the worker's start, which is always "ready".
-    pub event: &'static str,
-    /// The machine's id in this cluster, in hex.
-    pub machine: String,
-    /// The machine's public key, in hex.
-    pub machine_key: String,
-    /// The invitation code, in hex, under which the owner sees a machine that is waiting for
-    /// enrolment.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub invitation: Option<String>,
-    /// The URL of the web page on which the owner can enrol the machine.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub link: Option<String>,
-    /// The accounts whose containers passed the worker's probe: "none", "owner" or "renters".
-    pub containers: &'static str,
-    /// The accounts whose containers can reach the internet: "none", "owner" or "renters".
-    pub internet: &'static str,
-    /// The container features that the settings allow but that do not work here, with reasons and
-    /// remedies, in complete sentences.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub containers_missing: Option<String>,
-    /// The address of the metrics endpoint, if it is enabled.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub metrics: Option<String>,
 }
 
 /// Runs this process as one of the worker's helpers, such as a task launcher, if its first
@@ -263,19 +237,22 @@ async fn run_worker(
         true => None,
         false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
-    let gpus = Arc::new(if config.gpus {
-        Gpus::find().limited(config.gpu_limit)
-    } else {
-        Gpus::default()
+    let devices = Arc::new(match config.gpus {
+        true => Devices::open(config.device.choice(), config.gpu_limit)?,
+        false => Devices::default(),
     });
-    let kernels = tested_kernels(&gpus);
+    let (gpus, mut withdrawals) = (Arc::clone(&devices.drilling), devices.monitor());
+    let kernels = tested_kernels(&gpus, devices.gpu().is_some());
     identity::create_private_dir(&data.join("journal"))?;
     let (journal, mut journal_closed) = Journal::open(&data.join("journal"))?;
     journal.prune()?;
     let journal = Arc::new(journal);
     let cache = Arc::new(Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?);
     let tenants = Tenants::open(&data.join("tenants"), Arc::clone(&cache))?;
-    let inventory = hardware::inventory(&data, &config.region, &gpus, !data_dir.enrolled());
+    let mut inventory = hardware::inventory(&data, &config.region, &gpus, !data_dir.enrolled());
+    if let Some(gpu) = devices.gpu() {
+        inventory.ram_bytes = inventory.ram_bytes.min(gpu.memory_bytes());
+    }
     let timeout = Duration::from_millis(config.session.timeout_ms);
     let certificates = config.certificates().map(Certificates::read).transpose()?;
     if let Some(certificates) = &certificates {
@@ -333,6 +310,7 @@ async fn run_worker(
         compute: Compute::new(&data, hardware::cores()),
         disabled: kernels.disabled(),
         kernels: Arc::new(kernels),
+        devices: Arc::clone(&devices),
         ram_bytes: inventory.ram_bytes,
         artifacts,
         coordinators: Arc::clone(&coordinators),
@@ -360,6 +338,7 @@ async fn run_worker(
         containers: probed.containers.as_str(),
         internet: probed.internet.as_str(),
         containers_missing: probed.missing,
+        device: devices.for_models().to_string(),
         metrics: metrics_endpoint.address(),
     };
     write_ready_file(&data, &line);
@@ -403,7 +382,7 @@ async fn run_worker(
         host,
         ..v1::DeclareCapacity::default()
     };
-    let mut declaration = Declaration::new(static_capacity, Arc::clone(&clock), &data);
+    let mut declaration = Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
@@ -460,8 +439,9 @@ async fn run_worker(
                 // Without a session, no coordinator would receive the declaration and the ledger
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
-                    declaration
-                        .set_features(welcomes.borrow().then(|| arrays.containers.features()));
+                    let models_on_gpu = devices.gpu().is_some();
+                    let features = || v1::Features { models_on_gpu, ..arrays.containers.features() };
+                    declaration.set_features(welcomes.borrow().then(features));
                     handle
                         .mailbox
                         .send(agent::Event::Declared { report: declaration.for_status(now) })
@@ -471,6 +451,7 @@ async fn run_worker(
                     tokio::select! {
                         welcome = welcomes.changed() => welcome.is_ok(),
                         probed = capabilities.changed() => probed.is_ok(),
+                        withdrawn = withdrawals.changed() => withdrawn.is_ok(),
                         change = availability::next_status(&mut status) => change.is_some(),
                     }
                 };
@@ -566,20 +547,4 @@ async fn prune_periodically(journal: Arc<Journal>) {
             tracing::warn!(%error, "failed to prune the journal");
         }
     }
-}
-
-/// Writes [`READY_FILE`]. Failure is only logged, so that the worker also runs on a full disk.
-fn write_ready_file(data: &std::path::Path, ready: &Ready) {
-    let line = serde_json::to_vec(ready).expect("the ready line serialises to JSON");
-    if let Err(error) = identity::write_atomically(&data.join(READY_FILE), &line, 0o600) {
-        tracing::warn!(%error, "failed to write the ready file");
-    }
-}
-
-fn print_ready(ready: &Ready) -> io::Result<()> {
-    let mut line = serde_json::to_vec(ready)?;
-    line.push(b'\n');
-    let mut out = io::stdout().lock();
-    out.write_all(&line)?;
-    out.flush()
 }

@@ -6,13 +6,13 @@ use matrixai_kernels::{KernelDispatcher, gpu::Gpus};
 use matrixai_protocol::drilling::Kernel;
 use std::sync::Arc;
 
-/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because
-/// training jobs are split by its speed and are computed on the CPU.
+/// The drilling kernels that run on GPUs if the machine has any. Jobs are split by the speed of
+/// `fgemm`, so that kernel runs on a GPU only if language models do.
 const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
 
 /// Runs the known-answer tests of all kernels for every implementation available on this machine,
 /// on all cores, and logs the implementations that fail.
-pub(crate) fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
+pub(crate) fn tested_kernels(gpus: &Arc<Gpus>, has_models_on_gpu: bool) -> KernelDispatcher {
     for gpu in gpus.all() {
         tracing::info!(%gpu, "found a GPU");
         for trial in gpu.self_tests().iter().filter(|trial| !trial.passed) {
@@ -21,7 +21,8 @@ pub(crate) fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
                 will not be used for that kernel");
         }
     }
-    let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
+    let offloaded: Vec<_> = GPU_KERNELS.into_iter().chain(has_models_on_gpu.then_some(Kernel::Fgemm)).collect();
+    let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &offloaded, |error| {
         tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
     });
     for trial in chosen.self_tests().iter().filter(|trial| !trial.passed) {

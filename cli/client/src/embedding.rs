@@ -8,6 +8,7 @@ use crate::{
     },
 };
 use matrixai_inference::Encoder;
+use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_model::encoder::EncoderConfig;
 use matrixai_protocol::Hash;
 use matrixai_texts::{
@@ -70,7 +71,15 @@ impl PretrainedEncoder {
     /// # Errors
     /// Fails if a weight file cannot be fetched or does not match the model's config.
     pub fn load(&self) -> Result<Encoder> {
-        Encoder::load(&self.config, &self.source.mapped_weights()?)
+        self.load_on(&ComputeDevice::Cpu)
+    }
+
+    /// Works like [`load`](Self::load), for any device.
+    ///
+    /// # Errors
+    /// Also fails if the device fails or has too little memory.
+    pub fn load_on(&self, device: &ComputeDevice) -> Result<Encoder> {
+        Encoder::on_device(device, &self.config, &self.source.mapped_weights()?)
             .map_err(|error| unusable(&self.source, error))
     }
 

@@ -34,7 +34,7 @@ mod verify;
 
 pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
 pub use input::{PromptOptions, read_input};
-pub use local::answer_here;
+pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
 pub use plan::{Placement, Plan, SHARE_E6, Workload};
 pub use router::{Router, RouterSettings};

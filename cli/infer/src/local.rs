@@ -3,7 +3,7 @@
 use crate::batch::Batch;
 use matrixai_answers::{Completed, ModelFiles, ModelShape, PinnedModel, Processor};
 use matrixai_client::{Error, Result, inference::InferenceSource};
-use matrixai_kernels::{Unthrottled, exact::ThreadPool};
+use matrixai_kernels::{Unthrottled, exact::ThreadPool, gpu::exact::{ComputeDevice, DeviceError}};
 use matrixai_proto::v1;
 use matrixai_server::offline::text_constraints;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const BATCH: usize = 32;
 pub(crate) fn load(
     model: &PinnedModel,
     (source, texts): (&InferenceSource, &[u8]),
-    resources: (ThreadPool, u64),
+    resources: (&ComputeDevice, ThreadPool, u64),
 ) -> Result<Processor> {
     let (weights, adapter) = source.map()?;
     let text = match &model.shape {
@@ -31,39 +31,41 @@ pub(crate) fn load(
 }
 
 /// Computes sequences, and passes the ends in each pass to `take`, with their ids, until that
-/// returns false. The call blocks.
+/// returns false. The call blocks, and fails only if a GPU does.
 pub(crate) fn compute(
     mut processor: Processor,
     inputs: Vec<v1::SequenceInput>,
     mut take: impl FnMut(Vec<(u64, std::result::Result<Completed, String>)>) -> bool,
-) {
+) -> std::result::Result<(), DeviceError> {
     let (mut inputs, mut open) = (inputs.into_iter(), 0);
     loop {
         for input in inputs.by_ref().take(2 * BATCH - open) {
             processor.apply(input);
             open += 1;
         }
-        let Ok(progress) = processor.step(&mut Unthrottled) else { return };
+        let Ok(progress) = processor.step(&mut Unthrottled) else { return processor.confirm() };
         let ends: Vec<_> = progress.into_iter().filter_map(|of| Some((of.id, of.end?))).collect();
         open -= ends.len();
         if !take(ends) || open == 0 && inputs.len() == 0 {
-            return;
+            return Ok(());
         }
     }
 }
 
-/// Answers a batch's missing sequences on this computer, which has `ram_bytes` of free memory.
-/// `progress` is called whenever the batch has gained answers.
+/// Loads a batch's model onto a device of this computer, which has this many bytes of free memory.
 ///
 /// # Errors
-/// Fails if the model cannot be loaded, its output is not finite, or the answers cannot be written.
-pub async fn answer_here(
-    batch: &mut Batch,
-    source: &InferenceSource,
-    resources: (ThreadPool, u64),
-    progress: &dyn Fn(&Batch),
-) -> Result<()> {
-    let processor = load(&batch.pinned.model, (source, &batch.texts), resources)?;
+/// Fails if the model's files are unusable or the memory does not suffice.
+pub fn load_here(batch: &Batch, source: &InferenceSource, resources: (&ComputeDevice, ThreadPool, u64)) -> Result<Processor> {
+    load(&batch.pinned.model, (source, &batch.texts), resources)
+}
+
+/// Answers a batch's missing sequences with the model from [`load_here`]. `progress` is called
+/// whenever the batch has gained answers.
+///
+/// # Errors
+/// Fails if the model's output is not finite, its GPU fails, or the answers cannot be written.
+pub async fn answer_here(batch: &mut Batch, processor: Processor, progress: &dyn Fn(&Batch)) -> Result<()> {
     batch.save()?;
     let input = |of: v1::InferenceRequest| v1::SequenceInput {
         id: of.position.into(),
@@ -72,7 +74,7 @@ pub async fn answer_here(
     };
     let (inputs, (sender, mut ends)) =
         (batch.missing().into_iter().map(input).collect(), mpsc::unbounded_channel());
-    std::thread::spawn(move || compute(processor, inputs, |ends| sender.send(ends).is_ok()));
+    let computing = std::thread::spawn(move || compute(processor, inputs, |ends| sender.send(ends).is_ok()));
     while let Some(ended) = ends.recv().await {
         for (id, end) in ended {
             let completed = end.map_err(Error::refused)?;
@@ -83,5 +85,6 @@ pub async fn answer_here(
             progress(batch);
         }
     }
-    Ok(())
+    let computed = computing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    computed.map_err(|error| Error::local("answer", error).named("device_failed"))
 }

@@ -164,6 +164,18 @@ impl Placement {
         })
     }
 
+    /// Returns the time of a batch's checks relative to that of its answers, for the owner whose
+    /// answers are hardest to check. It exceeds 1 if CPUs must check a much faster GPU.
+    fn checking_time(&self, share: f64) -> f64 {
+        let total: f64 = self.machines.iter().map(|machine| machine.speed as f64).sum();
+        let of_owner = |prover: &Candidate| {
+            let own = self.machines.iter().filter(|machine| machine.owner == prover.owner);
+            let own: f64 = own.map(|machine| machine.speed as f64).sum();
+            if own < total && !self.is_staged() { share * own / (total - own) } else { 0.0 }
+        };
+        self.machines.iter().map(of_owner).fold(0.0, f64::max)
+    }
+
     fn tokens_per_s(&self, model: &PinnedModel) -> f64 {
         let rate = |machine: &Candidate, layers| {
             EFFICIENCY * machine.speed as f64 / operations(model, layers)
@@ -206,7 +218,8 @@ impl Plan {
         let fee_bp = buyer.client.policy().await?.fee_bp;
         let cost = |seconds| reserved_amount(placement.price_per_hour(), seconds, fee_bp);
         let tokens_per_s = placement.tokens_per_s(model);
-        let checked = 1.0 + f64::from(workload.share_e6()) / f64::from(E6);
+        let share = f64::from(workload.share_e6()) / f64::from(E6);
+        let checked = (1.0 + share).max(placement.checking_time(share));
         let expected_s = (workload.tokens as f64 * checked / tokens_per_s).ceil() as u64;
         let offers = placement.machines.iter().flat_map(|machine| &machine.offer);
         let least_s = offers.map(|offer| offer.duration_min_s).fold(BILLED_S_MIN, u64::max);
@@ -437,6 +450,17 @@ mod tests {
         let all = [1, 1, 2, 1, 3, 4].map(|owner| machine(owner, 0, 1));
         let owners = |count| choose(&all, count).iter().map(|of| of.owner[0]).collect::<Vec<_>>();
         assert_eq!((owners(2), owners(5)), (vec![1, 2], vec![1, 2, 3, 1, 1]));
+    }
+
+    #[test]
+    fn slow_verifiers_limit_a_fast_machine() {
+        let time = |speeds: [(u8, u64); 3]| {
+            let machines = speeds.map(|(owner, speed)| machine(owner, 0, speed)).into();
+            Placement { machines, stages: Vec::new() }.checking_time(0.25)
+        };
+        assert_eq!(time([(1, 1), (2, 1), (3, 1)]), 0.125);
+        assert_eq!(time([(1, 200), (2, 1), (3, 1)]), 25.0);
+        assert_eq!(time([(1, 200), (1, 1), (1, 1)]), 0.0);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use matrixai_client::{
     proof::{CheckFinding, RecordKind, SignedRecord, TrustAnchor, Verification},
     text,
 };
-use matrixai_kernels::exact::ThreadPool;
+use matrixai_kernels::{exact::ThreadPool, gpu::exact::ComputeDevice};
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{
     Hash, array::BUNDLE_BYTES_MAX, blocks::is_signed, sha256, verification::AnswerCommitment,
@@ -322,7 +322,7 @@ fn recompute(
         );
     }
     let processor =
-        local::load(&batch.pinned.model, (source, &batch.texts), (thread_pool, u64::MAX))?;
+        local::load(&batch.pinned.model, (source, &batch.texts), (&ComputeDevice::Cpu, thread_pool, u64::MAX))?;
     let inputs = batch.sequences().filter(|of| positions.contains(&of.position)).map(|request| {
         let tokens = batch.journal.answer(request.position).map(token_ids).unwrap_or_default();
         v1::SequenceInput {
@@ -343,7 +343,8 @@ fn recompute(
             };
         wrong = ends.into_iter().find(differs).map(|(id, _)| id as u32);
         wrong.is_none()
-    });
+    })
+    .map_err(|error| Error::local("recompute", error))?;
     let has_position = |of: &v1::InferenceRequest| Some(of.position) == wrong;
     match batch
         .entries

@@ -1,6 +1,7 @@
 //! The options of `infer`, and those that it shares with `serve`.
 
 use clap::{Args, value_parser};
+use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
 const PROMPTS: &str = "Tables and text files of prompts";
@@ -48,6 +49,10 @@ pub(crate) struct InferArgs {
     /// Number of threads with --here; by default one per CPU core. Answers do not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024), help_heading = MACHINES)]
     pub(crate) threads: Option<u16>,
+    /// Device for --here: auto (the default), cpu or cuda:N. A GPU is used only if it passes a self-test,
+    /// and gives the same results as the CPU.
+    #[arg(long, value_name = "DEVICE", requires = "here", help_heading = MACHINES)]
+    pub(crate) device: Option<DeviceChoice>,
     #[command(flatten)]
     pub(crate) market: ModelMarketArgs,
     /// Number of machines to rent; by default at least three, so that they can check each other,

@@ -3,6 +3,7 @@
 use super::infer::{MACHINES, ModelMarketArgs};
 use clap::{Args, builder::NonEmptyStringValueParser, value_parser};
 use matrixai_client::{duration, sizes::mebibytes};
+use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
 const MODELS: &str = "Models";
@@ -63,6 +64,10 @@ pub(crate) struct ServeArgs {
     /// Number of threads; by default one per CPU core. Answers do not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024), help_heading = LIMITS)]
     pub(crate) threads: Option<u16>,
+    /// Device for --here: auto (the default), cpu or cuda:N. A GPU is used only if it passes a self-test,
+    /// and gives the same results as the CPU.
+    #[arg(long, value_name = "DEVICE", requires = "here", help_heading = LIMITS)]
+    pub(crate) device: Option<DeviceChoice>,
     #[command(flatten)]
     pub(crate) market: ModelMarketArgs,
     /// Maximum number of copies of the model on other machines. A copy is added when requests have

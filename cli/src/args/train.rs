@@ -4,6 +4,7 @@
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
 use matrixai_client::training::language::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
+use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
 const DATA: &str = "Data";
@@ -24,6 +25,10 @@ pub(crate) struct TrainArgs {
     /// Number of threads for --here; by default one per CPU core. The result does not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// Device for --here: auto (the default), cpu or cuda:N. A GPU is used only if it passes a self-test,
+    /// and gives the same results as the CPU.
+    #[arg(long, value_name = "DEVICE", requires = "here")]
+    pub(crate) device: Option<DeviceChoice>,
     /// Train a model that predicts this column (name or number) of the --data table, which is a
     /// CSV, Parquet or spreadsheet file.
     #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link"], help_heading = DATA)]
@@ -204,6 +209,10 @@ pub(crate) struct GenerateArgs {
     /// Number of threads; by default one per CPU core.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// Device: auto (the default), cpu or cuda:N. A GPU is used only if it passes a self-test,
+    /// and gives the same results as the CPU.
+    #[arg(long, value_name = "DEVICE")]
+    pub(crate) device: Option<DeviceChoice>,
 }
 
 impl From<TrainOptions> for LanguageOptions {

@@ -13,7 +13,7 @@ use matrixai_client::{
 };
 use matrixai_infer::{
     Batch, BatchRun, BatchSettings, BatchTotals, MarketTotals, Placement, Plan, PromptOptions,
-    Workload, answer_here, is_batch_directory, read_input,
+    Workload, answer_here, is_batch_directory, load_here, read_input,
 };
 use matrixai_protocol::money::rounded;
 use serde_json::json;
@@ -36,8 +36,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     let (verdict, on_market) = if args.here {
         let source = source.map_or_else(|| reopen(&batch, args), Ok)?;
         let free = Some(matrixai_worker::free_bytes()).filter(|free| *free > 0);
-        let resources = (resources::thread_pool(args.threads), free.unwrap_or(u64::MAX));
-        (until_interrupted(answer_here(&mut batch, &source, resources, &progress)).await, None)
+        let processor = resources::on_device(args.device, |device| {
+            load_here(&batch, &source, (device, resources::thread_pool(args.threads), free.unwrap_or(u64::MAX)))
+        })?;
+        (until_interrupted(answer_here(&mut batch, processor, &progress)).await, None)
     } else {
         let (buyer, terms) =
             (market::buyer(context).await?, args.market.terms(JOB_NAME, args.machines)?);

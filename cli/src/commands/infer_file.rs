@@ -64,6 +64,7 @@ fn arguments(InferenceFile { inference, order }: InferenceFile) -> InferArgs {
         temperature,
         here: false,
         threads: None,
+        device: None,
         market: ModelMarketArgs { budget, stages, query, own_machines, plan: false, yes: false },
         machines,
         detach: false,

@@ -3,6 +3,7 @@
 use super::{memory, resources};
 use crate::inputs;
 use matrixai_client::{Error, Result, training::language::Pretrained};
+use matrixai_devices::DeviceChoice;
 use matrixai_inference::{
     AdapterId, EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine,
     Sampling, kv_cache_bytes,
@@ -60,7 +61,7 @@ pub(crate) fn sampling(temperature: f64, top_p: f64, seed: u64) -> Result<Sampli
 /// starts a new text.
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
     let mut generator =
-        Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, None)?;
+        Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, (Some(DeviceChoice::Cpu), None))?;
     let encoded = generator.prompt(None, prompt, false)?;
     let generation = generator.generate(
         &encoded,
@@ -72,11 +73,10 @@ pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> 
 }
 
 impl Generator {
-    pub(crate) fn open(name: &str, revision: Option<&str>, threads: Option<u16>) -> Result<Self> {
+    pub(crate) fn open(name: &str, revision: Option<&str>, (device, threads): (Option<DeviceChoice>, Option<u16>)) -> Result<Self> {
         let saved = Pretrained::open(Some(name), revision, None, &inputs::reader())?;
         let tokenizer = saved.tokenizer()?;
         resources::check_weights_fit(&saved)?;
-        let (model, adapter) = saved.open_model()?;
         let decoder = saved.decoder().clone();
         let context = decoder.positions.min(SEQUENCE_MAX) as usize;
         let limits = EngineLimits {
@@ -86,8 +86,11 @@ impl Generator {
             batch_tokens: resources::BATCH_TOKENS,
             reuses_prefixes: true,
         };
-        let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits)
-            .map_err(usage_error)?;
+        let (engine, adapter) = resources::on_device(device, |device| {
+            let (model, adapter) = saved.open_model_on(device)?;
+            let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits);
+            Ok((engine.map_err(usage_error)?, adapter))
+        })?;
         Ok(Self { engine, adapter, tokenizer, decoder, context, checked_kv_cache_bytes: 0 })
     }
 
@@ -208,7 +211,8 @@ fn run(
 ) -> Result<()> {
     let id = engine.submit(request).map_err(usage_error)?;
     while !engine.is_idle() {
-        for event in engine.step(&mut Unthrottled).expect("an unthrottled step is never stopped") {
+        let Ok(events) = engine.step(&mut Unthrottled) else { break };
+        for event in events {
             match event {
                 EngineEvent::Token { token, .. } => match on_token(token.id) {
                     Ok(ControlFlow::Continue(())) => {}
@@ -228,7 +232,8 @@ fn run(
             }
         }
     }
-    Ok(())
+    // Only the failure of a GPU stops an unthrottled step.
+    engine.model().confirm().map_err(|error| resources::device_error(&error))
 }
 
 fn usage_error(error: impl ToString) -> Error {

@@ -5,6 +5,7 @@ use super::{
     interrupt::Interrupt,
     line, memory, next_steps,
     progress::{StepSource, TrainingProgress},
+    resources::{self, device_error},
 };
 use crate::{args::TrainArgs, inputs, output};
 use matrixai_client::{
@@ -40,17 +41,23 @@ struct LocalSteps<'a> {
     model: Transformer,
 }
 
+impl LocalSteps<'_> {
+    fn failure(&self) -> Error {
+        device_error(self.model.device_failure().expect(UNTHROTTLED))
+    }
+}
+
 impl StepSource for LocalSteps<'_> {
     fn step(&mut self, index: u32, batch: &[Example<'_>]) -> Result<StepOutcome> {
         let outcome = match &mut self.trainer {
             Some(trainer) => trainer.step(&mut self.model, index, &mut Unthrottled),
             None => self.model.step(batch, self.training_run.rate(0, index), &mut Unthrottled),
         };
-        Ok(outcome.expect(UNTHROTTLED))
+        outcome.map_err(|_| self.failure())
     }
 
     fn validation_loss(&mut self, examples: &[Example<'_>]) -> Result<f64> {
-        Ok(self.model.loss(examples, &mut Unthrottled).expect(UNTHROTTLED))
+        self.model.loss(examples, &mut Unthrottled).map_err(|_| self.failure())
     }
 
     fn model(&mut self) -> &mut Transformer {
@@ -68,7 +75,10 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
 
     let context = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
     let training_run = TrainingRun::new(&context, prepared.tokens());
-    let model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
+    let model = resources::on_device(args.device, |device| {
+        let model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
+        model.on_device(device).map_err(|error| device_error(&error))
+    })?;
     let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
     let mut source = LocalSteps { training_run, trainer, model };
     let steps = TrainingProgress::run(training_run, &mut source, &Interrupt::catch()?);
@@ -86,6 +96,9 @@ pub(super) fn conclude(
     if let Some(error) = steps.failure().filter(|_| steps.losses.is_empty()) {
         return Err(error.clone());
     }
+    // The weights are fetched first, so that the confirmation covers their copy too.
+    let weights = model.trained();
+    model.confirm().map_err(|error| device_error(&error))?;
     let mut value = json!({
         "losses": steps.losses,
         "tokens_per_s": steps.tokens_per_s(),
@@ -111,7 +124,7 @@ pub(super) fn conclude(
     }
     prepared.metadata().write(model, directory)?;
     let (root, directory) = (
-        hex::encode(merkle::root(model.trained(), &mut Unthrottled).expect(UNTHROTTLED)),
+        hex::encode(merkle::root(weights, &mut Unthrottled).expect(UNTHROTTLED)),
         directory.display().to_string(),
     );
     let mut page = steps.lines(training_run.spec.steps());

@@ -1,12 +1,41 @@
-//! The memory and the threads with which a model runs on this machine.
+//! The device, the memory and the threads with which a model runs on this machine.
 
 use super::memory;
-use matrixai_client::{Result, training::language::Pretrained};
+use crate::output;
+use matrixai_client::{Error, Result, training::language::Pretrained};
+use matrixai_devices::{ComputeDevice, DeviceChoice, DeviceError};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool};
 use std::{fs, path::Path};
 
 /// The maximum number of tokens in one forward pass. Activation memory grows with this number.
 pub(super) const BATCH_TOKENS: usize = 256;
+
+/// Loads a model onto the chosen device. With `auto`, a GPU that is faulty or too small is passed
+/// over for the CPU, with a note that says why.
+pub(crate) fn on_device<T>(choice: Option<DeviceChoice>, mut load: impl FnMut(&ComputeDevice) -> Result<T>) -> Result<T> {
+    let choice = choice.unwrap_or_default();
+    let selection = choice.select(1.0).map_err(|error| {
+        Error::refused(error.to_string()).named("no_device").with_hint(": --device cpu needs no GPU")
+    })?;
+    selection.rejected.iter().for_each(|error| output::note(&format!("{error}, so it is not used")));
+    let device = &selection.device;
+    let Some(gpu) = device.gpu() else { return load(device) };
+    match load(device) {
+        Ok(loaded) => {
+            output::note(&format!("computing on {device} ({})", gpu.name()));
+            Ok(loaded)
+        }
+        Err(error) if choice == DeviceChoice::Auto => load(&ComputeDevice::Cpu).inspect(|_| {
+            output::note(&format!("computing on the CPU instead of {device}: {}", error.message()));
+        }),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the error of a GPU that has failed while it computed.
+pub(crate) fn device_error(error: &DeviceError) -> Error {
+    Error::local("compute", error).named("device_failed").with_hint(": --device cpu needs no GPU")
+}
 
 /// Returns a thread pool, by default with one thread per CPU core.
 pub(crate) fn thread_pool(threads: Option<u16>) -> ThreadPool {

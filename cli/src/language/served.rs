@@ -103,7 +103,7 @@ fn load_encoder(name: String, saved: &PretrainedEncoder, args: &ServeArgs) -> Re
     Ok(ServedModel::Encoder {
         name,
         tokenizer: saved.tokenizer()?,
-        encoder: saved.load()?,
+        encoder: resources::on_device(args.device, |device| saved.load_on(device))?,
         thread_pool: resources::thread_pool(args.threads),
         fingerprint: Box::new(saved.fingerprint()?),
     })
@@ -138,9 +138,10 @@ fn load_decoder(
         reuses_prefixes: true,
     };
 
-    let (mut model, default_adapter) = saved.open_model()?;
+    let (engine, default_adapter, adapters) = resources::on_device(args.device, |device| {
+    let (mut model, default_adapter) = saved.open_model_on(device)?;
     let mut adapters = Vec::new();
-    for (name, adapter) in adapter_names.into_iter().zip(&args.adapters) {
+    for (name, adapter) in adapter_names.iter().cloned().zip(&args.adapters) {
         let directory = &adapter.directory;
         let id = saved.add_adapter_to(&mut model, directory, reader)?;
         let hash = hash_adapter(directory)
@@ -149,6 +150,8 @@ fn load_decoder(
     }
     let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
         .map_err(|error| Error::usage(error.to_string()))?;
+    Ok((engine, default_adapter, adapters))
+    })?;
     let fingerprint = Box::new(saved.fingerprint()?);
     let model =
         ServedModel::Decoder { name, engine, tokenizer, default_adapter, adapters, fingerprint };

@@ -48,7 +48,7 @@ impl ModelCache {
                     download(client, job, &directory).await?;
                 }
                 report(AnswerEvent::Loading);
-                (job.id.clone(), Generator::open(&directory.to_string_lossy(), None, None)?)
+                (job.id.clone(), Generator::open(&directory.to_string_lossy(), None, (None, None))?)
             }
         };
         let (_, generator) = self.loaded.insert(loaded);

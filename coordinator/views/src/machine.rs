@@ -22,7 +22,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "containers": of.containers, "internet": of.internet, "arch": of.arch, "limits": of.limits, "gpus": of.gpus,
             "gpu_model": of.gpu_model, "gpu_ram_bytes": of.gpu_ram_bytes, "step_sync": of.step_sync,
             "decoder_features": of.decoder_features, "streams": of.streams, "private_networks": of.private_networks,
-            "inference": of.inference,
+            "inference": of.inference, "models_on_gpu": of.models_on_gpu,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

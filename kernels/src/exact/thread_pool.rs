@@ -160,6 +160,11 @@ impl PoolScope<'_> {
         })
     }
 
+    /// Ticks the throttle, for work that a GPU does.
+    pub fn tick(&mut self) -> Result<(), Stopped> {
+        self.throttle.tick()
+    }
+
     #[must_use]
     pub const fn instructions(&self) -> InstructionSet {
         self.thread_pool.instructions

@@ -1,8 +1,10 @@
 //! A job's model, validated: its shape, its files, and the memory that a range of its layers needs.
 
 use crate::TEXT_RULES_VERSION;
-use matrixai_inference::{ARITHMETIC_VERSION, kv_cache_bytes};
+use matrixai_inference::{ARITHMETIC_VERSION, InferenceError, kv_cache_bytes};
+use matrixai_kernels::gpu::exact::DeviceError;
 use matrixai_model::{
+    ModelLoadError,
     encoder::{EncoderConfig, Pooling},
     pieces::PIECE_BYTES_MAX,
 };
@@ -29,6 +31,26 @@ pub enum ModelError {
     Invalid(String),
     #[error("the model needs more memory than the machine has")]
     TooLarge,
+    #[error(transparent)]
+    Device(#[from] DeviceError),
+}
+
+impl From<ModelLoadError> for ModelError {
+    fn from(error: ModelLoadError) -> Self {
+        match error {
+            ModelLoadError::Device(error) => Self::Device(error),
+            error => Self::invalid(error),
+        }
+    }
+}
+
+impl From<InferenceError> for ModelError {
+    fn from(error: InferenceError) -> Self {
+        match error {
+            InferenceError::Device(error) => Self::Device(error),
+            error => Self::invalid(error),
+        }
+    }
 }
 
 impl ModelError {

@@ -14,10 +14,10 @@ use crate::{
     training::TrainingStage,
 };
 use matrixai_inference::{
-    AdapterId, CpuBackend, Encoder, EngineEvent, EngineLimits, FinishReason, GenerationRequest,
+    AdapterId, Encoder, EngineEvent, EngineLimits, FinishReason, GenerationRequest,
     InferenceEngine, InferenceError, Model, RequestId, StageEngine, StageEvent,
 };
-use matrixai_kernels::{Stopped, Throttle, exact::ThreadPool};
+use matrixai_kernels::{Stopped, Throttle, exact::ThreadPool, gpu::exact::{ComputeDevice, DeviceError}};
 use matrixai_language::transformer::stage::Stage;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, AnswerEnd};
@@ -109,7 +109,7 @@ pub struct Processor {
 }
 
 impl Processor {
-    /// Loads a range of a model's layers on a machine with `ram_bytes` of memory, for forward
+    /// Loads a range of a model's layers onto a device with `ram_bytes` of memory, for forward
     /// passes over at most `batch` sequences.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl Processor {
         model: &PinnedModel,
         files: ModelFiles,
         layers: Range<u32>,
-        (thread_pool, ram_bytes): (ThreadPool, u64),
+        (device, thread_pool, ram_bytes): (&ComputeDevice, ThreadPool, u64),
         batch: usize,
     ) -> Result<Self, ModelError> {
         let is_whole = layers == model.all_layers();
@@ -141,31 +141,26 @@ impl Processor {
         let computation = match (&model.shape, &model.training) {
             (_, Some(spec)) => {
                 let stage = Stage::load(spec, &files.weights, range, thread_pool);
-                Computation::Training(Box::new(TrainingStage::new(
-                    stage.map_err(ModelError::invalid)?,
-                )))
+                Computation::Training(Box::new(TrainingStage::new(stage?.on_device(device)?)))
             }
             (ModelShape::Encoder(config), _) if is_whole => {
-                let encoder = Encoder::load(config, &files.weights).map_err(ModelError::invalid)?;
+                let encoder = Encoder::on_device(device, config, &files.weights)?;
                 Computation::Encoder(Box::new((encoder, thread_pool)))
             }
             (ModelShape::Encoder(_), _) => {
                 return Err(ModelError::invalid("an encoder has no stages"));
             }
             (ModelShape::Decoder(decoder), _) => {
-                let loaded =
-                    Model::load_layers(CpuBackend::default(), decoder, &files.weights, range);
-                let mut loaded = loaded.map_err(ModelError::invalid)?;
+                let mut loaded = Model::load_layers(device, decoder, &files.weights, range)?;
                 if let Some(((lora, _), file)) = model.adapter.as_ref().zip(files.adapter.as_ref())
                 {
-                    adapter = Some(loaded.add_adapter(lora, file).map_err(ModelError::invalid)?);
+                    adapter = Some(loaded.add_adapter(lora, file)?);
                 }
                 if is_whole {
                     let engine = InferenceEngine::new(loaded, thread_pool, limits);
-                    Computation::Whole(Box::new(engine.map_err(ModelError::invalid)?))
+                    Computation::Whole(Box::new(engine?))
                 } else {
-                    let stage = StageEngine::new(loaded, thread_pool, limits);
-                    let stage = stage.map_err(ModelError::invalid)?;
+                    let stage = StageEngine::new(loaded, thread_pool, limits)?;
                     capacity = stage.capacity() as u64;
                     Computation::Stage(Box::new(stage))
                 }
@@ -317,6 +312,7 @@ impl Processor {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the pass, in which case no sequence has advanced.
+    /// After a failure of the GPU, which [`Processor::confirm`] tells apart, it does so for good.
     pub fn step(&mut self, throttle: &mut dyn Throttle) -> Result<Vec<Progress>, Stopped> {
         if self.progress.is_empty() {
             match &mut self.computation {
@@ -340,7 +336,24 @@ impl Processor {
                 },
             }
         }
+        // A machine commits to a sequence when it ends, and must not do so for a faulty GPU.
+        if self.progress.values().any(|progress| progress.end.is_some()) {
+            self.confirm().map_err(|_| Stopped)?;
+        }
         Ok(mem::take(&mut self.progress).into_values().collect())
+    }
+
+    /// Checks that the model's GPU has not failed, and repeats its known-answer tests.
+    ///
+    /// # Errors
+    /// Returns the device's failure. The processor is then unusable.
+    pub fn confirm(&self) -> Result<(), DeviceError> {
+        match &self.computation {
+            Computation::Whole(engine) => engine.model().confirm(),
+            Computation::Stage(stage) => stage.model().confirm(),
+            Computation::Encoder(encoder) => encoder.0.confirm(),
+            Computation::Training(training) => training.stage.confirm(),
+        }
     }
 
     fn embed(&mut self, throttle: &mut dyn Throttle) -> Result<(), Stopped> {

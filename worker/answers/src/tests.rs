@@ -10,6 +10,7 @@ use crate::{
 use matrixai_kernels::{
     Unthrottled,
     exact::{InstructionSet, ThreadPool, WeightFormat},
+    gpu::exact::ComputeDevice,
 };
 use matrixai_model::{WeightFile, gguf};
 use matrixai_proto::v1::{self, AnswerEnd};
@@ -53,7 +54,7 @@ fn model() -> PinnedModel {
 fn load(layers: Range<u32>, (format, seed): (WeightFormat, u32)) -> Processor {
     let bytes = gguf::random_model("llama", &decoder(), format, seed).unwrap().finish();
     let files = ModelFiles { weights: vec![WeightFile::from(bytes)], adapter: None, text: None };
-    let resources = (ThreadPool::new(InstructionSet::fastest(), 1), 64 << 20);
+    let resources = (&ComputeDevice::Cpu, ThreadPool::new(InstructionSet::fastest(), 1), 64 << 20);
     Processor::load(&model(), files, layers, resources, 4).unwrap()
 }
 

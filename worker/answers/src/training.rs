@@ -29,7 +29,7 @@ type CallOutcome = (u64, Result<Vec<u8>, String>);
 /// A stage and its open passes, of which only the oldest advances.
 #[derive(Debug)]
 pub(crate) struct TrainingStage {
-    stage: Stage,
+    pub(crate) stage: Stage,
     passes: VecDeque<Pass>,
 }
 

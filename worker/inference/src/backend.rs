@@ -3,10 +3,10 @@
 //! Weights, activations and the KV cache have types that the device chooses, and every operation
 //! covers a whole batch. A GPU can therefore run each operation as a few kernel launches, and it
 //! copies only token ids, logits and the hidden states at the ends of a range of layers. Every
-//! back end must give the bits of [`crate::CpuBackend`].
+//! back end must give the bits of the CPU's.
 
-use matrixai_kernels::{Stopped, exact::PoolScope};
-use matrixai_model::{ModelLoadError, weights::StoredTensor};
+use matrixai_kernels::{Stopped, exact::{Activation, PoolScope}, gpu::exact::DeviceError};
+use matrixai_model::weights::StoredTensor;
 use matrixai_protocol::language::{AttentionKind, Decoder};
 use std::{fmt::Debug, ops::Range};
 
@@ -31,110 +31,123 @@ pub struct SequenceChunk<'a> {
 
 /// The dimensions of the keys and values of one token.
 #[derive(Debug, Clone, Copy)]
-pub struct KvShape {
-    pub layers: usize,
-    pub key_heads: usize,
-    pub head_width: usize,
+pub(crate) struct KvShape {
+    pub(crate) layers: usize,
+    pub(crate) key_heads: usize,
+    pub(crate) head_width: usize,
 }
 
 /// The embedding tables of a model.
 #[derive(Debug)]
-pub struct EmbeddingWeights<B: Backend> {
-    pub tokens: B::Matrix,
+pub(crate) struct EmbeddingWeights<B: Backend> {
+    pub(crate) tokens: B::Matrix,
     /// The factor of the token embeddings.
-    pub scale: Option<f32>,
+    pub(crate) scale: Option<f32>,
+    /// The embedding of an encoder's first token type, which is added to every token.
+    pub(crate) token_type: Option<B::Vector>,
     /// The learned position embeddings, which are added last.
-    pub positions: Option<B::Matrix>,
+    pub(crate) positions: Option<B::Matrix>,
 }
 
 /// A normalisation layer, which is LayerNorm if it has a bias and RMSNorm otherwise.
 #[derive(Debug)]
-pub struct NormWeights<B: Backend> {
-    pub weight: B::Vector,
-    pub bias: Option<B::Vector>,
-    pub epsilon: f32,
+pub(crate) struct NormWeights<B: Backend> {
+    pub(crate) weight: B::Vector,
+    pub(crate) bias: Option<B::Vector>,
+    pub(crate) epsilon: f32,
 }
 
 /// Linear layers that read the same input and write consecutive columns of one output.
 #[derive(Debug)]
-pub struct LinearWeights<B: Backend> {
-    pub matrices: Vec<B::Matrix>,
+pub(crate) struct LinearWeights<B: Backend> {
+    pub(crate) matrices: Vec<B::Matrix>,
     /// The biases, each with the first output column to which it applies.
-    pub biases: Vec<(usize, B::Vector)>,
+    pub(crate) biases: Vec<(usize, B::Vector)>,
     /// Whether the matrices are stored as inputs × outputs, as in GPT-2's blocks.
-    pub is_input_major: bool,
+    pub(crate) is_input_major: bool,
 }
 
 /// The LoRA matrices of one linear layer. A is rank × inputs and B is outputs × rank.
 #[derive(Debug)]
-pub struct LoraWeights<B: Backend> {
-    pub a: B::Matrix,
-    pub b: B::Matrix,
-    pub scale: f32,
+pub(crate) struct LoraWeights<B: Backend> {
+    pub(crate) a: B::Matrix,
+    pub(crate) b: B::Matrix,
+    pub(crate) scale: f32,
     /// The layer's first column in the output of its [`LinearWeights`].
-    pub first_column: usize,
+    pub(crate) first_column: usize,
 }
 
 /// The parameters of one layer's causal attention.
 #[derive(Debug)]
-pub struct AttentionLayer<B: Backend> {
+pub(crate) struct AttentionLayer<B: Backend> {
     /// The index of the layer among those that the KV cache holds.
-    pub cache_layer: usize,
+    pub(crate) cache_layer: usize,
     /// The norms of each head's query and key, which precede RoPE.
-    pub head_norms: Option<[NormWeights<B>; 2]>,
+    pub(crate) head_norms: Option<[NormWeights<B>; 2]>,
     /// The number of tokens that a query sees, including its own, or 0 for all earlier tokens.
-    pub window: usize,
+    pub(crate) window: usize,
     /// The factor of the scores.
-    pub scale: f32,
-}
-
-/// The activation function of a feed-forward network. The gated functions read the gate followed
-/// by the up projection, so their output is half as wide as their input.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ActivationFunction {
-    Gelu,
-    SwiGlu,
-    GeGlu,
+    pub(crate) scale: f32,
 }
 
 /// A device that stores tensors and runs the operations of a forward pass.
 ///
 /// Operations resize their output buffers, and panic if the shapes of their inputs do not agree.
 /// Each of them returns `Stopped` if the scope's throttle cancels it, and then leaves its output
-/// partly written.
-#[allow(clippy::missing_errors_doc)] // the errors are the same for all operations
-pub trait Backend: Debug + Send + Sized {
+/// partly written. A device that fails or runs out of memory reports that at the latest when a
+/// buffer is read.
+pub(crate) trait Backend: Debug + Send + Sized {
     /// A weight matrix in its file's format.
-    type Matrix: Debug + Send;
+    type Matrix: Clone + Debug + Send;
     /// The f32 weights of a norm or a bias.
     type Vector: Debug + Send;
     /// A matrix of f32 activations with one row per token.
     type Buffer: Debug + Default + Send;
     /// The cosines and sines of one RoPE configuration.
     type Rope: Debug + Send;
-    /// The pages of a KV cache. A page takes memory from the time when it is first written.
+    /// The pages of a KV cache.
     type KvPages: Debug + Send;
 
-    /// Makes a matrix available on the device, or fails if the device has no room for it.
-    fn load_matrix(&mut self, tensor: &StoredTensor) -> Result<Self::Matrix, ModelLoadError>;
+    /// Returns the failure that has stopped the device.
+    fn failure(&self) -> Option<&DeviceError> {
+        None
+    }
 
-    /// Copies a vector to the device, or fails if the device has no room for it.
-    fn load_vector(&mut self, values: &[f32]) -> Result<Self::Vector, ModelLoadError>;
+    /// Waits for the device, and checks that it still computes correctly.
+    fn confirm(&self) -> Result<(), DeviceError> {
+        Ok(())
+    }
+
+    /// Returns the size of the device's free memory in bytes, unless it uses the host's.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Makes a device with memory of its own only allocate the outputs of operations, or compute
+    /// them again.
+    fn set_rehearsing(&mut self, _is_rehearsing: bool) {}
+
+    /// Makes a matrix available on the device.
+    fn load_matrix(&mut self, tensor: &StoredTensor) -> Self::Matrix;
+
+    /// Copies a vector to the device.
+    fn load_vector(&mut self, values: &[f32]) -> Self::Vector;
 
     /// Creates the RoPE table of an attention configuration.
     fn new_rope(&self, kind: &AttentionKind) -> Self::Rope;
 
-    /// Creates an empty KV cache.
-    fn new_kv_pages(&self, shape: KvShape) -> Self::KvPages;
-
-    /// Returns the size of one page of a KV cache.
-    fn page_bytes(&self, shape: KvShape) -> u64;
+    /// Creates an empty KV cache. A GPU allocates `pages` pages now, and the CPU any page when it
+    /// is first written.
+    fn new_kv_pages(&self, shape: KvShape, pages: usize) -> Self::KvPages;
 
     /// Copies rows of `columns` values from the host.
     fn write(&mut self, values: &[f32], columns: usize, out: &mut Self::Buffer);
 
-    /// Returns a buffer's rows in the host's memory.
-    fn read<'a>(&'a mut self, buffer: &'a Self::Buffer) -> &'a [f32];
+    /// Returns the rows of one or two buffers in the host's memory.
+    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a Self::Buffer; N]) -> Result<[&'a [f32]; N], Stopped>;
+
+    /// Announces the batch of the following operations.
+    fn begin_batch(&mut self, _batch: &[SequenceChunk<'_>]) {}
 
     /// Copies the given rows of `x`.
     fn gather(&mut self, x: &Self::Buffer, rows: &[usize], out: &mut Self::Buffer);
@@ -179,7 +192,7 @@ pub trait Backend: Debug + Send + Sized {
     fn activate(
         &mut self,
         scope: &mut PoolScope<'_>,
-        function: ActivationFunction,
+        function: Activation,
         x: &Self::Buffer,
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;
@@ -209,6 +222,17 @@ pub trait Backend: Debug + Send + Sized {
         &mut self,
         scope: &mut PoolScope<'_>,
         layer: (&AttentionLayer<Self>, &Self::KvPages),
+        batch: &[SequenceChunk<'_>],
+        qkv: &Self::Buffer,
+        out: &mut Self::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Computes an encoder's attention within each chunk, for this many heads and with this factor
+    /// of the scores.
+    fn attend_bidirectionally(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        heads: (usize, f32),
         batch: &[SequenceChunk<'_>],
         qkv: &Self::Buffer,
         out: &mut Self::Buffer,

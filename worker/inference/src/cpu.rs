@@ -2,19 +2,20 @@
 
 use crate::{
     backend::{
-        ActivationFunction, AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights,
+        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights,
         LoraWeights, NormWeights, SequenceChunk,
     },
     cpu_attention::CpuKvPages,
+    cpu_bidirectional::BidirectionalAttention,
 };
 use matrixai_kernels::{
     Stopped,
     exact::{
-        Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope, Product,
+        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope, Product,
         ProjectionScratch,
     },
 };
-use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
+use matrixai_model::{rope::RopeTable, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Decoder};
 use std::ops::Range;
 
@@ -22,23 +23,24 @@ use std::ops::Range;
 /// row operation is worth dividing. `LIGHT` applies to additions, and `HEAVY` to non-linear
 /// functions.
 const LIGHT: usize = 24;
-pub(crate) const HEAVY: usize = 80;
+const HEAVY: usize = 80;
 /// The number of elements that one task normalises, which takes a few microseconds.
 const NORM_TASK_ELEMENTS: usize = 1 << 14;
 
 /// The back end that computes on the thread pool of each operation's scope.
 #[derive(Debug, Default)]
-pub struct CpuBackend {
+pub(crate) struct CpuBackend {
     projection: ProjectionScratch,
     /// The products A · x and B · A · x of a LoRA adapter.
     lora: [CpuBuffer; 2],
     /// One row for each task of a norm, or one position embedding.
     row_scratch: Floats,
+    bidirectional: BidirectionalAttention,
 }
 
 /// A matrix of activations, which keeps its allocation from step to step.
 #[derive(Debug, Default)]
-pub struct CpuBuffer {
+pub(crate) struct CpuBuffer {
     values: Floats,
     columns: usize,
 }
@@ -46,21 +48,21 @@ pub struct CpuBuffer {
 /// Returns the memory that the CPU's KV cache needs for one sequence of this many tokens.
 #[must_use]
 pub fn kv_cache_bytes(decoder: &Decoder, tokens: usize) -> u64 {
-    let page = CpuBackend::default().page_bytes(KvShape::new(decoder, decoder.layers as usize));
+    let page = CpuKvPages::page_bytes(KvShape::new(decoder, decoder.layers as usize));
     page.saturating_mul(tokens.div_ceil(PAGE_TOKENS) as u64)
 }
 
 impl CpuBuffer {
-    pub(crate) fn matrix(&self) -> Matrix<'_> {
+    fn matrix(&self) -> Matrix<'_> {
         Matrix::new(&self.values, self.columns)
     }
 
-    pub(crate) fn matrix_mut(&mut self) -> MatrixMut<'_> {
+    fn matrix_mut(&mut self) -> MatrixMut<'_> {
         MatrixMut::new(&mut self.values, self.columns)
     }
 
     /// Changes the buffer's shape, after which its contents are arbitrary.
-    pub(crate) fn reshape(&mut self, rows: usize, columns: usize) -> MatrixMut<'_> {
+    fn reshape(&mut self, rows: usize, columns: usize) -> MatrixMut<'_> {
         self.columns = columns;
         MatrixMut::new(self.values.fit(rows * columns), columns)
     }
@@ -73,24 +75,20 @@ impl Backend for CpuBackend {
     type Rope = RopeTable;
     type KvPages = CpuKvPages;
 
-    fn load_matrix(&mut self, tensor: &StoredTensor) -> Result<StoredTensor, ModelLoadError> {
-        Ok(tensor.clone())
+    fn load_matrix(&mut self, tensor: &StoredTensor) -> StoredTensor {
+        tensor.clone()
     }
 
-    fn load_vector(&mut self, values: &[f32]) -> Result<Vec<f32>, ModelLoadError> {
-        Ok(values.to_vec())
+    fn load_vector(&mut self, values: &[f32]) -> Vec<f32> {
+        values.to_vec()
     }
 
     fn new_rope(&self, kind: &AttentionKind) -> RopeTable {
         RopeTable::new(kind)
     }
 
-    fn new_kv_pages(&self, shape: KvShape) -> CpuKvPages {
+    fn new_kv_pages(&self, shape: KvShape, _: usize) -> CpuKvPages {
         CpuKvPages::new(shape)
-    }
-
-    fn page_bytes(&self, shape: KvShape) -> u64 {
-        (CpuKvPages::page_floats(shape) * size_of::<f32>()) as u64
     }
 
     fn write(&mut self, values: &[f32], columns: usize, out: &mut CpuBuffer) {
@@ -98,8 +96,8 @@ impl Backend for CpuBackend {
         out.values.copy_from_slice(values);
     }
 
-    fn read<'a>(&'a mut self, buffer: &'a CpuBuffer) -> &'a [f32] {
-        &buffer.values
+    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a CpuBuffer; N]) -> Result<[&'a [f32]; N], Stopped> {
+        Ok(buffers.map(|buffer| &buffer.values[..]))
     }
 
     fn gather(&mut self, x: &CpuBuffer, rows: &[usize], out: &mut CpuBuffer) {
@@ -124,6 +122,9 @@ impl Backend for CpuBackend {
             simd.widen(&table, *id as usize, 0, out);
             if let Some(scale) = weights.scale {
                 simd.scale(out, scale);
+            }
+            if let Some(token_type) = &weights.token_type {
+                simd.add(out, token_type);
             }
             if let Some(positions) = &weights.positions {
                 let widened = self.row_scratch.fit(out.len());
@@ -206,17 +207,13 @@ impl Backend for CpuBackend {
     fn activate(
         &mut self,
         scope: &mut PoolScope<'_>,
-        function: ActivationFunction,
+        function: Activation,
         x: &CpuBuffer,
         out: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
         let x = x.matrix();
-        let width = x.columns() / if function == ActivationFunction::Gelu { 1 } else { 2 };
-        scope.rows([out.reshape(x.rows(), width)], HEAVY, &|simd, row, [out]| match function {
-            ActivationFunction::Gelu => simd.gelu(x.row(row), out),
-            ActivationFunction::SwiGlu => simd.swiglu(x.row(row), out),
-            ActivationFunction::GeGlu => simd.geglu(x.row(row), out),
-        })
+        let out = out.reshape(x.rows(), function.output_width(x.columns()));
+        scope.rows([out], HEAVY, &|simd, row, [out]| function.forward(simd, x.row(row), out))
     }
 
     fn add(
@@ -260,6 +257,18 @@ impl Backend for CpuBackend {
         let (qkv, shape) = (qkv.matrix(), cache.shape());
         let (rows, columns) = (qkv.rows(), qkv.columns() - 2 * shape.key_heads * shape.head_width);
         cache.attend(scope, layer, batch, qkv.part(0..rows, 0..columns), out.reshape(rows, columns))
+    }
+
+    fn attend_bidirectionally(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        heads: (usize, f32),
+        batch: &[SequenceChunk<'_>],
+        qkv: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let qkv = qkv.matrix();
+        self.bidirectional.attend(scope, batch, heads, qkv, out.reshape(qkv.rows(), qkv.columns() / 3))
     }
 }
 

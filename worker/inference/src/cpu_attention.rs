@@ -21,7 +21,7 @@ const APPEND_OPS: usize = 48;
 
 /// The pages of a KV cache. A page holds one [`PageLayout`] for each key-value head of each layer.
 #[derive(Debug)]
-pub struct CpuKvPages {
+pub(crate) struct CpuKvPages {
     shape: KvShape,
     /// The pages by number. A page is empty until it is first written.
     pages: Vec<Floats>,
@@ -38,7 +38,11 @@ impl CpuKvPages {
         Self { shape, pages: Vec::new() }
     }
 
-    pub(crate) const fn page_floats(shape: KvShape) -> usize {
+    pub(crate) const fn page_bytes(shape: KvShape) -> u64 {
+        (Self::page_floats(shape) * size_of::<f32>()) as u64
+    }
+
+    const fn page_floats(shape: KvShape) -> usize {
         shape.layers * shape.key_heads * PageLayout { head_width: shape.head_width }.floats()
     }
 

@@ -1,8 +1,6 @@
 //! The engine, whose step plans a batch, runs its forward pass, scores prompts and samples tokens.
 
 use crate::{
-    backend::Backend,
-    cpu::CpuBackend,
     error::InferenceError,
     model::Model,
     outputs::OutputSampler,
@@ -14,32 +12,30 @@ use matrixai_kernels::{Stopped, Throttle, exact::ThreadPool};
 
 /// Generates tokens for many requests at once, from one model and its adapters.
 #[derive(Debug)]
-pub struct InferenceEngine<B: Backend = CpuBackend> {
-    model: Model<B>,
-    cache: B::KvPages,
+pub struct InferenceEngine {
+    model: Model,
     thread_pool: ThreadPool,
     scheduler: Scheduler,
     outputs: OutputSampler,
     submitted: u64,
 }
 
-impl<B: Backend> InferenceEngine<B> {
+impl InferenceEngine {
     /// Creates an idle engine.
     ///
     /// # Errors
-    /// Fails if a limit is 0, if the KV cache's budget is less than one page, or if the model has
-    /// only some of its layers.
+    /// Fails if a limit is 0, if the KV cache's budget is less than one page, if the model has only
+    /// some of its layers, or if its GPU has too little memory for these limits.
     pub fn new(
-        model: Model<B>,
+        mut model: Model,
         thread_pool: ThreadPool,
         mut limits: EngineLimits,
     ) -> Result<Self, InferenceError> {
         if model.layers().len() != model.decoder().layers as usize {
             return Err(InferenceError::PartialModel);
         }
-        let pages = limits.fit(model.page_bytes(), model.decoder().positions)?;
+        let pages = model.prepare(&mut limits)?;
         Ok(Self {
-            cache: model.new_kv_cache(),
             model,
             thread_pool,
             scheduler: Scheduler::new(limits, pages),
@@ -49,7 +45,7 @@ impl<B: Backend> InferenceEngine<B> {
     }
 
     #[must_use]
-    pub const fn model(&self) -> &Model<B> {
+    pub const fn model(&self) -> &Model {
         &self.model
     }
 
@@ -96,7 +92,8 @@ impl<B: Backend> InferenceEngine<B> {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the step. No request has advanced then, and later
-    /// steps give the same answers as if this one had not been tried.
+    /// steps give the same answers as if this one had not been tried. It also does so
+    /// for good after a [`Model::device_failure`].
     pub fn step(&mut self, throttle: &mut dyn Throttle) -> Result<Vec<EngineEvent>, Stopped> {
         let counts = self.scheduler.plan();
         if !counts.is_empty() {
@@ -114,7 +111,6 @@ impl<B: Backend> InferenceEngine<B> {
         let chunks: Vec<_> = batch.iter().map(|(sequence, count)| sequence.chunk(*count)).collect();
         self.model.forward(
             &mut self.thread_pool.scope(throttle),
-            &mut self.cache,
             &chunks,
             None,
         )?;

@@ -1,6 +1,6 @@
 //! The reasons for which an engine or an encoder refuses its input.
 
-use matrixai_kernels::Stopped;
+use matrixai_kernels::{Stopped, gpu::exact::DeviceError};
 
 /// The reason why limits, a request or a text were refused.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -32,6 +32,8 @@ pub enum InferenceError {
     NotFinite,
     #[error("the computation was cancelled")]
     Stopped,
+    #[error(transparent)]
+    Device(#[from] DeviceError),
 }
 
 impl From<Stopped> for InferenceError {

@@ -37,10 +37,12 @@ pub(crate) struct HeadWeights<B: Backend> {
 }
 
 /// Moves the tensors of a plan to a back end.
-pub(crate) struct LayerLoader<'a, B> {
+pub(crate) struct LayerLoader<'a, B: Backend> {
     backend: &'a mut B,
     plan: &'a Plan,
     tensors: BTreeMap<TensorId, StoredTensor>,
+    /// The matrices so far, so that a tied one is loaded once.
+    matrices: BTreeMap<TensorId, B::Matrix>,
 }
 
 impl<'a, B: Backend> LayerLoader<'a, B> {
@@ -51,15 +53,16 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         files: &[WeightFile],
     ) -> Result<Self, ModelLoadError> {
         let tensors = weights::find(plan, wanted, files)?.into_iter().collect();
-        Ok(Self { backend, plan, tensors })
+        Ok(Self { backend, plan, tensors, matrices: BTreeMap::new() })
     }
 
-    pub(crate) fn embedding(&mut self) -> Result<EmbeddingWeights<B>, ModelLoadError> {
-        Ok(EmbeddingWeights {
-            tokens: self.matrix(self.plan.embedding)?,
+    pub(crate) fn embedding(&mut self) -> EmbeddingWeights<B> {
+        EmbeddingWeights {
+            tokens: self.matrix(self.plan.embedding),
             scale: self.plan.embedding_scale(),
-            positions: self.plan.positions.map(|id| self.matrix(id)).transpose()?,
-        })
+            token_type: None,
+            positions: self.plan.positions.map(|id| self.matrix(id)),
+        }
     }
 
     /// Loads the two sublayers of each of these layers.
@@ -105,25 +108,25 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
     pub(crate) fn adapter(
         &mut self,
         sublayer: &Sublayer,
-    ) -> Result<[Vec<LoraWeights<B>>; 2], ModelLoadError> {
-        Ok([self.lora(&sublayer.input_projections)?, self.lora(&[sublayer.output_projection])?])
+    ) -> [Vec<LoraWeights<B>>; 2] {
+        [self.lora(&sublayer.input_projections), self.lora(&[sublayer.output_projection])]
     }
 
-    fn lora(&mut self, linears: &[Linear]) -> Result<Vec<LoraWeights<B>>, ModelLoadError> {
+    fn lora(&mut self, linears: &[Linear]) -> Vec<LoraWeights<B>> {
         let mut loaded = Vec::new();
         for (first_column, linear) in with_first_columns(linears) {
             if let Some(adapter) = linear.adapter {
-                let (a, b) = (self.matrix(adapter.a)?, self.matrix(adapter.b)?);
+                let (a, b) = (self.matrix(adapter.a), self.matrix(adapter.b));
                 loaded.push(LoraWeights { a, b, scale: adapter.scale, first_column });
             }
         }
-        Ok(loaded)
+        loaded
     }
 
     fn linear(&mut self, linears: &[Linear]) -> Result<LinearWeights<B>, ModelLoadError> {
         let (mut matrices, mut biases) = (Vec::new(), Vec::new());
         for (first_column, linear) in with_first_columns(linears) {
-            matrices.push(self.matrix(linear.weight)?);
+            matrices.push(self.matrix(linear.weight));
             if let Some(bias) = linear.bias {
                 biases.push((first_column, self.vector(bias, false)?));
             }
@@ -139,8 +142,8 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         })
     }
 
-    fn matrix(&mut self, id: TensorId) -> Result<B::Matrix, ModelLoadError> {
-        self.backend.load_matrix(&self.tensors[&id])
+    fn matrix(&mut self, id: TensorId) -> B::Matrix {
+        self.matrices.entry(id).or_insert_with(|| self.backend.load_matrix(&self.tensors[&id])).clone()
     }
 
     fn vector(&mut self, id: TensorId, adds_one: bool) -> Result<B::Vector, ModelLoadError> {
@@ -148,7 +151,7 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         if adds_one {
             values.iter_mut().for_each(|value| *value += 1.0);
         }
-        self.backend.load_vector(&values)
+        Ok(self.backend.load_vector(&values))
     }
 }
 

@@ -1,9 +1,9 @@
 //! The inference engine for decoders, and the BERT encoder for embeddings.
 //!
-//! A request's logits and tokens depend only on the model and the request. The CPU, the number of
+//! A request's logits and tokens depend only on the model and the request. The CPU or GPU, the number of
 //! threads, the other requests in a batch, the size of prefill chunks, prefix reuse and preemption
 //! change no bit. The crate has no clock, no tokenizer and no I/O, and it computes only on the
-//! caller's thread pool.
+//! caller's thread pool or GPU.
 //!
 //! 1. [`Model::load`] finds a decoder's weights in memory-mapped files.
 //! 2. [`InferenceEngine::new`] adds a thread pool and a paged KV cache.
@@ -13,14 +13,17 @@
 //!    between steps.
 //!
 //! A [`StageEngine`] does the same for a range of the layers, with hidden states as its input or
-//! output. [`Model::forward`] is the level below the engine. It runs a range of layers on a [`Backend`].
+//! output. [`Model::forward`] is the level below the engine.
 
-pub mod backend;
+mod backend;
 mod cpu;
 mod cpu_attention;
+mod cpu_bidirectional;
+mod cuda;
 mod encoder;
 mod engine;
 mod error;
+mod forward;
 mod layers;
 mod logits;
 mod model;
@@ -32,8 +35,8 @@ mod scheduler;
 mod sequence;
 mod stage;
 
-pub use backend::{AdapterId, Backend, SequenceChunk};
-pub use cpu::{CpuBackend, kv_cache_bytes};
+pub use backend::{AdapterId, SequenceChunk};
+pub use cpu::kv_cache_bytes;
 pub use encoder::Encoder;
 pub use engine::InferenceEngine;
 pub use error::InferenceError;

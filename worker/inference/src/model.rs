@@ -1,51 +1,50 @@
-//! A decoder, or a range of its layers, and its forward pass over a batch of sequences.
+//! A decoder, or a range of its layers, on the device that the caller has chosen.
 
 use crate::{
-    backend::{ActivationFunction, AdapterId, Backend, EmbeddingWeights, KvShape, SequenceChunk},
+    backend::{AdapterId, KvShape, SequenceChunk},
     cpu::CpuBackend,
+    cpu_attention::CpuKvPages,
+    cuda::CudaBackend,
     error::{InferenceError, check_input, check_token},
-    layers::{AdaptedLinear, HeadWeights, LayerLoader, SublayerWeights},
+    forward::Network,
     request::GenerationRequest,
+    scheduler::EngineLimits,
 };
-use matrixai_kernels::{Stopped, exact::PoolScope};
-use matrixai_model::{ModelLoadError, WeightFile, plan::Plan};
-use matrixai_protocol::language::{Decoder, Family, Lora, RANK_MAX};
-use std::{mem, ops::Range};
+use matrixai_kernels::{
+    Stopped,
+    exact::PoolScope,
+    gpu::exact::{ComputeDevice, DeviceError},
+};
+use matrixai_model::{ModelLoadError, WeightFile};
+use matrixai_protocol::language::{Decoder, Lora};
+use std::ops::Range;
 
-/// A decoder's weights and adapters on a back end, with the buffers of its forward pass.
+/// A decoder's weights and adapters, with its KV cache and the buffers of its forward pass.
 ///
 /// A model may hold only a range of the layers. Passing the hidden states from each range to the
-/// next gives the bits of the whole model.
+/// next gives the bits of the whole model, whichever devices they are on.
 #[derive(Debug)]
-pub struct Model<B: Backend = CpuBackend> {
-    backend: B,
+pub struct Model {
     decoder: Decoder,
     layers: Range<usize>,
-    /// The embedding, if the range starts with the first layer.
-    embedding: Option<EmbeddingWeights<B>>,
-    sublayers: Vec<SublayerWeights<B>>,
-    /// The output head, if the range ends with the last layer.
-    head: Option<HeadWeights<B>>,
-    /// The RoPE table of each attention configuration.
-    ropes: Vec<B::Rope>,
-    activation: ActivationFunction,
     adapters: usize,
-    buffers: Buffers<B::Buffer>,
+    network: DeviceNetwork,
 }
 
-/// The activations of a batch, reused from step to step.
-#[derive(Debug, Default)]
-struct Buffers<T> {
-    residual: T,
-    /// The output of a norm.
-    normed: T,
-    /// The concatenated outputs of a sublayer's input projections.
-    projected: T,
-    /// The input of a sublayer's output projection.
-    mixed: T,
-    /// The output of a sublayer's output projection.
-    update: T,
-    logits: T,
+#[derive(Debug)]
+enum DeviceNetwork {
+    Cpu(Box<Network<CpuBackend>>),
+    Cuda(Box<Network<CudaBackend>>),
+}
+
+/// Evaluates an expression with a network, whose type depends on its device.
+macro_rules! with_network {
+    ($of:expr, |$network:ident| $work:expr) => {
+        match $of {
+            DeviceNetwork::Cpu($network) => $work,
+            DeviceNetwork::Cuda($network) => $work,
+        }
+    };
 }
 
 impl Model {
@@ -55,47 +54,32 @@ impl Model {
     /// # Errors
     /// Fails if the decoder is invalid, or the files do not hold exactly its tensors.
     pub fn load(decoder: &Decoder, files: &[WeightFile]) -> Result<Self, ModelLoadError> {
-        Self::load_layers(CpuBackend::default(), decoder, files, 0..decoder.layers as usize)
+        Self::load_layers(&ComputeDevice::Cpu, decoder, files, 0..decoder.layers as usize)
     }
-}
 
-impl<B: Backend> Model<B> {
-    /// Loads a range of a decoder's layers onto a back end. The embedding belongs to the first
-    /// layer, and the output head to the last.
+    /// Loads a range of a decoder's layers onto a device. The embedding belongs to the first layer,
+    /// and the output head to the last.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Model::load`], and if the range is empty or exceeds the layers.
+    /// Fails in the same cases as [`Model::load`], if the range is empty or exceeds the layers, and
+    /// if the device fails or has too little memory.
     pub fn load_layers(
-        mut backend: B,
+        device: &ComputeDevice,
         decoder: &Decoder,
         files: &[WeightFile],
         layers: Range<usize>,
     ) -> Result<Self, ModelLoadError> {
         decoder.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
-        let count = decoder.layers as usize;
+        let (count, range) = (decoder.layers as usize, layers.clone());
         if layers.is_empty() || layers.end > count {
-            return Err(ModelLoadError::Spec(format!(
-                "{layers:?} is not a range of its {count} layers"
-            )));
+            let reason = format!("{layers:?} is not a range of its {count} layers");
+            return Err(ModelLoadError::Spec(reason));
         }
-        let plan = Plan::new(decoder, None);
-        let mut loader = LayerLoader::new(&mut backend, &plan, 0..plan.base_tensors, files)?;
-        Ok(Self {
-            embedding: (layers.start == 0).then(|| loader.embedding()).transpose()?,
-            sublayers: loader.sublayers(layers.clone())?,
-            head: (layers.end == count).then(|| loader.head()).transpose()?,
-            ropes: decoder.attention_kinds().iter().map(|kind| backend.new_rope(kind)).collect(),
-            activation: match decoder.family {
-                Family::Gpt2 => ActivationFunction::Gelu,
-                Family::Llama if decoder.features.gelu_gate => ActivationFunction::GeGlu,
-                Family::Llama => ActivationFunction::SwiGlu,
-            },
-            backend,
-            decoder: decoder.clone(),
-            layers,
-            adapters: 0,
-            buffers: Buffers::default(),
-        })
+        let network = match device.gpu() {
+            None => DeviceNetwork::Cpu(Network::load(CpuBackend::default(), decoder, files, range)?.into()),
+            Some(gpu) => DeviceNetwork::Cuda(Network::load(CudaBackend::new(gpu), decoder, files, range)?.into()),
+        };
+        Ok(Self { decoder: decoder.clone(), layers, adapters: 0, network })
     }
 
     /// Adds a LoRA adapter from a file in PEFT's format. Requests choose an adapter by its id, and
@@ -104,26 +88,9 @@ impl<B: Backend> Model<B> {
     /// # Errors
     /// Fails if `lora` does not suit the decoder, or the file does not hold exactly its tensors.
     /// The model is then unchanged.
-    pub fn add_adapter(
-        &mut self,
-        lora: &Lora,
-        file: &WeightFile,
-    ) -> Result<AdapterId, ModelLoadError> {
-        let has_targets = lora.targets.iter().all(|one| self.decoder.projections().contains(one));
-        if !(1..=RANK_MAX).contains(&lora.rank) || lora.targets.is_empty() || !has_targets {
-            return Err(ModelLoadError::Spec(format!(
-                "an adapter must have a rank of 1 to {RANK_MAX} and target the model's projections"
-            )));
-        }
-        let plan = Plan::new(&self.decoder, Some(lora));
-        let (wanted, files) = (plan.base_tensors..plan.tensors.len(), std::slice::from_ref(file));
-        let mut loader = LayerLoader::new(&mut self.backend, &plan, wanted, files)?;
-        let planned = plan.sublayers[2 * self.layers.start..2 * self.layers.end].iter();
-        let loaded: Vec<_> = planned.map(|one| loader.adapter(one)).collect::<Result<_, _>>()?;
-        for (sublayer, [input, output]) in self.sublayers.iter_mut().zip(loaded) {
-            sublayer.input.adapters.push(input);
-            sublayer.output.adapters.push(output);
-        }
+    pub fn add_adapter(&mut self, lora: &Lora, file: &WeightFile) -> Result<AdapterId, ModelLoadError> {
+        let Self { decoder, layers, network, .. } = self;
+        with_network!(network, |network| network.add_adapter((decoder, layers), lora, file))?;
         self.adapters += 1;
         Ok(AdapterId(self.adapters - 1))
     }
@@ -139,26 +106,44 @@ impl<B: Backend> Model<B> {
         self.layers.clone()
     }
 
-    /// Creates an empty KV cache for the loaded layers.
-    #[must_use]
-    pub fn new_kv_cache(&self) -> B::KvPages {
-        self.backend.new_kv_pages(self.kv_shape())
-    }
-
     /// Returns the size of a page of the KV cache, which holds `PAGE_TOKENS` tokens of the loaded
-    /// layers.
+    /// layers. A GPU's pages are at most this large.
     #[must_use]
     pub fn page_bytes(&self) -> u64 {
-        self.backend.page_bytes(self.kv_shape())
+        CpuKvPages::page_bytes(KvShape::new(&self.decoder, self.layers.len()))
+    }
+
+    /// Checks that the model's GPU has not failed, and repeats its known-answer tests. No result of
+    /// a GPU may be signed until this has succeeded. On the CPU it does nothing.
+    ///
+    /// # Errors
+    /// Returns the device's failure. The model is then unusable.
+    pub fn confirm(&self) -> Result<(), DeviceError> {
+        with_network!(&self.network, |network| network.confirm())
+    }
+
+    /// Returns the failure that has made the model's GPU stop.
+    #[must_use]
+    pub fn device_failure(&self) -> Option<&DeviceError> {
+        with_network!(&self.network, |network| network.failure())
+    }
+
+    /// Lowers the context to what the model and its KV cache hold, and returns the number of pages.
+    /// A GPU allocates all memory for these limits now.
+    pub(crate) fn prepare(&mut self, limits: &mut EngineLimits) -> Result<usize, InferenceError> {
+        let page_bytes = self.page_bytes();
+        let pages = limits.fit(page_bytes, self.decoder.positions)?;
+        let (adapter, cache) = (self.adapters.checked_sub(1).map(AdapterId), (pages, page_bytes));
+        Ok(with_network!(&mut self.network, |network| network.reserve(limits, adapter, cache))?)
     }
 
     /// Runs the loaded layers on a batch, and appends its tokens to the KV cache. `input` is `None`
-    /// if the range starts with the first layer, and otherwise holds the [`Model::hidden_states`]
-    /// of the preceding range for the same batch.
+    /// if the range starts with the first layer, and otherwise holds the hidden states of the
+    /// preceding range for the same batch. On a GPU, the model must belong to an engine.
     ///
     /// # Errors
-    /// Returns `Stopped` if the throttle cancels the pass. Earlier tokens in the cache are intact,
-    /// so the same tokens can be run again.
+    /// Returns `Stopped` if the throttle cancels the pass or the device fails. After a cancellation,
+    /// earlier tokens in the cache are intact, so the same tokens can be run again.
     ///
     /// # Panics
     /// Panics if the batch is empty, if `input` does not suit the range and the batch, or if a
@@ -166,91 +151,32 @@ impl<B: Backend> Model<B> {
     pub fn forward(
         &mut self,
         scope: &mut PoolScope<'_>,
-        cache: &mut B::KvPages,
         batch: &[SequenceChunk<'_>],
         input: Option<&[f32]>,
     ) -> Result<(), Stopped> {
-        let Self { backend, buffers, ropes, .. } = self;
-        let Buffers { residual, normed, projected, mixed, update, .. } = buffers;
-        let rows: usize = batch.iter().map(|chunk| chunk.tokens.len()).sum();
-        let width = self.decoder.width as usize;
-        assert!(rows > 0, "a batch has tokens");
-        match (&self.embedding, input) {
-            (Some(embedding), None) => backend.embed(embedding, batch, residual),
-            (None, Some(input)) if input.len() == rows * width => {
-                backend.write(input, width, residual);
-            }
-            _ => panic!("exactly the later ranges of layers take one hidden state per token"),
-        }
-        let (output_batch, output_rows) = outputs(batch);
-        let (mut batch, last_attention) = (batch, self.sublayers.len() - 2);
-        for (index, sublayer) in self.sublayers.iter().enumerate() {
-            backend.norm(scope, &sublayer.norm, residual, normed)?;
-            linear(backend, scope, &sublayer.input, batch, normed, projected)?;
-            if let Some((attention, kind)) = &sublayer.attention {
-                backend.append_kv(
-                    scope,
-                    (attention, &mut ropes[*kind]),
-                    batch,
-                    projected,
-                    cache,
-                )?;
-                // Once the last layer has stored its keys and values, a token matters only if its
-                // logits are needed.
-                if index == last_attention && self.head.is_some() && output_rows.len() < rows {
-                    backend.gather(residual, &output_rows, update);
-                    mem::swap(residual, update);
-                    if output_rows.is_empty() {
-                        return Ok(());
-                    }
-                    backend.gather(projected, &output_rows, mixed);
-                    mem::swap(projected, mixed);
-                    batch = &output_batch;
-                }
-                backend.attend(scope, (attention, cache), batch, projected, mixed)?;
-            } else {
-                backend.activate(scope, self.activation, projected, mixed)?;
-            }
-            linear(backend, scope, &sublayer.output, batch, mixed, update)?;
-            if let Some(norm) = &sublayer.output_norm {
-                backend.norm(scope, norm, update, normed)?;
-                mem::swap(update, normed);
-            }
-            backend.add(scope, update, residual)?;
-        }
-        Ok(())
+        with_network!(&mut self.network, |network| network.forward(scope, batch, input))
     }
 
-    /// Returns the residual stream after the last forward pass. It has one row per token, except
-    /// that the decoder's last layer keeps only the rows of each chunk's `outputs`.
-    pub fn hidden_states(&mut self) -> &[f32] {
-        self.backend.read(&self.buffers.residual)
+    /// Returns the residual stream after the last forward pass, and the last sublayer's output
+    /// before it was added to that stream, which cannot be derived from the hidden states. Both have
+    /// one row per token, except that the decoder's last layer keeps only each chunk's `outputs`.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the device has failed.
+    pub fn hidden_states(&mut self) -> Result<[&[f32]; 2], Stopped> {
+        with_network!(&mut self.network, |network| network.hidden_states())
     }
 
     /// Returns one row of logits for each of the given rows of [`Model::hidden_states`]. The caller
     /// bounds the memory for logits by asking for a few rows at a time.
     ///
     /// # Errors
-    /// Returns `Stopped` if the throttle cancels the computation.
+    /// Returns `Stopped` if the throttle cancels the computation or the device fails.
     ///
     /// # Panics
     /// Panics if the decoder's last layer is not loaded, or if a row does not exist.
     pub fn logits(&mut self, scope: &mut PoolScope<'_>, rows: &[usize]) -> Result<&[f32], Stopped> {
-        let head = self.head.as_ref().expect("only the last range of layers has logits");
-        if rows.is_empty() {
-            return Ok(&[]);
-        }
-        let Buffers { residual, normed, update, logits, .. } = &mut self.buffers;
-        self.backend.gather(residual, rows, update);
-        self.backend.norm(scope, &head.norm, update, normed)?;
-        self.backend.linear(scope, &head.linear, normed, logits)?;
-        Ok(self.backend.read(logits))
-    }
-
-    /// Returns the output of the last sublayer of the last forward pass, before it was added to the
-    /// residual stream. These values cannot be derived from the hidden states before and after.
-    pub(crate) fn last_update(&mut self) -> &[f32] {
-        self.backend.read(&self.buffers.update)
+        with_network!(&mut self.network, |network| network.logits(scope, rows))
     }
 
     pub(crate) fn check_request(
@@ -266,45 +192,4 @@ impl<B: Backend> Model<B> {
         }
         request.sampling.validate(vocabulary)
     }
-
-    fn kv_shape(&self) -> KvShape {
-        KvShape::new(&self.decoder, self.layers.len())
-    }
-}
-
-/// Applies linear layers to all rows, and each adapter to the rows of the chunks that use it.
-fn linear<B: Backend>(
-    backend: &mut B,
-    scope: &mut PoolScope<'_>,
-    weights: &AdaptedLinear<B>,
-    batch: &[SequenceChunk<'_>],
-    x: &B::Buffer,
-    out: &mut B::Buffer,
-) -> Result<(), Stopped> {
-    backend.linear(scope, &weights.base, x, out)?;
-    let mut top = 0;
-    for run in batch.chunk_by(|a, b| a.adapter == b.adapter) {
-        let bottom = top + run.iter().map(|chunk| chunk.tokens.len()).sum::<usize>();
-        for lora in run[0].adapter.iter().flat_map(|adapter| &weights.adapters[adapter.0]) {
-            backend.add_lora(scope, lora, top..bottom, x, out)?;
-        }
-        top = bottom;
-    }
-    Ok(())
-}
-
-/// Returns the batch that consists of the tokens whose logits are needed, and their rows in
-/// `batch`.
-fn outputs<'a>(batch: &[SequenceChunk<'a>]) -> (Vec<SequenceChunk<'a>>, Vec<usize>) {
-    let (mut chunks, mut rows, mut bottom) = (Vec::new(), Vec::new(), 0);
-    for chunk in batch {
-        bottom += chunk.tokens.len();
-        if chunk.outputs > 0 {
-            let skipped = chunk.tokens.len() - chunk.outputs;
-            let (tokens, position) = (&chunk.tokens[skipped..], chunk.position + skipped);
-            chunks.push(SequenceChunk { tokens, position, ..*chunk });
-            rows.extend(bottom - chunk.outputs..bottom);
-        }
-    }
-    (chunks, rows)
 }

@@ -1,7 +1,7 @@
 //! The end of a forward pass: scoring the tokens of prompts, and sampling the next tokens.
 
 use crate::{
-    backend::Backend, error::InferenceError, logits::ScoredToken, model::Model,
+    error::InferenceError, logits::ScoredToken, model::Model,
     request::FinishReason, sampling::SamplerScratch, sequence::Sequence,
 };
 use matrixai_kernels::{
@@ -40,9 +40,9 @@ impl OutputSampler {
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the work, in which case no sequence has changed.
-    pub(crate) fn choose<B: Backend>(
+    pub(crate) fn choose(
         &self,
-        model: &mut Model<B>,
+        model: &mut Model,
         (thread_pool, throttle): (&mut ThreadPool, &mut dyn Throttle),
         batch: &mut [(&mut Sequence, usize)],
     ) -> Result<(), Stopped> {
@@ -111,8 +111,8 @@ impl Throttle for Uninterrupted {
 }
 
 /// Computes the score of each row's token, from a bounded number of rows of logits at a time.
-fn score_prompts<B: Backend>(
-    model: &mut Model<B>,
+fn score_prompts(
+    model: &mut Model,
     scope: &mut PoolScope<'_>,
     scratch: &Mutex<Vec<SamplerScratch>>,
     prompt_rows: &[PromptRow],

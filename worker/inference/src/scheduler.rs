@@ -27,7 +27,8 @@ pub struct EngineLimits {
     /// The maximum number of tokens from which a token is predicted. The engine lowers it to the
     /// model's context length and to the number of tokens that fit in the KV cache.
     pub context: usize,
-    /// The memory budget of the KV cache. Pages are allocated when they are first needed.
+    /// The memory budget of the KV cache. The CPU allocates pages when they are first needed. A GPU
+    /// allocates them at once, and takes at most half of its free memory unless one context needs more.
     pub kv_cache_bytes: u64,
     /// The maximum number of requests that run at the same time.
     pub batch_sequences: usize,

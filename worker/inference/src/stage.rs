@@ -8,7 +8,6 @@
 //! the sequences within [`StageEngine::capacity`], and start a sequence again to preempt it.
 
 use crate::{
-    cpu_attention::CpuKvPages,
     error::{InferenceError, check_token},
     model::Model,
     outputs::OutputSampler,
@@ -28,7 +27,6 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug)]
 pub struct StageEngine {
     model: Model,
-    cache: CpuKvPages,
     thread_pool: ThreadPool,
     limits: EngineLimits,
     pages: usize,
@@ -69,16 +67,15 @@ impl StageEngine {
     /// Fails if a limit is 0, if the KV cache's budget is less than one page, or if the model has
     /// all of its layers.
     pub fn new(
-        model: Model,
+        mut model: Model,
         thread_pool: ThreadPool,
         mut limits: EngineLimits,
     ) -> Result<Self, InferenceError> {
         if model.layers().len() == model.decoder().layers as usize {
             return Err(InferenceError::WholeModel);
         }
-        let pages = limits.fit(model.page_bytes(), model.decoder().positions)?;
+        let pages = model.prepare(&mut limits)?;
         Ok(Self {
-            cache: model.new_kv_cache(),
             model,
             thread_pool,
             limits,
@@ -90,6 +87,11 @@ impl StageEngine {
             events: Vec::new(),
             started: 0,
         })
+    }
+
+    #[must_use]
+    pub const fn model(&self) -> &Model {
+        &self.model
     }
 
     /// Returns the number of tokens that the KV cache holds. Each sequence takes whole pages.
@@ -252,7 +254,7 @@ impl StageEngine {
         });
         let chunks: Vec<_> = batch.iter().map(|(of, count)| of.sequence.chunk(*count)).collect();
         let mut scope = self.thread_pool.scope(throttle);
-        self.model.forward(&mut scope, &mut self.cache, &chunks, input.as_deref())?;
+        self.model.forward(&mut scope, &chunks, input.as_deref())?;
         if is_last {
             let mut sequences: Vec<_> =
                 batch.iter_mut().map(|(entry, count)| (&mut entry.sequence, *count)).collect();
@@ -262,6 +264,7 @@ impl StageEngine {
                 &mut sequences,
             )?;
         }
+        let [hidden, update] = if is_last { [&[][..]; 2] } else { self.model.hidden_states()? };
         let mut top = 0;
         for (entry, count) in batch {
             let rows = top..top + count * width;
@@ -271,9 +274,9 @@ impl StageEngine {
             if is_last {
                 report(&mut entry.sequence, &mut self.events);
             } else {
-                hash_floats(&mut entry.witness, &self.model.last_update()[rows.clone()]);
+                hash_floats(&mut entry.witness, &update[rows.clone()]);
                 let (request, rows) =
-                    (entry.sequence.id, self.model.hidden_states()[rows].to_vec());
+                    (entry.sequence.id, hidden[rows].to_vec());
                 self.events.push(StageEvent::Hidden { request, rows });
             }
         }

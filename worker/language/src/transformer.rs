@@ -271,6 +271,11 @@ impl Transformer {
         self.gpu.as_ref()?.failure()
     }
 
+    #[must_use]
+    pub const fn is_on_gpu(&self) -> bool {
+        self.gpu.is_some()
+    }
+
     /// Returns the number of trainable parameters.
     #[must_use]
     pub fn parameters(&self) -> usize {

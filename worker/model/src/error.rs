@@ -1,6 +1,7 @@
 //! The errors of loading a model.
 
 use crate::plan::HEAD_NAME;
+use matrixai_kernels::gpu::exact::DeviceError;
 
 /// The maximum length of text from a file that an error quotes.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -30,6 +31,8 @@ pub enum ModelLoadError {
     NotFinite(String),
     #[error("tensor `{HEAD_NAME}` differs from the embedding, although the model ties them")]
     Untied,
+    #[error(transparent)]
+    Device(#[from] DeviceError),
 }
 
 /// Shortens text from a file for an error message, and replaces its control characters.

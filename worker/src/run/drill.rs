@@ -8,7 +8,6 @@ use super::{
 };
 use crate::{
     agent::{Drill, Task},
-    hardware,
     journal::{Secret, Subject},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -61,7 +60,7 @@ async fn compute_rows(
     }
     let needed = workload.memory_bytes();
     let available =
-        if workload.measures_memory() { hardware::free_bytes() } else { job.env.ram_bytes };
+        if workload.measures_memory() { job.env.devices.free_bytes() } else { job.env.ram_bytes };
     if needed > available {
         return Err(Failure::Internal(format!(
             "the unit needs {needed} bytes of memory, and there are {available}"

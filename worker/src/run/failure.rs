@@ -1,6 +1,7 @@
 //! The reasons why the worker cannot complete an assignment.
 
 use crate::{artifacts::ArtifactError, compute::Stopped};
+use matrixai_devices::DeviceError;
 use matrixai_protocol::Hash;
 use std::fmt;
 
@@ -50,6 +51,13 @@ impl Failure {
 impl From<matrixai_kernels::Stopped> for Failure {
     fn from(_: matrixai_kernels::Stopped) -> Self {
         Self::Stopped
+    }
+}
+
+/// A GPU that fails gives its work back, and has signed nothing wrong.
+impl From<DeviceError> for Failure {
+    fn from(error: DeviceError) -> Self {
+        Self::internal(error)
     }
 }
 

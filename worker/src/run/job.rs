@@ -17,6 +17,7 @@ use crate::{
     convert,
     coordinators::Coordinators,
     counters::Counters,
+    devices::Devices,
     journal::{Journal, Secret, Subject},
     mailbox::Mailbox,
     sealer::Sealer,
@@ -42,9 +43,10 @@ pub(super) const ALL_E6: u32 = 1_000_000;
 pub(crate) struct RunnerEnv {
     pub(crate) compute: Compute,
     pub(crate) kernels: Arc<dyn Kernels>,
+    pub(crate) devices: Arc<Devices>,
     /// The benchmark kernels that failed their known-answer test at startup.
     pub(crate) disabled: Vec<Kernel>,
-    /// The machine's memory in bytes.
+    /// The machine's memory in bytes, which is at most that of the GPU of its language models.
     pub(crate) ram_bytes: u64,
     /// The artifact client that is not tied to a job. See [`Job::artifacts`].
     pub(crate) artifacts: Artifacts,

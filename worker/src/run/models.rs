@@ -94,6 +94,7 @@ impl LoadedModels {
         let tenant = job.tenant.as_ref().map(|tenant| tenant.id);
         let entry = self.0.get((tenant, model.key, (layers.start, layers.end), purpose));
         let mut loaded = entry.lock().await;
+        loaded.take_if(|runner| runner.has_stopped());
         let runner = match &mut *loaded {
             Some(runner) => runner,
             vacant => vacant.insert(load(job, Arc::clone(model), layers, purpose).await?),
@@ -127,10 +128,10 @@ async fn load(
         ModelUse::Checking => (CHECKED_AT_ONCE, needed),
     };
     let files = files::fetch(job, &model, &layers).await?;
-    let threads = job.env.compute.concurrency() as usize;
+    let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
     let loaded = blocking(move || {
         let thread_pool = ThreadPool::new(InstructionSet::fastest(), threads);
-        Processor::load(&model, files, layers, (thread_pool, ram_bytes), batch as usize)
+        Processor::load(&model, files, layers, (&device, thread_pool, ram_bytes), batch as usize)
     });
     Ok(ModelRunner::start(loaded.await.map_err(failure)?, job.env.compute.clone()))
 }
@@ -144,6 +145,6 @@ fn failure(error: ModelError) -> Failure {
     match error {
         ModelError::Invalid(_) => Failure::bad_data(error),
         // Another machine may have a newer worker or more memory.
-        ModelError::OtherVersion | ModelError::TooLarge => Failure::internal(error),
+        ModelError::OtherVersion | ModelError::TooLarge | ModelError::Device(_) => Failure::internal(error),
     }
 }

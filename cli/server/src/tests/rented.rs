@@ -12,6 +12,7 @@ use crate::{
 };
 use actix_web::rt::{System, time::timeout};
 use matrixai_answers::{ModelFiles, ModelShape, PinnedModel, Processor};
+use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_kernels::{
     Unthrottled,
     exact::{InstructionSet, ThreadPool},
@@ -133,7 +134,7 @@ fn remote(
         key: [0; 32],
     };
     let files = ModelFiles { weights: vec![weights], adapter: None, text };
-    let resources = (ThreadPool::new(InstructionSet::fastest(), 1), 256 << 20);
+    let resources = (&ComputeDevice::Cpu, ThreadPool::new(InstructionSet::fastest(), 1), 256 << 20);
     let processor = Processor::load(&model, files, model.all_layers(), resources, 8).unwrap();
     let machine =
         TestMachine { processor: processor.into(), receipts: Mutex::default(), held: held.clone() };

@@ -1,5 +1,5 @@
-//! Runs the drilling kernels on this machine's GPUs: digests, speeds, and a report to share with
-//! people who lack such a GPU.
+//! Runs the drilling kernels and language models on this machine's GPUs: digests, speeds, and a
+//! report to share with people who lack such a GPU.
 
 use super::local::{SEED_BYTES, median, rate, row, show_digest};
 use crate::{
@@ -7,7 +7,9 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_client::{Error, Result};
+use matrixai_devices::{DeviceError, ExactGpu, trials::Trial};
 use matrixai_kernels::{
+    exact::WeightFormat,
     Compute as _, Reference, Unthrottled,
     gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
 };
@@ -187,12 +189,11 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
         format!("{table}\nThe report is in {}. {what}", report.display())
     });
     let wrong = |device: &Value| {
-        device["agreement"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(|row| row["agrees"] != true))
+        let parts = ["agreement", "models"].into_iter().filter_map(|part| device[part].as_array());
+        parts.flatten().any(|row| row["agrees"] != true)
     };
     if devices.iter().any(wrong) {
-        Err(failed("a GPU gives wrong answers; a worker would not use it for these kernels"))
+        Err(failed("a GPU gives wrong answers; a worker would not use it for this work"))
     } else {
         Ok(())
     }
@@ -228,7 +229,26 @@ fn examine(gpu: &Gpu, mock: bool) -> Result<Value> {
         "name": gpu.name(), "capability": format!("{major}.{minor}"), "multiprocessors": multiprocessors,
         "memory_bytes": gpu.memory_bytes(), "memory_bytes_per_s": gpu.memory_bytes_per_s(),
         "known_answers": known.collect::<Vec<_>>(), "agreement": agreement, "speeds": speeds,
+        "models": examine_models(gpu.ordinal()),
     }))
+}
+
+/// Tests the kernels of language models, and compares whole trainings and generations with the CPU's.
+fn examine_models(ordinal: u32) -> Vec<Value> {
+    let row = |test: &str, result: std::result::Result<(), DeviceError>| {
+        json!({ "test": test, "agrees": result.is_ok(), "error": result.err().map(|error| error.to_string()) })
+    };
+    let opened = ExactGpu::open(ordinal, 1.0);
+    let name = format!("known answers of {} kernels", ExactGpu::kernels().count());
+    let mut rows = vec![row(&name, opened.clone().map(drop))];
+    if let Ok(gpu) = opened {
+        let mut long = Trial { name: "long sequences".to_owned(), lengths: vec![263, 65], ..Trial::llama() };
+        long.decoder.positions = 300;
+        let stored = [WeightFormat::Bf16, WeightFormat::Q8_0].map(Trial::stored);
+        let trials = Trial::self_test().into_iter().chain(stored).chain([long]);
+        rows.extend(trials.map(|trial| row(&trial.name, trial.compare(&gpu))));
+    }
+    rows
 }
 
 fn table_rows(gpu: &Gpu, device: &Value) -> Vec<Vec<String>> {
@@ -243,5 +263,9 @@ fn table_rows(gpu: &Gpu, device: &Value) -> Vec<Vec<String>> {
         };
         vec![gpu.name().to_owned(), text(&row["path"]), unit, agrees]
     };
-    rows.iter().map(row).collect()
+    let of_models = device["models"].as_array().into_iter().flatten().map(|test| {
+        let agrees = test["error"].as_str().map_or("yes".to_owned(), |error| format!("NO: {error}"));
+        vec![gpu.name().to_owned(), "models".to_owned(), text(&test["test"]), agrees]
+    });
+    rows.iter().map(row).chain(of_models).collect()
 }

@@ -329,6 +329,8 @@ impl Abilities {
     pub const PRIVATE_NETWORKS: Self = Self(2);
     /// The worker answers and checks requests to language models.
     pub const INFERENCE: Self = Self(4);
+    /// The worker runs language models on a GPU, whose speed and memory stand for the machine's.
+    pub const MODELS_ON_GPU: Self = Self(8);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -189,6 +189,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::STREAMS, c.streams)
         .with(Abilities::PRIVATE_NETWORKS, c.streams && c.private_networks)
         .with(Abilities::INFERENCE, c.streams && c.inference)
+        .with(Abilities::MODELS_ON_GPU, c.models_on_gpu)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -28,6 +28,9 @@ const STEP_SYNC_QUERY: &str = "step_sync == \"yes\"";
 /// The query that requires support for decoder features and GGUF files, which workers of earlier
 /// versions cannot train.
 const DECODER_FEATURES_QUERY: &str = "decoder_features == \"yes\"";
+/// The query that excludes machines whose measured speed is that of a GPU, since a perceptron trains
+/// on the CPU.
+const CPU_QUERY: &str = "device == \"cpu\"";
 
 /// Submits a training job. The checks are, in order: its name, its specification, its order terms
 /// and the owner's funds.
@@ -46,7 +49,8 @@ pub(crate) fn submit_training(
     let order = if cmd.spec.language().is_some() {
         language::require_fma(&cmd.order)
     } else {
-        Some(cmd.order.clone())
+        // A query that leaves no room for the condition is accepted as it is.
+        cmd.order.with_condition(CPU_QUERY).or_else(|| Some(cmd.order.clone()))
     };
     let Some(order) = order else {
         return Refusal::BadSpec(Detail::new(

@@ -186,6 +186,11 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Streams => self.has(Abilities::STREAMS),
             TextAttribute::PrivateNetworks => self.has(Abilities::PRIVATE_NETWORKS),
             TextAttribute::Inference => self.has(Abilities::INFERENCE),
+            TextAttribute::Device => {
+                let abilities = self.abilities.get(&self.machine?.id);
+                let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
+                Some(if is_gpu { "cuda" } else { "cpu" }.into())
+            }
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
             TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
@@ -353,6 +358,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Streams
             | TextAttribute::PrivateNetworks
             | TextAttribute::Inference
+            | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
             | TextAttribute::Region
@@ -390,6 +396,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Streams
         | TextAttribute::PrivateNetworks
         | TextAttribute::Inference
+        | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os
         | TextAttribute::Region

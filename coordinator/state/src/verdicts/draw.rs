@@ -7,6 +7,7 @@ use super::{
     settle,
 };
 use crate::{
+    command::Abilities,
     beacon,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
@@ -91,7 +92,8 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
         seen.filter(|offer| offer.price_per_hour <= price_limit && offer.expires_ms > now_ms)
     {
         let free = state.machines.get(&offer.machine).is_some_and(|row| {
-            let computes = (job.spec.language().is_none() || row.inventory.has_fma())
+            let is_gpu = state.abilities(row.id).contains(Abilities::MODELS_ON_GPU);
+            let computes = job.spec.language().map_or(!is_gpu, |_| row.inventory.has_fma())
                 && (!needs_current_workers || state.machines.decoder_features().contains(&row.id));
             let reads = state.custodies.get(&job.id).is_none()
                 || state.machines.features().contains(&row.id);

@@ -27,15 +27,15 @@ const IDS: [u32; ROWS] = [2, 0, 1, 2, 2, 0, 1, 1, 2];
 type Case = (&'static str, fn(&mut Operands, &dyn Fn(&Operands)), u32);
 
 const CASES: [Case; 9] = [
-    ("matrix products", products, 0),
-    ("products with stored weights", stored_products, 0),
-    ("attention", attention, 0),
-    ("attention over a KV cache", cached_attention, 0),
-    ("norms", norms, 0),
-    ("activation functions", activations, 0),
-    ("embeddings", embeddings, 0),
-    ("the loss", loss, 0),
-    ("the optimiser", optimiser, 0),
+    ("matrix products", products, 0x8c9c_543e),
+    ("products with stored weights", stored_products, 0xa2eb_140c),
+    ("attention", attention, 0x0383_2332),
+    ("attention over a KV cache", cached_attention, 0xdacf_5366),
+    ("norms", norms, 0xfc96_dda1),
+    ("activation functions", activations, 0xfc50_8f7e),
+    ("embeddings", embeddings, 0x3910_929a),
+    ("the loss", loss, 0x3dcc_2ff3),
+    ("the optimiser", optimiser, 0x2c97_1ea1),
 ];
 
 #[derive(Debug)]
@@ -105,7 +105,6 @@ impl KnownAnswers {
         if operands.on.download([digests.matrix(1).to(&mut found)]).is_err() {
             return operands.on.synchronise();
         }
-        if std::env::var_os("RECORD").is_some() { panic!("{found:#010x?}") }
         match CASES.iter().zip(found).find(|((.., known), found)| known != found) {
             Some(((name, ..), _)) => Err(DeviceError::WrongAnswer((*name).to_owned())),
             None => Ok(()),

@@ -4,10 +4,11 @@ use crate::support::{
     LIMITS, answer, greedy, llama, lora, random_file, random_model, run, thread_pool, tokens,
 };
 use matrixai_inference::{
-    CpuBackend, EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model,
+    EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model,
     SequenceChunk, kv_cache_bytes,
 };
 use matrixai_kernels::Unthrottled;
+use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_language::transformer::{KvCache, Transformer};
 use matrixai_protocol::{
     Sha256,
@@ -154,11 +155,11 @@ fn logits_of_stages(decoder: &Decoder, ends: &[usize]) -> Vec<u32> {
     let (mut stages, mut adapter) = (Vec::new(), None);
     for (&start, &end) in [0].iter().chain(ends).zip(ends) {
         let mut model =
-            Model::load_layers(CpuBackend::default(), decoder, &files, start..end).unwrap();
+            Model::load_layers(&ComputeDevice::Cpu, decoder, &files, start..end).unwrap();
         adapter = Some(model.add_adapter(&lora, &random_file(decoder, Some(&lora))).unwrap());
         let layer_bytes = kv_cache_bytes(decoder, 1) / u64::from(decoder.layers);
         assert_eq!(model.page_bytes(), layer_bytes * (end - start) as u64);
-        stages.push((model.new_kv_cache(), model));
+        stages.push(model);
     }
     let (ids, mut thread_pool, mut bits) = (tokens(4, 80), thread_pool(2), Vec::new());
     let chunk = |range: std::ops::Range<usize>, pages, adapter, outputs| SequenceChunk {
@@ -174,11 +175,11 @@ fn logits_of_stages(decoder: &Decoder, ends: &[usize]) -> Vec<u32> {
     ] {
         let (mut throttle, mut hidden) = (Unthrottled, None::<Vec<f32>>);
         let mut scope = thread_pool.scope(&mut throttle);
-        for (cache, model) in &mut stages {
-            model.forward(&mut scope, cache, &batch, hidden.as_deref()).unwrap();
-            hidden = Some(model.hidden_states().to_vec());
+        for model in &mut stages {
+            model.forward(&mut scope, &batch, hidden.as_deref()).unwrap();
+            hidden = Some(model.hidden_states().unwrap()[0].to_vec());
         }
-        let logits = stages.last_mut().unwrap().1.logits(&mut scope, &[0, 1, 2]).unwrap();
+        let logits = stages.last_mut().unwrap().logits(&mut scope, &[0, 1, 2]).unwrap();
         bits.extend(logits.iter().map(|logit| logit.to_bits()));
     }
     bits
@@ -198,7 +199,7 @@ fn stages_give_the_bits_of_the_whole_model() {
 #[test]
 fn invalid_ranges_and_adapters_are_refused() {
     let (decoder, files) = (llama(), [random_file(&llama(), None)]);
-    let load = |layers| Model::load_layers(CpuBackend::default(), &decoder, &files, layers);
+    let load = |layers| Model::load_layers(&ComputeDevice::Cpu, &decoder, &files, layers);
     assert!(load(1..1).is_err() && load(1..3).is_err());
     let partial = InferenceEngine::new(load(0..1).unwrap(), thread_pool(1), LIMITS);
     assert_eq!(partial.unwrap_err(), InferenceError::PartialModel);

@@ -94,7 +94,8 @@ async fn follow(
     let foreground =
         trainer.compute(move |run, model, pacer| Some(foreground::run(&first, run, model, pacer)));
     let background = trainer.compute_alongside(move |run, pacer| {
-        Some(background::run(&second, run, &mut fork, &evaluated, pacer))
+        let ended = background::run(&second, run, &mut fork, &evaluated, pacer);
+        Some(fork.confirm().map_err(Interruption::from).and(ended))
     });
     tokio::select! {
         ended = foreground => ended?,

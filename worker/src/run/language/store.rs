@@ -44,6 +44,13 @@ pub(super) struct LoadedModel {
     pub(super) model: Mutex<Transformer>,
 }
 
+impl LoadedModel {
+    /// Whether the model's GPU has failed. A model that is in use counts as sound.
+    pub(super) fn has_failed(&self) -> bool {
+        self.model.try_lock().is_ok_and(|model| model.device_failure().is_some())
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct TrainingStore {
     root: PathBuf,

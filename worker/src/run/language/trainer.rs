@@ -38,7 +38,7 @@ impl<'a> ModelHandle<'a> {
         let is_same = |loaded: &Arc<LoadedModel>| {
             let mut known = Context::clone(&loaded.context);
             known.spec.rounds = context.spec.rounds;
-            known == **context
+            known == **context && !loaded.has_failed()
         };
         // Drop another job's model before this one allocates its memory.
         let known = job.env.trainings.loaded().take().filter(is_same);
@@ -63,7 +63,7 @@ impl<'a> ModelHandle<'a> {
     }
 
     /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer
-    /// signals a stop.
+    /// signals a stop or its device fails. A GPU's result is returned only if that GPU is sound.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&TrainingRun<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T>
@@ -74,13 +74,14 @@ impl<'a> ModelHandle<'a> {
             (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
         let working = cores.acquire_exclusive().await.run(&self.job.cancel, move |pacer| {
             let model = &mut *loaded.model.lock().unwrap_or_else(PoisonError::into_inner);
-            work(&TrainingRun::new(&context, &loaded.tokens), model, pacer)
+            let result = work(&TrainingRun::new(&context, &loaded.tokens), model, pacer);
+            model.confirm().map(|()| result).transpose()
         });
         let (result, cpu_time) = working.await?;
         // Estimate the total CPU time, since the other threads run and pause along with the
         // measured one.
         self.cpu_us.fetch_add(micros(cpu_time * cores.concurrency()), Ordering::Relaxed);
-        Ok(result)
+        Ok(result?)
     }
 
     /// Runs `work`, which has a model of its own, at the same time as [`ModelHandle::compute`].
@@ -162,7 +163,7 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
         Some(file) => Some(job.fetch_mapped(file).await?),
         None => None,
     };
-    let context = Arc::clone(context);
+    let (context, device) = (Arc::clone(context), job.env.devices.for_models());
     let build = move || {
         let tokens = TokenDataset::parse(&data, &language).map_err(Failure::bad_data)?;
         let seed = TrainingRun::new(&context, &tokens).weights_seed();
@@ -174,12 +175,8 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
             hardware::cores() as usize,
         );
         let model = model.map_err(Failure::bad_data)?;
-        Ok(LoadedModel {
-            context,
-            tokens,
-            initial_weights: model.trained().into(),
-            model: Mutex::new(model),
-        })
+        let initial_weights = model.trained().into();
+        Ok(LoadedModel { context, tokens, initial_weights, model: Mutex::new(model.on_device(&device)?) })
     };
     job.compute(|_| Some(build())).await?.0
 }

@@ -4,10 +4,11 @@
 use crate::{cancel::Cancel, compute::Compute, run::failure::Failure, throttle::Pacer};
 use futures::future::OptionFuture;
 use matrixai_answers::{Completed, Processor, Progress};
+use matrixai_devices::DeviceError;
 use matrixai_proto::v1;
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::sync::{Mutex, mpsc};
@@ -25,6 +26,7 @@ pub(in crate::run) struct ModelRunner {
     inbox: mpsc::Sender<Submission>,
     capacity: u64,
     sessions: u64,
+    failure: Arc<OnceLock<DeviceError>>,
     turn: Arc<Mutex<()>>,
 }
 
@@ -53,6 +55,7 @@ pub(in crate::run) struct ModelSession {
     outputs: mpsc::UnboundedReceiver<StepOutput>,
     /// The lock under which a stage completes one sequence at a time.
     turn: Arc<Mutex<()>>,
+    failure: Arc<OnceLock<DeviceError>>,
     /// See [`Processor::capacity`].
     pub(in crate::run) capacity: u64,
 }
@@ -63,14 +66,22 @@ struct Driven {
     inbox: mpsc::Receiver<Submission>,
     sessions: BTreeMap<u64, mpsc::UnboundedSender<StepOutput>>,
     uncharged_us: u64,
+    /// The failure of the GPU for which the model has stopped.
+    failure: Arc<OnceLock<DeviceError>>,
 }
 
 impl ModelRunner {
     pub(super) fn start(processor: Processor, compute: Compute) -> Self {
         let ((sender, inbox), capacity) = (mpsc::channel(INBOX_MAX), processor.capacity());
-        let driven = Driven { processor, inbox, sessions: BTreeMap::new(), uncharged_us: 0 };
+        let (sessions, failure) = (BTreeMap::new(), Arc::default());
+        let driven = Driven { processor, inbox, sessions, uncharged_us: 0, failure: Arc::clone(&failure) };
         tokio::spawn(drive(driven, compute));
-        Self { inbox: sender, capacity, sessions: 0, turn: Arc::default() }
+        Self { inbox: sender, capacity, sessions: 0, failure, turn: Arc::default() }
+    }
+
+    /// Whether the model's GPU has failed, so that the model must be loaded again.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.failure.get().is_some()
     }
 
     /// Returns a new session, and a future that completes when the session has been dropped.
@@ -84,8 +95,8 @@ impl ModelRunner {
             // An idle stage must wake up to free the session's pages.
             woken.send(Submission { session: number, replies: watched, inputs: vec![] }).await.ok();
         };
-        let turn = Arc::clone(&self.turn);
-        (ModelSession { number, inbox, sender, outputs, turn, capacity }, ended)
+        let (turn, failure) = (Arc::clone(&self.turn), Arc::clone(&self.failure));
+        (ModelSession { number, inbox, sender, outputs, turn, failure, capacity }, ended)
     }
 }
 
@@ -93,14 +104,18 @@ impl ModelSession {
     /// Passes input to the model. Only the low 32 bits of each id count.
     pub(in crate::run) async fn send(&self, inputs: Vec<v1::SequenceInput>) -> Result<(), Failure> {
         let submission = Submission { session: self.number, replies: self.sender.clone(), inputs };
-        self.inbox.send(submission).await.map_err(|_| Failure::Stopped)
+        self.inbox.send(submission).await.map_err(|_| self.stop_reason())
+    }
+
+    fn stop_reason(&self) -> Failure {
+        self.failure.get().cloned().map_or(Failure::Stopped, Failure::from)
     }
 
     /// Waits for the session's next output. This method is cancellation-safe.
     pub(in crate::run) async fn next(&mut self) -> Result<StepOutput, Failure> {
         tokio::select! {
             Some(output) = self.outputs.recv() => Ok(output),
-            () = self.inbox.closed() => Err(Failure::Stopped),
+            () = self.inbox.closed() => Err(self.stop_reason()),
         }
     }
 
@@ -162,7 +177,10 @@ impl Driven {
             if self.processor.is_idle() {
                 break;
             }
-            let progress = self.processor.step(pacer).ok()?;
+            let Ok(progress) = self.processor.step(pacer) else {
+                self.processor.confirm().map_err(|error| self.failure.set(error)).ok();
+                return None;
+            };
             self.uncharged_us += pacer.take_cpu_us();
             self.distribute(progress);
         }

@@ -267,6 +267,7 @@ fn candidate(listing: &v1::Listing) -> Option<Candidate> {
         .inventory
         .as_ref()
         .is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
+    let is_gpu = machine.features.as_ref().is_some_and(|features| features.models_on_gpu);
     let price = money::units(&offer.price_per_hour);
     let round_trip_us =
         if machine.round_trip_us == 0 { DEFAULT_ROUND_TRIP_US } else { machine.round_trip_us };
@@ -274,7 +275,11 @@ fn candidate(listing: &v1::Listing) -> Option<Candidate> {
         owner: offer.owner.clone(),
         price,
         speed: speed.ops_per_s,
-        gain: has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
+        gain: match is_gpu {
+            true => work::GPU_GAIN,
+            false => has_local_cpu.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::DEFAULT_GAIN),
+        },
+        is_gpu,
         is_nearby: (1..=NEARBY_ROUND_TRIP_US).contains(&machine.round_trip_us),
         round_trip_s: 1e-6 * round_trip_us as f64,
     })

@@ -180,7 +180,16 @@ impl Pretrained {
     /// # Errors
     /// Fails if a weight file cannot be fetched or does not match the model's config.
     pub fn open_model(&self) -> Result<(Model, Option<AdapterId>)> {
-        let mut model = Model::load(&self.decoder, &self.base.mapped_weights()?)
+        self.open_model_on(&ComputeDevice::Cpu)
+    }
+
+    /// Works like [`open_model`](Self::open_model), for any device.
+    ///
+    /// # Errors
+    /// Also fails if the device fails or has too little memory.
+    pub fn open_model_on(&self, device: &ComputeDevice) -> Result<(Model, Option<AdapterId>)> {
+        let layers = 0..self.decoder.layers as usize;
+        let mut model = Model::load_layers(device, &self.decoder, &self.base.mapped_weights()?, layers)
             .map_err(|error| unusable(&self.base, error))?;
         let adapter = self.adapter.as_ref();
         let adapter = adapter.map(|(source, lora)| add_adapter(&mut model, source, lora));

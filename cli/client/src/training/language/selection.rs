@@ -33,6 +33,8 @@ pub(super) struct Candidate {
     /// The ratio of the machine's expected training speed to its speed on the `fgemm` matrix
     /// product benchmark.
     pub(super) gain: f64,
+    /// Whether the machine trains on a GPU.
+    pub(super) is_gpu: bool,
     /// Whether the round-trip time is so short that the machine must share a network with the
     /// coordinators.
     pub(super) is_nearby: bool,
@@ -186,7 +188,7 @@ impl MachineSelection {
     pub(super) fn worst_case(&self) -> Self {
         let mut selection = self.clone();
         for machine in selection.members.iter_mut().chain(&mut selection.non_members) {
-            (machine.gain, machine.is_nearby) = (1.0, false);
+            (machine.gain, machine.is_nearby) = (if machine.is_gpu { machine.gain } else { 1.0 }, false);
         }
         selection
     }
@@ -203,6 +205,7 @@ mod tests {
             price,
             speed,
             gain: 1.0,
+            is_gpu: false,
             is_nearby: false,
             round_trip_s: 0.0,
         };

@@ -145,7 +145,10 @@ impl<'a> StepPlanner<'a> {
             let transfer_s = |bits: f64| self.transfer_s(member, bits * parameters, members.len());
             // The share is sent during the backward pass of the member's last example.
             let backward_s = member.compute_s((1.0 - FORWARD_SHARE) * self.work.lone_example(1.0));
+            // A GPU sends its share only afterwards, and its host codes the share and the total.
+            let (backward_s, coding_s) = if member.is_gpu { (0.0, 2.0 * CODING_S * parameters) } else { (backward_s, 0.0) };
             member.round_trip_s
+                + coding_s
                 + transfer_s(TOTAL_BITS)
                 + member.compute_s(self.work.synchronous_update())
                 + (transfer_s(SHARE_BITS) - backward_s).max(0.0)
@@ -201,7 +204,9 @@ impl<'a> StepPlanner<'a> {
                 let ops =
                     steps * batch_ops + earlier_checks_ops + members.len() as f64 * following_ops;
                 let ops_per_s: f64 = members.iter().map(|member| 1.0 / member.compute_s(1.0)).sum();
-                (ops / ops_per_s, CHECK_OVER_STEP * step.seconds)
+                let gpu_check_s = gpu_check_s(members, step);
+                let working_s = (ops / ops_per_s).max((checks - last_checks) * gpu_check_s);
+                (working_s, (CHECK_OVER_STEP * step.seconds).max(gpu_check_s))
             }
         };
         // A checkpoint is agreed as soon as a majority has reported it.
@@ -233,6 +238,18 @@ impl<'a> StepPlanner<'a> {
                 .fold(0, u128::saturating_add),
         }
     }
+}
+
+/// Returns the mean time in seconds that the other members need to check one step of the GPU that
+/// is hardest to check, or 0 if no member is a GPU. A CPU may need a hundred times as long as the GPU.
+fn gpu_check_s(members: &[Candidate], step: &SimulatedStep) -> f64 {
+    let provers = members.iter().zip(&step.computing_s).filter(|(member, _)| member.is_gpu);
+    let check_s = |(prover, seconds): (&Candidate, &f64)| {
+        let others = members.iter().filter(|other| other.owner != prover.owner);
+        let total_s: f64 = others.map(|other| other.compute_s(seconds / prover.compute_s(1.0))).sum();
+        total_s / (members.len() - 1).max(1) as f64
+    };
+    provers.map(check_s).fold(0.0, f64::max)
 }
 
 /// Returns the number of steps of a step-synchronous job that other owners' machines recompute.

@@ -46,6 +46,9 @@ const EXCHANGE_OPS: f64 = 500.0;
 /// whereas `fgemm` is measured without it. That makes no difference on a CPU with separate adders
 /// and halves the speed on others, so this value is the geometric mean of the two cases.
 pub(super) const DEFAULT_GAIN: f64 = 1.4;
+/// The same ratio for a GPU. It has not been measured: the products may be twice as fast as `fgemm`
+/// without fused multiply-add, but the other operators are limited by memory bandwidth.
+pub(super) const GPU_GAIN: f64 = 0.7;
 /// A measured ratio of training speed to benchmark speed that lies outside these bounds is
 /// discarded as noise.
 const GAIN_BOUNDS: (f64, f64) = (0.7, 3.5);

@@ -131,6 +131,8 @@ attributes! {
         PrivateNetworks = "private_networks",
         /// Whether the machine's worker can answer requests to language models: `yes` or `no`.
         Inference = "inference",
+        /// The device on which the machine runs language models: `cpu` or `cuda`.
+        Device = "device",
     }
 }
 

@@ -282,6 +282,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
         decoder_features: args.get("decoder_features") == Some("yes"),
         streams: args.get("streams").is_some(),
+        models_on_gpu: args.get("device") == Some("cuda"),
         inference: args.get("inference").is_some(),
         private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),

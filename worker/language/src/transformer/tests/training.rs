@@ -18,10 +18,6 @@ use matrixai_kernels::{
     exact::{InstructionSet, ThreadPool},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Projection::*};
-use std::{
-    io::{self, ErrorKind, Write},
-    sync::Arc,
-};
 
 pub(super) const RATE: f32 = 0.01;
 const STEPS: usize = 2;

@@ -104,13 +104,17 @@ pub(super) fn run(
         match work {
             BackgroundWork::Evaluate(round) => {
                 if let Some(report) = thread.evaluate(round, throttle)? {
+                    thread.model.confirm()?;
                     evaluated.send(report).ok();
                 }
             }
             BackgroundWork::Check(CheckRequest { task, reply }) => {
                 match thread.check(&task, throttle) {
                     Err(Failure::Stopped) => return Err(Stopped.into()),
-                    result => drop(reply.send(result)),
+                    result => {
+                        thread.model.confirm()?;
+                        reply.send(result).ok();
+                    }
                 }
             }
         }
@@ -243,11 +247,11 @@ impl Background<'_> {
         let batch = self.sampler.batch(step.into(), 0);
         share.restart(step, digest_salt(&self.board.context.job, &claimed.machine, step));
         for &example in &claimed.examples {
-            share.add(self.model, (&batch, example), &mut |_, _| {}, throttle)?;
+            share.add_deferred(self.model, (&batch, example), throttle)?;
             let left = &mut self.board.lock().background_tokens;
             *left = left.saturating_sub(self.run.language.mean_tokens.into());
         }
-        Ok(())
+        share.collect(self.model)
     }
 
     /// Returns the records of all steps of a segment.

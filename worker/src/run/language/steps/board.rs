@@ -2,6 +2,7 @@
 
 use super::files::StepFiles;
 use crate::{agent::Check, run::failure::Failure, throttle::Pacer};
+use matrixai_devices::DeviceError;
 use matrixai_gradients::{BLOCK_VALUES, BlockCodec, block_count, gradient_hash};
 use matrixai_kernels::Stopped;
 use matrixai_proto::v1::{self, member_message::Kind};
@@ -29,6 +30,12 @@ pub(super) enum Interruption {
 impl From<Failure> for Interruption {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
+    }
+}
+
+impl From<DeviceError> for Interruption {
+    fn from(error: DeviceError) -> Self {
+        Self::Failed(error.into())
     }
 }
 

@@ -132,6 +132,7 @@ pub(super) fn start(
             StepCheckpoint::of(model)
         }
     };
+    model.confirm()?;
     board.files.write_checkpoint(board.first_round, &checkpoint)?;
     board.update(|state| state.unevaluated.push_back(board.first_round));
     Ok(())
@@ -166,7 +167,7 @@ pub(super) fn run(
             NextWork::Compute { turn, example, last } => {
                 thread.compute(model, (turn, example, last), pacer)?;
             }
-            NextWork::Send(turn) => thread.send(turn),
+            NextWork::Send(turn) => thread.send(turn, model)?,
         }
     }
 }
@@ -202,7 +203,9 @@ impl Foreground<'_> {
         let verified = round.saturating_sub(UNVERIFIED_SEGMENTS_MAX);
         let first_step = self.run.spec.steps_before(verified);
         self.board.files.retain(verified.saturating_sub(1).., first_step..);
-        self.board.files.write_checkpoint(round, &StepCheckpoint::of(model))?;
+        let checkpoint = StepCheckpoint::of(model);
+        model.confirm()?;
+        self.board.files.write_checkpoint(round, &checkpoint)?;
         self.board.update(|state| {
             state.records = state.records.split_off(&first_step);
             state.sent = state.sent.split_off(&first_step);
@@ -258,15 +261,18 @@ impl Foreground<'_> {
             share.restart(step, digest_salt(&board.context.job, &board.machine, step));
         }
         let mut hashes = vec![[0; 32]; block_count(share.sums().len())];
-        let mut on_block = |index: usize, sums: &[i32]| {
-            if last {
-                hashes[index] = send_block(board, turn, codec, index, sums);
-            }
-        };
+        let mut on_block = |index: usize, sums: &[i32]| hashes[index] = send_block(board, turn, codec, index, sums);
         let throttle = &mut WhileCurrent { board, turn, pacer };
-        match share.add(model, (batch, example), &mut on_block, throttle) {
-            Ok(()) if last => self.end_share(turn, &hashes),
+        // A GPU's share is sent afterwards, once the GPU has been confirmed to be sound.
+        let sends_now = last && !model.is_on_gpu();
+        let added = match sends_now {
+            true => share.add(model, (batch, example), &mut on_block, throttle),
+            false => share.add_deferred(model, (batch, example), throttle),
+        };
+        match added {
+            Ok(()) if sends_now => self.end_share(turn, &hashes),
             Ok(()) => {}
+            Err(Stopped) if model.device_failure().is_some() => return Err(Stopped),
             // Either the turn has ended, which discards the share, or the lease has.
             Err(Stopped) => {
                 position.turn = None;
@@ -276,11 +282,14 @@ impl Foreground<'_> {
         Ok(())
     }
 
-    fn send(&mut self, turn: Turn) {
+    fn send(&mut self, turn: Turn, model: &mut Transformer) -> Result<(), Interruption> {
+        self.share.collect(model)?;
+        model.confirm()?;
         let blocks = self.share.sums().chunks(BLOCK_VALUES).enumerate();
         let send = |(index, sums)| send_block(self.board, turn, &mut self.codec, index, sums);
         let hashes: Vec<Hash> = blocks.map(send).collect();
         self.end_share(turn, &hashes);
+        Ok(())
     }
 
     fn end_share(&mut self, Turn { step, connection, generation }: Turn, blocks: &[Hash]) {

@@ -33,6 +33,7 @@ fn job(shape: [u32; 6], lora: bool, steps: u32, batch: u32) -> TrainingSpec {
 /// Builds a market of different owners whose prices are proportional to their cores.
 fn market(cores: &[f64], is_nearby: bool) -> Vec<Candidate> {
     let candidate = |(owner, cores): (u8, &f64)| Candidate {
+        is_gpu: false,
         owner: vec![owner],
         price: (1.2e6 * cores) as u128,
         speed: (45e9 * cores) as u64,
@@ -66,6 +67,22 @@ fn plan(
 fn chosen(spec: &TrainingSpec, offers: &[Candidate], machines: Option<u32>) -> (&'static str, u32) {
     let proposal = plan(spec, offers, machines, &NO_LIMITS).unwrap().proposal;
     (proposal.spec.sync.as_str(), proposal.selection.machines)
+}
+
+#[test]
+fn links_and_slow_verifiers_limit_gpus() {
+    let spec = job(SMOL_360M, true, 400, 16).step_synchronous(true, SEGMENT_STEPS);
+    let seconds = |cores: &[f64], is_nearby| {
+        let mut offers = market(cores, is_nearby);
+        offers.iter_mut().zip(cores).for_each(|(offer, cores)| offer.is_gpu = *cores > 100.0);
+        let planner = step_planner(&spec, None).unwrap();
+        planner.propose(&offers, cores.len() as u32).unwrap().expected.seconds
+    };
+    let nearby = seconds(&[400.0; 3], true);
+    assert!(seconds(&[400.0; 3], false) > 2.0 * nearby);
+    // One of the two CPUs recomputes each checked step of the GPU alone.
+    let check_s = TrainingCost::of(spec.language().unwrap(), 0.63).lone_example(1.0) * 16.0 / (45e9 * 1.9);
+    assert!(seconds(&[400.0, 1.0, 1.0], true) > 0.95 * f64::from(checked_steps(&spec)) * check_s);
 }
 
 #[test]

@@ -1,0 +1,75 @@
+//! Faulty devices are found before their results are used, and the mock finds faulty kernels.
+
+use crate::support::{driver, mock_gpu};
+use matrixai_devices::{ComputeDevice, DeviceError, ExactGpu, qualify, trials::Trial};
+use matrixai_kernels::{Stopped, Unthrottled};
+
+#[test]
+fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
+    let driver = driver();
+    assert_eq!(ExactGpu::kernels().count(), 33);
+    for fault in ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()]) {
+        let gpu = mock_gpu(&driver);
+        driver.inject(&fault).unwrap();
+        let failure = gpu.confirm().expect_err(&fault);
+        assert!(matches!(failure, DeviceError::WrongAnswer(_)), "{fault}: {failure}");
+        driver.inject("").unwrap();
+        assert_eq!(gpu.confirm(), Err(failure), "a withdrawn device stays withdrawn");
+    }
+}
+
+#[test]
+fn planted_races_overruns_and_misalignments_are_found() {
+    let driver = driver();
+    let racing = ["product", "product_narrow", "quantised", "attend", "attend_one", "cross_entropy"];
+    let reading = ["product", "norm", "adamw", "attend"];
+    for (fault, kernels, code) in [
+        ("race", &racing[..], "unspecified launch failure"),
+        ("overrun", &reading, "an illegal memory access was encountered"),
+        ("misaligned", &reading, "misaligned address"),
+    ] {
+        for kernel in kernels {
+            let gpu = mock_gpu(&driver);
+            driver.inject(&format!("{fault} exact_{kernel}")).unwrap();
+            assert_eq!(gpu.confirm(), Err(DeviceError::Driver(format!("{code:?}"))), "{fault} {kernel}");
+            driver.inject("").unwrap();
+        }
+    }
+}
+
+#[test]
+fn only_a_sound_device_qualifies() {
+    let driver = driver();
+    mock_gpu(&driver);
+    qualify(1, 1.0).unwrap();
+    driver.inject("flip exact_rope").unwrap();
+    assert_eq!(qualify(1, 1.0).unwrap_err(), DeviceError::WrongAnswer("attention".to_owned()));
+}
+
+#[test]
+fn a_lost_device_stops_its_models() {
+    let driver = driver();
+    let (trial, device) = (Trial::llama(), ComputeDevice::Gpu(mock_gpu(&driver)));
+    let (mut engine, trainer) = (trial.engine(&device, 9).unwrap(), trial.trainer().on_device(&device).unwrap());
+    engine.step(&mut Unthrottled).unwrap();
+    driver.inject("lost exact_attend_one").unwrap();
+    assert_eq!(engine.step(&mut Unthrottled), Err(Stopped));
+    assert!(matches!(engine.model().device_failure(), Some(DeviceError::Driver(_))));
+    assert!(trainer.confirm().is_err() && trial.train(&device).is_err());
+}
+
+#[test]
+fn a_lack_of_memory_fails_only_the_model_that_meets_it() {
+    let driver = driver();
+    let (trial, device) = (Trial::llama(), ComputeDevice::Gpu(mock_gpu(&driver)));
+    let expected = trial.train(&ComputeDevice::Cpu);
+    // The limits run out at many different allocations.
+    let outcomes = (0..24).map(|step| {
+        driver.inject(&format!("memory {}", step * 41_000)).unwrap();
+        [trial.trainer().on_device(&device).err(), trial.engine(&device, 1).err()]
+    });
+    let errors: Vec<_> = outcomes.flatten().flatten().collect();
+    assert!(errors.len() > 10 && errors.iter().all(|error| *error == DeviceError::OutOfMemory), "{errors:?}");
+    driver.inject("").unwrap();
+    assert_eq!(trial.train(&device), expected);
+}

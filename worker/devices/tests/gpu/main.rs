@@ -1,0 +1,8 @@
+//! Tests of language models on a GPU. They use a mock driver, which runs the kernels' own source on
+//! the CPU. With `MATRIXAI_TEST_GPU` set, the tests of agreement use this machine's GPU instead.
+#![allow(clippy::unwrap_used)]
+
+mod agreement;
+mod faults;
+mod support;
+mod traffic;

@@ -1,0 +1,327 @@
+//! The CUDA back end. Weights keep their file's format in the GPU's memory, and a step copies only
+//! token ids and page tables to the device, and logits or hidden states back.
+
+use crate::backend::{
+    AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights, NormWeights,
+    SequenceChunk,
+};
+use matrixai_kernels::{
+    Stopped,
+    exact::{Activation, PAGE_TOKENS, PoolScope},
+    gpu::exact::{
+        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch, DeviceError,
+        DeviceMatrix, DeviceNorm, DeviceProduct, DeviceWeights, ExactGpu, GpuStream, ProductOutput,
+    },
+};
+use matrixai_model::{rope::RopeTable, weights::StoredTensor};
+use matrixai_protocol::language::AttentionKind;
+use std::{array, ops::Range, sync::Arc};
+
+#[derive(Debug)]
+pub(crate) struct CudaBackend {
+    gpu: ExactGpu,
+    on: GpuStream,
+    batch: DeviceBatch,
+    /// The rows that are being gathered.
+    rows: DeviceArray<u32>,
+    quantised: DeviceArray<u32>,
+    /// The products A · x of a LoRA adapter.
+    low_rank: DeviceArray,
+    attention: AttentionScratch,
+    /// The host's copies of the buffers that were last read.
+    copies: [Vec<f32>; 2],
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CudaBuffer {
+    values: DeviceArray,
+    columns: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct CudaRope {
+    table: RopeTable,
+    angles: DeviceArray,
+    /// The number of a head's elements that are rotated, which may be 0.
+    width: usize,
+}
+
+/// A KV cache whose pages are all allocated at once, so that no step allocates.
+#[derive(Debug)]
+pub(crate) struct CudaKvPages {
+    shape: KvShape,
+    pages: DeviceArray,
+}
+
+impl CudaBuffer {
+    fn matrix(&self) -> DeviceMatrix<'_> {
+        self.values.matrix(self.columns)
+    }
+}
+
+impl CudaBackend {
+    pub(crate) fn new(gpu: &ExactGpu) -> Self {
+        Self {
+            gpu: gpu.clone(),
+            on: gpu.stream(),
+            batch: DeviceBatch::default(),
+            rows: DeviceArray::default(),
+            quantised: DeviceArray::default(),
+            low_rank: DeviceArray::default(),
+            attention: AttentionScratch::default(),
+            copies: Default::default(),
+        }
+    }
+
+    fn reshape<'a>(&self, out: &'a mut CudaBuffer, rows: usize, columns: usize) -> DeviceMatrix<'a> {
+        out.columns = columns;
+        self.on.shaped(&mut out.values, rows, columns)
+    }
+}
+
+fn row(vector: &DeviceArray) -> DeviceMatrix<'_> {
+    vector.matrix(vector.len())
+}
+
+fn device_norm(NormWeights { weight, bias, epsilon }: &NormWeights<CudaBackend>) -> DeviceNorm<'_> {
+    DeviceNorm { weights: row(weight), bias: bias.as_ref().map(row), epsilon: *epsilon, has_offset: false }
+}
+
+const fn layer_floats(shape: KvShape) -> usize {
+    2 * PAGE_TOKENS * shape.key_heads * shape.head_width
+}
+
+fn causal_attention<'a>(
+    batch: &'a DeviceBatch,
+    (layer, CudaKvPages { shape, pages }): (&AttentionLayer<CudaBackend>, &'a CudaKvPages),
+    qkv: &'a CudaBuffer,
+) -> DeviceAttention<'a> {
+    let floats = layer_floats(*shape);
+    let own = layer.cache_layer * floats..(layer.cache_layer + 1) * floats;
+    DeviceAttention {
+        batch,
+        qkv: qkv.matrix(),
+        cache: Some(pages.matrix(shape.layers * floats).column_range(own)),
+        key_heads: shape.key_heads,
+        width: shape.head_width,
+        window: layer.window,
+        is_causal: true,
+        scale: layer.scale,
+    }
+}
+
+impl Backend for CudaBackend {
+    type Matrix = Arc<DeviceWeights>;
+    type Vector = DeviceArray;
+    type Buffer = CudaBuffer;
+    type Rope = CudaRope;
+    type KvPages = CudaKvPages;
+
+    fn failure(&self) -> Option<&DeviceError> {
+        self.on.failure()
+    }
+
+    fn confirm(&self) -> Result<(), DeviceError> {
+        self.on.synchronise().and_then(|()| self.gpu.confirm())
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Some(self.on.free_bytes())
+    }
+
+    fn set_rehearsing(&mut self, is_rehearsing: bool) {
+        self.on.set_rehearsing(is_rehearsing);
+    }
+
+    fn load_matrix(&mut self, tensor: &StoredTensor) -> Arc<DeviceWeights> {
+        Arc::new(self.on.weights(&tensor.matrix()))
+    }
+
+    fn load_vector(&mut self, values: &[f32]) -> DeviceArray {
+        self.on.array(values)
+    }
+
+    fn new_rope(&self, kind: &AttentionKind) -> CudaRope {
+        let (table, width) = (RopeTable::new(kind), kind.rotary_width as usize);
+        CudaRope { table, angles: DeviceArray::default(), width }
+    }
+
+    fn new_kv_pages(&self, shape: KvShape, count: usize) -> CudaKvPages {
+        let mut pages = DeviceArray::default();
+        self.on.fit(&mut pages, count * shape.layers * layer_floats(shape));
+        CudaKvPages { shape, pages }
+    }
+
+    fn write(&mut self, values: &[f32], columns: usize, out: &mut CudaBuffer) {
+        out.columns = columns;
+        self.on.upload(values, &mut out.values);
+    }
+
+    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a CudaBuffer; N]) -> Result<[&'a [f32]; N], Stopped> {
+        let mut copies = self.copies.iter_mut();
+        self.on.download(buffers.map(|CudaBuffer { values, .. }| {
+            let copy = copies.next().expect("at most two buffers are read at once");
+            copy.resize(values.len(), 0.0);
+            values.whole(copy)
+        }))?;
+        Ok(array::from_fn(|index| &self.copies[index][..]))
+    }
+
+    fn gather(&mut self, x: &CudaBuffer, rows: &[usize], out: &mut CudaBuffer) {
+        assert!(rows.iter().all(|row| *row < x.matrix().rows()), "the rows exist");
+        self.on.upload(&rows.iter().map(|row| *row as u32).collect::<Vec<_>>(), &mut self.rows);
+        let out = self.reshape(out, rows.len(), x.columns);
+        self.on.copy_rows((x.matrix(), Some(self.rows.matrix(1))), (out, None));
+    }
+
+    fn begin_batch(&mut self, batch: &[SequenceChunk<'_>]) {
+        let sequence = |&SequenceChunk { tokens, position, pages, .. }| BatchSequence { tokens, position, pages };
+        self.on.load_batch(batch.iter().map(sequence), &mut self.batch);
+    }
+
+    fn embed(&mut self, weights: &EmbeddingWeights<Self>, batch: &[SequenceChunk<'_>], out: &mut CudaBuffer) {
+        let (table, mut ids) = (weights.tokens.view(), batch.iter().flat_map(|chunk| chunk.tokens));
+        assert!(ids.all(|id| (*id as usize) < table.rows()), "the tokens exist");
+        let out = self.reshape(out, self.batch.rows(), table.columns());
+        self.on.embed(table, self.batch.ids(), (weights.scale.unwrap_or(1.0), false), out);
+        if let Some(token_type) = &weights.token_type {
+            self.on.add(row(token_type), out);
+        }
+        if let Some(table) = weights.positions.as_ref().map(|table| table.view()) {
+            assert!(self.batch.end() <= table.rows(), "the positions exist");
+            self.on.embed(table, self.batch.positions(), (1.0, true), out);
+        }
+    }
+
+    fn norm(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        weights: &NormWeights<Self>,
+        x: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        self.on.norm(&device_norm(weights), [x, self.reshape(out, x.rows(), x.columns())], None);
+        Ok(())
+    }
+
+    fn linear(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        weights: &LinearWeights<Self>,
+        x: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let (x, mut first) = (x.matrix(), 0);
+        let placed = weights.matrices.iter().map(|matrix| {
+            let (matrix, bias) = (matrix.view(), weights.biases.iter().find(|(at, _)| *at == first));
+            let columns = first..first + if weights.is_input_major { matrix.columns() } else { matrix.rows() };
+            first = columns.end;
+            (columns, (matrix, bias.map(|(_, bias)| row(bias))))
+        });
+        let placed: Vec<_> = placed.collect();
+        let out = self.reshape(out, x.rows(), first);
+        if weights.is_input_major {
+            for (columns, (matrix, bias)) in placed {
+                let product = DeviceProduct::of(x, matrix, false);
+                self.on.multiply(product, ProductOutput::Overwrite(bias), out.column_range(columns));
+            }
+        } else {
+            self.on.project(x, placed.into_iter().map(|(_, layer)| layer), &mut self.quantised, out);
+        }
+        Ok(())
+    }
+
+    fn add_lora(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        weights: &LoraWeights<Self>,
+        rows: Range<usize>,
+        x: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let (a, b, first) = (weights.a.view(), weights.b.view(), weights.first_column);
+        let low_rank = self.on.shaped(&mut self.low_rank, rows.len(), a.rows());
+        let out = out.matrix().row_range(rows.clone()).column_range(first..first + b.rows());
+        let reduced = DeviceProduct::of(x.matrix().row_range(rows), a, true);
+        self.on.multiply(reduced, ProductOutput::Overwrite(None), low_rank);
+        self.on.multiply(DeviceProduct::of(low_rank, b, true), ProductOutput::AddScaled(weights.scale), out);
+        Ok(())
+    }
+
+    fn activate(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        function: Activation,
+        x: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        self.on.activate(function, x, self.reshape(out, x.rows(), function.output_width(x.columns())));
+        Ok(())
+    }
+
+    fn add(&mut self, scope: &mut PoolScope<'_>, x: &CudaBuffer, out: &mut CudaBuffer) -> Result<(), Stopped> {
+        self.on.add(x.matrix(), out.matrix());
+        // Every sublayer ends here, which is often enough to notice a cancellation.
+        scope.tick()?;
+        self.on.failure().map_or(Ok(()), |_| Err(Stopped))
+    }
+
+    fn append_kv(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        (layer, rope): (&AttentionLayer<Self>, &mut CudaRope),
+        _: &[SequenceChunk<'_>],
+        qkv: &mut CudaBuffer,
+        cache: &mut CudaKvPages,
+    ) -> Result<(), Stopped> {
+        let attention = causal_attention(&self.batch, (layer, cache), qkv);
+        let keys = attention.key_heads * attention.width;
+        let (all, queries) = (attention.qkv, qkv.columns - 2 * keys);
+        for (norm, columns) in layer.head_norms.iter().flatten().zip([0..queries, queries..queries + keys]) {
+            self.on.norm(&device_norm(norm), [all.column_range(columns); 2], None);
+        }
+        if rope.width > 0 {
+            if rope.angles.len() < self.batch.end() * rope.width {
+                rope.table.extend_to(self.batch.end());
+                self.on.upload(rope.table.angles(), &mut rope.angles);
+            }
+            let rotated = (all.column_range(0..queries + keys), attention.width);
+            self.on.rope(&self.batch, rotated, rope.angles.matrix(rope.width), 1.0);
+        }
+        self.on.store_kv(&attention);
+        Ok(())
+    }
+
+    fn attend(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        layer: (&AttentionLayer<Self>, &CudaKvPages),
+        _: &[SequenceChunk<'_>],
+        qkv: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let attention = causal_attention(&self.batch, layer, qkv);
+        let columns = qkv.columns - 2 * attention.key_heads * attention.width;
+        let out = self.reshape(out, self.batch.rows(), columns);
+        self.on.attend(&attention, &mut self.attention, out);
+        Ok(())
+    }
+
+    fn attend_bidirectionally(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        (heads, scale): (usize, f32),
+        _: &[SequenceChunk<'_>],
+        qkv: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        let (batch, qkv, width) = (&self.batch, qkv.matrix(), qkv.columns / 3 / heads);
+        let out = self.reshape(out, batch.rows(), heads * width);
+        let attention =
+            DeviceAttention { batch, qkv, cache: None, key_heads: heads, width, window: 0, is_causal: false, scale };
+        self.on.attend(&attention, &mut self.attention, out);
+        Ok(())
+    }
+}
