@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Tests and benchmarks the kernels on a GPU: `bench/gpu.sh [BINARY] [FOLDER]`. The binary may be built anywhere, because it needs only
-# the machine's driver and no CUDA toolkit. The script writes three results to FOLDER: the self-test report (known answers, agreement
-# with the reference at size class S, and speeds relative to peak), a comparison of GPU and CPU on shapes near the tile sizes, and the
-# output of `drill bench`. The exit status is 0 only if every digest agrees.
+# Tests and benchmarks a GPU: `bench/gpu.sh [BINARY] [FOLDER] [MODEL.gguf]`. The binary may be built anywhere, because it needs only the
+# machine's driver and no CUDA toolkit. FOLDER receives the self-test report (known answers, agreement with the CPU, and speeds relative
+# to peak), a comparison of GPU and CPU on shapes near the tile sizes, the output of `drill bench`, and the speeds of training and
+# decoding beside PyTorch and llama.cpp (`peers/gpu.py`). All of it is packed into FOLDER.tar.gz, which is the report to send. The exit
+# status is 0 only if every result agrees with the CPU's.
 set -euo pipefail
 binary=${1:-target/release/matrixai}
 folder=${2:-gpu-report}
@@ -42,4 +43,7 @@ UNITS
 if grep -q DIFFER "$folder/shapes.txt"; then status=1; fi
 
 "$binary" drill bench --output json | tail -n 1 > "$folder/bench.json"
+python3 "$(dirname "$0")/peers/gpu.py" "$binary" ${3:+--gguf "$3"} | tee "$folder/models.jsonl" || status=1
+tar --create --gzip --file "${folder%/}.tar.gz" --directory "$folder" .
+echo "Please send ${folder%/}.tar.gz to the developers."
 exit "$status"

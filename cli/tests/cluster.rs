@@ -11,6 +11,7 @@ mod checkpoints;
 mod containers;
 mod everyday;
 mod gangs;
+mod gpus;
 mod harness;
 mod http_proxy;
 mod inference;

@@ -18,9 +18,10 @@ use std::{
     net::TcpStream,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
+    process::Stdio,
 };
 
-const INFER: &str = "infer --model model.gguf --input requests.jsonl";
+pub(crate) const INFER: &str = "infer --model model.gguf --input requests.jsonl";
 const SERVE: &str = "serve --model model.gguf --name m --listen 127.0.0.1:0";
 
 fn random_model(seed: u32) -> Vec<u8> {
@@ -248,4 +249,27 @@ fn an_adapter_that_is_trained_in_stages_has_the_same_bits() {
     buyer(&cluster, &format!("{tuned} tuned --stages 2")).unwrap();
     assert_eq!(choices(&cluster, "tuned"), choices(&cluster, "tuned-here"));
     cluster.assert_conserved();
+}
+
+#[test]
+fn a_training_in_stages_continues_with_the_same_bits_when_a_machine_dies() {
+    let mut cluster = market(&["0.3"; 4], 2);
+    let train = "train --model model.gguf --data counting.jsonl --steps 150 --batch 4 --seed 5";
+    let here = buyer(&cluster, &format!("{train} --sync step --here --out here")).unwrap();
+    let line = format!("{train} --stages 2 --out staged --yes --key buyer.key --output json");
+    let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
+    let mut training = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(training.stderr.take().unwrap()).lines().map(Result::unwrap);
+    notes.find(|note| note.starts_with("step 1")).unwrap();
+    let orders = buyer(&cluster, "job list").unwrap();
+    let job = hex::decode(orders[0]["job"].as_str().unwrap()).unwrap();
+    let stage = cluster.follow(&job, "it exists", |_| true).array.unwrap().members.remove(0);
+    let victim = worker_of(&cluster, &hex::encode(stage.machine));
+    cluster.workers[victim].kill();
+
+    let notes: Vec<String> = notes.collect();
+    assert!(notes.iter().any(|note| note.contains("is being replaced")), "{notes:?}");
+    let printed = String::from_utf8(training.wait_with_output().unwrap().stdout).unwrap();
+    let staged: Value = printed.lines().last().unwrap().parse().unwrap();
+    assert!(!here["root"].is_null() && staged["root"] == here["root"], "{staged}");
 }

@@ -118,6 +118,15 @@ impl Process {
             .unwrap_or_else(|message| panic!("{:?} ended: {message}", self.args));
     }
 
+    /// Stops the process, and starts it again with an environment variable set to a path.
+    pub fn restart_with(&mut self, name: &str, path: &Path) {
+        self.terminate();
+        let prefix = [format!("{name}={}", path.display()), self.program.display().to_string()];
+        self.args.splice(..0, prefix);
+        self.program = "env".into();
+        self.restart();
+    }
+
     /// Starts the given binary with this process's arguments and directory. If it exits, returns
     /// the tail of its log as the error.
     pub fn respawn(&self, program: &Path) -> Result<Self, String> {

@@ -8,7 +8,7 @@ use crate::{
 use matrixai_inference::{
     EngineEvent, FinishReason, GenerationRequest, InferenceEngine, RequestId,
 };
-use matrixai_kernels::Unthrottled;
+use matrixai_kernels::{Stopped, Unthrottled};
 use matrixai_texts::tokenizer::ModelTokenizer;
 use std::{
     collections::BTreeMap,
@@ -50,9 +50,20 @@ impl Driver {
             while !self.active.is_empty() {
                 jobs.try_iter().for_each(|job| self.admit(job));
                 self.cancel_where(|choice| choice.deltas.is_closed());
-                let Ok(events) = self.engine.step(&mut Unthrottled) else { return };
-                events.into_iter().for_each(|event| self.handle(event));
+                match self.engine.step(&mut Unthrottled) {
+                    Ok(events) => events.into_iter().for_each(|event| self.handle(event)),
+                    Err(Stopped) => self.fail_all(),
+                }
             }
+        }
+    }
+
+    /// Ends all requests after a failure of the GPU, which is all that can stop an unthrottled step.
+    fn fail_all(&mut self) {
+        let reason = self.engine.model().device_failure().map(ToString::to_string);
+        let text = format!("The server must be restarted: {}.", reason.unwrap_or_default());
+        while let Some(deltas) = self.active.values().next().map(|choice| choice.deltas.clone()) {
+            self.send(&deltas, Err(ApiError::new(503, "device_failed", text.clone())));
         }
     }
 

@@ -57,8 +57,8 @@ pub struct DeviceAttention<'a> {
 /// The arrays in which the kernels keep their intermediate results.
 #[derive(Debug, Default)]
 pub struct AttentionScratch {
-    statistics: DeviceArray,
-    scores: DeviceArray,
+    pub(super) statistics: DeviceArray,
+    pub(super) scores: DeviceArray,
 }
 
 #[derive(Clone, Copy)]

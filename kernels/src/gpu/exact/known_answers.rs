@@ -94,6 +94,12 @@ impl KnownAnswers {
     pub(super) fn check(&mut self) -> Result<(), DeviceError> {
         let Self { operands, digests } = self;
         operands.on.fill(digests, 0);
+        // The results of the previous check must not stand in for those of a kernel that does nothing.
+        let Operands { on, saved: [unit, factors], words, scratch, parameters, .. } = &*operands;
+        for array in [unit, factors, &scratch.statistics, &scratch.scores, &parameters.reductions] {
+            on.fill(array, 0);
+        }
+        on.fill(words, 0);
         operands.reset();
         for (index, (_, run, _)) in CASES.iter().enumerate() {
             run(operands, &|operands| {

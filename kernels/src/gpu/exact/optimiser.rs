@@ -25,7 +25,7 @@ pub struct DeviceParameters {
     pieces: DeviceArray<u32>,
     tensors: DeviceArray<u32>,
     /// The sums of all pieces and all tensors, followed by the clipping factor.
-    reductions: DeviceArray,
+    pub(super) reductions: DeviceArray,
 }
 
 /// The constants for rounding one example's gradient. They are those of
