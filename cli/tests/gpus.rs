@@ -22,7 +22,8 @@ const TRAIN: &str = "train --data counting.jsonl --layers 1 --width 16 --heads 2
                      --learning-rate 0.01 --sync step --seed 5";
 
 fn mock_driver(cluster: &Cluster) -> MockDriver {
-    MockDriver::new(Path::new(env!("CARGO_TARGET_TMPDIR")), &cluster.home.path().join("mock")).unwrap()
+    MockDriver::new(Path::new(env!("CARGO_TARGET_TMPDIR")), &cluster.home.path().join("mock"))
+        .unwrap()
 }
 
 fn is_gpu_machine(cluster: &Cluster, machine: &str) -> bool {
@@ -61,7 +62,9 @@ fn a_gpu_and_two_cpus_train_the_same_weights_and_are_paid() {
     assert!(weights(&cluster, "paid") == weights(&cluster, "here"));
     let own = share(&receipt, &gpu);
     assert!(own["tasks"].as_u64() > Some(0) && minor(&own["paid"]) > 0, "{receipt}");
-    assert!(driver.traffic().unwrap().launches > launches + 1_000 && is_gpu_machine(&cluster, &gpu));
+    assert!(
+        driver.traffic().unwrap().launches > launches + 1_000 && is_gpu_machine(&cluster, &gpu)
+    );
     cluster.run(&["proof", "verify", "paid", "--all"]);
     cluster.assert_conserved();
 }
@@ -80,14 +83,18 @@ fn survives_in_training(fault: &str) -> bool {
         cluster.until("the GPU trains", |_| driver.traffic().unwrap().launches > launches + 2_000);
     }
     driver.inject(fault).unwrap();
-    let closed = cluster.follow(&hex::decode(job).unwrap(), "it is closed", |job| job.closed_ms > 0);
+    let closed =
+        cluster.follow(&hex::decode(job).unwrap(), "it is closed", |job| job.closed_ms > 0);
     assert_eq!(closed.state, "settled", "{}", closed.reason);
     let receipt = buyer(&cluster, &format!("job result {job} --model paid")).unwrap();
     assert!(weights(&cluster, "paid") == weights(&cluster, "here"));
     assert_ne!(share(&receipt, &gpu)["standing"], "guilty", "{receipt}");
     assert_ne!(status(&cluster, &gpu), "suspended");
     let log = fs::read_to_string(cluster.home.path().join("worker-1/log.txt")).unwrap();
-    assert!(log.lines().any(|line| line.contains("a task failed") && line.contains("internal")), "{log}");
+    assert!(
+        log.lines().any(|line| line.contains("a task failed") && line.contains("internal")),
+        "{log}"
+    );
     cluster.assert_conserved();
     is_gpu_machine(&cluster, &gpu)
 }
@@ -115,12 +122,18 @@ fn a_gpu_answers_like_the_cpus_and_commits_to_nothing_once_it_is_faulty() {
     let line = format!("{INFER} --machines 1 --where device==\"cuda\" --out alone");
     let launches = driver.traffic().unwrap().launches;
     buyer(&cluster, &line).unwrap();
-    assert!(choices(&cluster, "alone") == expected && driver.traffic().unwrap().launches > launches + 1_000);
+    assert!(
+        choices(&cluster, "alone") == expected
+            && driver.traffic().unwrap().launches > launches + 1_000
+    );
     assert_eq!(cluster.run(&["proof", "verify", "alone", "--all"])["holds"], true);
 
     driver.inject("flip exact_quantised_narrow").unwrap();
     let result = buyer(&cluster, &format!("{INFER} --machines 3 --out faulty")).unwrap();
-    assert!(choices(&cluster, "faulty") == expected && result["market"]["rejected"] == json!([]), "{result}");
+    assert!(
+        choices(&cluster, "faulty") == expected && result["market"]["rejected"] == json!([]),
+        "{result}"
+    );
     cluster.until("the GPU is withdrawn", |cluster| !is_gpu_machine(cluster, &gpu));
     assert_ne!(status(&cluster, &gpu), "suspended");
     cluster.assert_conserved();
@@ -143,16 +156,20 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
     };
     let train = |options: &str| run(&format!("{TRAIN} --steps 2 --here {options}"));
     assert!(!train("--device cpu --out cpu").2.contains("cuda"));
-    assert!(train("--device cuda:1 --out gpu").2.contains("computing on cuda:1 (MatrixAI mock GPU"));
+    assert!(
+        train("--device cuda:1 --out gpu").2.contains("computing on cuda:1 (MatrixAI mock GPU")
+    );
     assert!(weights(&cluster, "gpu") == weights(&cluster, "cpu"));
-    let generate = |options: &str| run(&format!("generate cpu one --seed 1 --max-tokens 8 {options}"));
+    let generate =
+        |options: &str| run(&format!("generate cpu one --seed 1 --max-tokens 8 {options}"));
     let (text, on_gpu) = (generate("--device cpu").1, generate(""));
     assert!(on_gpu.1 == text && on_gpu.2.contains("computing on cuda:0"), "{}", on_gpu.2);
 
     driver.inject("flip exact_norm").unwrap();
     let (code, instead, notes) = generate("");
     assert!(code == 0 && instead == text && notes.contains("wrong result for norms"), "{notes}");
-    for (device, reason) in [("cuda:0", "has failed its self-test"), ("cuda:2", "there is no GPU")] {
+    for (device, reason) in [("cuda:0", "has failed its self-test"), ("cuda:2", "there is no GPU")]
+    {
         let (code, _, notes) = generate(&format!("--device {device}"));
         assert!(code == 1 && notes.contains(reason), "{notes}");
     }
@@ -163,11 +180,15 @@ fn each_gpu_of_a_host_can_be_a_machine_of_its_own() {
     let cluster = with_buyer();
     let driver = mock_driver(&cluster);
     let join = &cluster.addresses()[0];
-    let line = format!("worker --join {join} --data host --owner buyer.key --device all --exit-with-parent");
+    let line = format!(
+        "worker --join {join} --data host --owner buyer.key --device all --exit-with-parent"
+    );
     let mut command = with_driver(&cluster, &driver, &line);
-    let mut host = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut host =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut lines = BufReader::new(host.stdout.take().unwrap()).lines();
-    let mut ready: Vec<Value> = lines.by_ref().take(2).map(|line| line.unwrap().parse().unwrap()).collect();
+    let mut ready: Vec<Value> =
+        lines.by_ref().take(2).map(|line| line.unwrap().parse().unwrap()).collect();
     ready.sort_by_key(|line| line["device"].to_string());
     assert_eq!([&ready[0]["device"], &ready[1]["device"]], ["cuda:0", "cuda:1"]);
     cluster.until("both machines have enrolled", |cluster| {

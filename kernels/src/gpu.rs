@@ -128,12 +128,10 @@ impl Gpu {
     }
 
     fn passes_self_test(&self, kernel: Kernel, path: GpuVariant) -> bool {
-        cases(kernel).all(
-            |Case { workload, seed, digest }| {
-                self.run(path, &workload, &seed, &AtomicBool::new(false))
-                    .is_ok_and(|found| found == digest)
-            },
-        )
+        cases(kernel).all(|Case { workload, seed, digest }| {
+            self.run(path, &workload, &seed, &AtomicBool::new(false))
+                .is_ok_and(|found| found == digest)
+        })
     }
 
     /// Returns the driver's number of this GPU, as in `cuda:N`.

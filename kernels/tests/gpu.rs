@@ -139,7 +139,8 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
 }
 
 fn a_device_that_turns_faulty_gives_no_result(driver: &MockDriver) {
-    let (gpus, unit) = (Gpus::mocked(&driver.library()).only(1), workload(Kernel::Memwalk, &[8, 0, 3]));
+    let (gpus, unit) =
+        (Gpus::mocked(&driver.library()).only(1), workload(Kernel::Memwalk, &[8, 0, 3]));
     driver.inject("flip memwalk_round").unwrap();
     assert!(matches!(gpus.run(&unit, &SEED, &mut Unthrottled), Err(GpuError::WrongAnswer(_))));
     assert_eq!(gpus.path(Kernel::Igemm), None);

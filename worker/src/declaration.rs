@@ -31,7 +31,12 @@ pub(crate) struct Declaration {
 }
 
 impl Declaration {
-    pub(crate) fn new(base: DeclareCapacity, clock: Arc<Clock>, devices: Arc<Devices>, data: &Path) -> Self {
+    pub(crate) fn new(
+        base: DeclareCapacity,
+        clock: Arc<Clock>,
+        devices: Arc<Devices>,
+        data: &Path,
+    ) -> Self {
         let file = data.join(FILE);
         let said_ms =
             fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
@@ -67,8 +72,11 @@ impl Declaration {
             // The failure matters only if ledger time has not advanced when the worker next starts.
             tracing::warn!(%error, "failed to save the timestamp of the capacity declaration");
         }
-        let declared =
-            DeclareCapacity { free_bytes: self.devices.free_bytes(), said_ms: self.declared_ms, ..declared };
+        let declared = DeclareCapacity {
+            free_bytes: self.devices.free_bytes(),
+            said_ms: self.declared_ms,
+            ..declared
+        };
         convert::report(&format!("{kind}{}", self.declared_ms), 0, Kind::DeclareCapacity(declared))
     }
 }
@@ -82,7 +90,14 @@ mod tests {
     fn declaration_timestamps_increase_across_restarts() {
         let data = tempfile::tempdir().unwrap();
         let clock = Arc::new(Clock::start());
-        let new = || Declaration::new(DeclareCapacity::default(), Arc::clone(&clock), Arc::default(), data.path());
+        let new = || {
+            Declaration::new(
+                DeclareCapacity::default(),
+                Arc::clone(&clock),
+                Arc::default(),
+                data.path(),
+            )
+        };
         let timestamp =
             |report: Report| report.key.split_once('/').unwrap().1.parse::<u64>().unwrap();
         clock.observe(1_000_000);

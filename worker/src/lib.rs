@@ -382,7 +382,8 @@ async fn run_worker(
         host,
         ..v1::DeclareCapacity::default()
     };
-    let mut declaration = Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
+    let mut declaration =
+        Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
@@ -440,7 +441,8 @@ async fn run_worker(
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
                     let models_on_gpu = devices.gpu().is_some();
-                    let features = || v1::Features { models_on_gpu, ..arrays.containers.features() };
+                    let features =
+                        || v1::Features { models_on_gpu, ..arrays.containers.features() };
                     declaration.set_features(welcomes.borrow().then(features));
                     handle
                         .mailbox

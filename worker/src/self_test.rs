@@ -21,7 +21,8 @@ pub(crate) fn tested_kernels(gpus: &Arc<Gpus>, has_models_on_gpu: bool) -> Kerne
                 will not be used for that kernel");
         }
     }
-    let offloaded: Vec<_> = GPU_KERNELS.into_iter().chain(has_models_on_gpu.then_some(Kernel::Fgemm)).collect();
+    let offloaded: Vec<_> =
+        GPU_KERNELS.into_iter().chain(has_models_on_gpu.then_some(Kernel::Fgemm)).collect();
     let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &offloaded, |error| {
         tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
     });

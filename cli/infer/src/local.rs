@@ -3,7 +3,11 @@
 use crate::batch::Batch;
 use matrixai_answers::{Completed, ModelFiles, ModelShape, PinnedModel, Processor};
 use matrixai_client::{Error, Result, inference::InferenceSource};
-use matrixai_kernels::{Unthrottled, exact::ThreadPool, gpu::exact::{ComputeDevice, DeviceError}};
+use matrixai_kernels::{
+    Unthrottled,
+    exact::ThreadPool,
+    gpu::exact::{ComputeDevice, DeviceError},
+};
 use matrixai_proto::v1;
 use matrixai_server::offline::text_constraints;
 use std::sync::Arc;
@@ -56,7 +60,11 @@ pub(crate) fn compute(
 ///
 /// # Errors
 /// Fails if the model's files are unusable or the memory does not suffice.
-pub fn load_here(batch: &Batch, source: &InferenceSource, resources: (&ComputeDevice, ThreadPool, u64)) -> Result<Processor> {
+pub fn load_here(
+    batch: &Batch,
+    source: &InferenceSource,
+    resources: (&ComputeDevice, ThreadPool, u64),
+) -> Result<Processor> {
     load(&batch.pinned.model, (source, &batch.texts), resources)
 }
 
@@ -65,7 +73,11 @@ pub fn load_here(batch: &Batch, source: &InferenceSource, resources: (&ComputeDe
 ///
 /// # Errors
 /// Fails if the model's output is not finite, its GPU fails, or the answers cannot be written.
-pub async fn answer_here(batch: &mut Batch, processor: Processor, progress: &dyn Fn(&Batch)) -> Result<()> {
+pub async fn answer_here(
+    batch: &mut Batch,
+    processor: Processor,
+    progress: &dyn Fn(&Batch),
+) -> Result<()> {
     batch.save()?;
     let input = |of: v1::InferenceRequest| v1::SequenceInput {
         id: of.position.into(),
@@ -74,7 +86,8 @@ pub async fn answer_here(batch: &mut Batch, processor: Processor, progress: &dyn
     };
     let (inputs, (sender, mut ends)) =
         (batch.missing().into_iter().map(input).collect(), mpsc::unbounded_channel());
-    let computing = std::thread::spawn(move || compute(processor, inputs, |ends| sender.send(ends).is_ok()));
+    let computing =
+        std::thread::spawn(move || compute(processor, inputs, |ends| sender.send(ends).is_ok()));
     while let Some(ended) = ends.recv().await {
         for (id, end) in ended {
             let completed = end.map_err(Error::refused)?;

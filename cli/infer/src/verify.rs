@@ -321,8 +321,11 @@ fn recompute(
             error.with_hint(": name them with --model, or skip the recomputation with --quick")
         );
     }
-    let processor =
-        local::load(&batch.pinned.model, (source, &batch.texts), (&ComputeDevice::Cpu, thread_pool, u64::MAX))?;
+    let processor = local::load(
+        &batch.pinned.model,
+        (source, &batch.texts),
+        (&ComputeDevice::Cpu, thread_pool, u64::MAX),
+    )?;
     let inputs = batch.sequences().filter(|of| positions.contains(&of.position)).map(|request| {
         let tokens = batch.journal.answer(request.position).map(token_ids).unwrap_or_default();
         v1::SequenceInput {

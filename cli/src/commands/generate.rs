@@ -31,7 +31,8 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
     let seed =
         args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
     let sampling = generator::sampling(args.temperature, args.top_p, seed)?;
-    let open = || Generator::open(&args.model, args.revision.as_deref(), (args.device, args.threads));
+    let open =
+        || Generator::open(&args.model, args.revision.as_deref(), (args.device, args.threads));
     if args.chat {
         return chat(&mut open()?, args, &sampling, format);
     }

@@ -37,7 +37,11 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         let source = source.map_or_else(|| reopen(&batch, args), Ok)?;
         let free = Some(matrixai_worker::free_bytes()).filter(|free| *free > 0);
         let processor = resources::on_device(args.device, |device| {
-            load_here(&batch, &source, (device, resources::thread_pool(args.threads), free.unwrap_or(u64::MAX)))
+            load_here(
+                &batch,
+                &source,
+                (device, resources::thread_pool(args.threads), free.unwrap_or(u64::MAX)),
+            )
         })?;
         (until_interrupted(answer_here(&mut batch, processor, &progress)).await, None)
     } else {

@@ -60,8 +60,11 @@ pub(crate) fn sampling(temperature: f64, top_p: f64, seed: u64) -> Result<Sampli
 /// Generates a deterministic, low-temperature sample from the model in `directory`. An empty prompt
 /// starts a new text.
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
-    let mut generator =
-        Generator::open(&Path::new(".").join(directory).to_string_lossy(), None, (Some(DeviceChoice::Cpu), None))?;
+    let mut generator = Generator::open(
+        &Path::new(".").join(directory).to_string_lossy(),
+        None,
+        (Some(DeviceChoice::Cpu), None),
+    )?;
     let encoded = generator.prompt(None, prompt, false)?;
     let generation = generator.generate(
         &encoded,
@@ -73,7 +76,11 @@ pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> 
 }
 
 impl Generator {
-    pub(crate) fn open(name: &str, revision: Option<&str>, (device, threads): (Option<DeviceChoice>, Option<u16>)) -> Result<Self> {
+    pub(crate) fn open(
+        name: &str,
+        revision: Option<&str>,
+        (device, threads): (Option<DeviceChoice>, Option<u16>),
+    ) -> Result<Self> {
         let saved = Pretrained::open(Some(name), revision, None, &inputs::reader())?;
         let tokenizer = saved.tokenizer()?;
         resources::check_weights_fit(&saved)?;

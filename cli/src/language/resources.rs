@@ -12,12 +12,20 @@ pub(super) const BATCH_TOKENS: usize = 256;
 
 /// Loads a model onto the chosen device. With `auto`, a GPU that is faulty or too small is passed
 /// over for the CPU, with a note that says why.
-pub(crate) fn on_device<T>(choice: Option<DeviceChoice>, mut load: impl FnMut(&ComputeDevice) -> Result<T>) -> Result<T> {
+pub(crate) fn on_device<T>(
+    choice: Option<DeviceChoice>,
+    mut load: impl FnMut(&ComputeDevice) -> Result<T>,
+) -> Result<T> {
     let choice = choice.unwrap_or_default();
     let selection = choice.select(1.0).map_err(|error| {
-        Error::refused(error.to_string()).named("no_device").with_hint(": --device cpu needs no GPU")
+        Error::refused(error.to_string())
+            .named("no_device")
+            .with_hint(": --device cpu needs no GPU")
     })?;
-    selection.rejected.iter().for_each(|error| output::note(&format!("{error}, so it is not used")));
+    selection
+        .rejected
+        .iter()
+        .for_each(|error| output::note(&format!("{error}, so it is not used")));
     let device = &selection.device;
     let Some(gpu) = device.gpu() else { return load(device) };
     match load(device) {

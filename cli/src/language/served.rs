@@ -139,18 +139,18 @@ fn load_decoder(
     };
 
     let (engine, default_adapter, adapters) = resources::on_device(args.device, |device| {
-    let (mut model, default_adapter) = saved.open_model_on(device)?;
-    let mut adapters = Vec::new();
-    for (name, adapter) in adapter_names.iter().cloned().zip(&args.adapters) {
-        let directory = &adapter.directory;
-        let id = saved.add_adapter_to(&mut model, directory, reader)?;
-        let hash = hash_adapter(directory)
-            .map_err(|error| Error::local(&format!("read {}", directory.display()), error))?;
-        adapters.push(ServedAdapter { name, id: Some(id), hash });
-    }
-    let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
-        .map_err(|error| Error::usage(error.to_string()))?;
-    Ok((engine, default_adapter, adapters))
+        let (mut model, default_adapter) = saved.open_model_on(device)?;
+        let mut adapters = Vec::new();
+        for (name, adapter) in adapter_names.iter().cloned().zip(&args.adapters) {
+            let directory = &adapter.directory;
+            let id = saved.add_adapter_to(&mut model, directory, reader)?;
+            let hash = hash_adapter(directory)
+                .map_err(|error| Error::local(&format!("read {}", directory.display()), error))?;
+            adapters.push(ServedAdapter { name, id: Some(id), hash });
+        }
+        let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
+            .map_err(|error| Error::usage(error.to_string()))?;
+        Ok((engine, default_adapter, adapters))
     })?;
     let fingerprint = Box::new(saved.fingerprint()?);
     let model =

@@ -52,11 +52,14 @@ pub(super) fn wanted(config: &Config) -> Option<Vec<u32>> {
 /// others end with this process.
 pub(super) fn supervise(gpus: &[u32]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.and_then(|runtime| runtime.block_on(run_all(gpus))).map_err(|error| Error::local("run the GPUs' workers", error))
+    runtime
+        .and_then(|runtime| runtime.block_on(run_all(gpus)))
+        .map_err(|error| Error::local("run the GPUs' workers", error))
 }
 
 async fn run_all(gpus: &[u32]) -> io::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) =
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (mut children, mut pipes) = (Vec::new(), Vec::new());
     for ordinal in gpus {
         let mut child = Command::new(env::current_exe()?)
@@ -71,10 +74,14 @@ async fn run_all(gpus: &[u32]) -> io::Result<()> {
         pipes.push(child.stdin.take());
         children.push(child);
     }
-    let pids: Vec<_> = children.iter().filter_map(|child| Pid::from_raw(child.id()?.cast_signed())).collect();
+    let pids: Vec<_> =
+        children.iter().filter_map(|child| Pid::from_raw(child.id()?.cast_signed())).collect();
     let ended = try_join_all(children.iter_mut().zip(gpus).map(async |(child, ordinal)| {
         let status = child.wait().await?;
-        status.success().then_some(()).ok_or_else(|| io::Error::other(format!("that of cuda:{ordinal} ended with {status}")))
+        status
+            .success()
+            .then_some(())
+            .ok_or_else(|| io::Error::other(format!("that of cuda:{ordinal} ended with {status}")))
     }));
     tokio::pin!(ended);
     loop {

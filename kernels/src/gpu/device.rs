@@ -65,7 +65,9 @@ impl Device {
             return Vec::new();
         }
         let is_recent = |ordinal: &u32| {
-            cust::device::Device::get_device(*ordinal).and_then(capability).is_ok_and(|of| of >= TURING)
+            cust::device::Device::get_device(*ordinal)
+                .and_then(capability)
+                .is_ok_and(|of| of >= TURING)
         };
         (0..cust::device::Device::num_devices().unwrap_or(0)).filter(is_recent).collect()
     }

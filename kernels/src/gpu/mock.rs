@@ -77,7 +77,8 @@ impl MockDriver {
     pub fn new(cache: &Path, directory: &Path) -> io::Result<Self> {
         let sources: Vec<_> = FILES.iter().map(|(_, text)| text.as_bytes()).collect();
         let hash = sha256(&sources);
-        let cache = cache.join(format!("mock-{:08x}", u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])));
+        let cache = cache
+            .join(format!("mock-{:08x}", u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])));
         fs::create_dir_all(&cache)?;
         let lock = fs::File::create(cache.join("lock"))?;
         lock.lock()?;
@@ -113,7 +114,13 @@ impl MockDriver {
         let mut numbers = text.split(' ').map(|number| number.parse().unwrap_or(0));
         let [uploaded_bytes, downloaded_bytes, allocations, synchronisations, launches] =
             std::array::from_fn(|_| numbers.next().unwrap_or(0));
-        Ok(MockTraffic { uploaded_bytes, downloaded_bytes, allocations, synchronisations, launches })
+        Ok(MockTraffic {
+            uploaded_bytes,
+            downloaded_bytes,
+            allocations,
+            synchronisations,
+            launches,
+        })
     }
 }
 
@@ -134,8 +141,12 @@ pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
     };
     let parts = [
-        compile(&format!("{CHECKED} -D__CUDA_ARCH__=750 -DTABLE=TURING -c kernels.cpp -o turing.o"))?,
-        compile(&format!("{CHECKED} -D__CUDA_ARCH__=860 -DTABLE=AMPERE -c kernels.cpp -o ampere.o"))?,
+        compile(&format!(
+            "{CHECKED} -D__CUDA_ARCH__=750 -DTABLE=TURING -c kernels.cpp -o turing.o"
+        ))?,
+        compile(&format!(
+            "{CHECKED} -D__CUDA_ARCH__=860 -DTABLE=AMPERE -c kernels.cpp -o ampere.o"
+        ))?,
         compile(&format!("{CHECKED} -c exact.cpp"))?,
         compile("-O2 -c driver.cpp fibers.cpp memory.cpp")?,
     ];

@@ -153,7 +153,13 @@ mod tests {
         for operation in ["add", "sub", "mul", "mad", "fma", "div", "rcp", "sqrt"] {
             named(operation).for_each(|word| assert_eq!(word, format!("{operation}.rn.f32")));
         }
-        let conversions = ["cvt.rn.f32.s32", "cvt.rn.f32.u32", "cvt.rn.f32.s16", "cvt.rn.f32.u16", "cvt.rmi.s32.f32"];
+        let conversions = [
+            "cvt.rn.f32.s32",
+            "cvt.rn.f32.u32",
+            "cvt.rn.f32.s16",
+            "cvt.rn.f32.u16",
+            "cvt.rmi.s32.f32",
+        ];
         named("cvt").for_each(|word| assert!(conversions.contains(&word), "{word}"));
         let used = ["add", "mul", "fma", "div", "sqrt", "cvt"];
         assert!(used.into_iter().all(|operation| named(operation).count() > 0));

@@ -17,7 +17,11 @@ use matrixai_inference::{
     AdapterId, Encoder, EngineEvent, EngineLimits, FinishReason, GenerationRequest,
     InferenceEngine, InferenceError, Model, RequestId, StageEngine, StageEvent,
 };
-use matrixai_kernels::{Stopped, Throttle, exact::ThreadPool, gpu::exact::{ComputeDevice, DeviceError}};
+use matrixai_kernels::{
+    Stopped, Throttle,
+    exact::ThreadPool,
+    gpu::exact::{ComputeDevice, DeviceError},
+};
 use matrixai_language::transformer::stage::Stage;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, AnswerEnd};

@@ -28,7 +28,9 @@ pub struct Selection {
 /// The reason why a GPU cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectionError {
-    #[error("there is no GPU cuda:{0}; it needs NVIDIA's driver and the Turing generation or later")]
+    #[error(
+        "there is no GPU cuda:{0}; it needs NVIDIA's driver and the Turing generation or later"
+    )]
     Missing(u32),
     #[error("cuda:{0} has failed its self-test: {1}")]
     Failed(u32, DeviceError),
@@ -67,13 +69,16 @@ impl DeviceChoice {
     /// Fails only if a particular GPU was asked for, and is missing or faulty.
     pub fn select(self, share: f64) -> Result<Selection, SelectionError> {
         let ordinals = || ExactGpu::ordinals(mock_driver().as_deref());
-        let open = |number| qualify(number, share).map_err(|error| SelectionError::Failed(number, error));
+        let open =
+            |number| qualify(number, share).map_err(|error| SelectionError::Failed(number, error));
         let mut rejected = Vec::new();
         let gpu = match self {
             Self::Cpu => None,
             Self::Cuda(number) if ordinals().contains(&number) => Some(open(number)?),
             Self::Cuda(number) => return Err(SelectionError::Missing(number)),
-            Self::Auto => ordinals().into_iter().find_map(|number| open(number).map_err(|error| rejected.push(error)).ok()),
+            Self::Auto => ordinals()
+                .into_iter()
+                .find_map(|number| open(number).map_err(|error| rejected.push(error)).ok()),
         };
         Ok(Selection { device: gpu.map_or(ComputeDevice::Cpu, ComputeDevice::Gpu), rejected })
     }
@@ -88,7 +93,9 @@ impl FromStr for DeviceChoice {
             "auto" => Ok(Self::Auto),
             "cpu" => Ok(Self::Cpu),
             "cuda" => Ok(Self::Cuda(0)),
-            _ => number.map(Self::Cuda).ok_or_else(|| "write auto, cpu, or cuda:N for a GPU".to_owned()),
+            _ => number
+                .map(Self::Cuda)
+                .ok_or_else(|| "write auto, cpu, or cuda:N for a GPU".to_owned()),
         }
     }
 }
@@ -113,6 +120,10 @@ mod tests {
             assert_eq!(choice.to_string().parse(), Ok(choice));
         }
         assert_eq!("cuda".parse(), Ok(DeviceChoice::Cuda(0)));
-        assert!(["", "gpu", "cuda:", "cuda:-1"].iter().all(|text| text.parse::<DeviceChoice>().is_err()));
+        assert!(
+            ["", "gpu", "cuda:", "cuda:-1"]
+                .iter()
+                .all(|text| text.parse::<DeviceChoice>().is_err())
+        );
     }
 }

@@ -59,14 +59,28 @@ impl Trial {
             tied: true,
             features: DecoderFeatures::default(),
         };
-        Self { name: "Llama".to_owned(), decoder, format: None, has_adapter: false, lengths: vec![11, 4] }
+        Self {
+            name: "Llama".to_owned(),
+            decoder,
+            format: None,
+            has_adapter: false,
+            lengths: vec![11, 4],
+        }
     }
 
     #[must_use]
     pub fn gpt2() -> Self {
         let (Self { decoder, .. }, biased) = (Self::llama(), Family::Gpt2.projections().to_vec());
         let (family, rotary_base) = (Family::Gpt2, 0);
-        let decoder = Decoder { family, width: 14, key_heads: 2, head_width: 7, rotary_base, biased, ..decoder };
+        let decoder = Decoder {
+            family,
+            width: 14,
+            key_heads: 2,
+            head_width: 7,
+            rotary_base,
+            biased,
+            ..decoder
+        };
         Self { name: "GPT-2".to_owned(), decoder, ..Self::llama() }
     }
 
@@ -84,14 +98,19 @@ impl Trial {
             attention_kinds: vec![AttentionKind { window: 5, ..AttentionKind::full(6, 100) }],
             layer_kinds: vec![0],
         };
-        Self { name: "Gemma".to_owned(), decoder: Decoder { features, ..Self::llama().decoder }, ..Self::llama() }
+        Self {
+            name: "Gemma".to_owned(),
+            decoder: Decoder { features, ..Self::llama().decoder },
+            ..Self::llama()
+        }
     }
 
     /// Returns a trial of LoRA adapters on a Llama whose rows are one block of this format wide.
     #[must_use]
     pub fn stored(format: WeightFormat) -> Self {
         let width = format.block().0.max(32) as u32;
-        let decoder = Decoder { width, head_width: width / 2, inner: width, ..Self::llama().decoder };
+        let decoder =
+            Decoder { width, head_width: width / 2, inner: width, ..Self::llama().decoder };
         let name = format!("LoRA on {format:?} weights");
         Self { name, decoder, format: Some(format), has_adapter: true, ..Self::llama() }
     }
@@ -108,7 +127,8 @@ impl Trial {
     /// Fails if the GPU does, or if its results differ.
     pub fn compare(&self, gpu: &ExactGpu) -> Result<(), DeviceError> {
         let (cpu, gpu) = (ComputeDevice::Cpu, ComputeDevice::Gpu(gpu.clone()));
-        let differs = |what: &str| Err(DeviceError::WrongAnswer(format!("the {what} of {}", self.name)));
+        let differs =
+            |what: &str| Err(DeviceError::WrongAnswer(format!("the {what} of {}", self.name)));
         if self.train(&gpu)? != self.train(&cpu)? {
             return differs("training");
         }
@@ -123,7 +143,12 @@ impl Trial {
         LanguageSpec {
             decoder: self.decoder.clone(),
             base: Some(BaseModel { hub: None, files: vec![file] }),
-            lora: self.has_adapter.then_some(Lora { rank: 3, alpha_e12: 7 * E12, targets, start: None }),
+            lora: self.has_adapter.then_some(Lora {
+                rank: 3,
+                alpha_e12: 7 * E12,
+                targets,
+                start: None,
+            }),
             optimiser: AdamW { clip_norm_e12: E12 / 10, ..AdamW::default() },
             schedule: RateSchedule {
                 peak_e12: 1,
@@ -149,10 +174,15 @@ impl Trial {
     #[must_use]
     pub fn weights(&self) -> WeightFile {
         if let Some(format) = self.format {
-            return gguf::random_model("llama", &self.decoder, format, 1).expect(VALID).finish().into();
+            return gguf::random_model("llama", &self.decoder, format, 1)
+                .expect(VALID)
+                .finish()
+                .into();
         }
         let spec = LanguageSpec { base: None, lora: None, ..self.spec() };
-        randomised(Transformer::new(&spec, &[], None, &[0; 32], 1).expect(VALID)).to_safetensors().into()
+        randomised(Transformer::new(&spec, &[], None, &[0; 32], 1).expect(VALID))
+            .to_safetensors()
+            .into()
     }
 
     /// Returns the model on the CPU, with random trainable weights.
@@ -166,7 +196,9 @@ impl Trial {
     #[must_use]
     pub fn texts(&self) -> Vec<Vec<u32>> {
         let mut draw = Draw::new(&[1; 32], 0);
-        let text = |length: &usize| (0..*length).map(|_| draw.next_u32() % self.decoder.vocabulary).collect();
+        let text = |length: &usize| {
+            (0..*length).map(|_| draw.next_u32() % self.decoder.vocabulary).collect()
+        };
         self.lengths.iter().map(text).collect()
     }
 
@@ -184,7 +216,8 @@ impl Trial {
     fn take_steps(&self, model: &mut Transformer) -> Result<Hash, Stopped> {
         let (texts, longest) = (self.texts(), self.lengths.iter().max().copied().unwrap_or(0));
         let mask: Vec<bool> = (0..longest).map(|position| position % 5 != 2).collect();
-        let batch: Vec<_> = texts.iter().map(|ids| Example { ids, loss_mask: &mask[..ids.len()] }).collect();
+        let batch: Vec<_> =
+            texts.iter().map(|ids| Example { ids, loss_mask: &mask[..ids.len()] }).collect();
         let (mut hasher, mut share) = (Sha256::new(), Share::new(model.parameters()));
         hasher.update(&model.step(&batch, RATE, &mut Unthrottled)?.loss.to_le_bytes());
         for step in 0..2 {
@@ -207,14 +240,19 @@ impl Trial {
     ///
     /// # Errors
     /// Fails if the device does.
-    pub fn engine(&self, device: &ComputeDevice, tokens_max: u32) -> Result<InferenceEngine, DeviceError> {
+    pub fn engine(
+        &self,
+        device: &ComputeDevice,
+        tokens_max: u32,
+    ) -> Result<InferenceEngine, DeviceError> {
         let layers = 0..self.decoder.layers as usize;
         let mut model = match Model::load_layers(device, &self.decoder, &[self.weights()], layers) {
             Err(ModelLoadError::Device(error)) => return Err(error),
             loaded => loaded.expect(VALID),
         };
-        let adapter = (self.spec().lora)
-            .map(|lora| model.add_adapter(&lora, &self.trainer().to_safetensors().into()).expect(VALID));
+        let adapter = (self.spec().lora).map(|lora| {
+            model.add_adapter(&lora, &self.trainer().to_safetensors().into()).expect(VALID)
+        });
         let limits = EngineLimits {
             context: self.decoder.positions as usize,
             kv_cache_bytes: u64::MAX,
@@ -229,7 +267,14 @@ impl Trial {
         };
         for prompt in self.texts() {
             let (sampling, hashes_logits) = (Sampling::default(), true);
-            let request = GenerationRequest { prompt, tokens_max, sampling, adapter, hashes_logits, ..Default::default() };
+            let request = GenerationRequest {
+                prompt,
+                tokens_max,
+                sampling,
+                adapter,
+                hashes_logits,
+                ..Default::default()
+            };
             engine.submit(request).expect(VALID);
         }
         Ok(engine)

@@ -5,7 +5,11 @@
 //! copies only token ids, logits and the hidden states at the ends of a range of layers. Every
 //! back end must give the bits of the CPU's.
 
-use matrixai_kernels::{Stopped, exact::{Activation, PoolScope}, gpu::exact::DeviceError};
+use matrixai_kernels::{
+    Stopped,
+    exact::{Activation, PoolScope},
+    gpu::exact::DeviceError,
+};
 use matrixai_model::weights::StoredTensor;
 use matrixai_protocol::language::{AttentionKind, Decoder};
 use std::{fmt::Debug, ops::Range};
@@ -144,7 +148,10 @@ pub(crate) trait Backend: Debug + Send + Sized {
     fn write(&mut self, values: &[f32], columns: usize, out: &mut Self::Buffer);
 
     /// Returns the rows of one or two buffers in the host's memory.
-    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a Self::Buffer; N]) -> Result<[&'a [f32]; N], Stopped>;
+    fn read<'a, const N: usize>(
+        &'a mut self,
+        buffers: [&'a Self::Buffer; N],
+    ) -> Result<[&'a [f32]; N], Stopped>;
 
     /// Announces the batch of the following operations.
     fn begin_batch(&mut self, _batch: &[SequenceChunk<'_>]) {}

@@ -2,8 +2,8 @@
 
 use crate::{
     backend::{
-        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights,
-        LoraWeights, NormWeights, SequenceChunk,
+        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights,
+        NormWeights, SequenceChunk,
     },
     cpu_attention::CpuKvPages,
     cpu_bidirectional::BidirectionalAttention,
@@ -11,8 +11,8 @@ use crate::{
 use matrixai_kernels::{
     Stopped,
     exact::{
-        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope, Product,
-        ProjectionScratch,
+        Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope,
+        Product, ProjectionScratch,
     },
 };
 use matrixai_model::{rope::RopeTable, weights::StoredTensor};
@@ -96,7 +96,10 @@ impl Backend for CpuBackend {
         out.values.copy_from_slice(values);
     }
 
-    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a CpuBuffer; N]) -> Result<[&'a [f32]; N], Stopped> {
+    fn read<'a, const N: usize>(
+        &'a mut self,
+        buffers: [&'a CpuBuffer; N],
+    ) -> Result<[&'a [f32]; N], Stopped> {
         Ok(buffers.map(|buffer| &buffer.values[..]))
     }
 
@@ -268,7 +271,13 @@ impl Backend for CpuBackend {
         out: &mut CpuBuffer,
     ) -> Result<(), Stopped> {
         let qkv = qkv.matrix();
-        self.bidirectional.attend(scope, batch, heads, qkv, out.reshape(qkv.rows(), qkv.columns() / 3))
+        self.bidirectional.attend(
+            scope,
+            batch,
+            heads,
+            qkv,
+            out.reshape(qkv.rows(), qkv.columns() / 3),
+        )
     }
 }
 

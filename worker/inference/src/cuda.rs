@@ -73,7 +73,12 @@ impl CudaBackend {
         }
     }
 
-    fn reshape<'a>(&self, out: &'a mut CudaBuffer, rows: usize, columns: usize) -> DeviceMatrix<'a> {
+    fn reshape<'a>(
+        &self,
+        out: &'a mut CudaBuffer,
+        rows: usize,
+        columns: usize,
+    ) -> DeviceMatrix<'a> {
         out.columns = columns;
         self.on.shaped(&mut out.values, rows, columns)
     }
@@ -84,7 +89,12 @@ fn row(vector: &DeviceArray) -> DeviceMatrix<'_> {
 }
 
 fn device_norm(NormWeights { weight, bias, epsilon }: &NormWeights<CudaBackend>) -> DeviceNorm<'_> {
-    DeviceNorm { weights: row(weight), bias: bias.as_ref().map(row), epsilon: *epsilon, has_offset: false }
+    DeviceNorm {
+        weights: row(weight),
+        bias: bias.as_ref().map(row),
+        epsilon: *epsilon,
+        has_offset: false,
+    }
 }
 
 const fn layer_floats(shape: KvShape) -> usize {
@@ -157,7 +167,10 @@ impl Backend for CudaBackend {
         self.on.upload(values, &mut out.values);
     }
 
-    fn read<'a, const N: usize>(&'a mut self, buffers: [&'a CudaBuffer; N]) -> Result<[&'a [f32]; N], Stopped> {
+    fn read<'a, const N: usize>(
+        &'a mut self,
+        buffers: [&'a CudaBuffer; N],
+    ) -> Result<[&'a [f32]; N], Stopped> {
         let mut copies = self.copies.iter_mut();
         self.on.download(buffers.map(|CudaBuffer { values, .. }| {
             let copy = copies.next().expect("at most two buffers are read at once");
@@ -175,11 +188,20 @@ impl Backend for CudaBackend {
     }
 
     fn begin_batch(&mut self, batch: &[SequenceChunk<'_>]) {
-        let sequence = |&SequenceChunk { tokens, position, pages, .. }| BatchSequence { tokens, position, pages };
+        let sequence = |&SequenceChunk { tokens, position, pages, .. }| BatchSequence {
+            tokens,
+            position,
+            pages,
+        };
         self.on.load_batch(batch.iter().map(sequence), &mut self.batch);
     }
 
-    fn embed(&mut self, weights: &EmbeddingWeights<Self>, batch: &[SequenceChunk<'_>], out: &mut CudaBuffer) {
+    fn embed(
+        &mut self,
+        weights: &EmbeddingWeights<Self>,
+        batch: &[SequenceChunk<'_>],
+        out: &mut CudaBuffer,
+    ) {
         let (table, mut ids) = (weights.tokens.view(), batch.iter().flat_map(|chunk| chunk.tokens));
         assert!(ids.all(|id| (*id as usize) < table.rows()), "the tokens exist");
         let out = self.reshape(out, self.batch.rows(), table.columns());
@@ -214,8 +236,10 @@ impl Backend for CudaBackend {
     ) -> Result<(), Stopped> {
         let (x, mut first) = (x.matrix(), 0);
         let placed = weights.matrices.iter().map(|matrix| {
-            let (matrix, bias) = (matrix.view(), weights.biases.iter().find(|(at, _)| *at == first));
-            let columns = first..first + if weights.is_input_major { matrix.columns() } else { matrix.rows() };
+            let (matrix, bias) =
+                (matrix.view(), weights.biases.iter().find(|(at, _)| *at == first));
+            let columns = first
+                ..first + if weights.is_input_major { matrix.columns() } else { matrix.rows() };
             first = columns.end;
             (columns, (matrix, bias.map(|(_, bias)| row(bias))))
         });
@@ -224,10 +248,19 @@ impl Backend for CudaBackend {
         if weights.is_input_major {
             for (columns, (matrix, bias)) in placed {
                 let product = DeviceProduct::of(x, matrix, false);
-                self.on.multiply(product, ProductOutput::Overwrite(bias), out.column_range(columns));
+                self.on.multiply(
+                    product,
+                    ProductOutput::Overwrite(bias),
+                    out.column_range(columns),
+                );
             }
         } else {
-            self.on.project(x, placed.into_iter().map(|(_, layer)| layer), &mut self.quantised, out);
+            self.on.project(
+                x,
+                placed.into_iter().map(|(_, layer)| layer),
+                &mut self.quantised,
+                out,
+            );
         }
         Ok(())
     }
@@ -245,7 +278,11 @@ impl Backend for CudaBackend {
         let out = out.matrix().row_range(rows.clone()).column_range(first..first + b.rows());
         let reduced = DeviceProduct::of(x.matrix().row_range(rows), a, true);
         self.on.multiply(reduced, ProductOutput::Overwrite(None), low_rank);
-        self.on.multiply(DeviceProduct::of(low_rank, b, true), ProductOutput::AddScaled(weights.scale), out);
+        self.on.multiply(
+            DeviceProduct::of(low_rank, b, true),
+            ProductOutput::AddScaled(weights.scale),
+            out,
+        );
         Ok(())
     }
 
@@ -257,11 +294,20 @@ impl Backend for CudaBackend {
         out: &mut CudaBuffer,
     ) -> Result<(), Stopped> {
         let x = x.matrix();
-        self.on.activate(function, x, self.reshape(out, x.rows(), function.output_width(x.columns())));
+        self.on.activate(
+            function,
+            x,
+            self.reshape(out, x.rows(), function.output_width(x.columns())),
+        );
         Ok(())
     }
 
-    fn add(&mut self, scope: &mut PoolScope<'_>, x: &CudaBuffer, out: &mut CudaBuffer) -> Result<(), Stopped> {
+    fn add(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        x: &CudaBuffer,
+        out: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
         self.on.add(x.matrix(), out.matrix());
         // Every sublayer ends here, which is often enough to notice a cancellation.
         scope.tick()?;
@@ -279,7 +325,9 @@ impl Backend for CudaBackend {
         let attention = causal_attention(&self.batch, (layer, cache), qkv);
         let keys = attention.key_heads * attention.width;
         let (all, queries) = (attention.qkv, qkv.columns - 2 * keys);
-        for (norm, columns) in layer.head_norms.iter().flatten().zip([0..queries, queries..queries + keys]) {
+        for (norm, columns) in
+            layer.head_norms.iter().flatten().zip([0..queries, queries..queries + keys])
+        {
             self.on.norm(&device_norm(norm), [all.column_range(columns); 2], None);
         }
         if rope.width > 0 {
@@ -319,8 +367,16 @@ impl Backend for CudaBackend {
     ) -> Result<(), Stopped> {
         let (batch, qkv, width) = (&self.batch, qkv.matrix(), qkv.columns / 3 / heads);
         let out = self.reshape(out, batch.rows(), heads * width);
-        let attention =
-            DeviceAttention { batch, qkv, cache: None, key_heads: heads, width, window: 0, is_causal: false, scale };
+        let attention = DeviceAttention {
+            batch,
+            qkv,
+            cache: None,
+            key_heads: heads,
+            width,
+            window: 0,
+            is_causal: false,
+            scale,
+        };
         self.on.attend(&attention, &mut self.attention, out);
         Ok(())
     }

@@ -90,11 +90,19 @@ impl Encoder {
     ///
     /// # Errors
     /// Also fails if the device fails or has too little memory.
-    pub fn on_device(device: &ComputeDevice, config: &EncoderConfig, files: &[WeightFile]) -> Result<Self, ModelLoadError> {
+    pub fn on_device(
+        device: &ComputeDevice,
+        config: &EncoderConfig,
+        files: &[WeightFile],
+    ) -> Result<Self, ModelLoadError> {
         config.validate()?;
         let network = match device.gpu() {
-            None => DeviceEncoder::Cpu(EncoderNetwork::load(CpuBackend::default(), config, files)?.into()),
-            Some(gpu) => DeviceEncoder::Cuda(EncoderNetwork::load(CudaBackend::new(gpu), config, files)?.into()),
+            None => DeviceEncoder::Cpu(
+                EncoderNetwork::load(CpuBackend::default(), config, files)?.into(),
+            ),
+            Some(gpu) => DeviceEncoder::Cuda(
+                EncoderNetwork::load(CudaBackend::new(gpu), config, files)?.into(),
+            ),
         };
         let encoder = Self { config: config.clone(), network };
         encoder.confirm()?;
@@ -163,36 +171,46 @@ impl Encoder {
                 DeviceEncoder::Cpu(network) => network.forward(scope, batch)?,
                 DeviceEncoder::Cuda(network) => network.forward(scope, batch)?,
             };
-            let ([hidden, sums], mut top) = (outputs.map(|all| Matrix::new(all, self.config.width as usize)), 0);
+            let ([hidden, sums], mut top) =
+                (outputs.map(|all| Matrix::new(all, self.config.width as usize)), 0);
             for text in batch {
                 let rows = hidden.part(top..top + text.len(), 0..hidden.columns());
                 top += text.len();
                 let mut witness = Sha256::new();
                 hash_floats(&mut witness, sums.row(top - 1));
-                embeddings.push((pool(&self.config, scope.instructions(), rows)?, witness.finish()));
+                embeddings
+                    .push((pool(&self.config, scope.instructions(), rows)?, witness.finish()));
             }
         }
         Ok(embeddings)
     }
 }
 
-    /// Reduces a text's hidden states to its embedding.
-    fn pool(config: &EncoderConfig, simd: InstructionSet, hidden: Matrix<'_>) -> Result<Vec<f32>, InferenceError> {
-        let mut embedding = hidden.row(0).to_vec();
-        if config.pooling == Pooling::Mean {
-            (1..hidden.rows()).for_each(|row| simd.add(&mut embedding, hidden.row(row)));
-            embedding.iter_mut().for_each(|value| *value /= hidden.rows() as f32);
-        }
-        if config.normalises {
-            let length = simd.dot(&embedding, &embedding).sqrt().max(LENGTH_MIN);
-            embedding.iter_mut().for_each(|value| *value /= length);
-        }
-        let is_finite = embedding.iter().all(|value| value.is_finite());
-        if is_finite { Ok(embedding) } else { Err(InferenceError::NotFinite) }
+/// Reduces a text's hidden states to its embedding.
+fn pool(
+    config: &EncoderConfig,
+    simd: InstructionSet,
+    hidden: Matrix<'_>,
+) -> Result<Vec<f32>, InferenceError> {
+    let mut embedding = hidden.row(0).to_vec();
+    if config.pooling == Pooling::Mean {
+        (1..hidden.rows()).for_each(|row| simd.add(&mut embedding, hidden.row(row)));
+        embedding.iter_mut().for_each(|value| *value /= hidden.rows() as f32);
     }
+    if config.normalises {
+        let length = simd.dot(&embedding, &embedding).sqrt().max(LENGTH_MIN);
+        embedding.iter_mut().for_each(|value| *value /= length);
+    }
+    let is_finite = embedding.iter().all(|value| value.is_finite());
+    if is_finite { Ok(embedding) } else { Err(InferenceError::NotFinite) }
+}
 
 impl<B: Backend> EncoderNetwork<B> {
-    fn load(mut backend: B, config: &EncoderConfig, files: &[WeightFile]) -> Result<Self, ModelLoadError> {
+    fn load(
+        mut backend: B,
+        config: &EncoderConfig,
+        files: &[WeightFile],
+    ) -> Result<Self, ModelLoadError> {
         let (width, inner) = (config.width as usize, config.inner as usize);
         let mut named = NamedTensors::new(&mut backend, config, files)?;
         let mut table = |name: &str, rows: u32| {
@@ -230,13 +248,30 @@ impl<B: Backend> EncoderNetwork<B> {
             return Err(ModelLoadError::Unknown(quoted(&extra.name)));
         }
         let heads = (config.heads as usize, 1.0 / ((config.width / config.heads) as f32).sqrt());
-        Ok(Self { embedding, embedding_norm, sublayers, heads, backend, buffers: Default::default() })
+        Ok(Self {
+            embedding,
+            embedding_norm,
+            sublayers,
+            heads,
+            backend,
+            buffers: Default::default(),
+        })
     }
 
     /// Returns the last hidden states of the texts' tokens, and the same before the final norm.
-    fn forward(&mut self, scope: &mut PoolScope<'_>, texts: &[Vec<u32>]) -> Result<[&[f32]; 2], Stopped> {
+    fn forward(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        texts: &[Vec<u32>],
+    ) -> Result<[&[f32]; 2], Stopped> {
         let Self { backend, buffers: [hidden, projected, mixed, sum], .. } = self;
-        let chunks = texts.iter().map(|tokens| SequenceChunk { tokens, position: 0, pages: &[], adapter: None, outputs: 0 });
+        let chunks = texts.iter().map(|tokens| SequenceChunk {
+            tokens,
+            position: 0,
+            pages: &[],
+            adapter: None,
+            outputs: 0,
+        });
         let batch: Vec<_> = chunks.collect();
         backend.begin_batch(&batch);
         backend.embed(&self.embedding, &batch, sum);
@@ -257,7 +292,11 @@ impl<B: Backend> EncoderNetwork<B> {
 }
 
 impl<'a, B: Backend> NamedTensors<'a, B> {
-    fn new(backend: &'a mut B, config: &EncoderConfig, files: &[WeightFile]) -> Result<Self, ModelLoadError> {
+    fn new(
+        backend: &'a mut B,
+        config: &EncoderConfig,
+        files: &[WeightFile],
+    ) -> Result<Self, ModelLoadError> {
         let mut tensors = BTreeMap::new();
         for file in files {
             for tensor in weights::tensors(file)? {

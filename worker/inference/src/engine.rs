@@ -109,11 +109,7 @@ impl InferenceEngine {
         // Adjacent chunks with the same adapter share its matrix products.
         batch.sort_by_key(|(sequence, _)| sequence.adapter);
         let chunks: Vec<_> = batch.iter().map(|(sequence, count)| sequence.chunk(*count)).collect();
-        self.model.forward(
-            &mut self.thread_pool.scope(throttle),
-            &chunks,
-            None,
-        )?;
+        self.model.forward(&mut self.thread_pool.scope(throttle), &chunks, None)?;
         self.outputs.choose(&mut self.model, (&mut self.thread_pool, throttle), &mut batch)
     }
 }

@@ -134,8 +134,13 @@ impl<B: Backend> Network<B> {
     }
 
     /// Runs a batch that has the most sequences, tokens and positions that the limits allow.
-    fn rehearse(&mut self, limits: &EngineLimits, adapter: Option<AdapterId>) -> Result<(), Stopped> {
-        let (tokens, pages) = (vec![0; limits.context], vec![0; limits.context.div_ceil(PAGE_TOKENS)]);
+    fn rehearse(
+        &mut self,
+        limits: &EngineLimits,
+        adapter: Option<AdapterId>,
+    ) -> Result<(), Stopped> {
+        let (tokens, pages) =
+            (vec![0; limits.context], vec![0; limits.context.div_ceil(PAGE_TOKENS)]);
         let chunk = |count: usize| {
             let (tokens, position) = (&tokens[..count], limits.context - count);
             SequenceChunk { tokens, position, pages: &pages, adapter, outputs: count }
@@ -147,7 +152,8 @@ impl<B: Backend> Network<B> {
         batch.last_mut().into_iter().for_each(|last| last.outputs = 0);
         let rows: usize = batch.iter().map(|chunk| chunk.tokens.len()).sum();
         let input = self.embedding.is_none().then(|| vec![0.0; rows * self.width]);
-        let (mut thread_pool, mut throttle) = (ThreadPool::new(InstructionSet::fastest(), 1), Unthrottled);
+        let (mut thread_pool, mut throttle) =
+            (ThreadPool::new(InstructionSet::fastest(), 1), Unthrottled);
         let scope = &mut thread_pool.scope(&mut throttle);
         for _ in 0..2 {
             self.forward(scope, &batch, input.as_deref())?;
@@ -221,7 +227,11 @@ impl<B: Backend> Network<B> {
         self.backend.read([&self.buffers.residual, &self.buffers.update])
     }
 
-    pub(crate) fn logits(&mut self, scope: &mut PoolScope<'_>, rows: &[usize]) -> Result<&[f32], Stopped> {
+    pub(crate) fn logits(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        rows: &[usize],
+    ) -> Result<&[f32], Stopped> {
         let head = self.head.as_ref().expect("only the last range of layers has logits");
         if rows.is_empty() {
             return Ok(&[]);

@@ -105,10 +105,7 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
     }
 
     /// Loads the LoRA matrices of a sublayer's input projections and of its output projection.
-    pub(crate) fn adapter(
-        &mut self,
-        sublayer: &Sublayer,
-    ) -> [Vec<LoraWeights<B>>; 2] {
+    pub(crate) fn adapter(&mut self, sublayer: &Sublayer) -> [Vec<LoraWeights<B>>; 2] {
         [self.lora(&sublayer.input_projections), self.lora(&[sublayer.output_projection])]
     }
 
@@ -143,7 +140,10 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
     }
 
     fn matrix(&mut self, id: TensorId) -> B::Matrix {
-        self.matrices.entry(id).or_insert_with(|| self.backend.load_matrix(&self.tensors[&id])).clone()
+        self.matrices
+            .entry(id)
+            .or_insert_with(|| self.backend.load_matrix(&self.tensors[&id]))
+            .clone()
     }
 
     fn vector(&mut self, id: TensorId, adds_one: bool) -> Result<B::Vector, ModelLoadError> {

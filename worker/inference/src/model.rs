@@ -76,8 +76,12 @@ impl Model {
             return Err(ModelLoadError::Spec(reason));
         }
         let network = match device.gpu() {
-            None => DeviceNetwork::Cpu(Network::load(CpuBackend::default(), decoder, files, range)?.into()),
-            Some(gpu) => DeviceNetwork::Cuda(Network::load(CudaBackend::new(gpu), decoder, files, range)?.into()),
+            None => DeviceNetwork::Cpu(
+                Network::load(CpuBackend::default(), decoder, files, range)?.into(),
+            ),
+            Some(gpu) => DeviceNetwork::Cuda(
+                Network::load(CudaBackend::new(gpu), decoder, files, range)?.into(),
+            ),
         };
         Ok(Self { decoder: decoder.clone(), layers, adapters: 0, network })
     }
@@ -88,7 +92,11 @@ impl Model {
     /// # Errors
     /// Fails if `lora` does not suit the decoder, or the file does not hold exactly its tensors.
     /// The model is then unchanged.
-    pub fn add_adapter(&mut self, lora: &Lora, file: &WeightFile) -> Result<AdapterId, ModelLoadError> {
+    pub fn add_adapter(
+        &mut self,
+        lora: &Lora,
+        file: &WeightFile,
+    ) -> Result<AdapterId, ModelLoadError> {
         let Self { decoder, layers, network, .. } = self;
         with_network!(network, |network| network.add_adapter((decoder, layers), lora, file))?;
         self.adapters += 1;

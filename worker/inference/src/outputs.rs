@@ -1,8 +1,8 @@
 //! The end of a forward pass: scoring the tokens of prompts, and sampling the next tokens.
 
 use crate::{
-    error::InferenceError, logits::ScoredToken, model::Model,
-    request::FinishReason, sampling::SamplerScratch, sequence::Sequence,
+    error::InferenceError, logits::ScoredToken, model::Model, request::FinishReason,
+    sampling::SamplerScratch, sequence::Sequence,
 };
 use matrixai_kernels::{
     Stopped, Throttle,

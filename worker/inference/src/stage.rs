@@ -275,8 +275,7 @@ impl StageEngine {
                 report(&mut entry.sequence, &mut self.events);
             } else {
                 hash_floats(&mut entry.witness, &update[rows.clone()]);
-                let (request, rows) =
-                    (entry.sequence.id, hidden[rows].to_vec());
+                let (request, rows) = (entry.sequence.id, hidden[rows].to_vec());
                 self.events.push(StageEvent::Hidden { request, rows });
             }
         }

@@ -234,7 +234,8 @@ impl Transformer {
     }
 
     fn without_activations(mut self, device: &ComputeDevice) -> Self {
-        let model = device.gpu().map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
+        let model =
+            device.gpu().map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
         self.gpu = model.map(Box::new);
         self.upload_weights();
         self
@@ -251,7 +252,10 @@ impl Transformer {
     /// Hands the optimiser's moments and the levels over to the GPU, if there is one.
     fn upload_optimiser(&mut self) {
         if let Some(gpu) = &mut self.gpu {
-            gpu.set_optimiser(self.optimiser.moments.each_ref().map(|of| &of[..]), &self.rounder.levels);
+            gpu.set_optimiser(
+                self.optimiser.moments.each_ref().map(|of| &of[..]),
+                &self.rounder.levels,
+            );
             self.optimiser.release_moments();
         }
     }
@@ -347,7 +351,11 @@ impl Transformer {
         let loss = with_pass!(self, throttle, |pass| pass.loss(batch, true))?;
         let finite = match &mut self.gpu {
             Some(gpu) => gpu.update(self.optimiser.advance(rate), None)?,
-            None => self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?,
+            None => self.optimiser.finish(
+                &mut self.store,
+                rate,
+                &mut self.thread_pool.scope(throttle),
+            )?,
         };
         Ok(StepOutcome { loss, finite })
     }
@@ -406,8 +414,21 @@ impl Transformer {
     }
 
     /// Returns a pass on the CPU, with the rounder and the second moments that its gradient needs.
-    fn cpu_pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> (Pass<'a, CpuLayers<'a>>, &'a Rounder, &'a [f32]) {
-        let Self { plan, store, optimiser, rounder, attention, activations, scratch, thread_pool, .. } = self;
+    fn cpu_pass<'a>(
+        &'a mut self,
+        throttle: &'a mut dyn Throttle,
+    ) -> (Pass<'a, CpuLayers<'a>>, &'a Rounder, &'a [f32]) {
+        let Self {
+            plan,
+            store,
+            optimiser,
+            rounder,
+            attention,
+            activations,
+            scratch,
+            thread_pool,
+            ..
+        } = self;
         let layers = CpuLayers {
             plan,
             scope: thread_pool.scope(throttle),

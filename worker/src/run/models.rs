@@ -145,6 +145,8 @@ fn failure(error: ModelError) -> Failure {
     match error {
         ModelError::Invalid(_) => Failure::bad_data(error),
         // Another machine may have a newer worker or more memory.
-        ModelError::OtherVersion | ModelError::TooLarge | ModelError::Device(_) => Failure::internal(error),
+        ModelError::OtherVersion | ModelError::TooLarge | ModelError::Device(_) => {
+            Failure::internal(error)
+        }
     }
 }

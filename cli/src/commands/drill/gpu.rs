@@ -9,8 +9,8 @@ use crate::{
 use matrixai_client::{Error, Result};
 use matrixai_devices::{DeviceError, ExactGpu, trials::Trial};
 use matrixai_kernels::{
-    exact::WeightFormat,
     Compute as _, Reference, Unthrottled,
+    exact::WeightFormat,
     gpu::{Gpu, GpuError, GpuVariant, Gpus, Peak, build_mock_driver},
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
@@ -235,14 +235,13 @@ fn examine(gpu: &Gpu, mock: bool) -> Result<Value> {
 
 /// Tests the kernels of language models, and compares whole trainings and generations with the CPU's.
 fn examine_models(ordinal: u32) -> Vec<Value> {
-    let row = |test: &str, result: std::result::Result<(), DeviceError>| {
-        json!({ "test": test, "agrees": result.is_ok(), "error": result.err().map(|error| error.to_string()) })
-    };
+    let row = |test: &str, result: std::result::Result<(), DeviceError>| json!({ "test": test, "agrees": result.is_ok(), "error": result.err().map(|error| error.to_string()) });
     let opened = ExactGpu::open(ordinal, 1.0);
     let name = format!("known answers of {} kernels", ExactGpu::kernels().count());
     let mut rows = vec![row(&name, opened.clone().map(drop))];
     if let Ok(gpu) = opened {
-        let mut long = Trial { name: "long sequences".to_owned(), lengths: vec![263, 65], ..Trial::llama() };
+        let mut long =
+            Trial { name: "long sequences".to_owned(), lengths: vec![263, 65], ..Trial::llama() };
         long.decoder.positions = 300;
         let stored = [WeightFormat::Bf16, WeightFormat::Q8_0].map(Trial::stored);
         let trials = Trial::self_test().into_iter().chain(stored).chain([long]);
@@ -264,7 +263,8 @@ fn table_rows(gpu: &Gpu, device: &Value) -> Vec<Vec<String>> {
         vec![gpu.name().to_owned(), text(&row["path"]), unit, agrees]
     };
     let of_models = device["models"].as_array().into_iter().flatten().map(|test| {
-        let agrees = test["error"].as_str().map_or("yes".to_owned(), |error| format!("NO: {error}"));
+        let agrees =
+            test["error"].as_str().map_or("yes".to_owned(), |error| format!("NO: {error}"));
         vec![gpu.name().to_owned(), "models".to_owned(), text(&test["test"]), agrees]
     });
     rows.iter().map(row).chain(of_models).collect()

@@ -7,8 +7,8 @@ use super::{
     settle,
 };
 use crate::{
-    command::Abilities,
     beacon,
+    command::Abilities,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
     jobs::members,

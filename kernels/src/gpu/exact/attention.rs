@@ -109,7 +109,8 @@ impl<'a> DeviceAttention<'a> {
 
     fn argument(&self, out: DeviceMatrix<'_>) -> HeadsArgument<'a> {
         let Self { batch, qkv, cache, key_heads, width, window, is_causal, scale } = *self;
-        let has_shape = [qkv.rows(), out.rows()] == [batch.rows; 2] && out.columns() == self.heads() * width;
+        let has_shape =
+            [qkv.rows(), out.rows()] == [batch.rows; 2] && out.columns() == self.heads() * width;
         assert!(has_shape && self.heads().is_multiple_of(key_heads), "the shapes agree");
         self.check_cache();
         let [sequences, _, pages] = batch.addresses();
@@ -118,15 +119,22 @@ impl<'a> DeviceAttention<'a> {
     }
 
     fn check_cache(&self) {
-        let (needed, page) = (self.batch.pages_needed, 2 * PAGE_TOKENS * self.key_heads * self.width);
-        let suits = |cache: DeviceMatrix<'_>| (1..=cache.rows()).contains(&needed) && cache.columns() == page;
+        let (needed, page) =
+            (self.batch.pages_needed, 2 * PAGE_TOKENS * self.key_heads * self.width);
+        let suits = |cache: DeviceMatrix<'_>| {
+            (1..=cache.rows()).contains(&needed) && cache.columns() == page
+        };
         assert!(self.cache.map_or(needed == 0, suits), "the KV cache has the batch's pages");
     }
 
     /// Returns the grid of the tiled kernels, with `parts` blocks for each tile of a head.
     fn tiles(&self, heads: usize, parts: usize) -> [usize; 3] {
         let is_needed = self.cache.is_none() || self.batch.rows_max > 1;
-        [usize::from(is_needed) * self.batch.rows_max.div_ceil(SIDE), heads * parts, self.batch.sequences]
+        [
+            usize::from(is_needed) * self.batch.rows_max.div_ceil(SIDE),
+            heads * parts,
+            self.batch.sequences,
+        ]
     }
 }
 
@@ -150,9 +158,12 @@ impl GpuStream {
                 continue;
             }
             let pages = &pages[..own.end.div_ceil(PAGE_TOKENS)];
-            slots.extend(own.map(|at| dimension(pages[at / PAGE_TOKENS] * PAGE_TOKENS + at % PAGE_TOKENS)));
+            slots.extend(
+                own.map(|at| dimension(pages[at / PAGE_TOKENS] * PAGE_TOKENS + at % PAGE_TOKENS)),
+            );
             tables.extend(pages.iter().copied().map(dimension));
-            batch.pages_needed = pages.iter().fold(batch.pages_needed, |most, page| most.max(page + 1));
+            batch.pages_needed =
+                pages.iter().fold(batch.pages_needed, |most, page| most.max(page + 1));
             if tokens.len() == 1 {
                 batch.decoding = batch.sequences;
             }
@@ -171,7 +182,10 @@ impl GpuStream {
         angles: DeviceMatrix<'_>,
         sign: f32,
     ) {
-        assert!(batch.end <= angles.rows() && angles.columns() <= width, "the table suits the batch");
+        assert!(
+            batch.end <= angles.rows() && angles.columns() <= width,
+            "the table suits the batch"
+        );
         let (pairs, positions) = (x.columns() / width * angles.columns() / 2, batch.positions());
         let (width, positions) = (dimension(width), positions.list(x.rows()));
         let grid = [x.rows(), pairs.div_ceil(THREADS), 1];
@@ -189,14 +203,27 @@ impl GpuStream {
     }
 
     /// Writes the concatenated outputs of all heads. A KV cache must already hold the batch's tokens.
-    pub fn attend(&self, attention: &DeviceAttention<'_>, scratch: &mut AttentionScratch, out: DeviceMatrix<'_>) {
-        let (argument, heads, batch) = (attention.argument(out), attention.heads(), attention.batch);
+    pub fn attend(
+        &self,
+        attention: &DeviceAttention<'_>,
+        scratch: &mut AttentionScratch,
+        out: DeviceMatrix<'_>,
+    ) {
+        let (argument, heads, batch) =
+            (attention.argument(out), attention.heads(), attention.batch);
         let statistics = self.statistics(attention, &argument, scratch);
-        let (grid, absent) = (attention.tiles(heads, attention.width.div_ceil(SIDE)), DeviceMatrix::<f32>::default());
+        let (grid, absent) = (
+            attention.tiles(heads, attention.width.div_ceil(SIDE)),
+            DeviceMatrix::<f32>::default(),
+        );
         self.launch("exact_attend", grid, &[&argument, &statistics, &absent, &out]);
         if batch.decoding > 0 {
             let scores = self.shaped(&mut scratch.scores, batch.decoding * heads, batch.end);
-            self.launch("exact_attend_one", [heads, batch.decoding, 1], &[&argument, &scores, &out]);
+            self.launch(
+                "exact_attend_one",
+                [heads, batch.decoding, 1],
+                &[&argument, &scores, &out],
+            );
         }
     }
 
@@ -210,7 +237,9 @@ impl GpuStream {
         to: DeviceMatrix<'_>,
     ) {
         let DeviceAttention { qkv, cache, key_heads, width, is_causal, .. } = *attention;
-        assert!(is_causal && cache.is_none() && g.shape() == out.shape() && to.shape() == qkv.shape());
+        assert!(
+            is_causal && cache.is_none() && g.shape() == out.shape() && to.shape() == qkv.shape()
+        );
         let (argument, heads) = (attention.argument(out), attention.heads());
         let (statistics, mut first) = (self.statistics(attention, &argument, scratch), 0);
         let grid = half_warps(out.rows() * heads);
@@ -235,8 +264,13 @@ impl GpuStream {
         scratch: &mut AttentionScratch,
     ) -> u64 {
         let heads = attention.heads();
-        let statistics = self.shaped(&mut scratch.statistics, attention.batch.rows * heads, 3).address;
-        self.launch("exact_attention_statistics", attention.tiles(heads, 1), &[argument, &statistics]);
+        let statistics =
+            self.shaped(&mut scratch.statistics, attention.batch.rows * heads, 3).address;
+        self.launch(
+            "exact_attention_statistics",
+            attention.tiles(heads, 1),
+            &[argument, &statistics],
+        );
         statistics
     }
 }

@@ -63,7 +63,8 @@ struct Operands {
 impl KnownAnswers {
     pub(super) fn new(on: GpuStream) -> Self {
         let mut draw = Draw::new(&[0; 32], 0);
-        let inputs: Vec<f32> = (0..INPUTS).map(|_| f32::from(draw.next_u32() as i16) / 9_001.0).collect();
+        let inputs: Vec<f32> =
+            (0..INPUTS).map(|_| f32::from(draw.next_u32() as i16) / 9_001.0).collect();
         let weights = WeightFormat::ALL.map(|format| {
             // The mask keeps every half and every f32 between 2⁻³¹ and 1 in magnitude.
             let half = |_| (draw.next_u32() as u16 & 0xbbff | 0x3000).to_le_bytes();
@@ -74,7 +75,10 @@ impl KnownAnswers {
         let mut batches: [DeviceBatch; 2] = Default::default();
         let sequence = |tokens, position, pages| BatchSequence { tokens, position, pages };
         on.load_batch([sequence(&IDS, 0, &[])], &mut batches[0]);
-        on.load_batch([sequence(&IDS[1..], 3, &[0]), sequence(&IDS[..1], 20, &[1])], &mut batches[1]);
+        on.load_batch(
+            [sequence(&IDS[1..], 3, &[0]), sequence(&IDS[..1], 20, &[1])],
+            &mut batches[1],
+        );
         let digests = on.zeros(CASES.len());
         let operands = Operands {
             inputs: on.array(&inputs),
@@ -176,7 +180,8 @@ fn attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
 
 fn cached_attention(of: &mut Operands, record: &dyn Fn(&Operands)) {
     let cache = Some(part(&of.work, 0, 2, 2 * PAGE_TOKENS * 3));
-    let layer = DeviceAttention { cache, ..layer(&of.batches[1], part(&of.inputs, 2_000, ROWS, 12), 3) };
+    let layer =
+        DeviceAttention { cache, ..layer(&of.batches[1], part(&of.inputs, 2_000, ROWS, 12), 3) };
     of.on.store_kv(&layer);
     of.on.attend(&layer, &mut of.scratch, part(&of.work, 800, ROWS, 6));
     record(of);
@@ -213,7 +218,8 @@ fn embeddings(of: &mut Operands, record: &dyn Fn(&Operands)) {
         of.on.embed(weights.view(), ids.row_range(0..3), (1.1, true), out);
     }
     record(of);
-    let [g, table, sum] = [(0, ROWS), (200, 3), (300, ROWS)].map(|(at, rows)| part(&of.work, at, rows, 21));
+    let [g, table, sum] =
+        [(0, ROWS), (200, 3), (300, ROWS)].map(|(at, rows)| part(&of.work, at, rows, 21));
     of.on.embed_backward(g, ids, 1.1, table);
     of.on.copy_rows((table, Some(ids)), (sum, None));
     of.on.add(g, sum);
@@ -229,15 +235,27 @@ fn loss(of: &mut Operands, record: &dyn Fn(&Operands)) {
 
 fn optimiser(of: &mut Operands, record: &dyn Fn(&Operands)) {
     let (on, parameters, inputs) = (&of.on, &of.parameters, of.inputs.matrix(INPUTS));
-    let DeviceParameters { weights, gradients, moments: [first, second], sums, levels, .. } = parameters;
+    let DeviceParameters { weights, gradients, moments: [first, second], sums, levels, .. } =
+        parameters;
     [first, second, levels].into_iter().for_each(|array| on.fill(array, 0));
     on.fill(sums, 0);
     on.copy(inputs, weights.matrix(INPUTS));
     let (betas, rests, corrections) = ([0.9, 0.99], [0.1, 0.01], [0.19, 0.02]);
-    let step = AdamStep { rate: 0.01, betas, rests, corrections, epsilon: 1e-8, decay: 0.03, clip_factor: 1.0 };
+    let step = AdamStep {
+        rate: 0.01,
+        betas,
+        rests,
+        corrections,
+        epsilon: 1e-8,
+        decay: 0.03,
+        clip_factor: 1.0,
+    };
     for dither in [1, 1 << 31] {
         on.copy(weights.matrix(INPUTS), gradients.matrix(INPUTS));
-        on.round_gradients(parameters, ExampleDither { batch: 2, limit: 1 << 27, dither, key: 5, first: 9 });
+        on.round_gradients(
+            parameters,
+            ExampleDither { batch: 2, limit: 1 << 27, dither, key: 5, first: 9 },
+        );
         include(of, sums);
         include(of, gradients);
         include(of, &parameters.digests);

@@ -58,10 +58,14 @@ struct ParametersArgument {
 
 impl DeviceParameters {
     fn argument(&self) -> ParametersArgument {
-        let Self { weights, gradients, moments: [first, second], sums, levels, reductions, .. } = self;
+        let Self { weights, gradients, moments: [first, second], sums, levels, reductions, .. } =
+            self;
         let (pieces, tensors) = (self.pieces.len() / 4, self.tensors.len() / 3);
         let lengths = [gradients.len(), first.len(), second.len(), sums.len()];
-        assert!(lengths == [weights.len(); 4] && levels.len() == 2 * tensors, "the lengths are kept");
+        assert!(
+            lengths == [weights.len(); 4] && levels.len() == 2 * tensors,
+            "the lengths are kept"
+        );
         let addresses = [
             weights.address(),
             gradients.address(),
@@ -93,7 +97,12 @@ impl GpuStream {
             tensors.extend([first, count, (length as f32).to_bits()]);
             for start in (total..total + length).step_by(PIECE) {
                 let (size, start) = (PIECE.min(total + length - start), start as u64);
-                pieces.extend([start as u32, (start >> 32) as u32, dimension(size), dimension(tensor)]);
+                pieces.extend([
+                    start as u32,
+                    (start >> 32) as u32,
+                    dimension(size),
+                    dimension(tensor),
+                ]);
             }
             total += length;
         }
@@ -152,7 +161,11 @@ impl GpuStream {
 
     fn reduce(&self, argument: &ParametersArgument, reduction: Reduction) {
         let blocks = (argument.tensors as usize).div_ceil(THREADS);
-        self.launch("exact_piece_sums", half_warps(argument.pieces as usize), &[argument, &reduction]);
+        self.launch(
+            "exact_piece_sums",
+            half_warps(argument.pieces as usize),
+            &[argument, &reduction],
+        );
         self.launch("exact_tensor_sums", [blocks, 1, 1], &[argument, &reduction]);
     }
 }

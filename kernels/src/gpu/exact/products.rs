@@ -52,21 +52,33 @@ struct ProductArguments<'a> {
 
 impl<'a> DeviceProduct<'a> {
     /// Describes left · right, or left · rightᵀ if `is_transposed`.
-    pub fn of(left: DeviceMatrix<'a>, right: impl Into<WeightsView<'a>>, is_transposed: bool) -> Self {
+    pub fn of(
+        left: DeviceMatrix<'a>,
+        right: impl Into<WeightsView<'a>>,
+        is_transposed: bool,
+    ) -> Self {
         Self { left, right: right.into(), along_terms: [true, is_transposed], ends: None }
     }
 
     /// Describes leftᵀ · right, whose sums over the rows form blocks that end at `ends`, or else
     /// after every 256 rows. `ends` must ascend to the number of rows.
     #[must_use]
-    pub fn over_rows([left, right]: [DeviceMatrix<'a>; 2], ends: Option<DeviceMatrix<'a, u32>>) -> Self {
+    pub fn over_rows(
+        [left, right]: [DeviceMatrix<'a>; 2],
+        ends: Option<DeviceMatrix<'a, u32>>,
+    ) -> Self {
         Self { left, right: right.into(), along_terms: [false; 2], ends }
     }
 }
 
 impl GpuStream {
     /// Computes a product. Weights are widened to f32 as they are read.
-    pub fn multiply(&self, product: DeviceProduct<'_>, output: ProductOutput<'_>, out: DeviceMatrix<'_>) {
+    pub fn multiply(
+        &self,
+        product: DeviceProduct<'_>,
+        output: ProductOutput<'_>,
+        out: DeviceMatrix<'_>,
+    ) {
         let DeviceProduct { left, right, along_terms, ends } = product;
         let operands = [left.into(), right];
         let [[rows, terms], [columns, right_terms]] = [0, 1].map(|i| {
@@ -114,7 +126,11 @@ impl GpuStream {
             let out = out.column_range(first..first + weights.rows());
             first += weights.rows();
             if !weights.format().is_quantised() {
-                self.multiply(DeviceProduct::of(x, weights, true), ProductOutput::Overwrite(bias), out);
+                self.multiply(
+                    DeviceProduct::of(x, weights, true),
+                    ProductOutput::Overwrite(bias),
+                    out,
+                );
                 continue;
             }
             assert!(x.shape() == [out.rows, weights.columns], "the factors of a product agree");

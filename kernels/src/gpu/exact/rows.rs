@@ -73,7 +73,10 @@ impl GpuStream {
         to: Option<DeviceMatrix<'_>>,
     ) {
         let ((norm, heads), unit) = (norm.argument(g), unit.matrix(g.columns()));
-        assert!(unit.shape() == g.shape() && to.unwrap_or(g).shape() == g.shape(), "the shapes agree");
+        assert!(
+            unit.shape() == g.shape() && to.unwrap_or(g).shape() == g.shape(),
+            "the shapes agree"
+        );
         let (factors, to) = (factors.matrix(1).list(heads), to.unwrap_or_default());
         self.launch("exact_norm_back", half_warps(heads), &[&g, &norm, &unit, &factors, &to]);
     }
@@ -98,7 +101,12 @@ impl GpuStream {
     }
 
     /// Replaces the input `x` with its gradient, given the output's gradient `g`.
-    pub fn activate_backward(&self, function: Activation, x: DeviceMatrix<'_>, g: DeviceMatrix<'_>) {
+    pub fn activate_backward(
+        &self,
+        function: Activation,
+        x: DeviceMatrix<'_>,
+        g: DeviceMatrix<'_>,
+    ) {
         assert!(x.rows == g.rows && function.output_width(x.columns()) == g.columns());
         assert_ne!(function, Activation::GeluErf, "only inference uses this function");
         self.launch("exact_activate_back", strips(g), &[&x, &function, &g]);
@@ -116,7 +124,8 @@ impl GpuStream {
     /// Computes `to = x · factor`.
     pub fn scale(&self, x: DeviceMatrix<'_>, factor: f32, to: DeviceMatrix<'_>) {
         assert_eq!(x.shape(), to.shape(), "the shapes agree");
-        let (table, grid) = (WeightsView::from(x), [to.rows(), to.columns().div_ceil(4 * THREADS), 1]);
+        let (table, grid) =
+            (WeightsView::from(x), [to.rows(), to.columns().div_ceil(4 * THREADS), 1]);
         self.launch("exact_embed", grid, &[&table, &0_u64, &factor, &0_u32, &to]);
     }
 
@@ -147,7 +156,11 @@ impl GpuStream {
     ) {
         assert_eq!(table.columns, to.columns, "the shapes agree");
         let grid = [to.rows(), to.columns().div_ceil(4 * THREADS), 1];
-        self.launch("exact_embed", grid, &[&table, &ids.list(to.rows()), &scale, &u32::from(adds), &to]);
+        self.launch(
+            "exact_embed",
+            grid,
+            &[&table, &ids.list(to.rows()), &scale, &u32::from(adds), &to],
+        );
     }
 
     /// Adds `scale` times row i of `g` to row `ids[i]` of a table, in ascending order of i.
@@ -172,7 +185,11 @@ impl GpuStream {
         losses: DeviceMatrix<'_>,
     ) {
         let (rows, targets) = (logits.rows(), targets.list(logits.rows()));
-        self.launch("exact_cross_entropy", [rows, 1, 1], &[&logits, &targets, &share, &losses.list(rows)]);
+        self.launch(
+            "exact_cross_entropy",
+            [rows, 1, 1],
+            &[&logits, &targets, &share, &losses.list(rows)],
+        );
     }
 
     /// Writes the low and the high word of the sum of each row's bit patterns, in which −0 counts
@@ -183,7 +200,11 @@ impl GpuStream {
 
     /// Adds a hash of an array to a word.
     pub(super) fn digest<T>(&self, array: &DeviceArray<T>, to: DeviceMatrix<'_, u32>) {
-        self.launch("exact_digest", [1; 3], &[&array.address(), &dimension(array.len()), &to.list(1)]);
+        self.launch(
+            "exact_digest",
+            [1; 3],
+            &[&array.address(), &dimension(array.len()), &to.list(1)],
+        );
     }
 }
 

@@ -152,7 +152,9 @@ impl GpuStream {
     pub fn fill<T>(&self, array: &DeviceArray<T>, bits: u32) {
         if !array.is_empty() {
             // SAFETY: the array has this many words.
-            self.call(|on| unsafe { sys::cuMemsetD32Async(array.address(), bits, array.len(), on) });
+            self.call(|on| unsafe {
+                sys::cuMemsetD32Async(array.address(), bits, array.len(), on)
+            });
         }
     }
 
@@ -233,7 +235,8 @@ impl GpuStream {
         }
         let address = |argument: &&dyn Argument| ptr::from_ref(*argument).cast_mut().cast();
         let mut addresses: Vec<*mut c_void> = arguments.iter().map(address).collect();
-        let (function, list) = (ptr::with_exposed_provenance_mut(kernel.handle), addresses.as_mut_ptr());
+        let (function, list) =
+            (ptr::with_exposed_provenance_mut(kernel.handle), addresses.as_mut_ptr());
         let ([x, y, z], threads) = (grid.map(dimension), dimension(THREADS));
         // SAFETY: the driver copies the arguments, whose sizes are right, before it returns. A kernel
         // can reach only device memory.
@@ -263,7 +266,8 @@ impl GpuStream {
             // The margin leaves room for a step's uploads before its largest download.
             if bytes + PINNED_BYTES_MIN > staging.bytes().len() {
                 // SAFETY: the bytes are read only after a copy has written them.
-                let allocate = || Ok(unsafe { LockedBuffer::uninitialized(bytes + PINNED_BYTES_MIN) }?);
+                let allocate =
+                    || Ok(unsafe { LockedBuffer::uninitialized(bytes + PINNED_BYTES_MIN) }?);
                 staging.pinned = Some(self.attempt(allocate).ok_or(Stopped)?);
             }
         }
@@ -305,7 +309,9 @@ impl GpuStream {
         }
         match self.device.device.make_current().map_err(DeviceError::from).and_then(|()| call()) {
             Ok(value) => return Some(value),
-            Err(DeviceError::OutOfMemory) => self.failure.set(DeviceError::OutOfMemory).unwrap_or(()),
+            Err(DeviceError::OutOfMemory) => {
+                self.failure.set(DeviceError::OutOfMemory).unwrap_or(())
+            }
             Err(error) => self.device.withdraw(error),
         }
         None

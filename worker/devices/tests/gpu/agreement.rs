@@ -2,7 +2,9 @@
 
 use crate::support::assert_agreement;
 use matrixai_devices::trials::Trial;
-use matrixai_inference::{Encoder, EngineLimits, GenerationRequest, Model, StageEngine, StageEvent};
+use matrixai_inference::{
+    Encoder, EngineLimits, GenerationRequest, Model, StageEngine, StageEvent,
+};
 use matrixai_kernels::{
     Unthrottled,
     exact::{InstructionSet, ThreadPool, WeightFormat},
@@ -23,7 +25,9 @@ use matrixai_protocol::{
 use serde_json::json;
 
 fn check(trial: &Trial) {
-    assert_agreement(&trial.name, |device| [trial.train(device).unwrap(), trial.generate(device).unwrap()]);
+    assert_agreement(&trial.name, |device| {
+        [trial.train(device).unwrap(), trial.generate(device).unwrap()]
+    });
 }
 
 fn thread_pool() -> ThreadPool {
@@ -51,8 +55,14 @@ fn every_family_with_and_without_adapters() {
             ..AttentionKind::full(4, 100)
         };
         // The second layer has no RoPE, as in SmolLM3.
-        let (attention_kinds, layer_kinds) = (vec![scaled, AttentionKind::full(0, 100)], vec![0, 1]);
-        let features = DecoderFeatures { fused_projections: true, attention_kinds, layer_kinds, ..Default::default() };
+        let (attention_kinds, layer_kinds) =
+            (vec![scaled, AttentionKind::full(0, 100)], vec![0, 1]);
+        let features = DecoderFeatures {
+            fused_projections: true,
+            attention_kinds,
+            layer_kinds,
+            ..Default::default()
+        };
         (decoder.layers, decoder.tied, decoder.features) = (2, false, features);
     });
     let qwen = with(Trial::llama(), |decoder| {
@@ -81,7 +91,8 @@ fn every_weight_format() {
 
 #[test]
 fn sequences_that_span_tiles_pages_and_blocks() {
-    let long = |trial: Trial| Trial { lengths: vec![263, 65, 2], ..with(trial, |of| of.positions = 300) };
+    let long =
+        |trial: Trial| Trial { lengths: vec![263, 65, 2], ..with(trial, |of| of.positions = 300) };
     check(&long(Trial::llama()));
     check(&long(with(Trial::gemma(), |of| of.features.attention_kinds[0].window = 70)));
 }
@@ -120,13 +131,15 @@ fn a_fork_and_a_restored_model_continue_alike() {
 #[test]
 fn stages_of_a_training() {
     let trial = Trial { has_adapter: true, ..with(Trial::llama(), |of| of.layers = 2) };
-    let (ids, place) = (&trial.texts()[0], ExamplePlace { step: 0, position: 1, examples: 2, loss_tokens: 20 });
+    let (ids, place) =
+        (&trial.texts()[0], ExamplePlace { step: 0, position: 1, examples: 2, loss_tokens: 20 });
     assert_agreement("stages", |device| {
         let [mut first, mut last] = [0..1, 1..2].map(|layers| {
             let stage = Stage::load(&trial.spec(), &[trial.weights()], layers, thread_pool());
             let mut stage = stage.unwrap().on_device(device).unwrap();
             let weights = noise(stage.trainable_parameters());
-            let (second_moments, levels) = (weights.iter().map(|w| w * w).collect(), vec![1e-6; 28]);
+            let (second_moments, levels) =
+                (weights.iter().map(|w| w * w).collect(), vec![1e-6; 28]);
             stage.set_adapter(&StageAdapter { step: 0, weights, second_moments, levels }).unwrap();
             stage
         });
@@ -134,7 +147,9 @@ fn stages_of_a_training() {
         let forward = first.forward(tokens, &mut Unthrottled).unwrap();
         let hidden = StageInput::Hidden(&forward.hidden);
         let loss = last.loss(hidden, ids, &mut Unthrottled).unwrap();
-        let late = last.backward(hidden, BackwardStart::Targets(ids), place, sums, &mut Unthrottled).unwrap();
+        let late = last
+            .backward(hidden, BackwardStart::Targets(ids), place, sums, &mut Unthrottled)
+            .unwrap();
         let start = BackwardStart::Gradient(&late.gradient);
         let early = first.backward(tokens, start, place, sums, &mut Unthrottled).unwrap();
         assert!(sums.iter().any(|sum| *sum != 0));
@@ -145,11 +160,23 @@ fn stages_of_a_training() {
 #[test]
 fn stages_of_a_generation() {
     let trial = with(Trial::llama(), |of| of.layers = 2);
-    let limits = EngineLimits { context: 64, kv_cache_bytes: 1 << 20, batch_sequences: 2, batch_tokens: 8, reuses_prefixes: false };
-    let request = || GenerationRequest { prompt: trial.texts().remove(0), tokens_max: 1, hashes_logits: true, ..Default::default() };
+    let limits = EngineLimits {
+        context: 64,
+        kv_cache_bytes: 1 << 20,
+        batch_sequences: 2,
+        batch_tokens: 8,
+        reuses_prefixes: false,
+    };
+    let request = || GenerationRequest {
+        prompt: trial.texts().remove(0),
+        tokens_max: 1,
+        hashes_logits: true,
+        ..Default::default()
+    };
     assert_agreement("stages", |device| {
         let [(mut first, early), (mut last, late)] = [0..1, 1..2].map(|layers| {
-            let model = Model::load_layers(device, &trial.decoder, &[trial.weights()], layers).unwrap();
+            let model =
+                Model::load_layers(device, &trial.decoder, &[trial.weights()], layers).unwrap();
             let mut stage = StageEngine::new(model, thread_pool(), limits).unwrap();
             let id = stage.start(request()).unwrap();
             (stage, id)
@@ -176,11 +203,19 @@ fn embeddings() {
     }
     let block = |part: &str| format!("encoder.layer.0.{part}");
     let squares = ["self.query", "self.key", "self.value", "output.dense"];
-    let layers = (squares.map(|part| (block(&format!("attention.{part}")), vec![width, width])).into_iter())
-        .chain([(block("intermediate.dense"), vec![inner, width]), (block("output.dense"), vec![width, inner])])
-        .chain(["embeddings".to_owned(), block("attention.output"), block("output")].map(|of| (format!("{of}.LayerNorm"), vec![width])));
+    let layers =
+        (squares.map(|part| (block(&format!("attention.{part}")), vec![width, width])).into_iter())
+            .chain([
+                (block("intermediate.dense"), vec![inner, width]),
+                (block("output.dense"), vec![width, inner]),
+            ])
+            .chain(
+                ["embeddings".to_owned(), block("attention.output"), block("output")]
+                    .map(|of| (format!("{of}.LayerNorm"), vec![width])),
+            );
     for (name, shape) in layers {
-        shapes.extend([(format!("{name}.bias"), vec![shape[0]]), (format!("{name}.weight"), shape)]);
+        shapes
+            .extend([(format!("{name}.bias"), vec![shape[0]]), (format!("{name}.weight"), shape)]);
     }
     let (mut header, mut end) = (json!({}), 0);
     for (name, shape) in shapes {
@@ -188,8 +223,10 @@ fn embeddings() {
         end += 4 * shape.iter().product::<usize>();
         header[name] = json!({ "dtype": "F32", "shape": shape, "data_offsets": [start, end] });
     }
-    let (header, data) = (header.to_string(), noise(end / 4).into_iter().flat_map(f32::to_le_bytes));
-    let file: Vec<u8> = (header.len() as u64).to_le_bytes().into_iter().chain(header.bytes()).chain(data).collect();
+    let (header, data) =
+        (header.to_string(), noise(end / 4).into_iter().flat_map(f32::to_le_bytes));
+    let file: Vec<u8> =
+        (header.len() as u64).to_le_bytes().into_iter().chain(header.bytes()).chain(data).collect();
     let config = EncoderConfig {
         vocabulary: 37,
         positions: 70,

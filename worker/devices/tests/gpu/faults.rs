@@ -8,7 +8,9 @@ use matrixai_kernels::{Stopped, Unthrottled};
 fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
     let driver = driver();
     assert_eq!(ExactGpu::kernels().count(), 33);
-    for fault in ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()]) {
+    for fault in
+        ExactGpu::kernels().flat_map(|kernel| [format!("flip {kernel}"), kernel.to_owned()])
+    {
         let gpu = mock_gpu(&driver);
         driver.inject(&fault).unwrap();
         let failure = gpu.confirm().expect_err(&fault);
@@ -21,7 +23,8 @@ fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
 #[test]
 fn planted_races_overruns_and_misalignments_are_found() {
     let driver = driver();
-    let racing = ["product", "product_narrow", "quantised", "attend", "attend_one", "cross_entropy"];
+    let racing =
+        ["product", "product_narrow", "quantised", "attend", "attend_one", "cross_entropy"];
     let reading = ["product", "norm", "adamw", "attend"];
     for (fault, kernels, code) in [
         ("race", &racing[..], "unspecified launch failure"),
@@ -31,7 +34,11 @@ fn planted_races_overruns_and_misalignments_are_found() {
         for kernel in kernels {
             let gpu = mock_gpu(&driver);
             driver.inject(&format!("{fault} exact_{kernel}")).unwrap();
-            assert_eq!(gpu.confirm(), Err(DeviceError::Driver(format!("{code:?}"))), "{fault} {kernel}");
+            assert_eq!(
+                gpu.confirm(),
+                Err(DeviceError::Driver(format!("{code:?}"))),
+                "{fault} {kernel}"
+            );
             driver.inject("").unwrap();
         }
     }
@@ -50,7 +57,8 @@ fn only_a_sound_device_qualifies() {
 fn a_lost_device_stops_its_models() {
     let driver = driver();
     let (trial, device) = (Trial::llama(), ComputeDevice::Gpu(mock_gpu(&driver)));
-    let (mut engine, trainer) = (trial.engine(&device, 9).unwrap(), trial.trainer().on_device(&device).unwrap());
+    let (mut engine, trainer) =
+        (trial.engine(&device, 9).unwrap(), trial.trainer().on_device(&device).unwrap());
     engine.step(&mut Unthrottled).unwrap();
     driver.inject("lost exact_attend_one").unwrap();
     assert_eq!(engine.step(&mut Unthrottled), Err(Stopped));
@@ -69,7 +77,10 @@ fn a_lack_of_memory_fails_only_the_model_that_meets_it() {
         [trial.trainer().on_device(&device).err(), trial.engine(&device, 1).err()]
     });
     let errors: Vec<_> = outcomes.flatten().flatten().collect();
-    assert!(errors.len() > 10 && errors.iter().all(|error| *error == DeviceError::OutOfMemory), "{errors:?}");
+    assert!(
+        errors.len() > 10 && errors.iter().all(|error| *error == DeviceError::OutOfMemory),
+        "{errors:?}"
+    );
     driver.inject("").unwrap();
     assert_eq!(trial.train(&device), expected);
 }

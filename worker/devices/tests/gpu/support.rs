@@ -27,7 +27,10 @@ pub(crate) fn mock_gpu(driver: &MockDriver) -> ExactGpu {
 }
 
 /// Runs a test with the CPU and with a real or a mock GPU, and asserts that its results are equal.
-pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(name: &str, run: impl Fn(&ComputeDevice) -> T) {
+pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
+    name: &str,
+    run: impl Fn(&ComputeDevice) -> T,
+) {
     let mock = std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(driver);
     let real = || ExactGpu::open(ExactGpu::ordinals(None)[0], 1.0).unwrap();
     let gpu = ComputeDevice::Gpu(mock.as_deref().map_or_else(real, mock_gpu));

@@ -26,21 +26,36 @@ fn a_step_moves_only_tokens_losses_and_the_gradient_that_is_sent() {
     for has_adapter in [false, true] {
         let trial = Trial { has_adapter, lengths: vec![3, 60], ..Trial::gemma() };
         let mut model = trial.trainer().on_device(&device).unwrap();
-        let (gradient_bytes, tensors) = (4 * model.parameters() as u64, model.layout().len() as u64);
+        let (gradient_bytes, tensors) =
+            (4 * model.parameters() as u64, model.layout().len() as u64);
         // Even the first step allocates nothing, and neither does a longer one after it.
         for ids in trial.texts() {
-            let (batch, tokens) = ([Example { ids: &ids, loss_mask: &vec![true; ids.len()] }], ids.len() as u64 - 1);
+            let (batch, tokens) =
+                ([Example { ids: &ids, loss_mask: &vec![true; ids.len()] }], ids.len() as u64 - 1);
             // Each token has an id, a position, a target and that target's row. The sequence's
             // bounds take four words, and one word says whether the step has diverged.
             let (lists, losses) = (16 * tokens + 16, 4 * tokens);
-            let step = measure(&driver, || assert!(model.step(&batch, 0.01, &mut Unthrottled).unwrap().finite));
+            let step = measure(&driver, || {
+                assert!(model.step(&batch, 0.01, &mut Unthrottled).unwrap().finite)
+            });
             assert_eq!(step, [lists, losses + 4, 0, 2]);
 
             let mut share = Share::new(model.parameters());
-            let kept = measure(&driver, || share.add_deferred(&mut model, (&batch, 0), &mut Unthrottled).unwrap());
-            assert_eq!(kept, [lists, losses + 4 * tensors, 0, 2], "the share's seal needs the digests");
-            assert_eq!(measure(&driver, || share.collect(&mut model).unwrap()), [0, gradient_bytes, 0, 1]);
-            let apply = || assert!(model.apply_total((share.sums_mut(), 1), 0.01, &mut Unthrottled).unwrap());
+            let kept = measure(&driver, || {
+                share.add_deferred(&mut model, (&batch, 0), &mut Unthrottled).unwrap()
+            });
+            assert_eq!(
+                kept,
+                [lists, losses + 4 * tensors, 0, 2],
+                "the share's seal needs the digests"
+            );
+            assert_eq!(
+                measure(&driver, || share.collect(&mut model).unwrap()),
+                [0, gradient_bytes, 0, 1]
+            );
+            let apply = || {
+                assert!(model.apply_total((share.sums_mut(), 1), 0.01, &mut Unthrottled).unwrap())
+            };
             assert_eq!(measure(&driver, apply), [gradient_bytes, 4, 0, 1]);
         }
     }
@@ -55,7 +70,8 @@ fn a_decoded_token_takes_one_synchronisation_and_no_allocation() {
     let logit_bytes = 2 * 4 * u64::from(trial.decoder.vocabulary);
     // The first sequence grows into a second page.
     for token in 0..9 {
-        let [uploaded, rest @ ..] = measure(&driver, || drop(engine.step(&mut Unthrottled).unwrap()));
+        let [uploaded, rest @ ..] =
+            measure(&driver, || drop(engine.step(&mut Unthrottled).unwrap()));
         assert_eq!(rest, [logit_bytes, 0, 1], "token {token}");
         // Each sequence has an id, a position, a slot, four bounds, a row and its page table.
         assert!(token == 0 || [72, 76].contains(&uploaded), "{uploaded}");

@@ -4,8 +4,8 @@ use crate::support::{
     LIMITS, answer, greedy, llama, lora, random_file, random_model, run, thread_pool, tokens,
 };
 use matrixai_inference::{
-    EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model,
-    SequenceChunk, kv_cache_bytes,
+    EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model, SequenceChunk,
+    kv_cache_bytes,
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_kernels::gpu::exact::ComputeDevice;

@@ -82,7 +82,12 @@ impl Share {
         model.collect_sums(&mut self.sums)
     }
 
-    fn prepare<'a>(&self, model: &mut Transformer, batch: &[Example<'a>], position: u32) -> (Example<'a>, ExamplePlace) {
+    fn prepare<'a>(
+        &self,
+        model: &mut Transformer,
+        batch: &[Example<'a>],
+        position: u32,
+    ) -> (Example<'a>, ExamplePlace) {
         if self.is_empty() {
             // A GPU may still hold the gradients of a share that was abandoned.
             model.discard_sums();

@@ -284,7 +284,8 @@ impl Layers for CpuLayers<'_> {
         out: &mut Floats,
     ) -> Result<(), Stopped> {
         let width = out.len() / micro_batch.rows();
-        let (kv_cache, out) = (self.kv_cache.as_mut().map(|all| all.block(block)), MatrixMut::new(out, width));
+        let (kv_cache, out) =
+            (self.kv_cache.as_mut().map(|all| all.block(block)), MatrixMut::new(out, width));
         self.attention.forward(&mut self.scope, (block, micro_batch), qkv, kv_cache, out)
     }
 

@@ -46,7 +46,12 @@ pub(super) struct HostOptimiser {
 
 impl GpuModel {
     /// Copies a model's frozen tensors to a GPU. The caller must set its weights.
-    pub(super) fn new(gpu: &ExactGpu, plan: &Plan, store: &ParameterStore, tokens_max: usize) -> Self {
+    pub(super) fn new(
+        gpu: &ExactGpu,
+        plan: &Plan,
+        store: &ParameterStore,
+        tokens_max: usize,
+    ) -> Self {
         let on = gpu.stream();
         let frozen = store.slots.iter().map(|slot| match slot {
             Slot::Widened(values) => Frozen::Widened(on.array(values)),
@@ -76,7 +81,11 @@ impl GpuModel {
         for kind in plan.decoder.attention_kinds() {
             let mut table = RopeTable::new(&kind);
             table.extend_to(tokens_max);
-            scratch.kinds.push((kind.window as usize, kind.rotary_width as usize, on.array(table.angles())));
+            scratch.kinds.push((
+                kind.window as usize,
+                kind.rotary_width as usize,
+                on.array(table.angles()),
+            ));
         }
         Self {
             parameters: on.parameters(store.layout.iter().map(|tensor| tensor.range.len())),
@@ -134,7 +143,10 @@ impl GpuModel {
             let levels = self.download(&self.parameters.levels);
             HostOptimiser {
                 moments: self.parameters.moments.each_ref().map(|moment| self.download(moment)),
-                levels: levels.chunks(2).map(|of| TensorLevel { floor: of[0], level: of[1] }).collect(),
+                levels: levels
+                    .chunks(2)
+                    .map(|of| TensorLevel { floor: of[0], level: of[1] })
+                    .collect(),
             }
         })
     }
@@ -146,7 +158,11 @@ impl GpuModel {
     }
 
     pub(super) fn set_weights(&mut self, weights: &[f32]) {
-        assert_eq!(weights.len(), self.parameters.weights.len(), "there is one value per parameter");
+        assert_eq!(
+            weights.len(),
+            self.parameters.weights.len(),
+            "there is one value per parameter"
+        );
         self.on.upload(weights, &mut self.parameters.weights);
         self.weights.take();
     }

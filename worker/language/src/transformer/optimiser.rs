@@ -63,7 +63,8 @@ impl Optimiser {
 
     /// Counts a step, and returns its constants without clipping, and any limit of the gradient's norm.
     pub(super) fn advance(&mut self, rate: f32) -> (AdamStep, Option<f32>) {
-        let AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } = self.settings;
+        let AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 } =
+            self.settings;
         let betas = [beta1_e12, beta2_e12].map(fraction);
         self.powers = [self.powers[0] * betas[0], self.powers[1] * betas[1]];
         let step = AdamStep {

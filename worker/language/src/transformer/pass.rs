@@ -125,7 +125,11 @@ impl<L: Layers> Pass<'_, L> {
     }
 
     /// Runs the forward pass from the token ids to the final norm.
-    fn forward(&mut self, micro_batch: &MicroBatch, saves_activations: bool) -> Result<(), Stopped> {
+    fn forward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        saves_activations: bool,
+    ) -> Result<(), Stopped> {
         self.layers.begin(micro_batch);
         self.layers.embed(micro_batch, &mut self.buffers.residual)?;
         self.sublayers_forward(micro_batch, 0..self.plan.sublayers.len(), saves_activations)?;
@@ -144,7 +148,8 @@ impl<L: Layers> Pass<'_, L> {
         buffers.saved.resize_with(plan.sublayers.len(), SavedActivations::default);
         layers.fit(&mut buffers.side, rows * plan.width());
         for index in range {
-            let (sublayer, projected_width) = (&plan.sublayers[index], plan.sublayers[index].projected_width());
+            let (sublayer, projected_width) =
+                (&plan.sublayers[index], plan.sublayers[index].projected_width());
             let saved = &mut buffers.saved[if saves_activations { index } else { 0 }];
             let NormActivations { y: normed, normalised } = &mut saved.normed;
             layers.norm(&sublayer.norm, &buffers.residual, normed, normalised)?;
@@ -161,12 +166,25 @@ impl<L: Layers> Pass<'_, L> {
             if sublayer.is_attention {
                 layers.attend((index / 2, micro_batch), &mut saved.projected, &mut saved.mixed)?;
             } else {
-                layers.activate(plan.activation(), (&saved.projected, projected_width), &mut saved.mixed)?;
+                layers.activate(
+                    plan.activation(),
+                    (&saved.projected, projected_width),
+                    &mut saved.mixed,
+                )?;
             }
             let output = (&mut buffers.side, all.clone());
-            layers.linear(&sublayer.output_projection, &saved.mixed, &mut saved.low_rank_output, output)?;
+            layers.linear(
+                &sublayer.output_projection,
+                &saved.mixed,
+                &mut saved.low_rank_output,
+                output,
+            )?;
             if let Some(norm) = &sublayer.output_norm {
-                layers.norm_in_place(norm, (&mut buffers.side, all.clone()), &mut saved.output_norm)?;
+                layers.norm_in_place(
+                    norm,
+                    (&mut buffers.side, all.clone()),
+                    &mut saved.output_norm,
+                )?;
             }
             layers.add(&buffers.side, &mut buffers.residual)?;
         }
@@ -216,7 +234,8 @@ impl<L: Layers> Pass<'_, L> {
         let Self { plan: Plan { head, .. }, layers, buffers } = self;
         layers.cross_entropy(targets, (&mut buffers.logits, columns.clone()), share, losses)?;
         if share.is_some() {
-            let (saved, g) = ((&buffers.loss_rows, &L::Buffer::default()), (&buffers.logits, columns));
+            let (saved, g) =
+                ((&buffers.loss_rows, &L::Buffer::default()), (&buffers.logits, columns));
             layers.linear_backward(head, saved, g, ends, (&mut buffers.mixed, false))?;
             layers.scatter(targets, &buffers.mixed, &mut buffers.side);
         }
@@ -280,13 +299,24 @@ impl<L: Layers> Pass<'_, L> {
                 &buffers.residual
             };
             let (input, dx) = ((&saved.mixed, &saved.low_rank_output), (&mut buffers.mixed, false));
-            layers.linear_backward(&sublayer.output_projection, input, (g, all.clone()), ends, dx)?;
+            layers.linear_backward(
+                &sublayer.output_projection,
+                input,
+                (g, all.clone()),
+                ends,
+                dx,
+            )?;
             let projected = if sublayer.is_attention {
                 let inputs = [&saved.projected, &saved.mixed, &buffers.mixed];
                 layers.attend_backward((index / 2, micro_batch), inputs, &mut buffers.projected)?;
                 let head_norms = sublayer.head_norms.iter().flatten().zip(&saved.head_norms);
                 for ((norm, normalised), columns) in head_norms.zip(query_and_key_columns(plan)) {
-                    layers.norm_in_place_backward(norm, normalised, (&mut buffers.projected, columns), ends)?;
+                    layers.norm_in_place_backward(
+                        norm,
+                        normalised,
+                        (&mut buffers.projected, columns),
+                        ends,
+                    )?;
                 }
                 &buffers.projected
             } else {
@@ -296,7 +326,8 @@ impl<L: Layers> Pass<'_, L> {
             };
             let projections = sublayer.input_projections.iter().zip(projection_columns(sublayer));
             for ((projection, columns), low_rank) in projections.zip(&saved.low_rank_inputs) {
-                let (input, dx) = ((&saved.normed.y, low_rank), (&mut buffers.side, columns.range.start > 0));
+                let (input, dx) =
+                    ((&saved.normed.y, low_rank), (&mut buffers.side, columns.range.start > 0));
                 layers.linear_backward(projection, input, (projected, columns), ends, dx)?;
             }
             let (side, residual) = (&mut buffers.side, &mut buffers.residual);
@@ -318,7 +349,8 @@ fn projection_columns(sublayer: &Sublayer) -> impl Iterator<Item = Columns> {
 
 /// Returns the columns of the queries and of the keys within the input of the attention.
 fn query_and_key_columns(Plan { decoder, .. }: &Plan) -> [Columns; 2] {
-    let [queries, keys] = [decoder.heads, decoder.key_heads].map(|n| (n * decoder.head_width) as usize);
+    let [queries, keys] =
+        [decoder.heads, decoder.key_heads].map(|n| (n * decoder.head_width) as usize);
     [0..queries, queries..queries + keys].map(|range| Columns { pitch: queries + 2 * keys, range })
 }
 

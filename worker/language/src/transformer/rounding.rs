@@ -156,7 +156,11 @@ impl Rounder {
         }
     }
 
-    pub(super) fn begin_example<'a>(&'a self, second: &'a [f32], constants: ExampleDither) -> ExampleRounding<'a> {
+    pub(super) fn begin_example<'a>(
+        &'a self,
+        second: &'a [f32],
+        constants: ExampleDither,
+    ) -> ExampleRounding<'a> {
         let digests = self.levels.iter().map(|_| AtomicU32::new(0)).collect();
         ExampleRounding { rounder: self, second, constants, digests }
     }

@@ -58,7 +58,11 @@ impl GradientWork for StageWork<'_> {
     /// The gradient of the input, the loss and the witness of the forward pass.
     type Output = (Vec<f32>, Option<f64>, Witness);
 
-    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<Self::Output, Stopped> {
+    fn run<L: Layers>(
+        self,
+        pass: &mut Pass<'_, L>,
+        on_stage: &mut OnStage<'_, L>,
+    ) -> Result<Self::Output, Stopped> {
         let Self { input: (micro_batch, hidden), layers, start, place } = self;
         let mut witness = pass.layers_forward((micro_batch, hidden), layers, true)?;
         let loss = if let BackwardStart::Gradient(gradient) = start {

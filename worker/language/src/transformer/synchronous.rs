@@ -20,14 +20,22 @@ use matrixai_protocol::{Hash, steps::BLOCK_VALUES};
 pub(super) trait GradientWork {
     type Output;
 
-    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<Self::Output, Stopped>;
+    fn run<L: Layers>(
+        self,
+        pass: &mut Pass<'_, L>,
+        on_stage: &mut OnStage<'_, L>,
+    ) -> Result<Self::Output, Stopped>;
 }
 
 /// The passes of one example through the whole model, which yield its loss in units.
 impl GradientWork for (Example<'_>, ExamplePlace) {
     type Output = u64;
 
-    fn run<L: Layers>(self, pass: &mut Pass<'_, L>, on_stage: &mut OnStage<'_, L>) -> Result<u64, Stopped> {
+    fn run<L: Layers>(
+        self,
+        pass: &mut Pass<'_, L>,
+        on_stage: &mut OnStage<'_, L>,
+    ) -> Result<u64, Stopped> {
         let (example, place) = self;
         let loss = pass.loss_sum(&[example], Some(1.0 / place.loss_tokens as f32), on_stage)?;
         Ok(place.loss_units(loss))
@@ -77,7 +85,8 @@ impl Transformer {
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
-        let (loss, digests) = self.round(example, (&example.1, salt), (sums, on_block), throttle)?;
+        let (loss, digests) =
+            self.round(example, (&example.1, salt), (sums, on_block), throttle)?;
         let digest = self.digest(digests)?;
         if self.gpu.is_some() {
             self.collect_sums(sums)?;
@@ -95,7 +104,8 @@ impl Transformer {
         sums: &mut [i32],
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
-        let (loss, digests) = self.round(example, (&example.1, salt), (sums, &mut |_, _| {}), throttle)?;
+        let (loss, digests) =
+            self.round(example, (&example.1, salt), (sums, &mut |_, _| {}), throttle)?;
         Ok(ExampleOutcome { loss, digest: self.digest(digests)? })
     }
 
@@ -125,7 +135,9 @@ impl Transformer {
         let (mut units, examples) = (0, batch.len() as u32);
         for (position, &example) in (0..).zip(batch) {
             let place = ExamplePlace::new(step, batch, position);
-            units += self.round((example, place), (&place, &[0; 32]), (sums, &mut |_, _| {}), throttle)?.0;
+            units += self
+                .round((example, place), (&place, &[0; 32]), (sums, &mut |_, _| {}), throttle)?
+                .0;
         }
         let finite = match &mut self.gpu {
             Some(gpu) => gpu.update(self.optimiser.advance(rate), Some(examples))?,
@@ -147,7 +159,8 @@ impl Transformer {
         let dither = self.rounder.dither(place, salt);
         self.begin();
         if let Some(gpu) = &mut self.gpu {
-            let output = work.run(&mut gpu.pass((&self.plan, &self.store), throttle), &mut |_, _| Ok(()))?;
+            let output =
+                work.run(&mut gpu.pass((&self.plan, &self.store), throttle), &mut |_, _| Ok(()))?;
             gpu.round(dither);
             return Ok((output, Vec::new()));
         }

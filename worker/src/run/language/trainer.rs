@@ -176,7 +176,12 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
         );
         let model = model.map_err(Failure::bad_data)?;
         let initial_weights = model.trained().into();
-        Ok(LoadedModel { context, tokens, initial_weights, model: Mutex::new(model.on_device(&device)?) })
+        Ok(LoadedModel {
+            context,
+            tokens,
+            initial_weights,
+            model: Mutex::new(model.on_device(&device)?),
+        })
     };
     job.compute(|_| Some(build())).await?.0
 }

@@ -74,7 +74,8 @@ impl ModelRunner {
     pub(super) fn start(processor: Processor, compute: Compute) -> Self {
         let ((sender, inbox), capacity) = (mpsc::channel(INBOX_MAX), processor.capacity());
         let (sessions, failure) = (BTreeMap::new(), Arc::default());
-        let driven = Driven { processor, inbox, sessions, uncharged_us: 0, failure: Arc::clone(&failure) };
+        let driven =
+            Driven { processor, inbox, sessions, uncharged_us: 0, failure: Arc::clone(&failure) };
         tokio::spawn(drive(driven, compute));
         Self { inbox: sender, capacity, sessions: 0, failure, turn: Arc::default() }
     }

@@ -144,7 +144,15 @@ mod tests {
         };
         let offered = (0..).zip(offered).map(|(owner, &(price, seconds))| {
             let speed = (work.segment(1000, 4) / seconds / 2.0) as u64;
-            Candidate { owner: vec![owner], price, speed, gain: 2.0, is_gpu: false, is_nearby, round_trip_s: 0.0 }
+            Candidate {
+                owner: vec![owner],
+                price,
+                speed,
+                gain: 2.0,
+                is_gpu: false,
+                is_nearby,
+                round_trip_s: 0.0,
+            }
         });
         let Estimate { seconds, price_seconds } = Estimate::of(
             &spec,

@@ -189,8 +189,9 @@ impl Pretrained {
     /// Also fails if the device fails or has too little memory.
     pub fn open_model_on(&self, device: &ComputeDevice) -> Result<(Model, Option<AdapterId>)> {
         let layers = 0..self.decoder.layers as usize;
-        let mut model = Model::load_layers(device, &self.decoder, &self.base.mapped_weights()?, layers)
-            .map_err(|error| unusable(&self.base, error))?;
+        let mut model =
+            Model::load_layers(device, &self.decoder, &self.base.mapped_weights()?, layers)
+                .map_err(|error| unusable(&self.base, error))?;
         let adapter = self.adapter.as_ref();
         let adapter = adapter.map(|(source, lora)| add_adapter(&mut model, source, lora));
         Ok((model, adapter.transpose()?))

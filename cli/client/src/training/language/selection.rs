@@ -188,7 +188,8 @@ impl MachineSelection {
     pub(super) fn worst_case(&self) -> Self {
         let mut selection = self.clone();
         for machine in selection.members.iter_mut().chain(&mut selection.non_members) {
-            (machine.gain, machine.is_nearby) = (if machine.is_gpu { machine.gain } else { 1.0 }, false);
+            (machine.gain, machine.is_nearby) =
+                (if machine.is_gpu { machine.gain } else { 1.0 }, false);
         }
         selection
     }

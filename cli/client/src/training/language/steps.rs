@@ -146,7 +146,8 @@ impl<'a> StepPlanner<'a> {
             // The share is sent during the backward pass of the member's last example.
             let backward_s = member.compute_s((1.0 - FORWARD_SHARE) * self.work.lone_example(1.0));
             // A GPU sends its share only afterwards, and its host codes the share and the total.
-            let (backward_s, coding_s) = if member.is_gpu { (0.0, 2.0 * CODING_S * parameters) } else { (backward_s, 0.0) };
+            let (backward_s, coding_s) =
+                if member.is_gpu { (0.0, 2.0 * CODING_S * parameters) } else { (backward_s, 0.0) };
             member.round_trip_s
                 + coding_s
                 + transfer_s(TOTAL_BITS)
@@ -246,7 +247,8 @@ fn gpu_check_s(members: &[Candidate], step: &SimulatedStep) -> f64 {
     let provers = members.iter().zip(&step.computing_s).filter(|(member, _)| member.is_gpu);
     let check_s = |(prover, seconds): (&Candidate, &f64)| {
         let others = members.iter().filter(|other| other.owner != prover.owner);
-        let total_s: f64 = others.map(|other| other.compute_s(seconds / prover.compute_s(1.0))).sum();
+        let total_s: f64 =
+            others.map(|other| other.compute_s(seconds / prover.compute_s(1.0))).sum();
         total_s / (members.len() - 1).max(1) as f64
     };
     provers.map(check_s).fold(0.0, f64::max)

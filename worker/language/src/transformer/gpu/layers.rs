@@ -10,9 +10,9 @@ use matrixai_kernels::{
     Stopped, Throttle,
     exact::{Activation, BLOCK},
     gpu::exact::{
-        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch,
-        DeviceMatrix, DeviceNorm, DeviceParameters, DeviceProduct, DeviceWeights, GpuStream,
-        ProductOutput, WeightsView,
+        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch, DeviceMatrix,
+        DeviceNorm, DeviceParameters, DeviceProduct, DeviceWeights, GpuStream, ProductOutput,
+        WeightsView,
     },
 };
 use matrixai_model::plan::{Linear, Norm, Plan, TensorId};
@@ -121,9 +121,18 @@ impl GpuScratch {
 
 impl GpuLayers<'_> {
     /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
-    fn add_gradient(&self, id: TensorId, factors: [DeviceMatrix<'_>; 2], ends: Option<DeviceMatrix<'_, u32>>) {
+    fn add_gradient(
+        &self,
+        id: TensorId,
+        factors: [DeviceMatrix<'_>; 2],
+        ends: Option<DeviceMatrix<'_, u32>>,
+    ) {
         if let Some(gradient) = self.tensors.gradient(id) {
-            self.on.multiply(DeviceProduct::over_rows(factors, ends), ProductOutput::Accumulate, gradient);
+            self.on.multiply(
+                DeviceProduct::over_rows(factors, ends),
+                ProductOutput::Accumulate,
+                gradient,
+            );
         }
     }
 
@@ -136,7 +145,9 @@ impl GpuLayers<'_> {
         ends: &[usize],
     ) {
         let ends = self.scratch.ends(self.on, ends);
-        for (id, factors) in [(Some(norm.weight), Some(unit.matrix(g.columns()))), (norm.bias, None)] {
+        for (id, factors) in
+            [(Some(norm.weight), Some(unit.matrix(g.columns()))), (norm.bias, None)]
+        {
             if let Some(gradient) = id.and_then(|id| self.tensors.gradient(id)) {
                 self.on.add_column_sums((g, factors), ends, gradient);
             }
@@ -148,14 +159,20 @@ impl GpuLayers<'_> {
         let (decoder, batch) = (&self.tensors.plan.decoder, &self.scratch.batch);
         let (_, rotary_width, angles) = &self.scratch.kinds[decoder.layer_kind(block)];
         if *rotary_width > 0 {
-            let (width, heads) = (decoder.head_width as usize, (decoder.heads + decoder.key_heads) as usize);
+            let (width, heads) =
+                (decoder.head_width as usize, (decoder.heads + decoder.key_heads) as usize);
             let rotated = qkv.matrix(qkv.len() / batch.rows()).column_range(0..heads * width);
             self.on.rope(batch, (rotated, width), angles.matrix(*rotary_width), sign);
         }
     }
 
-    fn attention<'b>(&'b mut self, block: usize, qkv: &'b DeviceArray) -> (DeviceAttention<'b>, &'b mut AttentionScratch) {
-        let (plan, GpuScratch { batch, attention, kinds, .. }) = (self.tensors.plan, &mut *self.scratch);
+    fn attention<'b>(
+        &'b mut self,
+        block: usize,
+        qkv: &'b DeviceArray,
+    ) -> (DeviceAttention<'b>, &'b mut AttentionScratch) {
+        let (plan, GpuScratch { batch, attention, kinds, .. }) =
+            (self.tensors.plan, &mut *self.scratch);
         let layer = DeviceAttention {
             batch,
             qkv: qkv.matrix(qkv.len() / batch.rows()),
@@ -222,7 +239,10 @@ impl Layers for GpuLayers<'_> {
         // The kernels do not check ids, so one that is out of range must not reach them.
         let targets = micro_batch.targets.iter().map(|(_, id)| id);
         let vocabulary = self.tensors.plan.decoder.vocabulary;
-        assert!(micro_batch.ids.iter().chain(targets).all(|&id| id < vocabulary), "the ids are known");
+        assert!(
+            micro_batch.ids.iter().chain(targets).all(|&id| id < vocabulary),
+            "the ids are known"
+        );
         let sequences = micro_batch.sequences.iter().map(|rows| BatchSequence {
             tokens: &micro_batch.ids[rows.clone()],
             position: 0,
@@ -274,8 +294,10 @@ impl Layers for GpuLayers<'_> {
         on.multiply(product, ProductOutput::Overwrite(layer.bias.map(|id| tensors.values(id))), y);
         if let Some(adapter) = layer.adapter {
             let [a, b] = [adapter.a, adapter.b].map(|id| tensors.values(id));
-            let (inner, scale) = (on.shaped(&mut self.scratch.gradients[1], x.rows(), adapter.rank), adapter.scale);
-            let (reduced, saved) = (DeviceProduct::of(x, a, true), on.shaped(low_rank, x.rows(), adapter.rank));
+            let (inner, scale) =
+                (on.shaped(&mut self.scratch.gradients[1], x.rows(), adapter.rank), adapter.scale);
+            let (reduced, saved) =
+                (DeviceProduct::of(x, a, true), on.shaped(low_rank, x.rows(), adapter.rank));
             on.multiply(reduced, ProductOutput::Overwrite(None), inner);
             on.multiply(DeviceProduct::of(inner, b, true), ProductOutput::AddScaled(scale), y);
             on.scale(inner, scale, saved);
@@ -315,7 +337,11 @@ impl Layers for GpuLayers<'_> {
                 on.add(own, dx);
             }
         } else {
-            on.multiply(product, if adds { ProductOutput::Add } else { ProductOutput::Overwrite(None) }, dx);
+            on.multiply(
+                product,
+                if adds { ProductOutput::Add } else { ProductOutput::Overwrite(None) },
+                dx,
+            );
         }
         self.scratch.gradients = [separate, inner];
         Ok(())
@@ -386,7 +412,12 @@ impl Layers for GpuLayers<'_> {
     ) -> Result<(), Stopped> {
         let (on, (layer, scratch)) = (self.on, self.attention(block, qkv));
         let saved = [out, g].map(|all| all.matrix(all.len() / micro_batch.rows()));
-        on.attend_backward(&layer, scratch, saved, on.shaped(to, layer.qkv.rows(), layer.qkv.columns()));
+        on.attend_backward(
+            &layer,
+            scratch,
+            saved,
+            on.shaped(to, layer.qkv.rows(), layer.qkv.columns()),
+        );
         self.rope(block, to, -1.0);
         Ok(())
     }
@@ -407,7 +438,11 @@ impl Layers for GpuLayers<'_> {
         (x, width): (&mut DeviceArray, usize),
         g: &DeviceArray,
     ) -> Result<(), Stopped> {
-        self.on.activate_backward(function, x.matrix(width), g.matrix(function.output_width(width)));
+        self.on.activate_backward(
+            function,
+            x.matrix(width),
+            g.matrix(function.output_width(width)),
+        );
         Ok(())
     }
 

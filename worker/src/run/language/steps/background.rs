@@ -199,8 +199,7 @@ impl Background<'_> {
         let start = board.files.read_checkpoint(task.round, &self.checkpoints[&task.round])?;
         start.restore(self.model).map_err(Failure::internal)?;
         drop(start);
-        let (mut share, mut codec) =
-            (Share::new(self.model.parameters()), BlockCodec::default());
+        let (mut share, mut codec) = (Share::new(self.model.parameters()), BlockCodec::default());
         let mut report = v1::SharesChecked {
             job: task.job.to_vec(),
             attempt: task.attempt,

@@ -261,7 +261,9 @@ impl Foreground<'_> {
             share.restart(step, digest_salt(&board.context.job, &board.machine, step));
         }
         let mut hashes = vec![[0; 32]; block_count(share.sums().len())];
-        let mut on_block = |index: usize, sums: &[i32]| hashes[index] = send_block(board, turn, codec, index, sums);
+        let mut on_block = |index: usize, sums: &[i32]| {
+            hashes[index] = send_block(board, turn, codec, index, sums)
+        };
         let throttle = &mut WhileCurrent { board, turn, pacer };
         // A GPU's share is sent afterwards, once the GPU has been confirmed to be sound.
         let sends_now = last && !model.is_on_gpu();

@@ -81,7 +81,8 @@ fn links_and_slow_verifiers_limit_gpus() {
     let nearby = seconds(&[400.0; 3], true);
     assert!(seconds(&[400.0; 3], false) > 2.0 * nearby);
     // One of the two CPUs recomputes each checked step of the GPU alone.
-    let check_s = TrainingCost::of(spec.language().unwrap(), 0.63).lone_example(1.0) * 16.0 / (45e9 * 1.9);
+    let check_s =
+        TrainingCost::of(spec.language().unwrap(), 0.63).lone_example(1.0) * 16.0 / (45e9 * 1.9);
     assert!(seconds(&[400.0, 1.0, 1.0], true) > 0.95 * f64::from(checked_steps(&spec)) * check_s);
 }
 
