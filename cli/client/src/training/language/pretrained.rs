@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{Error, Result, training::InputReader};
 use matrixai_inference::{AdapterId, Model};
+use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_model::{
     gguf::{self, GgufMetadata},
     plan::Plan,
