@@ -152,7 +152,12 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
     let driver = mock_driver(&cluster);
     let run = |line: &str| {
         let output = with_driver(&cluster, &driver, line).output().unwrap();
-        (output.status.code().unwrap(), output.stdout, String::from_utf8(output.stderr).unwrap())
+        let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        (
+            output.status.code().unwrap(),
+            printed["text"].clone(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
     };
     let train = |options: &str| run(&format!("{TRAIN} --steps 2 --here {options}"));
     assert!(!train("--device cpu --out cpu").2.contains("cuda"));
@@ -163,6 +168,7 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
     let generate =
         |options: &str| run(&format!("generate cpu one --seed 1 --max-tokens 8 {options}"));
     let (text, on_gpu) = (generate("--device cpu").1, generate(""));
+    assert!(text.is_string(), "{text}");
     assert!(on_gpu.1 == text && on_gpu.2.contains("computing on cuda:0"), "{}", on_gpu.2);
 
     driver.inject("flip exact_norm").unwrap();
