@@ -39,6 +39,7 @@ scenarios![
     faucet,
     faucet_absent,
     finished,
+    gpu_machines,
     gpus,
     outages,
     failed_starts,
