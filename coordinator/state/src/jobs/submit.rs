@@ -4,6 +4,7 @@
 use super::{early, is_valid_name, language, members};
 use crate::{
     closing::CloseReason,
+    command::Abilities,
     command::{CancelJob, market::SubmitTraining},
     context::Context,
     ids::{AccountId, JobId},
@@ -49,8 +50,11 @@ pub(crate) fn submit_training(
     let order = if cmd.spec.language().is_some() {
         language::require_fma(&cmd.order)
     } else {
-        // A query that leaves no room for the condition is accepted as it is.
-        cmd.order.with_condition(CPU_QUERY).or_else(|| Some(cmd.order.clone()))
+        // The order is kept as it is if the cluster has no GPU machine, or the query has no room.
+        let mut all = state.machines.abilities().iter();
+        let has_gpus = all.any(|(_, abilities)| abilities.contains(Abilities::MODELS_ON_GPU));
+        let restricted = has_gpus.then(|| cmd.order.with_condition(CPU_QUERY)).flatten();
+        restricted.or_else(|| Some(cmd.order.clone()))
     };
     let Some(order) = order else {
         return Refusal::BadSpec(Detail::new(

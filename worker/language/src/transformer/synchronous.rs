@@ -16,6 +16,9 @@ use matrixai_kernels::{
 };
 use matrixai_protocol::{Hash, steps::BLOCK_VALUES};
 
+/// A function that gets the index and the sums of each completed block.
+type OnBlock<'a> = dyn FnMut(usize, &[i32]) + 'a;
+
 /// A forward and a backward pass whose gradient is rounded to integers, on any device.
 pub(super) trait GradientWork {
     type Output;
@@ -152,7 +155,7 @@ impl Transformer {
         &mut self,
         work: W,
         (place, salt): (&ExamplePlace, &Hash),
-        (sums, on_block): (&mut [i32], &mut dyn FnMut(usize, &[i32])),
+        (sums, on_block): (&mut [i32], &mut OnBlock<'_>),
         throttle: &mut dyn Throttle,
     ) -> Result<(W::Output, Vec<u32>), Stopped> {
         assert_eq!(sums.len(), self.parameters(), "there is one sum per trainable parameter");
