@@ -60,8 +60,17 @@ fn a_gpu_and_two_cpus_train_the_same_weights_and_are_paid() {
     let receipt = buyer(&cluster, &format!("{TRAIN} --steps 16 --machines 3 --out paid")).unwrap();
     assert!(receipt["proof"]["verdict"] == "accepted", "{receipt}");
     assert!(weights(&cluster, "paid") == weights(&cluster, "here"));
+    assert!(minor(&share(&receipt, &gpu)["paid"]) > 0, "{receipt}");
+
+    // The mock is so slow that the CPUs may have taken over all its examples. As the cheaper one of
+    // two machines, it computes them all, and the other only checks them.
+    let pair = format!("machine==\"{gpu}\"||machine==\"{}\"", cluster.workers[1].text("machine"));
+    let line = format!("{TRAIN} --steps 16 --machines 1 --where {pair} --out alone");
+    let receipt = buyer(&cluster, &line).unwrap();
+    assert!(receipt["proof"]["verdict"] == "accepted", "{receipt}");
+    assert!(weights(&cluster, "alone") == weights(&cluster, "here"));
     let own = share(&receipt, &gpu);
-    assert!(own["tasks"].as_u64() > Some(0) && minor(&own["paid"]) > 0, "{receipt}");
+    assert!(own["tasks"] == 96 && minor(&own["paid"]) > 0, "{receipt}");
     assert!(
         driver.traffic().unwrap().launches > launches + 1_000 && is_gpu_machine(&cluster, &gpu)
     );

@@ -15,6 +15,8 @@ constexpr uint64_t SEVERAL_THREADS = (1 << THREAD_BITS) - 1;
 
 struct Shadow {
     uint64_t write, read;
+    // The bytes that `write` stands for. Different threads may write different bytes of one word.
+    unsigned written_bytes;
 };
 
 template <class T> T *reserve(size_t count) {
@@ -89,9 +91,15 @@ void check(const void *at, size_t bytes, bool writes) {
     for (size_t word = offset / 4; 4 * word < offset + bytes; word++) {
         if (4 * word + valid[word] < std::min(offset + bytes, 4 * word + 4)) fibers::abort_launch(OUT_OF_BOUNDS);
         Shadow &shadow = shadows[word];
-        if (conflicts(shadow.write) || (writes && conflicts(shadow.read))) fibers::abort_launch(RACE);
-        if (writes) shadow.write = stamp;
-        else if (!is_of_other_block(shadow.read)) shadow.read = conflicts(shadow.read) ? interval + SEVERAL_THREADS : stamp;
+        unsigned own = bytes >= 4 ? 15 : ((1u << bytes) - 1) << offset % 4;
+        bool is_shared = conflicts(shadow.write);
+        if ((is_shared && shadow.written_bytes & own) || (writes && conflicts(shadow.read))) fibers::abort_launch(RACE);
+        if (writes) {
+            shadow.written_bytes = own | (is_shared || shadow.write == stamp ? shadow.written_bytes : 0);
+            if (!is_shared) shadow.write = stamp;
+        } else if (!is_of_other_block(shadow.read)) {
+            shadow.read = conflicts(shadow.read) ? interval + SEVERAL_THREADS : stamp;
+        }
     }
     if (writes && offset >= SHARED_END) written = (uint32_t *)(arena + offset / 4 * 4);
 }
