@@ -176,7 +176,7 @@ pub(crate) enum Subcommands {
     /// Run a coordinator.
     Coordinator(CoordinatorArgs),
     /// Run a worker, or pause, resume or limit a running one.
-    Worker(WorkerArgs),
+    Worker(Box<WorkerArgs>),
     /// Run a relay for shells, ports and gangs, apart from any coordinator.
     ///
     /// Coordinators use it instead of their own if their setting relay.address names it.

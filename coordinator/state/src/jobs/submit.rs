@@ -4,8 +4,7 @@
 use super::{early, is_valid_name, language, members};
 use crate::{
     closing::CloseReason,
-    command::Abilities,
-    command::{CancelJob, market::SubmitTraining},
+    command::{CancelJob, arrays::Abilities, market::SubmitTraining},
     context::Context,
     ids::{AccountId, JobId},
     ledger::job_holds,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     beacon,
-    command::Abilities,
+    command::arrays::Abilities,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
     jobs::members,
