@@ -79,6 +79,10 @@ void begin_launch() {
     launch = interval, written = nullptr;
 }
 
+void note_atomic(void *at) {
+    if (!written) written = (uint32_t *)at;
+}
+
 uint32_t *last_written() { return written; }
 
 void check(const void *at, size_t bytes, bool writes) {

@@ -25,6 +25,9 @@ void pass_barrier();
 // Checks an access by the running thread, and ends the launch if it is a violation.
 void check(const void *at, size_t bytes, bool writes);
 
+// Records an atomic update, which counts as the last write if the launch has made no other.
+void note_atomic(void *at);
+
 // Returns the word of global memory that the current launch wrote last, or null.
 uint32_t *last_written();
 } // namespace memory

@@ -7,6 +7,7 @@
 // The layout of the tensor core operands is written independently of the kernels, from the PTX manual ("Matrix Fragments for
 // mma.m8n8k16" and ".m16n8k32", .s8).
 #pragma once
+#include "memory.h"
 #include <cmath>
 #include <cstddef>
 #include <cstdint>
@@ -75,7 +76,7 @@ template <class T> T __shfl_xor_sync(unsigned, T value, int apart) {
 
 // Atomic operations do not race, so their accesses are not instrumented.
 #define ATOMIC __attribute__((no_sanitize("thread"), noinline))
-template <class T> ATOMIC void atomicAdd(T *at, T value) { *at += value; }
+template <class T> ATOMIC void atomicAdd(T *at, T value) { *at += value, memory::note_atomic(at); }
 template <class T> ATOMIC void atomicOr(T *at, T value) { *at |= value; }
 
 inline uint64_t __umul64hi(uint64_t a, uint64_t b) { return (unsigned __int128)a * b >> 64; }
