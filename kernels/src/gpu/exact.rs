@@ -68,7 +68,7 @@ impl ExactGpu {
         loaded::kernel_names()
     }
 
-    /// Repeats the known-answer tests, which take about 150 small launches. A result must not be
+    /// Repeats the known-answer tests, which take only small launches. A result must not be
     /// signed or sold unless this has succeeded after it was computed.
     ///
     /// # Errors
