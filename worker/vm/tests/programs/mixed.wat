@@ -1,0 +1,43 @@
+;; Uses every kind of instruction at which the interpreter can pause, with live integer and float
+;; values across each, and prints the clock so that the output depends on the fuel at many points.
+(module
+  (import "wasi_snapshot_preview1" "clock_time_get" (func $clock (param i32 i64 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "random_get" (func $random (param i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (import "matrixai" "matmul_f32" (func $matmul (param i32 i32 i32 i32 i32 i32 i32) (result i32)))
+  (memory (export "memory") 1)
+  (table 64 funcref)
+  (elem $functions func $factorial $factorial $factorial $factorial)
+  (data (i32.const 0) "\10\00\00\00\20\00\00\00")
+  (data $text "a passive data segment for memory.init")
+
+  (func $factorial (param $n i32) (result i32)
+    (if (result i32) (local.get $n)
+      (then (i32.mul (local.get $n) (call $factorial (i32.sub (local.get $n) (i32.const 1)))))
+      (else (i32.const 1))))
+
+  (func $print (result i32)
+    (return_call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))
+
+  (func (export "_start") (local $i i32)
+    (loop $again
+      (i32.const 24)
+      (f64.sqrt (f64.convert_i32_u (local.get $i)))
+      (f32.div (f32.load (i32.const 512)) (f32.const 3))
+      (i32.mul (local.get $i) (i32.const 77))
+      (memory.fill (i32.const 4096) (local.get $i) (i32.const 300))
+      (i32.add (memory.grow (i32.and (local.get $i) (i32.const 1))))
+      (memory.copy (i32.shl (i32.const 8192) (i32.eqz (local.get $i))) (i32.const 0) (i32.const 999))
+      (i32.add (table.grow (ref.null func) (i32.add (local.get $i) (i32.const 20))))
+      (memory.init $text (i32.add (local.get $i) (i32.const 5000)) (i32.const 0) (i32.const 38))
+      (table.fill (local.get $i) (ref.null func) (i32.const 30))
+      (table.init $functions (i32.const 0) (i32.const 0) (i32.const 4))
+      (table.copy (i32.const 2) (i32.const 0) (i32.const 40))
+      (i32.add (call_indirect (param i32) (result i32) (local.get $i) (i32.const 5)))
+      (f64.store (f64.add (f64.promote_f32 (f32.add (f32.convert_i32_s)))))
+      (drop (call $random (i32.const 512) (i32.const 500)))
+      (drop (call $matmul (i32.const 32) (i32.const 512) (i32.const 768)
+        (i32.const 2) (i32.const 2) (i32.const 3) (i32.and (local.get $i) (i32.const 7))))
+      (drop (call $clock (i32.const 0) (i64.const 0) (i32.const 16)))
+      (drop (call $print))
+      (br_if $again (i32.lt_u (local.tee $i (i32.add (local.get $i) (i32.const 1))) (i32.const 12))))))
