@@ -10,6 +10,7 @@ nextest_version=0.9.128
 system_packages=(
     binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client passt podman
     procps prometheus python3 python3-venv runc skopeo uidmap umoci util-linux wget
+    clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
     numpy safetensors ruff==0.17.8 mypy==2.5.0 pytest==9.2.0 playwright==1.66.1 axe-playwright-python==0.1.8 kubernetes-validate==1.37.0

@@ -21,7 +21,7 @@ pub(crate) const BYTES_PER_UNIT: u32 = 4;
 /// The number of multiply-adds that a matrix product does for one unit.
 pub(crate) const MULTIPLY_ADDS_PER_UNIT: u64 = 16;
 
-/// The work between two calls of `proceed`, which takes about 2 ms. It has no effect on results.
+/// The work between two calls of `proceed`, which takes 1 to 2 ms. It has no effect on results.
 pub(crate) const SLICE: u64 = 5_000_000;
 
 pub(crate) struct Meter<'a> {
