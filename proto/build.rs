@@ -4,7 +4,8 @@ use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-const FILES: [&str; 22] = [
+const FILES: &[&str] = &[
+    "matrixai/v1/reruns.proto",
     "matrixai/v1/inference.proto",
     "matrixai/v1/verification.proto",
     "matrixai/v1/join.proto",

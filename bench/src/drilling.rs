@@ -312,6 +312,7 @@ impl Run {
             | Task::Open { .. }
             | Task::Show { .. }
             | Task::CheckAnswer { .. }
+            | Task::Rerun { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Begin { .. } => None,

@@ -3,6 +3,7 @@
 mod conditions;
 mod record;
 mod show;
+pub(crate) mod wasm;
 
 pub(crate) use matrixai_client::proof::job_of;
 pub(crate) use show::show;

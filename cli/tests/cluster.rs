@@ -41,4 +41,5 @@ mod steps;
 mod tables;
 mod texts;
 mod upgrade;
+mod verified;
 mod workspaces;

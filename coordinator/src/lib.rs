@@ -21,6 +21,7 @@ pub mod blocks;
 pub mod bootstrap;
 mod catalogue;
 pub mod clock;
+mod comparison;
 mod config;
 pub mod core;
 mod data_dir;

@@ -21,6 +21,7 @@ pub mod envelope;
 #[cfg(feature = "grpc")]
 pub mod forwarding;
 pub mod records;
+pub mod results;
 #[cfg(feature = "signing")]
 pub mod witness;
 

@@ -18,8 +18,8 @@ pub use messages::{Action, Event, LogEvent, TaskEnd};
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
     Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
-    Open, PartialChunk, PublishArtifacts, Reduce, Replay, ReturnChunks, Reveal, RowChallenge,
-    Steps, Task, TaskPriority, Train, TrainingState,
+    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Rerun, ReturnChunks, Reveal,
+    RowChallenge, Steps, Task, TaskPriority, Train, TrainingState,
 };
 
 use crate::convert;
@@ -491,7 +491,10 @@ impl Agent {
         // starting.
         let counts = |running: &&Running| {
             !running.has_slot()
-                && !matches!(running.assignment.task, Task::Check(_) | Task::CheckAnswer(_))
+                && !matches!(
+                    running.assignment.task,
+                    Task::Check(_) | Task::CheckAnswer(_) | Task::Rerun(_)
+                )
         };
         let concurrent = self.running.iter().filter(counts).count();
         for _ in concurrent..CONCURRENT_ROW_CHALLENGES_MAX {

@@ -6,7 +6,7 @@
 
 use crate::agent::{
     Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
-    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Report, ReturnChunks, Reveal,
+    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Report, Rerun, ReturnChunks, Reveal,
     RowChallenge, Steps, Task, Train, TrainingState, Verdict,
 };
 use matrixai_proto::{
@@ -84,6 +84,11 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             virtual_worker: open.virtual_worker,
         }),
         Wire::Array(array) => Task::Array(array_task(array)?),
+        Wire::Rerun(v1::RerunTask { check, attempt, task }) => Task::Rerun(Box::new(Rerun {
+            check,
+            attempt,
+            array: array_task(task.unwrap_or_default())?,
+        })),
         Wire::ReturnBlocks(back) => {
             let v1::ReturnTask { job, attempt, from, stop, keep, grace_s } = back;
             Task::ReturnChunks(ReturnChunks {
@@ -292,6 +297,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         speculative: copy,
         replaces: wire.replaces,
         accepts_cannot_start: wire.accepts_cannot_start,
+        verified: wire.verified,
         hosts,
         mesh,
         guest,

@@ -47,6 +47,7 @@ mod submit;
 mod tests;
 mod text;
 mod throttle;
+pub mod wasm;
 
 pub use availability::{AvailabilityCommand, set_availability};
 pub use config::{Config, DEFAULTS};

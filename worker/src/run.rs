@@ -166,6 +166,7 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
         Task::Steps(task) => language::steps::train(job, task).await,
         Task::Check(task) => language::steps::check(job, task).await,
         Task::CheckAnswer(task) => models::check::run(job, &arrays.models, task).await,
+        Task::Rerun(task) => array::rerun::run(job, arrays, task).await,
         Task::Deliver(task) => language::steps::deliver(job, task).await,
         Task::PublishArtifacts(task) => {
             language::publish(job, task);
@@ -234,7 +235,7 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         // A reduction, which combines a training round's deltas, has no lease and therefore no
         // attempt number.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
-        Task::RowChallenge(_) | Task::Deliver(_) | Task::CheckAnswer(_) => {
+        Task::RowChallenge(_) | Task::Deliver(_) | Task::CheckAnswer(_) | Task::Rerun(_) => {
             return TaskEnd::Failed { report: None, retry: true };
         }
         // Do not retry a block whose log entries are invalid.
@@ -302,6 +303,7 @@ pub(crate) fn immediate_report(
         | Task::Steps(_)
         | Task::Check(_)
         | Task::CheckAnswer(_)
+        | Task::Rerun(_)
         | Task::Deliver(_)
         | Task::Array(_) => {
             return None;

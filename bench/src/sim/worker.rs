@@ -424,6 +424,7 @@ impl SimWorker {
             | Task::Steps(_)
             | Task::Check(_)
             | Task::CheckAnswer(_)
+            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)

@@ -27,6 +27,7 @@ mod lines;
 mod model_jobs;
 mod omitted;
 mod output;
+mod owners;
 mod plan;
 mod prepare;
 mod pricing;
@@ -36,6 +37,7 @@ mod retry;
 mod schedule;
 mod spec;
 mod streaming;
+mod verified;
 
 pub use append::NewTasks;
 pub use budget::MarketShortage;
@@ -54,7 +56,7 @@ pub use pricing::RentalForecast;
 pub use records::{TaskPages, succeeded, task_index};
 pub use spec::{
     ArraySpec, DEFAULT_CRASH_LIMIT, Entrypoint, Layers, MARKET_PRICE, Network, RENTERS, RentalSpec,
-    ResourceVariant, is_budget,
+    ResourceVariant, Verify, is_budget,
 };
 pub use streaming::{OutputEvent, StreamOptions};
 

@@ -5,7 +5,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use matrixai_client::{
-    array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant},
+    array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant, Verify},
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
@@ -18,6 +18,7 @@ const TASK_HEADING: &str = "Program and tasks";
 const CONTAINER_HEADING: &str = "Image and packages";
 const PLACEMENT_HEADING: &str = "Resources and placement";
 const RENTAL_HEADING: &str = "Renting machines";
+const VERIFICATION_HEADING: &str = "Verification";
 const FILES_HEADING: &str = "Files";
 const SCHEDULING_HEADING: &str = "Scheduling and time limits";
 
@@ -204,6 +205,25 @@ pub(crate) struct RunArgs {
     /// and digest, e.g. fgemm:512,512,512,34.
     #[arg(long, value_name = "KERNEL:PARAMS", conflicts_with = "command", help_heading = TASK_HEADING)]
     pub(crate) drill: Option<String>,
+    /// Run this WASI preview 1 module in the virtual machine, with the same result on every machine.
+    /// The words after -- are its arguments. Rented machines are verified, and paid by fuel.
+    #[arg(long, value_name = "MODULE", help_heading = VERIFICATION_HEADING)]
+    pub(crate) wasm: Option<PathBuf>,
+    /// Seed of the virtual machine's random numbers; the default is 0.
+    #[arg(long, value_name = "N", help_heading = VERIFICATION_HEADING)]
+    pub(crate) seed: Option<u64>,
+    /// Fuel that each task may use in the virtual machine, about one unit for each instruction; the
+    /// default is 10^13.
+    #[arg(long, value_name = "UNITS", help_heading = VERIFICATION_HEADING)]
+    pub(crate) fuel: Option<u64>,
+    /// Have other machines rerun at least this share of the tasks, such as 0.2 or 20%; the default is
+    /// 5%. A machine that is outvoted is not paid. The results appear when the job has ended.
+    #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "5%", help_heading = VERIFICATION_HEADING)]
+    pub(crate) verify: Option<Verify>,
+    /// Count two decimal numbers in the results as equal if they differ by at most this much, such as
+    /// 1e-6. For numbers above 1, the difference is relative.
+    #[arg(long, value_name = "DIFFERENCE", help_heading = VERIFICATION_HEADING)]
+    pub(crate) tolerance: Option<f64>,
     /// Run the tasks in this container image: a name such as python:3.12, a `docker save` archive,
     /// or an OCI directory. If a command is given, the current directory is uploaded too, except
     /// for files listed in .gitignore.

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProofCommand {
     /// Download a settled training job's model, receipt and proof of training into a directory.
+    ///
+    /// For a job in the virtual machine, this downloads its module, inputs, results and receipt.
     Make {
         /// Model directory, created if it does not exist.
         folder: PathBuf,
@@ -20,17 +22,18 @@ pub(crate) enum ProofCommand {
         /// Model directory that contains the proof.
         folder: PathBuf,
     },
-    /// Check the proof of a trained model or of a batch of answers. Needs no cluster.
+    /// Check the proof of a trained model, a batch of answers or a WASI program. Needs no cluster.
     ///
     /// For a model, this checks every claim of its receipt and replays the challenged training
     /// segments. For a batch, it traces every answer to its machine's commitment and recomputes 16.
+    /// For a job in the virtual machine, it traces every result and replays 16 tasks.
     Verify {
-        /// Directory of the model or the batch.
+        /// Directory of the model, the batch or the receipt.
         folder: PathBuf,
         /// Skip replaying segments and recomputing answers.
         #[arg(long, conflicts_with = "all")]
         quick: bool,
-        /// Also recompute the whole training job, or all answers.
+        /// Also recompute the whole training job, or all answers or tasks.
         #[arg(long)]
         all: bool,
         /// Recompute the answer to the request with this `custom_id`. May be repeated.

@@ -47,8 +47,7 @@ pub(super) async fn confirm_and_submit(
     yes: bool,
 ) -> Result<(Vec<PreparedArray>, Vec<Vec<u8>>)> {
     let plan = client.plan_arrays(signer, arrays).await?;
-    let costs: Vec<String> =
-        plan.rentals().map(|(name, order)| format!("{name} {}", describe_rental(order))).collect();
+    let costs: Vec<String> = plan.commands().filter_map(describe_rental).collect();
     if !costs.is_empty() {
         confirm::announce(&costs.join("\n"), yes)?;
     }
@@ -185,15 +184,17 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 }
 
 /// Describes the maximum cost of the machines rented for an array job.
-fn describe_rental(order: &v1::PlaceOrder) -> String {
+fn describe_rental(job: &v1::SubmitArray) -> Option<String> {
+    let (name, order) = (&job.name, job.rent.as_ref()?);
+    let is_wasm = job.program.as_ref().is_some_and(|of| of.kind == Work::Wasm.kind());
     let (max_price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
     let (machines, time) =
         (count(order.machines.into(), "machine"), duration::format_approx(order.duration_s));
-    format!(
-        "rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
+    Some(format!(
+        "{name} rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
          {total} MAI in all, fees included; {}",
-        billing(order)
-    )
+        if is_wasm { "paid by fuel" } else { billing(order) }
+    ))
 }
 
 /// Describes how machines are billed when a rental ends early.

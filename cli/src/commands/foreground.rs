@@ -21,6 +21,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use matrixai_ssh::SessionProgram;
+use matrixai_views::VerifiedJob;
 use std::process::ExitCode;
 use tokio::sync::watch;
 
@@ -47,6 +48,11 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             "--every submits the job repeatedly and never ends: add --detach",
         ));
     }
+    if !ports.is_empty() && (run.verify.is_some() || run.wasm.is_some()) {
+        return Err(Error::usage(
+            "a verified program has no network, so it has no port to forward",
+        ));
+    }
     let ports = port::listen_on(&ports).await?;
     let (yes, no_stdin) = (run.yes, run.no_stdin || interactive);
     let offers_stdin = !no_stdin && !detach && stdin::is_piped();
@@ -70,9 +76,10 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         .is_some_and(|container| container.image.is_some() || container.environment.is_some());
     let downloads_outputs = container.is_some() && prepared.bundle().is_some_and(has_outputs);
     let (client, signer) = (context.client().await?, context.signer()?);
+    let is_verified = prepared.command.reruns.is_some();
     let mut is_streamed = false;
     if let Some((spool, input)) = spool.as_mut().zip(prepared.stdin_mut()) {
-        *input = spool.for_bundle().await?;
+        *input = if is_verified { spool.whole().await? } else { spool.for_bundle().await? };
         is_streamed = input.as_ref().is_some_and(|input| input.streamed);
     }
     let (arrays, ids) = array::confirm_and_submit(&client, &signer, vec![prepared], yes).await?;
@@ -138,6 +145,15 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let job = client.follow(id, |_| ()).await?;
     if rent.is_some() {
         array::print_rental_cost(&client, &signer, id).await?;
+    }
+    if let Some(verified) = job.array.as_ref().and_then(VerifiedJob::of) {
+        verified.findings().iter().for_each(|finding| output::note(finding));
+        if verified.is_wasm {
+            output::hint(&format!(
+                "`matrixai proof make DIRECTORY --job {}` saves its receipt.",
+                short_id(id)
+            ));
+        }
     }
     let fetched = if downloads_outputs {
         Some(fetch::download_outputs(context, &client, &job).await?)
@@ -232,6 +248,9 @@ fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<St
     let how = match task.end.as_str() {
         "exited" if tasks == 1 => return None,
         "exited" => format!("ended with status {}", task.code),
+        // The virtual machine has already printed why it stopped the program.
+        "signalled" | "timed_out" if tasks == 1 && !task.memory_hash.is_empty() => return None,
+        "timed_out" if !task.memory_hash.is_empty() => "ran out of fuel".to_owned(),
         "signalled" => format!("was ended by signal {}", task.code),
         "timed_out" => "exceeded its time limit".to_owned(),
         "not_started" => "could not be started".to_owned(),

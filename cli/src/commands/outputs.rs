@@ -52,6 +52,11 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
             "the tasks of a training job have no output: `matrixai job watch` follows its progress",
         ),
     }
+    if !args.follow
+        && job.array.as_ref().and_then(|of| of.reruns.as_ref()).is_some_and(|of| of.withheld)
+    {
+        output::note("results that are subject to checks appear when the job has ended");
+    }
     let only = match args.task {
         Some(task) => {
             Some(client.task_position(&job.array.clone().unwrap_or_default(), task).await?)

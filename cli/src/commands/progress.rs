@@ -11,7 +11,7 @@ use matrixai_client::{
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::{ModelJob, ProgressSummary};
+use matrixai_views::{ModelJob, ProgressSummary, VerifiedJob};
 use std::{
     io::IsTerminal as _,
     time::{Duration, Instant},
@@ -187,8 +187,12 @@ pub(crate) fn array_progress(job: &v1::Job) -> String {
     format!("{} {}; {position}{reason}", short_id(&job.id), displayed_state(job))
 }
 
-/// Names the machines whose answers to a model's requests are not used, each on a new line.
+/// Names the machines whose results are not used, each on a new line. For a verified program, the
+/// lines also summarise its checks.
 pub(super) fn distrusted_machines(array: &v1::Array) -> String {
+    if let Some(verified) = VerifiedJob::of(array) {
+        return verified.findings().iter().map(|finding| format!("\n{finding}")).collect();
+    }
     let Some(checks) = &array.verification else { return String::new() };
     let lines = |(ids, verdict): (&Vec<Vec<u8>>, &str)| -> String {
         let line =

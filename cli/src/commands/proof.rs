@@ -1,8 +1,14 @@
 //! The `proof` subcommands, which download, show and verify proofs of training, and verify those of
-//! inference.
+//! inference. They also save and verify the receipts of the virtual machine.
 
 use super::{CliContext, infer::open_source};
-use crate::{args::ProofCommand, language::resources, output, proof, terminal::Terminal};
+use crate::{
+    args::ProofCommand,
+    language::resources,
+    output,
+    proof::{self, wasm::WasmReceipt},
+    terminal::Terminal,
+};
 use matrixai_client::{
     Error, Result,
     format::short_id,
@@ -10,6 +16,8 @@ use matrixai_client::{
     proof::{ReplayDepth, TrustAnchor, Verification},
 };
 use matrixai_infer::{Recomputation, is_batch_directory};
+use matrixai_views::VerifiedJob;
+use serde_json::json;
 use std::path::Path;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
@@ -46,12 +54,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
                 (_, true) => ReplayDepth::Everything,
                 _ => ReplayDepth::Challenged,
             };
-            let (found, verdict) = Verification::of(
-                existing(&folder)?,
-                &TrustAnchor { cluster_id, coordinators },
-                depth,
-                &Terminal,
-            );
+            let (anchor, receipt) =
+                (TrustAnchor { cluster_id, coordinators }, WasmReceipt(&folder));
+            let (found, verdict) = if receipt.exists() {
+                receipt.verify(&anchor, depth)
+            } else {
+                Verification::of(existing(&folder)?, &anchor, depth, &Terminal)
+            };
             context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
         }
     }
@@ -76,6 +85,14 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     }
     let client = context.client().await?;
     let job = client.job(&id).await?;
+    if job.array.as_ref().and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm) {
+        let tasks = WasmReceipt(folder).save(&client, &id).await?;
+        let value = json!({ "job": hex::encode(id), "folder": name.to_string(), "tasks": tasks });
+        output::show(context.format, &value, || {
+            format!("The receipt is saved, and `matrixai proof verify {name}` replays it.")
+        });
+        return Ok(());
+    }
     let proven = proof::make(&client, &job, folder, folder, &[]).await?;
     output::show(context.format, &proven.value, || proven.text);
     Ok(())

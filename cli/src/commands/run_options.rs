@@ -29,15 +29,17 @@ pub(super) async fn prepare(
     args: RunArgs,
     attachment: Attachment,
 ) -> Result<PreparedArray> {
-    let does_something =
-        args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
+    let does_something = args.each_line.is_some()
+        || args.from_json.is_some()
+        || args.image.is_some()
+        || args.wasm.is_some();
     if args.command.is_empty()
         && !does_something
         && std::env::args_os().next_back().is_some_and(|last| last == "--")
     {
         return Err(Error::usage("there is no program after --: is a shell variable empty?"));
     }
-    if args.command.first().is_some_and(String::is_empty) {
+    if args.wasm.is_none() && args.command.first().is_some_and(String::is_empty) {
         return Err(Error::usage(
             "the program's name is empty: put it after --, e.g. -- ./render {index}",
         ));
@@ -50,8 +52,10 @@ pub(super) async fn prepare(
         resolve_job_ids(context, &args.after).await?,
         resolve_job_ids(context, &args.files_of).await?,
     );
-    let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
-    let ArraySpec { name, command, .. } = ArraySpec::new(args.command);
+    let module = args.wasm.as_ref().map(|path| path.display().to_string());
+    let program = module.or_else(|| args.command.first().cloned());
+    let is_named = args.name.is_some() || program.is_some() || args.image.is_some();
+    let ArraySpec { name, .. } = ArraySpec::new(program);
     // Every field is listed, so that a new key of job files cannot be forgotten here.
     let spec = ArraySpec {
         name: args.name.unwrap_or(name),
@@ -59,7 +63,12 @@ pub(super) async fn prepare(
         indices: args.indices,
         each_line: args.each_line,
         from_json: args.from_json,
-        command,
+        command: args.command,
+        wasm: args.wasm,
+        seed: args.seed,
+        fuel: args.fuel,
+        verify: args.verify,
+        tolerance: args.tolerance,
         drill: args.drill,
         env: args.env.into_iter().collect(),
         secrets: args.secret,

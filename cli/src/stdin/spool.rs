@@ -104,6 +104,26 @@ impl Spool {
         }
     }
 
+    /// Waits for the end of the input, and returns all of it for a job whose task may run again.
+    pub(crate) async fn whole(&mut self) -> Result<Option<StandardInput>> {
+        let mut input = self.for_bundle().await?;
+        if input.as_ref().is_some_and(|input| input.streamed) {
+            if self.progress.borrow().bytes == 0 {
+                crate::output::note(
+                    "waiting for the end of the standard input; --no-stdin skips it",
+                );
+            }
+            self.end_wait = Duration::MAX;
+            input = self.for_bundle().await?;
+        }
+        if input.as_ref().is_some_and(|input| input.streamed) {
+            return Err(Error::usage(
+                "a verified program takes at most 4 MiB of standard input: send a file with --input",
+            ));
+        }
+        Ok(input)
+    }
+
     /// Reads bytes that are in the file, and lets the thread read ahead of them.
     pub(super) fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>> {
         let mut data = vec![0; bytes as usize];

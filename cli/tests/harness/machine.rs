@@ -182,6 +182,7 @@ impl Behaviour for Liar {
             | Task::Steps(_)
             | Task::Check(_)
             | Task::CheckAnswer(_)
+            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Array(_)
             | Task::ReturnBlocks(_)

@@ -322,12 +322,12 @@ fn may_store(
                 contents,
             })
         }
-        Signer::Machine(..) if !header.made_for.is_empty() => {
+        Signer::Machine(machine, _) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
             // A job that this view does not know yet might be private, so the upload is not
             // authorised by this view.
             state.owner_of(job)?;
-            state.output_scope(job)
+            state.upload_scope(job, machine)
         }
         Signer::Machine(..) | Signer::Node(_) => None,
     };

@@ -93,7 +93,9 @@ fn wire_task(task: Task) -> Wire {
             checkpoints,
             custody,
             agreement,
+            verified,
         } => Wire::Array(v1::ArrayTask {
+            verified,
             job: job.0.to_vec(),
             attempt,
             first,
@@ -151,6 +153,10 @@ fn wire_task(task: Task) -> Wire {
         }
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
         Task::Member(task) => member_task(task),
+        Task::Rerun { check, attempt, task } => {
+            let task = if let Wire::Array(task) = wire_task(*task) { Some(task) } else { None };
+            Wire::Rerun(v1::RerunTask { check, attempt, task })
+        }
         Task::CheckAnswer {
             job,
             owner,

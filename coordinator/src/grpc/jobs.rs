@@ -129,7 +129,10 @@ impl Jobs for JobsService {
         read_access::check_job(&state, claim.as_ref(), id)?;
         let nothing =
             || Status::not_found("this task is not running, or has not written any output yet");
-        let machine = state.machine_of(row, task).ok_or_else(nothing)?;
+        let machine = state
+            .machine_of(row, task)
+            .filter(|of| !state.withholds(id, *of))
+            .ok_or_else(nothing)?;
         let Some(answer) = self.shared.live().request_output(machine, id, task, part) else {
             return ask_peers_for_output(&self.shared, &state, request).await;
         };

@@ -76,7 +76,10 @@ fn may_read(
     hash: &Hash,
 ) -> Result<bool, Status> {
     if let Some(made) = claim.and_then(|claim| output_scope_of_claimed_job(state, claim)) {
-        return Ok(shared.artifacts().audiences().allows(hash, |scope| Some(*scope) == made));
+        return Ok(shared
+            .artifacts()
+            .audiences()
+            .allows(hash, |scope| made.is_some() && state.effective_scope(scope) == made));
     }
     let opens = signer(state, claim, hash)?.map(|(signer, job)| state.readable_for(signer, job));
     Ok(shared

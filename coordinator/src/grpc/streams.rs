@@ -105,6 +105,11 @@ fn authorise<'a>(
     }
     let id = JobId(convert::id("job", &claim.job)?);
     let job = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
+    if state.reruns(id).is_some() {
+        return Err(Status::permission_denied(
+            "nobody may connect to a verified program, because its results are withheld",
+        ));
+    }
     let signer = Key::try_from(envelope.key.as_slice()).ok().and_then(|key| state.key_role(&key));
     match signer {
         Some(Signer::Account(account)) if account == job.owner => Ok((claim, job, None)),

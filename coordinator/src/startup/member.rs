@@ -5,7 +5,7 @@ use crate::{
     actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
     archive::{Archive, ArchiveHead, archiver::Archiver, fetch::ArchiveFetcher},
     artifacts::retention,
-    clock, config,
+    clock, comparison, config,
     core::{Core, CoreConfig, PeerAddress},
     directory::{self, Directory},
     files::OsFiles,
@@ -154,6 +154,7 @@ pub(super) fn start_member(
         segments_kept,
     };
     tokio::spawn(fetcher.run(shared.clone()));
+    tokio::spawn(comparison::run(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
     tracing::info!(
         node,

@@ -13,6 +13,7 @@
 //! agreement if the offer was interruptible (`agreements/preemption.rs`). Each agreement has one
 //! timer, set to its next deadline.
 
+pub(crate) mod contingent;
 pub(crate) mod ending;
 pub(crate) mod lifecycle;
 mod pay;

@@ -256,6 +256,9 @@ impl State {
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
             Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),
             Command::AnswerChecked(c) => arrays::verifiers::checked(self, ctx, machine()?, &c),
+            Command::RerunCompared(c) => {
+                node().map(|_| arrays::verifiers::compared(self, ctx, &c))?
+            }
         })
     }
 }

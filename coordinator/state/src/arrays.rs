@@ -35,7 +35,8 @@
 //!    the job closes when its last chunk is reported (`close.rs`).
 //!
 //! An inference job completes only once a sample of its answers has been checked
-//! (`verification.rs`, `verifiers.rs`, `verdicts.rs`).
+//! (`verification.rs`, `verifiers.rs`, `verdicts.rs`). A verified program uses the same checks, in
+//! which other machines rerun its tasks (`reruns.rs`, `rerun_verdicts.rs`).
 
 pub(crate) mod append;
 pub(crate) mod assignments;
@@ -68,6 +69,8 @@ pub(crate) mod prefetch;
 mod remaining;
 mod renting;
 pub(crate) mod reports;
+mod rerun_verdicts;
+pub(crate) mod reruns;
 mod resubmit;
 pub(crate) mod returns;
 mod run_queue;
@@ -90,6 +93,8 @@ pub use crate::rows::arrays::{
     ReportRow, ScheduleRow, SpareCapacity, SpeculativeTwin, TaskRequirements, TrialRow,
     TrialStatus,
 };
+pub use crate::rows::reruns::RerunRow;
 pub use crate::rows::verification::{AnswerCheck, CheckVerdict, ProverStanding, VerificationRow};
 pub use explain::{CandidateMachine, TaskStatusGroup};
+pub use reruns::Comparison;
 pub use views::Eligibility;

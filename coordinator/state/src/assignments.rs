@@ -221,6 +221,8 @@ pub enum Task {
         custody: Option<matrixai_protocol::array::Custody>,
         /// The agreement under which the job's owner rents the machine, if any.
         agreement: Option<AgreementId>,
+        /// Whether the job is a verified program.
+        verified: bool,
     },
     /// Return the unstarted chunks of an array lease, from a given chunk onwards.
     ReturnBlocks {
@@ -247,6 +249,15 @@ pub enum Task {
     Block(BlockTask),
     /// The machine works as a member of a step-synchronous training job.
     Member(MemberTask),
+    /// Run one sampled task of a verified program again, and store its record.
+    Rerun {
+        /// The number of the check within the job.
+        check: u32,
+        /// The fencing token of the verifier's election.
+        attempt: u32,
+        /// The task, as a [`Task::Array`] of one chunk.
+        task: Box<Task>,
+    },
     /// Recompute one sampled answer of an inference job, and report the finding.
     CheckAnswer {
         /// The inference job.

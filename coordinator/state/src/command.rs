@@ -25,7 +25,7 @@ pub use market::{
     RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
 pub use steps::{MemberReport, StepCommand};
-pub use verification::{AnswerChecked, AnswerFinding, SampleAnswer};
+pub use verification::{AnswerChecked, AnswerFinding, RerunCompared, RerunFinding, SampleAnswer};
 
 use crate::{
     ids::{AccountId, Hash, HoldId, JobId, Key, MachineId, NodeId, ProposalId},
@@ -168,6 +168,8 @@ pub enum Command {
     SampleAnswer(Box<SampleAnswer>),
     /// Command 141 reports the check of an answer.
     AnswerChecked(Box<AnswerChecked>),
+    /// Command 142 reports a coordinator's comparison of a rerun.
+    RerunCompared(RerunCompared),
 }
 
 impl Command {
@@ -235,6 +237,7 @@ impl Command {
             Command::Step(command) => command.number(),
             Command::SampleAnswer(_) => 140,
             Command::AnswerChecked(_) => 141,
+            Command::RerunCompared(_) => 142,
         }
     }
 }

@@ -9,11 +9,14 @@
 //! | an account with which the owner shares the job | yes | yes | no |
 //! | a machine, while it works for a job of the vault | yes | yes | yes |
 //! | a machine, while it works for a job that receives the vault's outputs | no | yes | no |
+//!
+//! The outputs of a verified program are `withheld`, in one scope for each machine. Nobody reads them
+//! until they are released, and then they count as `made`.
 
 pub(crate) mod tables;
 
 use crate::{
-    arrays::{parallel_leases, verification},
+    arrays::{parallel_leases, reruns, verification},
     command::arrays::ShareJob,
     ids::{AccountId, JobId, MachineId},
     outcome::{Detail, Outcome, Refusal},
@@ -35,11 +38,13 @@ pub enum Contents {
     Made,
     /// The job's secrets.
     Secret,
+    /// The outputs of one machine in a verified program.
+    Withheld,
 }
 
 impl Contents {
     /// All roles that an artifact can have in its job.
-    pub const ALL: [Self; 3] = [Self::Given, Self::Made, Self::Secret];
+    pub const ALL: [Self; 4] = [Self::Given, Self::Made, Self::Secret, Self::Withheld];
 
     /// Returns the name of this artifact role as it appears in API messages.
     pub const fn as_str(self) -> &'static str {
@@ -47,6 +52,7 @@ impl Contents {
             Self::Given => "given",
             Self::Made => "made",
             Self::Secret => "secret",
+            Self::Withheld => "withheld",
         }
     }
 }
@@ -82,6 +88,26 @@ impl State {
         Some(AccessScope { owner: self.owner_of(job)?, vault, contents: Contents::Made })
     }
 
+    /// Returns the access scope in which a machine stores its outputs for a job, or `None` if they
+    /// are public.
+    pub fn upload_scope(&self, job: JobId, machine: MachineId) -> Option<AccessScope> {
+        let made = self.output_scope(job)?;
+        Some(self.reruns(job).map_or(made, |_| AccessScope {
+            vault: reruns::vault(job, machine),
+            contents: Contents::Withheld,
+            ..made
+        }))
+    }
+
+    /// Returns the scope whose readers may now read `scope`, or `None` if it is still withheld.
+    pub fn effective_scope(&self, scope: &AccessScope) -> Option<AccessScope> {
+        if scope.contents == Contents::Withheld {
+            self.output_scope(reruns::released_to(self, &scope.vault)?)
+        } else {
+            Some(*scope)
+        }
+    }
+
     /// Returns the accounts with which a job is shared, in order of id.
     pub fn readers_of(&self, job: JobId) -> impl Iterator<Item = AccountId> {
         self.output_scope(job).into_iter().flat_map(|AccessScope { owner, vault, .. }| {
@@ -107,15 +133,17 @@ impl State {
             Signer::Machine(machine, _) => self.scopes_of(machine, job),
             Signer::Account(_) | Signer::Node(_) => Vec::new(),
         };
-        move |scope| match signer {
-            Signer::Account(account) => {
-                let is_reader =
-                    || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
-                scope.contents != Contents::Secret && (account == scope.owner || is_reader())
-            }
-            Signer::Machine(..) => leased.contains(scope),
-            // Coordinators authenticate to each other by other means.
-            Signer::Node(_) => false,
+        move |scope| {
+            self.effective_scope(scope).is_some_and(|scope| match signer {
+                Signer::Account(account) => {
+                    let is_reader =
+                        || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
+                    scope.contents != Contents::Secret && (account == scope.owner || is_reader())
+                }
+                Signer::Machine(..) => leased.contains(&scope),
+                // Coordinators authenticate to each other by other means.
+                Signer::Node(_) => false,
+            })
         }
     }
 
@@ -133,11 +161,10 @@ impl State {
         let mut scopes = Vec::new();
         for job in jobs.filter(|job| only.is_none_or(|only| only == *job)) {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {
-                scopes.extend(Contents::ALL.map(|contents| AccessScope {
-                    owner,
-                    vault: custody.vault,
-                    contents,
-                }));
+                scopes.extend(
+                    [Contents::Given, Contents::Made, Contents::Secret]
+                        .map(|contents| AccessScope { owner, vault: custody.vault, contents }),
+                );
             }
             let dependencies =
                 self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));

@@ -16,6 +16,7 @@ pub(crate) mod nodes;
 pub(crate) mod power;
 pub(crate) mod reliability;
 pub(crate) mod replays;
+pub(crate) mod reruns;
 pub(crate) mod steps;
 pub(crate) mod time;
 pub(crate) mod verification;

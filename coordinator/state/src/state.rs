@@ -54,7 +54,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 114] = [
+const ORDER: [&str; 120] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -72,6 +72,7 @@ const ORDER: [&str; 114] = [
     "decoder_features",
     "abilities", "gang_networks", "interactive",
     "verifications", "unsampled", "answer_checks", "open_checks", "elected", "provers", "late_verifiers",
+    "reruns", "rerun_provers", "comparisons", "withheld", "track_records", "contingent",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables

@@ -88,6 +88,8 @@ const COMMANDS: &[&str] = &[
     "sample job=j by=rig1 ram=4096",
     "verified job=j check=3 attempt=2 finding=opened",
     "verified job=j check=3 attempt=2 finding=differs",
+    "rerun job=j attempt=2",
+    "compared job=j attempt=2 fuel=9",
 ];
 
 /// One example of each administrative action, in order of field number.

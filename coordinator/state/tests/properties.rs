@@ -6,6 +6,7 @@
 //! --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
 #![allow(clippy::unwrap_used)]
 
+mod reruns;
 mod snapshots;
 pub(crate) mod steps;
 mod templates;

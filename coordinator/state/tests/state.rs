@@ -13,6 +13,7 @@ mod lending;
 mod measuring;
 mod outages;
 mod properties;
+mod reruns;
 mod sellers;
 mod sim;
 mod steps;

@@ -81,6 +81,8 @@ scenarios![
     rejected,
     reliability,
     rented,
+    reruns,
+    reruns_fuel,
     rest,
     rewards,
     roots,

@@ -5,6 +5,7 @@ use super::{
     common::{list, mai, ut},
     inference::ModelJob,
 };
+use crate::verified::VerifiedJob;
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -74,10 +75,12 @@ fn array_fields(job: &v1::Job) -> Value {
     })
 }
 
-/// Returns the field that only an inference job or a serving job has.
+/// Returns the field that only a job with checks has.
 fn checks(job: &v1::Job) -> Value {
     let model_job = job.array.as_ref().and_then(ModelJob::of);
-    model_job.map_or(Value::Null, |of| json!({ "verification": of.checks_json() }))
+    let verified = job.array.as_ref().and_then(VerifiedJob::of).map(VerifiedJob::checks_json);
+    let checks = model_job.map(ModelJob::checks_json).or(verified);
+    checks.map_or(Value::Null, |checks| json!({ "verification": checks }))
 }
 
 fn member(member: &v1::ArrayMember) -> Value {

@@ -17,6 +17,7 @@ mod job;
 mod machine;
 mod market;
 mod progress;
+mod verified;
 
 pub use account::account;
 pub use common::{list, mai, sorted, ut};
@@ -27,6 +28,7 @@ pub use job::{
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
+pub use verified::VerifiedJob;
 
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,7 @@ pub mod money;
 pub mod philox;
 pub mod power;
 pub mod reading;
+pub mod reruns;
 pub mod spec;
 pub mod split;
 pub mod steps;

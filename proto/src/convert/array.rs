@@ -200,7 +200,7 @@ impl v1::Program {
 fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<Work, BadMessage> {
     match drill {
         None if argv.is_empty() => {
-            let mut named = [Work::Bundle, Work::Inference, Work::Serving].into_iter();
+            let mut named = [Work::Bundle, Work::Inference, Work::Serving, Work::Wasm].into_iter();
             Ok(named.find(|work| work.kind() == kind).unwrap_or_default())
         }
         None => Ok(Work::Command(argv)),
@@ -225,7 +225,9 @@ impl From<&Program> for v1::Program {
         };
         let of = |of: &FilesOf| v1::FilesOf { job: of.job.to_vec(), tasks: of.tasks };
         let (argv, drill) = match work {
-            Work::Nothing | Work::Bundle | Work::Inference | Work::Serving => (Vec::new(), None),
+            Work::Nothing | Work::Bundle | Work::Inference | Work::Serving | Work::Wasm => {
+                (Vec::new(), None)
+            }
             Work::Command(argv) => (argv.clone(), None),
             Work::Drill(workload) => {
                 let (kernel, params) =
@@ -335,6 +337,7 @@ mod tests {
             Work::Drill(drill),
             Work::Bundle,
             Work::Inference,
+            Work::Wasm,
             Work::Serving,
         ] {
             let program = program(work);

@@ -30,6 +30,7 @@ pub enum Task {
     Steps(Steps),
     Check(Check),
     CheckAnswer(CheckAnswer),
+    Rerun(Box<Rerun>),
     Deliver(Deliver),
     PublishArtifacts(PublishArtifacts),
     /// Reveal the result of a benchmark (drilling) work unit, which opens the machine's commitment
@@ -166,6 +167,16 @@ pub struct CheckAnswer {
     pub decides: bool,
 }
 
+/// A request to run one task of a verified program again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rerun {
+    /// The number of the check within the job, and the fencing token of this machine's election.
+    pub check: u32,
+    pub attempt: u32,
+    /// The task, described like a lease of one chunk.
+    pub array: Array,
+}
+
 /// An assignment to make sure that a quorum stores the result of a step-synchronous training job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deliver {
@@ -246,6 +257,8 @@ pub struct Array {
     pub replaces: bool,
     /// Whether the cluster's version accepts "cannot_start" as the reason for a failed lease.
     pub accepts_cannot_start: bool,
+    /// Whether the job is a verified program, whose results must stay hidden from its owner.
+    pub verified: bool,
     /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
     /// For a gang whose machines connect to each other first, the network that it asks for and the
@@ -351,6 +364,7 @@ impl Task {
             | Self::PublishArtifacts(_)
             | Self::Check(_)
             | Self::CheckAnswer(_)
+            | Self::Rerun(_)
             | Self::Deliver(_) => TaskPriority::Concurrent,
             Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
             Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,

@@ -75,6 +75,7 @@ fn array(key: &str) -> Assignment {
         unproven: false,
         replaces: false,
         accepts_cannot_start: false,
+        verified: false,
         mesh: None,
         any_order: true,
         spec,

@@ -20,13 +20,16 @@ use std::{
 /// The mode of a temporary directory: world-writable with the sticky bit.
 const TMP_DIR_MODE: u32 = 0o1777;
 
-/// Spawns a process as PID 1 of a new PID namespace.
-pub(crate) fn spawn_in_pid_namespace(command: &mut Command) -> io::Result<Child> {
+/// Spawns a process as PID 1 of a new PID namespace and, if `offline` is set, without any network.
+pub(crate) fn spawn_in_pid_namespace(command: &mut Command, offline: bool) -> io::Result<Child> {
     // Use a temporary thread, because every later child of the thread would join the new namespace
     // too.
     let started = thread::scope(|scope| {
         let first = scope.spawn(|| {
             unshare(UnshareFlags::NEWPID)?;
+            if offline {
+                unshare(UnshareFlags::NEWNET)?;
+            }
             command.spawn()
         });
         first.join()

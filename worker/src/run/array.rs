@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! lease       array  tasks  bundle  env  gang  reporter  lines  range  noop
-//!             inference  serving
+//!             inference  serving  wasm  rerun
 //!               |    Runs one lease from its bundle to its reports.
 //! containers  container  container/{planning, environment, probe}
 //!               |    Probes the runtime and builds a job's container, both by running launchers.
@@ -54,6 +54,7 @@ mod process;
 mod range;
 pub(super) mod records;
 mod reporter;
+pub(super) mod rerun;
 mod serving;
 mod slot;
 mod sources;
@@ -65,6 +66,7 @@ mod task_start;
 mod tasks;
 mod texts;
 mod trial;
+mod wasm;
 pub(super) mod workspace;
 
 use super::{
@@ -101,6 +103,12 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         Work::Drill(workload) => return range::run(job, array, *workload).await,
         Work::Inference => return inference::run(job, env, array).await,
         Work::Serving => return serving::run(job, env, array).await,
+        Work::Wasm => {
+            let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
+            let reports = Reporter::new(job, array, chunks, &[]).run(records);
+            let (remainder, reported) = tokio::try_join!(wasm::run(job, array, done), reports)?;
+            return conclude(job, array, remainder, reported).await;
+        }
         Work::Command(_) | Work::Bundle => {}
     }
     let held = bundle::acquire(job, env, array).await?;
@@ -117,6 +125,17 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
     known.into_iter().for_each(|record| reporter.add_reported(record));
     // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.
     let (remainder, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
+    conclude(job, array, remainder, reported).await
+}
+
+/// Ends a lease whose chunks before `reported` have been reported.
+async fn conclude(
+    job: &Job,
+    array: &Array,
+    remainder: Remainder,
+    reported: u32,
+) -> Result<(), Failure> {
+    let chunks = array.spec.chunks();
     match remainder {
         // The lease was preempted by an urgent job. Tasks that started but were not reported run
         // again later.

@@ -25,8 +25,10 @@ use crate::{
 };
 use matrixai_kernels::Compute as Kernels;
 use matrixai_model::WeightFile;
-use matrixai_proto::v1::command::Kind;
-use matrixai_protocol::{Hash, drilling::Kernel, language::ModelFile, sha256, spec::TrainingSpec};
+use matrixai_proto::v1::{TaskRecord, command::Kind};
+use matrixai_protocol::{
+    Hash, drilling::Kernel, ids::machine_id, language::ModelFile, sha256, spec::TrainingSpec,
+};
 use matrixai_training::{Context, dataset::Dataset, weights::Weights};
 use std::{
     fmt,
@@ -182,6 +184,15 @@ impl Job {
             None => salt()?,
         };
         Ok(Secret { value, salt })
+    }
+
+    /// Marks the record of a verified program's task as this machine's, and adds random bytes so that
+    /// nobody can confirm a guess at it from a hash.
+    pub(super) fn blind(&self, job: &[u8], record: &mut TaskRecord) -> Result<(), Failure> {
+        let machine = machine_id(self.env.sealer.cluster_id(), &self.env.machine_key);
+        (record.job, record.machine, record.blinding) =
+            (job.into(), machine.into(), salt()?.into());
+        Ok(())
     }
 
     /// Durably journals a report and its secret, then passes the report to the agent.

@@ -45,6 +45,9 @@ impl<'a> AssignmentTelemetry<'a> {
                 &[("round", inner.round.into()), ("attempt", inner.attempt.into())],
             ),
             Task::Check(inner) => ("check", Some(inner.job), &[("round", inner.round.into())]),
+            Task::Rerun(inner) => {
+                ("check", Some(inner.array.job), &[("check", inner.check.into())])
+            }
             Task::CheckAnswer(inner) => {
                 ("check", Some(inner.job), &[("check", inner.check.into())])
             }

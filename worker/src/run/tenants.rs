@@ -5,7 +5,7 @@
 
 use super::language::ledger_job;
 use crate::{
-    agent::Task,
+    agent::{Array, Task},
     artifacts::{Cache, blocking},
     coordinators::Coordinators,
     identity::{IdentityError, create_private_dir},
@@ -92,10 +92,12 @@ impl Tenants {
     /// Returns the job and the tenant of an assignment, or `None` if it belongs to no job.
     pub(super) fn for_task(&self, task: &Task) -> Option<(Id, Arc<Tenant>)> {
         let training = |job: Id| (job, job, Retention::Training);
+        let of_array = |array: &Array| {
+            (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent))
+        };
         let (job, id, retention) = match task {
-            Task::Array(array) => {
-                (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent))
-            }
+            Task::Array(array) => of_array(array),
+            Task::Rerun(rerun) => of_array(&rerun.array),
             Task::CheckAnswer(task) => (task.job, task.owner, Retention::Rent(task.agreement)),
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),

@@ -160,6 +160,7 @@ fn exclusive_work(assignment: &Assignment) -> Vec<Vec<u8>> {
         | Task::Open { .. }
         | Task::Show { .. }
         | Task::CheckAnswer { .. }
+        | Task::Rerun { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::Begin { .. } => Vec::new(),

@@ -324,7 +324,11 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
                 ..Default::default()
             })
         }
-        Task::Show { .. } | Task::Block(_) | Task::CheckAnswer { .. } | Task::Member(_) => {
+        Task::Show { .. }
+        | Task::Block(_)
+        | Task::CheckAnswer { .. }
+        | Task::Rerun { .. }
+        | Task::Member(_) => {
             return None;
         }
         Task::Open { job, segment, .. } => Kind::TraceOpened(v1::TraceOpened {
@@ -334,6 +338,7 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
             salt: hash(),
         }),
         Task::Array { job, attempt, first, end, .. } => Kind::BlocksDone(v1::BlocksDone {
+            fuel: None,
             job: job.0.to_vec(),
             attempt: attempt + off,
             first,

@@ -148,6 +148,7 @@ impl Secrets {
                     .chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
                     let done = v1::BlocksDone {
+                        fuel: None,
                         job: array.job.to_vec(),
                         attempt: array.attempt,
                         first,
@@ -196,6 +197,7 @@ impl Secrets {
             | Task::Steps(_)
             | Task::Check(_)
             | Task::CheckAnswer(_)
+            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
@@ -239,6 +241,7 @@ impl Secrets {
             | Task::Steps(_)
             | Task::Check(_)
             | Task::CheckAnswer(_)
+            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::RowChallenge(_)

@@ -8,7 +8,7 @@ use crate::{
 };
 use futures::future::{try_join_all, try_join3};
 use matrixai_proto::{envelope::Signer, v1};
-use matrixai_protocol::array::BUNDLE_BYTES_MAX;
+use matrixai_protocol::array::{BUNDLE_BYTES_MAX, Work};
 use prost::Message as _;
 
 /// The program kind that JSON output reports for a job with a bundle.
@@ -136,7 +136,9 @@ impl Client {
         };
         let bundle = self.fetch_bundle(array).await;
         let Some(program) = &mut array.program else { return job };
-        COMMAND_KIND.clone_into(&mut program.kind);
+        if program.kind != Work::Wasm.kind() {
+            COMMAND_KIND.clone_into(&mut program.kind);
+        }
         if let Ok(v1::Bundle { argv, env, outputs, checkpoint, .. }) = bundle {
             (program.argv, program.env, program.outputs, program.checkpoint) =
                 (argv, env, outputs, checkpoint);

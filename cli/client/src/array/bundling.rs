@@ -5,6 +5,7 @@ use super::{
     directory::{self, parent_dirs},
     environment,
     spec::{ArraySpec, Layers, Network},
+    verified,
 };
 use crate::{
     Error, Notice, Observer, Result, text,
@@ -79,6 +80,11 @@ pub(super) fn split_off_bundle(
         .map(|path| directory::input(path, base, observer.as_ref()))
         .collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
+    let virtual_machine = verified::add_module(spec, base, &mut program.argv, &mut files)?;
+    if virtual_machine.is_some() {
+        // The kind was derived before the module's name became the first argument.
+        program.kind.clear();
+    }
     let in_container = spec.image.is_some()
         || spec.has_environment()
         || spec.internet
@@ -123,7 +129,8 @@ pub(super) fn split_off_bundle(
     if !checkpoint.is_empty() {
         CHECKPOINT.clone_into(&mut program.checkpoint);
     }
-    Work::Bundle.kind().clone_into(&mut program.kind);
+    let work = if virtual_machine.is_some() { Work::Wasm } else { Work::Bundle };
+    work.kind().clone_into(&mut program.kind);
 
     let found =
         spec.image.as_deref().map(|name| find_image(name, spec, base, observer)).transpose()?;
@@ -169,6 +176,7 @@ pub(super) fn split_off_bundle(
         checkpoint,
         container,
         interaction,
+        virtual_machine,
         ..v1::Bundle::default()
     };
     let copied =

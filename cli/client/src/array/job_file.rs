@@ -19,10 +19,10 @@ struct ArraysFile {
     job: Vec<ArraySpec>,
 }
 
-/// Whether a job file describes array jobs. Only such files have a `command`, `drill`, `image` or
-/// `job` key.
+/// Whether a job file describes array jobs. Only such files have a `command`, `drill`, `image`,
+/// `wasm` or `job` key.
 pub fn is_array_job_file(text: &str) -> bool {
-    const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
+    const KEYS: [&str; 5] = ["command", "drill", "image", "wasm", "job"];
     match toml::from_str::<toml::Table>(text) {
         Ok(table) => KEYS.iter().any(|key| table.contains_key(*key)),
         // For invalid TOML, guess from the lines. The parser for that kind of file then reports the

@@ -1,6 +1,6 @@
 //! Submits array jobs in two steps, so that the caller can confirm their cost in between.
 
-use super::{bundle, prepare::PreparedArray, pricing::complete_order};
+use super::{bundle, owners, prepare::PreparedArray, pricing::complete_order};
 use crate::{
     Client, Error, Result, ask,
     rpc::{LINKED_REFUSED, refusal},
@@ -42,8 +42,13 @@ impl Client {
         mut arrays: Vec<PreparedArray>,
     ) -> Result<ArrayPlan> {
         bundle::check_cluster(self, &arrays).await?;
-        for order in arrays.iter_mut().filter_map(|array| array.command.rent.as_mut()) {
-            complete_order(self, &self.own_account(signer).await?, order).await??;
+        for command in arrays.iter_mut().map(|array| &mut array.command) {
+            let Some(order) = &mut command.rent else { continue };
+            let buyer = self.own_account(signer).await?;
+            if command.reruns.is_some() {
+                owners::diversify(self, &buyer, order).await?;
+            }
+            complete_order(self, &buyer, order).await??;
         }
         Ok(ArrayPlan { arrays })
     }
@@ -68,6 +73,11 @@ impl Client {
 }
 
 impl ArrayPlan {
+    /// Iterates over the commands that will submit the jobs.
+    pub fn commands(&self) -> impl Iterator<Item = &v1::SubmitArray> {
+        self.arrays.iter().map(|array| &array.command)
+    }
+
     /// Iterates over the names and orders of the jobs that rent machines. An order's `total_limit`
     /// is the most that the job can cost, including fees.
     pub fn rentals(&self) -> impl Iterator<Item = (&str, &v1::PlaceOrder)> {

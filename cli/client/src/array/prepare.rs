@@ -7,6 +7,7 @@ use super::{
     requirements::Requirements,
     schedule,
     spec::{ArraySpec, RentalSpec, ResourceVariant},
+    verified,
 };
 use crate::{Error, Observer, Result, convert};
 use matrixai_proto::v1;
@@ -111,6 +112,7 @@ pub(super) fn assemble(
     positions_by_name: &BTreeMap<&str, u32>,
     observer: &Arc<dyn Observer>,
 ) -> Result<PreparedArray> {
+    let reruns = verified::terms(spec)?;
     let (after, after_commands) = resolve_jobs(&spec.after, positions_by_name)?;
     let (files_of, files_of_commands) = resolve_jobs(&spec.files_of, positions_by_name)?;
     let (each_of, each_of_commands) = resolve_jobs(spec.each_of.as_slice(), positions_by_name)?;
@@ -172,6 +174,9 @@ pub(super) fn assemble(
     let gpus = if spec.gpus == 0.0 && spec.gpu_memory.is_some() { 1.0 } else { spec.gpus };
     let (custody, unsent) =
         bundling::split_off_bundle(spec, base, tasks, &mut program, &mut artifacts, observer)?;
+    let wasm_bytes = unsent
+        .as_ref()
+        .and_then(|of| Some(verified::reserved_bytes(&of.bundle.virtual_machine?, &of.files)));
     let command = v1::SubmitArray {
         name: spec.name.clone(),
         tasks,
@@ -179,7 +184,8 @@ pub(super) fn assemble(
         cores: spec.cores,
         gpus_e2: gpus_e2(gpus)?,
         custody,
-        memory_bytes: spec.memory_mib.saturating_mul(1 << 20),
+        memory_bytes: wasm_bytes.unwrap_or(spec.memory_mib.saturating_mul(1 << 20)),
+        reruns,
         time_limit_s: spec.time_limit_s,
         retries: spec.retries,
         stop_after_fails: spec.stop_after_fails,
@@ -193,7 +199,7 @@ pub(super) fn assemble(
         each_of_command: each_of_commands.first().copied(),
         rent,
         held: spec.held,
-        no_copies: spec.no_copies || spec.interaction.is_some(),
+        no_copies: spec.no_copies || spec.interaction.is_some() || reruns.is_some(),
         away_s: spec.away,
         every: schedule::to_numeric(&spec.every)?,
         open: spec.open,

@@ -1,10 +1,13 @@
 //! The machine requirements that a job's options imply, and the order for the machines rented for
 //! the job.
 
-use super::spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget};
+use super::{
+    spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget},
+    verified::OWNERS_WANTED,
+};
 use crate::{Error, Result, money::parse_mai, sizes};
 use matrixai_proto::v1;
-use matrixai_protocol::array::{GPU_E2, GangNetwork};
+use matrixai_protocol::array::{GPU_E2, GangNetwork, Work};
 
 /// The rental time if neither a time nor a budget is given, in seconds.
 const DEFAULT_RENTAL_S: u64 = 3_600;
@@ -56,6 +59,8 @@ impl Requirements {
         let mut for_all =
             spec.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
         for_all.extend(command.interactive.then(|| "streams == \"yes\"".to_owned()));
+        // Older coordinators refuse this condition, and would otherwise run the job unverified.
+        for_all.extend(command.reruns.map(|_| "verified_programs == \"yes\"".to_owned()));
         Ok(Self::with(for_all, command))
     }
 
@@ -76,7 +81,9 @@ impl Requirements {
         let custody = command.custody.clone().unwrap_or_default();
         let runs = if custody.container { "containers" } else { "programs" };
         let budget = command.rent.as_ref().is_some_and(is_budget);
-        let mut for_rented = vec![format!("{runs} == \"{RENTERS}\"")];
+        let mut for_rented = Vec::new();
+        let is_wasm = command.program.as_ref().is_some_and(|of| of.kind == Work::Wasm.kind());
+        for_rented.extend((!is_wasm).then(|| format!("{runs} == \"{RENTERS}\"")));
         for_rented.extend(budget.then(|| BY_SECOND.to_owned()));
         // Older coordinators do not know most of these attributes, so they are added only for jobs
         // that need a newer one anyway.
@@ -104,6 +111,9 @@ impl Requirements {
     pub(super) fn apply(&self, command: &mut v1::SubmitArray, query: &str) {
         command.query = with(query, &self.for_all);
         if let Some(order) = &mut command.rent {
+            if command.reruns.is_some() && order.machines == 1 && is_budget(order) {
+                order.machines = OWNERS_WANTED;
+            }
             // A rental waits for its machine as long as the job does. In an order, 0 means the
             // default.
             order.away_s = command.away_s.map_or(0, |away_s| away_s.max(1).into());

@@ -40,6 +40,17 @@ pub struct ArraySpec {
     /// A drilling (benchmark) kernel and its parameters to run instead of `command`, for example
     /// `"fgemm:512,512,512,34"`.
     pub drill: Option<String>,
+    /// A WASI module to run in the virtual machine. `command` then holds only its arguments.
+    pub wasm: Option<PathBuf>,
+    /// The seed of the virtual machine's random numbers; the default is 0.
+    pub seed: Option<u64>,
+    /// The fuel that each task may use in the virtual machine; the default is 10^13.
+    pub fuel: Option<u64>,
+    /// Whether other machines rerun a sample of the tasks before results and pay are released.
+    pub verify: Option<Verify>,
+    /// The difference up to which two decimal numbers in the results of a rerun are equal, relative
+    /// to the larger of their magnitudes and 1.
+    pub tolerance: Option<f64>,
     /// Environment variables for the tasks, as a table of names and values.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
@@ -220,7 +231,12 @@ impl ArraySpec {
     }
 
     pub(super) const fn runs_program(&self) -> bool {
-        !self.command.is_empty() || self.image.is_some()
+        !self.command.is_empty() || self.image.is_some() || self.wasm.is_some()
+    }
+
+    /// Whether the job asks for reruns, which a job in the virtual machine gets anyway if it rents.
+    pub(super) const fn asks_for_reruns(&self) -> bool {
+        !matches!(self.verify, None | Some(Verify::Enabled(false)))
     }
 
     pub(super) const fn gang_network(&self) -> GangNetwork {
@@ -286,6 +302,28 @@ impl FromStr for ResourceVariant {
             }
         }
         Ok(variant)
+    }
+}
+
+/// The request to verify a program by reruns.
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(untagged, expecting = "true, false, or a share of the tasks such as 0.05")]
+pub enum Verify {
+    /// Whether the default share of the tasks is rerun.
+    Enabled(bool),
+    /// The lowest share of the tasks that is rerun, from 0.01 to 1.
+    Share(f64),
+}
+
+impl FromStr for Verify {
+    type Err = &'static str;
+
+    /// Parses a share such as `0.05` or `5%`.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
+        let number: f64 =
+            number.trim().parse().map_err(|_| "expected a share such as 0.05 or 5%")?;
+        Ok(Self::Share(number / unit))
     }
 }
 

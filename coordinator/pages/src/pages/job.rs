@@ -9,6 +9,7 @@ mod steps;
 mod stop;
 mod training;
 mod usage;
+mod verified;
 
 use super::{jobs, new_job::DEFAULT_BUDGET, orders};
 use crate::{
@@ -208,7 +209,8 @@ fn actions(
             ),
         ]),
     };
-    let edit = can_edit.then(|| {
+    // The form cannot describe a verified program, and would submit it unverified.
+    let edit = (can_edit && program.is_none_or(|array| array.reruns.is_none())).then(|| {
         html(
             "<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>",
             &[&id],

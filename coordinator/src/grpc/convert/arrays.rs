@@ -7,8 +7,8 @@ use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
     arrays::{
-        ArrayLease, ArrayRow, CandidateMachine, PartialReportRow, ReportRow, TaskStatusGroup,
-        TrialRow, TrialStatus,
+        ArrayLease, ArrayRow, ArrayState, CandidateMachine, PartialReportRow, ReportRow,
+        TaskStatusGroup, TrialRow, TrialStatus,
     },
     ids::{AccountId, JobId, MachineId},
 };
@@ -28,12 +28,14 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
     let reason =
         whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
-    let (closed, fault) = closed.unwrap_or_default();
+    // Clients read a job's results once it is closed, so it counts as running until they are released.
+    let is_deciding = row.state.closed() && state.reruns(row.id).is_some_and(|of| !of.is_released);
+    let (closed, fault) = closed.filter(|_| !is_deciding).unwrap_or_default();
     v1::Job {
         id: row.id.0.to_vec(),
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
-        state: row.state.as_str().to_owned(),
+        state: if is_deciding { ArrayState::Running } else { row.state }.as_str().to_owned(),
         reason,
         submitted_ms: row.submitted_ms,
         matched_ms: row.started_ms,
@@ -65,8 +67,8 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             failures: member.failures,
             lost: member.lost,
         });
-    // The program of a job that runs a model is small, and lists need its kind.
-    let program = state.program(row.id).filter(|of| whole || of.work.runs_model());
+    // The program of a verified job is small, and lists need its kind.
+    let program = state.program(row.id).filter(|_| whole || state.verification(row.id).is_some());
     v1::Array {
         done: row.done,
         failed: row.failed,
@@ -100,7 +102,9 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             left_out: schedule.skipped,
         }),
         custody: state.custody(row.id).map(Into::into),
-        verification: super::verification::summary(state, row.id),
+        verification: super::verification::summary(state, row.id)
+            .filter(|_| state.reruns(row.id).is_none()),
+        reruns: super::verification::reruns(state, row.id),
         again: whole.then(|| state.resubmit_command(row)),
         ..v1::Array::with_array_spec(&row.spec)
     }
@@ -218,7 +222,8 @@ pub(crate) fn reports(
 ) -> Option<v1::ListReportsReply> {
     let blocks = state.array(id)?.spec.chunks();
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
-    let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
+    let whole = state.array_reports(id, block).filter(|(_, row)| !state.withholds(id, row.machine));
+    let whole = whole.map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
     let parts = state
         .array_partial_reports(id, block)

@@ -7,7 +7,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
     State,
-    arrays::ArrayRow,
+    arrays::{ArrayRow, RerunRow},
     drilling::UnitState,
     ids::{AccountId, JobId, MachineId},
     jobs::{ExternalVerifier, JobRow, Member, RoundRow, RoundShare},
@@ -34,20 +34,25 @@ enum Detail {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AnyJob {
     Training(Box<JobRow>),
-    Array(Box<ArrayRow>),
+    /// An array job, with its status as a verified program if it is one.
+    Array(Box<ArrayRow>, Option<RerunRow>),
 }
 
 impl AnyJob {
     pub(crate) fn by_id(state: &State, id: JobId) -> Option<Self> {
         let training = state.job(id).map(|row| Self::Training(Box::new(row.clone())));
-        training.or_else(|| state.array(id).map(|row| Self::Array(Box::new(row.clone()))))
+        training.or_else(|| {
+            state.array(id).map(|row| Self::Array(Box::new(row.clone()), state.reruns(id).copied()))
+        })
     }
 
     /// Whether the job has reached a final state.
     pub(crate) fn closed(&self) -> bool {
         match self {
             Self::Training(row) => row.state.closed(),
-            Self::Array(row) => row.state.closed(),
+            Self::Array(row, reruns) => {
+                row.state.closed() && reruns.is_none_or(|of| of.is_released)
+            }
         }
     }
 
@@ -59,7 +64,7 @@ impl AnyJob {
     fn to_wire_with(&self, state: &State, detail: Detail) -> v1::Job {
         match self {
             Self::Training(row) => shown(state, row, detail),
-            Self::Array(row) => super::arrays::array(state, row, detail == Detail::Full),
+            Self::Array(row, _) => super::arrays::array(state, row, detail == Detail::Full),
         }
     }
 }

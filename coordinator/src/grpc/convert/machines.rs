@@ -110,6 +110,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         step_sync: state.supports_step_sync(row.id),
         streams: state.abilities(row.id).contains(Abilities::STREAMS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
+        verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),
         private_networks: state.abilities(row.id).contains(Abilities::PRIVATE_NETWORKS),
         containers: features.containers.as_str().to_owned(),

@@ -1,4 +1,5 @@
-//! Converts the checks of an inference job to their summary and to the record that is signed.
+//! Converts the checks of an inference job or a verified program to their summary and to the record
+//! that is signed.
 
 use matrixai_proto::v1;
 use matrixai_protocol::verification::AnswerCommitment;
@@ -9,7 +10,7 @@ use matrixai_state::{
 };
 use std::collections::BTreeSet;
 
-/// Returns the progress of a job's checks, or `None` if the job is not an inference job.
+/// Returns the progress of a job's checks, or `None` if the job has none.
 pub(super) fn summary(state: &State, job: JobId) -> Option<v1::VerificationSummary> {
     let row = state.verification(job)?;
     let with = |wanted| {
@@ -32,7 +33,18 @@ pub(super) fn summary(state: &State, job: JobId) -> Option<v1::VerificationSumma
     })
 }
 
-/// Returns the record of an inference job, or `None` for any other job.
+/// Returns the progress of a verified program's checks, or `None` for any other job.
+pub(super) fn reruns(state: &State, job: JobId) -> Option<v1::RerunSummary> {
+    state.reruns(job).map(|row| v1::RerunSummary {
+        terms: Some(row.terms.into()),
+        checks: summary(state, job),
+        withheld: !row.is_released,
+        not_reproducible: row.is_irreproducible,
+        fuel: state.reported_fuel(job),
+    })
+}
+
+/// Returns the record of an inference job or a verified program, or `None` for any other job.
 pub(crate) fn inference_record(state: &State, row: &ArrayRow) -> Option<v1::InferenceRecord> {
     let id = |machine: Option<MachineId>| machine.map(|of| of.0.to_vec()).unwrap_or_default();
     let dissenter = |check: &AnswerCheck| check.dissent.map(|(machine, _)| machine);
@@ -62,5 +74,8 @@ pub(crate) fn inference_record(state: &State, row: &ArrayRow) -> Option<v1::Infe
         reports: reports.collect(),
         checks: checks.collect(),
         machines: machines.collect(),
+        tasks: state.reruns(row.id).map_or(0, |_| row.spec.tasks),
+        lines: state.program(row.id)?.lines.map(Vec::from).unwrap_or_default(),
+        indices: state.program(row.id)?.indices.map(Vec::from).unwrap_or_default(),
     })
 }

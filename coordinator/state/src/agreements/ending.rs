@@ -9,7 +9,7 @@
 //! | never_started | nothing | is refunded |
 //! | proof_rejected | only what has already been paid | is refunded, including locked pay |
 
-use super::{change, pay, per_second, preemption};
+use super::{change, contingent, pay, per_second, preemption};
 use crate::{
     arrays::returns,
     closing::CloseReason,
@@ -132,7 +132,9 @@ pub(crate) fn close(
     } else {
         paid_ms(row, reason, ctx.now_ms)
     };
-    let earned = row.rent(paid_ms).max(row.paid);
+    let fuel_ms = contingent::fuel_ms(state, row, ctx.now_ms)
+        .filter(|_| reason != CloseReason::ProofRejected);
+    let earned = row.rent(fuel_ms.unwrap_or(paid_ms)).max(row.paid);
     let spent =
         earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
     let remainder = row.held.saturating_sub(spent.unwrap_or(row.held));
@@ -164,8 +166,12 @@ pub(crate) fn close(
     // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise
     // buyers could lower its reliability for free with jobs that it cannot run, and workers would
     // be better off not reporting failures.
-    let rated_reason =
-        if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
+    // The same holds for a machine that was outvoted on an ordinary program, which a buyer can make
+    // differ on purpose.
+    let is_outvoted = reason == CloseReason::ProofRejected
+        && array.and_then(|row| state.reruns(row.id)).is_some_and(|row| !row.is_exact);
+    let is_blameless = reason == CloseReason::MachinesFailed || is_outvoted;
+    let rated_reason = if is_blameless { CloseReason::Undecided } else { rated_reason };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) =

@@ -1,7 +1,7 @@
 //! The life cycle of an open agreement: creation, start, the machine going offline and online, and
 //! renewal.
 
-use super::{change, pay, periods, preemption};
+use super::{change, pay, preemption};
 use crate::{
     arrays::returns,
     command::market::{AgreementStarted, RenewAgreement},
@@ -114,8 +114,7 @@ pub(crate) fn started(
     let interruptible = row.interruption.is_some();
     let online = state.machines.get(&machine).is_some_and(|row| row.serves());
     let (now_ms, seller) = (ctx.now_ms, row.seller);
-    let pay_ms = periods::next_ms(state, now_ms);
-    pay::begin(state, seller, machine, cmd.agreement);
+    let pay_ms = pay::begin(state, now_ms, seller, machine, cmd.agreement);
     effective::rental_started(state, machine);
     change(state, cmd.agreement, |row| {
         (row.started_ms, row.pay_ms) = (Some(now_ms), pay_ms);

@@ -14,8 +14,10 @@
 //!
 //! When a machine's proof is rejected, its locked pay under all agreements is refunded to the
 //! buyers.
+//!
+//! The rental of a verified program has no periods (`agreements/contingent.rs`).
 
-use super::{change, periods};
+use super::{change, contingent, periods};
 use crate::{
     context::Context,
     earning,
@@ -28,6 +30,9 @@ use crate::{
     stakes,
     state::State,
 };
+
+/// The interval at which the pay of a closed rental is reconsidered while it depends on checks, in ms.
+const UNDECIDED_RECHECK_MS: u64 = 10_000;
 
 impl AgreementRow {
     /// Returns the amount that the seller has earned by `now_ms` but not yet received. That amount
@@ -74,14 +79,23 @@ impl AgreementRow {
     }
 }
 
-/// Registers a started agreement as a source of earnings for its machine.
+/// Registers a started agreement as a source of earnings for its machine. Returns the ledger time
+/// in ms at which its first pay period ends, if it has periods.
 pub(super) fn begin(
     state: &mut State,
+    now_ms: u64,
     seller: AccountId,
     machine: MachineId,
     agreement: AgreementId,
-) {
+) -> Option<u64> {
     state.earnings.begin(seller, machine, Earning::Agreement(agreement));
+    contingent::begin(state, agreement);
+    periods::next_ms(state, now_ms).filter(|_| !state.agreements.contingent.contains(&agreement))
+}
+
+/// Returns whether an agreement's pay is locked on the seller's account before it is paid out.
+fn locks_pay(state: &State, agreement: AgreementId) -> bool {
+    periods::window_ms(state).is_some() || state.agreements.contingent.contains(&agreement)
 }
 
 /// Ends a pay period of a running agreement: releases the previously locked pay and locks the new
@@ -103,7 +117,8 @@ pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: Agreeme
 /// locked, or paid at once if there is no dispute window.
 pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
     lock(state, ctx, agreement, earned);
-    match periods::window_ms(state) {
+    let recheck_ms = contingent::is_undecided(state, agreement).then_some(UNDECIDED_RECHECK_MS);
+    match periods::window_ms(state).or(recheck_ms) {
         Some(window_ms) => {
             let due_ms = ctx.now_ms.saturating_add(window_ms);
             change(state, agreement, |row| {
@@ -117,6 +132,10 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
 
 /// Pays out the locked amount when the dispute window of a closed agreement ends.
 pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
+    if contingent::is_undecided(state, agreement) {
+        let due_ms = ctx.now_ms.saturating_add(UNDECIDED_RECHECK_MS);
+        return change(state, agreement, |row| row.pay_ms = Some(due_ms));
+    }
     change(state, agreement, |row| row.pay_ms = None);
     pay_all(state, ctx, agreement);
     remove_if_settled(state, agreement);
@@ -164,7 +183,7 @@ fn lock(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Mo
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, before, locked) = (row.parties(), row.locked, earned.saturating_sub(row.paid));
     // Without a dispute window nothing is locked, and payments come directly from the buyer's hold.
-    if periods::window_ms(state).is_some() {
+    if locks_pay(state, agreement) {
         orders::lock(state, ctx, parties, before, locked);
     }
     change(state, agreement, |row| row.locked = locked);
@@ -181,7 +200,7 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
     let (parties, machine) = (row.parties(), row.machine);
     let paid = row.paid.checked_add(amount).unwrap_or(Money::MAX);
     let fee = row.fee_on(paid).saturating_sub(row.fees);
-    let from = if periods::window_ms(state).is_some() {
+    let from = if locks_pay(state, agreement) {
         orders::PaymentSource::Locked
     } else {
         orders::PaymentSource::Hold
@@ -205,4 +224,5 @@ fn remove_if_settled(state: &mut State, agreement: AgreementId) {
     };
     let (seller, machine) = (row.seller, row.machine);
     state.earnings.end(seller, machine, Earning::Agreement(agreement));
+    state.agreements.contingent.remove(&agreement);
 }

@@ -1,11 +1,19 @@
 //! The table of rental agreements.
 
-use crate::{ids::AgreementId, keyed::Keyed, part::subsystem, rows::agreements::AgreementRow};
+use crate::{
+    ids::AgreementId,
+    keyed::Keyed,
+    part::subsystem,
+    rows::{agreements::AgreementRow, reruns::ContingentRental},
+    table::Table,
+};
 
 subsystem! {
     /// All rental agreements, open and closed.
     Agreements {
         pub(super) rows: Keyed<AgreementRow> = "agreements",
+        /// The started rentals of verified programs, until they are settled.
+        pub(super) contingent: Table<AgreementId, ContingentRental, 64> = "contingent",
     }
 }
 

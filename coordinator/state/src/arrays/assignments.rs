@@ -5,7 +5,7 @@ use super::{gang, gang_networks, grace, partial_reports, remaining, trials};
 use crate::{
     assignments::{Assignment, Task},
     ids::JobId,
-    rows::arrays::LeaseState,
+    rows::{arrays::LeaseState, machines::MachineRow, verification::AnswerCheck},
     state::State,
 };
 
@@ -60,8 +60,46 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         since_ms,
         checkpoint,
         checkpoints,
+        verified: state.reruns(job).is_some(),
     };
     Some(Assignment { key: format!("array/{job}/{attempt}"), deadline_ms: lease.deadline_ms, task })
+}
+
+/// Builds the assignment message that tells a verifier to run a sampled task again.
+pub(super) fn rerun(
+    state: &State,
+    verifier: &MachineRow,
+    (job, number): (JobId, u32),
+    check: &AnswerCheck,
+) -> Option<Assignment> {
+    let row = state.arrays.rows.get(&job)?;
+    let task = Task::Array {
+        custody: state.custodies.get(&job).cloned(),
+        agreement: verifier.agreement,
+        job,
+        owner: row.owner,
+        guest: verifier.owner != row.owner,
+        // A worker tells its leases apart by this number, and real ones count up from 1.
+        attempt: !number,
+        first: check.task,
+        end: check.task.saturating_add(1),
+        reported: Vec::new(),
+        parts: Vec::new(),
+        unproven: false,
+        spec: row.spec.clone(),
+        program: state.arrays.programs.get(&job)?.clone(),
+        copy: false,
+        replaces: false,
+        hosts: Vec::new(),
+        mesh: None,
+        since_ms: 0,
+        checkpoint: String::new(),
+        checkpoints: Vec::new(),
+        verified: true,
+    };
+    let task = Task::Rerun { check: number, attempt: check.attempt, task: Box::new(task) };
+    let key = format!("rerun/{job}/{number}/{}", check.attempt);
+    Some(Assignment { key, deadline_ms: check.due_ms, task })
 }
 
 /// Builds the request for a machine to return chunks of a lease or to stop it, if one is pending.

@@ -1,6 +1,6 @@
 //! Closing an array job, whether it completed, failed or was cancelled.
 
-use super::{checkpoints, grace, job_dependencies, lease, lending, renting, run_queue};
+use super::{checkpoints, grace, job_dependencies, lease, lending, renting, reruns, run_queue};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -99,6 +99,7 @@ pub(super) fn close(
         // together.
         lending::wake_machines(state, owner);
     }
+    reruns::release_if_decided(state, job);
     renting::release_rentals(state, ctx, owner, job);
     job_dependencies::on_closed(state, ctx, job, closed);
 }

@@ -1,8 +1,8 @@
 //! The invariants of the tables of array jobs.
 
 use super::{
-    lending, matching, outages, parallel_leases, partial_reports, schedule, task_dependencies,
-    verification,
+    lending, matching, outages, parallel_leases, partial_reports, reruns, schedule,
+    task_dependencies, verification,
 };
 use crate::{
     invariants::ensure,
@@ -24,6 +24,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     parallel_leases::check(state)?;
     outages::check(state)?;
     verification::check(state)?;
+    reruns::check(state)?;
     for ((job, agreement), ()) in state.arrays.rentals.iter() {
         let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
         let has_timer = || state.timers.has(Timer::Job(*job));

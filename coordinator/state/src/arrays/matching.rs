@@ -3,6 +3,7 @@
 
 use super::{gang_networks::NetworkKind, grace, lending, verification};
 use crate::{
+    agreements::contingent,
     command::arrays::Abilities,
     ids::{AccountId, JobId, MachineId},
     market::{attributes::MachineRows, query::preference::Preference},
@@ -139,6 +140,9 @@ pub(super) fn matches_query(
 
 /// Returns whether a machine's owner permits the job's program and its worker supports it.
 pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &MachineRow) -> bool {
+    if contingent::excludes(state, machine, needs.job) {
+        return false;
+    }
     let own = needs.owner == machine.owner;
     let allowed_on_host = !needs.runs_program || machine.programs.allows(own);
     let Some(custody) = state.custodies.get(&needs.job) else { return allowed_on_host };
@@ -146,8 +150,13 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     // their outputs.
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
     if state.verification(needs.job).is_some() {
-        return state.abilities(machine.id).contains(Abilities::INFERENCE)
-            && !verification::is_rejected(state, needs.job, machine.id);
+        let is_program = state.reruns(needs.job).is_some();
+        let needed = if is_program { Abilities::VERIFIED_PROGRAMS } else { Abilities::INFERENCE };
+        if !state.abilities(machine.id).contains(needed)
+            || verification::is_rejected(state, needs.job, machine.id)
+        {
+            return false;
+        }
     }
     if !custody.container {
         return allowed_on_host;
@@ -193,7 +202,7 @@ pub(super) fn concurrency_on(
 
 /// Returns how many tasks of a job a machine runs concurrently, at least 1.
 pub(super) fn concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
-    if let Some(row) = state.verification(job) {
+    if let Some(row) = state.verification(job).filter(|_| state.reruns(job).is_none()) {
         return row.terms.at_once;
     }
     let tasks = || {

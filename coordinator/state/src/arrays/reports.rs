@@ -2,7 +2,7 @@
 
 use super::{
     checkpoints, close, failed_starts, gang_failures, lease, lost_leases, partial_reports,
-    remaining, returns, stealing, task_dependencies, trials, verification,
+    remaining, reruns, returns, stealing, task_dependencies, trials, verification,
 };
 use crate::{
     closing::CloseReason,
@@ -82,8 +82,17 @@ pub(crate) fn chunks_done(
         .any(|chunk| (cmd.first..end).contains(&chunk));
     let whole = cmd.count == 1 || aligned && !is_copy;
     // A request that fails has an answer too, which says so and can be checked.
-    let failed_max = if state.verification(job).is_some() { 0 } else { tasks };
-    if cmd.count == 0 || end > lease.end || cmd.failed > failed_max || given_back || !whole {
+    let is_rerun = state.reruns(job).is_some();
+    let failed_max = if !is_rerun && state.verification(job).is_some() { 0 } else { tasks };
+    let is_unfounded =
+        is_rerun && (cmd.records.is_none() || !cmd.fuel.is_possible(cmd.first, cmd.count));
+    if cmd.count == 0
+        || is_unfounded
+        || end > lease.end
+        || cmd.failed > failed_max
+        || given_back
+        || !whole
+    {
         return Refusal::BadBlocks.into();
     }
     let (twin, first, lease_end) = (lease.copy().or(lease.original()), lease.first, lease.end);
@@ -95,7 +104,11 @@ pub(crate) fn chunks_done(
             remaining::remove_reports(state, job, cmd.first..end);
         }
         record_report(state, ctx.now_ms, machine, cmd, tasks);
-        verification::on_reported(state, machine, cmd);
+        if is_rerun {
+            reruns::on_reported(state, ctx.now_ms, machine, cmd);
+        } else {
+            verification::on_reported(state, machine, cmd);
+        }
         if cmd.failed == 0 {
             checkpoints::on_chunks_succeeded(state, job, cmd.first..end);
         }
@@ -151,6 +164,10 @@ pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
         close::close(state, ctx, job, CloseReason::BadInput, &reason);
     } else if all && verification::is_pending(state, job) {
         // A check may still send answers back to be computed again.
+    } else if all && state.reruns(job).is_some_and(|of| of.is_irreproducible) {
+        let reason = "It is not reproducible: its machines computed different results for the same \
+                      task, and no majority decided between them.";
+        close::close(state, ctx, job, CloseReason::Undecided, reason);
     } else if let Some(machine) = all.then(|| verification::disputed_prover(state, job)).flatten() {
         let reason = format!(
             "A verifier contradicts or cannot find an answer of machine {machine}, and no machine \

@@ -35,7 +35,11 @@ impl State {
             away_s: self.arrays.away.get(id).copied(),
             network: self.gang_network(*id).as_str().to_owned(),
             interactive: self.arrays.interactive.contains(id),
-            verification: self.verification(*id).map(|row| row.terms.into()),
+            verification: self
+                .verification(*id)
+                .filter(|_| program.work.runs_model())
+                .map(|row| row.terms.into()),
+            reruns: self.reruns(*id).map(|row| row.terms.into()),
             urgent: *urgent,
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),

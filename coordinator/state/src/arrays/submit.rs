@@ -1,7 +1,7 @@
 //! Submission of array jobs: validation and creation of their rows.
 
 use super::{
-    checkpoints, gang_networks, job_dependencies, outages, renting, run_queue, schedule,
+    checkpoints, gang_networks, job_dependencies, outages, renting, reruns, run_queue, schedule,
     task_dependencies, trials, verification,
 };
 use crate::{
@@ -36,6 +36,7 @@ pub(crate) fn submit(
     owner: AccountId,
     cmd: SubmitArray,
 ) -> Outcome {
+    let rerun_terms = reruns::validate(&cmd).map(|()| cmd.reruns);
     let SubmitArray {
         name,
         spec,
@@ -131,6 +132,11 @@ pub(crate) fn submit(
     if terms.map(|terms| terms.is_valid()) != program.work.runs_model().then_some(true) {
         return bad("a job must have valid terms of verification if and only if it runs a model");
     }
+    let rerun_terms = match rerun_terms {
+        Ok(terms) => terms,
+        Err(reason) => return bad(reason),
+    };
+    let is_exact = program.work == Work::Wasm;
     let is_serving = program.work == Work::Serving;
     let has_lists = program.lines.is_some() || program.indices.is_some() || !checkpoint.is_empty();
     let has_inputs = each_of.is_some() || each_of_command.is_some() || !files_of.is_empty();
@@ -225,6 +231,9 @@ pub(crate) fn submit(
         if let Some(terms) = terms {
             verification::configure(state, id, terms, is_serving);
         }
+        if let Some(terms) = rerun_terms {
+            reruns::configure(state, id, terms, is_exact);
+        }
         if let Some(earlier) = again {
             trials::inherit(state, ctx, id, earlier);
         }
@@ -236,7 +245,7 @@ pub(crate) fn submit(
 /// Checks that a job has a bundle exactly if its program says so, and that a private job exposes no
 /// command line in the log.
 fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'static str> {
-    let has_bundle = program.work == Work::Bundle || program.work.runs_model();
+    let has_bundle = matches!(program.work, Work::Bundle | Work::Wasm) || program.work.runs_model();
     if has_bundle != custody.is_some_and(|custody| custody.bundle.is_some()) {
         return Err("a job must have a bundle if and only if its program's kind is \"bundle\"");
     }

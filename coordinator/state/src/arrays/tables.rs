@@ -1,17 +1,19 @@
 //! The tables of array jobs and of the machines that run them.
 
 use crate::{
-    ids::{AccountId, AgreementId, JobId, MachineId},
+    ids::{AccountId, AgreementId, Hash, JobId, MachineId},
     part::subsystem,
     rows::arrays::{
         ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow,
         ReportRow, RunQueueKey, ScheduleRow, TrialRow,
     },
+    rows::reruns::{RerunProver, RerunRow},
     rows::verification::{AnswerCheck, ProverStanding, VerificationRow},
     table::Table,
 };
 use matrixai_protocol::{
-    array::{GangNetwork, Program},
+    array::{GangNetwork, Program, Vault},
+    reruns::TrackRecord,
     verification::AnswerCommitment,
 };
 
@@ -87,6 +89,16 @@ subsystem! {
         pub(super) provers: Table<(JobId, MachineId), ProverStanding, 64> = "provers",
         /// The machines that have missed the deadline of a check in a job.
         pub(super) late_verifiers: Table<(JobId, MachineId), (), 64> = "late_verifiers",
+        /// The jobs that are verified programs.
+        pub(super) reruns: Table<JobId, RerunRow, 64> = "reruns",
+        pub(super) rerun_provers: Table<(JobId, MachineId), RerunProver, 64> = "rerun_provers",
+        /// The reruns that wait for a coordinator's comparison, with their machines and records.
+        pub(super) comparisons: Table<(JobId, u32), (MachineId, Hash), 64> = "comparisons",
+        /// The job and the machine whose results each vault of withheld artifacts holds.
+        pub(super) withheld: Table<Vault, (JobId, MachineId), 64> = "withheld",
+        /// The track records of machines, by whether the machine was rented. Jobs of its own owner
+        /// cost nothing, and so must not lower the share that is checked for renters.
+        pub(super) track_records: Table<(MachineId, bool), TrackRecord, 64> = "track_records",
     }
 }
 
@@ -115,6 +127,11 @@ impl Arrays {
     /// Returns the free memory that a machine has reported, in bytes.
     pub(crate) fn free_bytes(&self, machine: &MachineId) -> u64 {
         self.capacities.get(machine).map_or(0, |row| row.free_bytes)
+    }
+
+    /// Returns the number of cores that a machine has declared.
+    pub(crate) fn cores(&self, machine: &MachineId) -> u32 {
+        self.capacities.get(machine).map_or(0, |row| row.room.cores)
     }
 
     /// Records that an agreement was made for an array job and ends with it.

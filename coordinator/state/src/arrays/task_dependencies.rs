@@ -42,8 +42,10 @@ pub(super) fn check(
                     indices start at 0");
     }
     if state.verification(dependency).is_some() {
-        return bad("tasks cannot depend on single answers of a model, because a check may still \
-                    discard them; depend on the whole job instead");
+        return bad(
+            "tasks cannot depend on single tasks of a verified job, because a check may still \
+                    discard them; depend on the whole job instead",
+        );
     }
     if !runs && other_job.done < tasks {
         return Err(Refusal::JobClosed);

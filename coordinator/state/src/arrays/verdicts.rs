@@ -56,7 +56,9 @@ pub(super) fn judge(
         // A second verifier that agrees with neither party is replaced. If its finding ended the
         // check, any hashes at all would save a forger from conviction.
         (AnswerFinding::Opened(..) | AnswerFinding::Differs(_), Some(_))
-        | (AnswerFinding::Failed, _) => return check.failed.push(verifier),
+        | (AnswerFinding::Failed | AnswerFinding::Stored(_), _) => {
+            return check.failed.push(verifier);
+        }
     };
     check.dissent = Some((verifier, own_leaf));
     let text = format!(
@@ -101,7 +103,7 @@ fn forfeit_pay(state: &mut State, ctx: &mut Context, job: JobId, machine: Machin
     }
 }
 
-fn decide(
+pub(super) fn decide(
     state: &mut State,
     ctx: &mut Context,
     key: (JobId, u32),
@@ -118,7 +120,13 @@ fn decide(
 }
 
 /// Burns a machine's deposit and suspends it, which also refunds its locked pay to its buyers.
-fn convict(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, reason: &str) {
+pub(super) fn convict(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    machine: MachineId,
+    reason: &str,
+) {
     let text = format!("Machine {machine} was proven wrong in job {job}: {reason}.");
     ctx.event("job.convicted", job, text);
     slash::slash(state, ctx, machine, Fraud::Inference(job));
@@ -127,7 +135,7 @@ fn convict(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId,
 }
 
 /// Bars a machine from a job, disregards its accusations, and has its answers computed again.
-fn reject(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+pub(super) fn reject(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
     state.arrays.provers.insert((job, machine), ProverStanding::Rejected);
     for number in verification::open_checks(state, job).collect::<Vec<_>>() {
         let Some(check) = state.arrays.checks.get(&(job, number)) else { continue };

@@ -48,6 +48,8 @@ impl State {
     /// Returns the open checks of a job for which no machine is eligible.
     pub fn waiting_checks(&self, job: JobId) -> impl Iterator<Item = &AnswerCheck> {
         let numbers = open_checks(self, job).take(ELECTED_MAX);
+        let numbers =
+            numbers.filter(move |number| !self.arrays.comparisons.contains(&(job, *number)));
         let checks = numbers.filter_map(move |number| self.arrays.checks.get(&(job, number)));
         checks.filter(|check| check.verifier.is_none())
     }
@@ -152,11 +154,20 @@ pub(super) fn open(
     state.arrays.open_checks.insert((job, number), ());
 }
 
+/// Sets the timer of a job with open checks to fire after `delay_ms`, unless it is still pending.
+pub(super) fn schedule(state: &mut State, now_ms: u64, job: JobId, delay_ms: u64) {
+    let Some(row) = state.arrays.verifications.get_mut(&job) else { return };
+    if row.open > 0 && row.due_ms <= now_ms {
+        row.due_ms = now_ms.saturating_add(delay_ms);
+        state.timers.set(row.due_ms, Timer::Checks(job));
+    }
+}
+
 fn waiting_end_ms(row: &VerificationRow, now_ms: u64) -> u64 {
     now_ms.saturating_add(u64::from(row.terms.verifier_wait_s).saturating_mul(1_000))
 }
 
-/// Takes a check away from its verifier, if it has one, and returns the check.
+/// Takes a check away from its verifier or from the comparison, and returns the check.
 pub(super) fn vacate<'a>(
     state: &'a mut State,
     ctx: &mut Context,
@@ -164,6 +175,9 @@ pub(super) fn vacate<'a>(
 ) -> Option<&'a mut AnswerCheck> {
     let due_ms = waiting_end_ms(state.arrays.verifications.get(&job)?, ctx.now_ms);
     let check = state.arrays.checks.get_mut(&(job, number))?;
+    if state.arrays.comparisons.remove(&(job, number)).is_some() {
+        check.due_ms = due_ms;
+    }
     if let Some(verifier) = check.verifier.take() {
         state.arrays.elected.remove(&(verifier, job, number));
         check.due_ms = due_ms;
@@ -199,8 +213,12 @@ pub(super) fn check(state: &State) -> Result<(), String> {
             };
             with_verifier = with_verifier.saturating_add(1);
             let owner = state.machines.get(&verifier).map(|machine| machine.owner);
-            let is_independent =
-                owner.is_some_and(|of| !state.involved_owners(check).contains(&of));
+            let prover = state.arrays.rerun_provers.get(&(*job, check.prover()));
+            let is_independent = if prover.is_some_and(|of| of.is_rented == Some(false)) {
+                !check.involves(verifier)
+            } else {
+                owner.is_some_and(|of| !state.involved_owners(check).contains(&of))
+            };
             ensure(
                 is_independent && state.arrays.elected.contains(&(verifier, *job, number)),
                 || format!("check {number} of job {job} has an unlisted or involved verifier"),

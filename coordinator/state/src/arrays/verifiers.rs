@@ -1,18 +1,19 @@
-//! Draws the samples of an inference job's answers, elects their verifiers, and advances their
-//! checks (protocol.md §2.11).
+//! Draws the samples of an inference job's answers or of a verified program's tasks, elects their
+//! verifiers, and advances their checks (protocol.md §2.11 and §2.12).
 //!
 //! Verifiers are machines that the job's owner rents, so their time is paid like any other. A check
 //! needs no slot, because a machine that serves a model never frees its own.
 
 use super::{
-    lending, matching, renting, reports, verdicts,
+    assignments, lending, matching, renting, reports, rerun_verdicts, reruns, verdicts,
     verification::{self, ELECTED_MAX},
 };
 use crate::{
+    agreements::contingent,
     assignments::{Assignment, Task},
     command::{
         arrays::Abilities,
-        verification::{AnswerChecked, SampleAnswer},
+        verification::{AnswerChecked, RerunCompared, SampleAnswer},
     },
     context::Context,
     ids::{AccountId, JobId, MachineId},
@@ -20,7 +21,6 @@ use crate::{
     rows::{
         arrays::expected_ms,
         machines::MachineRow,
-        time::Timer,
         verification::{AnswerCheck, ProverStanding},
     },
     state::State,
@@ -43,6 +43,8 @@ const MARGIN_MS: u64 = 60_000;
 /// The longest time that a verifier has for a check, in ms. One that has not answered any task of
 /// the job gets all of it, because it may have to download the model.
 const ALLOWED_MS_MAX: u64 = 1_800_000;
+/// The time that a verifier has to prepare a rerun, in ms.
+const RERUN_MARGIN_MS: u64 = 300_000;
 
 /// A machine that may verify the answers of other owners in a job.
 #[derive(Debug, Clone, Copy)]
@@ -50,6 +52,7 @@ struct Candidate {
     id: MachineId,
     owner: AccountId,
     ram_bytes: u64,
+    is_rented: bool,
     /// Whether the machine has missed the deadline of any check of the job.
     was_late: bool,
 }
@@ -67,7 +70,10 @@ pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
         state.arrays.unsampled.remove(&key);
         let standing = state.arrays.provers.get(&(job, MachineId(commitment.prover))).copied();
         if standing != Some(ProverStanding::Rejected) {
-            for task in commitment.sample(&newest.r, share_e6, standing.is_none().into()) {
+            let tasks = reruns::sample(state, job, &commitment, &newest.r).unwrap_or_else(|| {
+                commitment.sample(&newest.r, share_e6, standing.is_none().into())
+            });
+            for task in tasks {
                 verification::open(
                     state,
                     ctx.now_ms,
@@ -79,6 +85,7 @@ pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
             }
         }
     }
+    rerun_verdicts::end_spent_rentals(state, ctx, job);
     advance(state, ctx, job);
 }
 
@@ -138,9 +145,21 @@ pub(crate) fn checked(
         return Refusal::StaleAttempt.into();
     }
     row.cpu_us = row.cpu_us.saturating_add(cmd.cpu_us);
-    verdicts::judge(state, ctx, key, machine, &cmd.finding);
+    if state.reruns(job).is_some() {
+        rerun_verdicts::on_finding(state, ctx, key, machine, &cmd.finding);
+    } else {
+        verdicts::judge(state, ctx, key, machine, &cmd.finding);
+    }
     advance(state, ctx, job);
     Outcome::DONE
+}
+
+/// Handles a coordinator's comparison of a rerun.
+pub(crate) fn compared(state: &mut State, ctx: &mut Context, cmd: &RerunCompared) -> Outcome {
+    rerun_verdicts::judge(state, ctx, cmd).map_or_else(Outcome::from, |()| {
+        advance(state, ctx, cmd.job);
+        Outcome::DONE
+    })
 }
 
 /// Derives everything that follows from a job's open checks: it replaces verifiers that are late or
@@ -153,18 +172,22 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let mut available = candidates(state, job, buyer);
     for number in numbers {
-        if let Err(NoVerifier) = keep_or_elect(state, ctx, (job, number), &available) {
+        if !reruns::is_abandoned(state, job)
+            && keep_or_elect(state, ctx, (job, number), &available).is_ok()
+        {
+            continue;
+        }
+        if state.reruns(job).is_some() {
+            rerun_verdicts::give_up(state, ctx, (job, number));
+        } else {
             verdicts::give_up(state, ctx, (job, number));
             // Giving up can reject a machine and end its rental.
             available.retain(|machine| !verification::is_rejected(state, job, machine.id));
         }
     }
-    let Some(row) = state.arrays.verifications.get_mut(&job) else { return };
-    if row.open > 0 && row.due_ms <= ctx.now_ms {
-        row.due_ms = ctx.now_ms.saturating_add(RECHECK_MS);
-        state.timers.set(row.due_ms, Timer::Checks(job));
-    }
+    verification::schedule(state, ctx.now_ms, job, RECHECK_MS);
     if state.arrays.rows.get(&job).is_some_and(|row| row.state.closed()) {
+        reruns::release_if_decided(state, job);
         renting::release_rentals(state, ctx, buyer, job);
     } else {
         reports::close_if_done(state, ctx, job);
@@ -180,7 +203,7 @@ fn dismiss_if_late(state: &mut State, ctx: &mut Context, key @ (job, _): (JobId,
     state.arrays.late_verifiers.insert((job, verifier), ());
 }
 
-/// Returns the machines that may verify a job's answers, in order of id.
+/// Returns the machines that may verify a job's answers.
 fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
     let Some(array) = state.arrays.rows.get(&job) else { return Vec::new() };
     let is_serving = state.verification(job).is_some_and(|row| row.is_serving);
@@ -188,8 +211,14 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
     // cost. A batch's query limits who may read its prompts, while that of a serving job only
     // selects the machine that serves.
     let is_eligible = |machine: &&MachineRow| {
+        if state.reruns(job).is_some() {
+            return matching::user(state, machine).is_some()
+                && matching::may_use(state, machine, buyer)
+                && matching::fits(state, machine.id, job);
+        }
         machine.agreement.is_some()
             && machine.owner != buyer
+            && !contingent::excludes(state, machine, job)
             && state.abilities(machine.id).contains(Abilities::INFERENCE)
             && !verification::is_rejected(state, job, machine.id)
             && (is_serving || matching::matches_query(state, &array.requirements(), machine))
@@ -198,9 +227,12 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
         id: machine.id,
         owner: machine.owner,
         ram_bytes: machine.inventory.ram_bytes,
+        is_rented: machine.agreement.is_some(),
         was_late: state.arrays.late_verifiers.contains(&(job, machine.id)),
     };
-    let held = lending::own_machines(state, buyer).take(CANDIDATES_MAX);
+    let checks_unrented = state.reruns(job).is_some_and(|row| row.terms.checks_unrented);
+    let holders = lending::lenders(state, buyer).filter(|of| checks_unrented || *of == buyer);
+    let held = holders.flat_map(|of| lending::own_machines(state, of)).take(CANDIDATES_MAX);
     held.filter_map(|id| state.machines.get(&id)).filter(is_eligible).map(candidate).collect()
 }
 
@@ -216,7 +248,9 @@ fn keep_or_elect(
 ) -> Result<(), NoVerifier> {
     let is_available = |verifier| available.iter().any(|machine| machine.id == verifier);
     let check = state.arrays.checks.get(&key);
-    if check.is_none_or(|of| of.verdict.is_some() || of.verifier.is_some_and(is_available)) {
+    if check.is_none_or(|of| of.verdict.is_some() || of.verifier.is_some_and(is_available))
+        || state.arrays.comparisons.contains(&key)
+    {
         return Ok(());
     }
     verification::vacate(state, ctx, key);
@@ -224,10 +258,10 @@ fn keep_or_elect(
     if check.attempt >= ELECTIONS_MAX {
         return Err(NoVerifier);
     }
-    let Some(verifier) = draw_verifier(state, check, number, available) else {
+    let Some(verifier) = draw_verifier(state, check, key, available) else {
         return if check.due_ms <= ctx.now_ms { Err(NoVerifier) } else { Ok(()) };
     };
-    let due_ms = ctx.now_ms.saturating_add(allowed_ms(state, job, verifier));
+    let due_ms = ctx.now_ms.saturating_add(allowed_ms(state, job, check, verifier));
     let Some(check) = state.arrays.checks.get_mut(&key) else { return Ok(()) };
     (check.verifier, check.due_ms) = (Some(verifier), due_ms);
     check.attempt = check.attempt.saturating_add(1);
@@ -242,18 +276,27 @@ fn keep_or_elect(
 fn draw_verifier(
     state: &State,
     check: &AnswerCheck,
-    number: u32,
+    (job, number): (JobId, u32),
     available: &[Candidate],
 ) -> Option<MachineId> {
     let involved = state.involved_owners(check);
     let failed_owners: Vec<AccountId> =
         check.failed.iter().filter_map(|id| Some(state.machines.get(id)?.owner)).collect();
+    // If no pay is at stake, a machine of the same owner is better than no verifier.
+    let is_paid = reruns::is_paid(state, job, check.prover());
     let eligible = available.iter().filter(|machine| {
-        !involved.contains(&machine.owner)
+        (!is_paid || machine.is_rented && !involved.contains(&machine.owner))
+            && !check.involves(machine.id)
             && !check.failed.contains(&machine.id)
             && machine.ram_bytes >= check.memory_bytes
     });
-    let rank = |machine: &Candidate| (failed_owners.contains(&machine.owner), machine.was_late);
+    let rank = |machine: &Candidate| {
+        (
+            involved.contains(&machine.owner),
+            failed_owners.contains(&machine.owner),
+            machine.was_late,
+        )
+    };
     let best = eligible.clone().map(rank).min()?;
     let preferred: Vec<&Candidate> = eligible.filter(|machine| rank(machine) == best).collect();
     let mut draw = verifier_draw(&check.beacon, number.into(), check.attempt);
@@ -263,7 +306,13 @@ fn draw_verifier(
 /// Returns the time that a verifier has for a check, in ms. It suffices for all checks that the job
 /// can give the machine at once, while the machine spends half its time on other work. The limit is
 /// needed because a machine can make its own speed as low as it likes.
-fn allowed_ms(state: &State, job: JobId, verifier: MachineId) -> u64 {
+fn allowed_ms(state: &State, job: JobId, check: &AnswerCheck, verifier: MachineId) -> u64 {
+    if let Some(array) = state.reruns(job).and(state.arrays.rows.get(&job)) {
+        // A program's task may take any time, but no longer than the job had run when it was reported.
+        let report = state.arrays.reports.get(&(job, check.commitment.first));
+        let ran_ms = report.map_or(0, |of| of.reported_ms.saturating_sub(array.started_ms));
+        return ran_ms.saturating_mul(4).saturating_add(RERUN_MARGIN_MS);
+    }
     match state.arrays.members.get(&(job, verifier)).map_or(0, |member| member.speed) {
         0 => ALLOWED_MS_MAX,
         speed => expected_ms((ELECTED_MAX as u64).saturating_mul(2), speed)
@@ -276,6 +325,9 @@ fn allowed_ms(state: &State, job: JobId, verifier: MachineId) -> u64 {
 pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment> {
     let assignment = |(job, number): (JobId, u32)| {
         let check = state.arrays.checks.get(&(job, number))?;
+        if state.reruns(job).is_some() {
+            return assignments::rerun(state, machine, (job, number), check);
+        }
         let task = Task::CheckAnswer {
             job,
             owner: state.owner_of(job)?,

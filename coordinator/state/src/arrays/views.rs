@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     arrays,
+    command::arrays::Abilities,
     context::Context,
     decode::typed::command,
     ids::{AccountId, JobId, MachineId},
@@ -235,9 +236,10 @@ impl State {
             );
         }
         if row.done == row.spec.tasks && verification::is_pending(self, row.id) {
-            return Some(
-                "All its answers are in, and a sample of them is being checked.".to_owned(),
-            );
+            let results = if self.reruns(row.id).is_some() { "results" } else { "answers" };
+            return Some(format!(
+                "All its {results} are in, and a sample of them is being checked."
+            ));
         }
         if self.array_leases(row.id).next().is_some() {
             return outages::describe(self, row.id);
@@ -373,7 +375,17 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
                 or submit with `--public`"
             .to_owned();
     }
-    if state.verification(row.id).is_some() {
+    let is_barred = |machine: MachineId| {
+        !state.abilities(machine).contains(Abilities::VERIFIED_PROGRAMS)
+            || verification::is_rejected(state, row.id, machine)
+    };
+    if state.reruns(row.id).is_some() {
+        if usable_machines(state, row.owner).all(|(machine, _)| is_barred(machine.id)) {
+            return "this verified program: their workers are of an earlier version, or their \
+                    results were rejected"
+                .to_owned();
+        }
+    } else if state.verification(row.id).is_some() {
         return "inference for this job: their workers are of an earlier version, or their answers \
                 were rejected"
             .to_owned();

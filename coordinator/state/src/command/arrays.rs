@@ -7,6 +7,7 @@ use crate::{
 };
 use matrixai_protocol::{
     array::{ArraySpec, Capacity, Custody, GangNetwork, Program},
+    reruns::{ReportedFuel, RerunTerms},
     verification::VerificationTerms,
 };
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,8 @@ pub struct SubmitArray {
     pub interactive: bool,
     /// The terms on which an inference job's answers are checked, not yet validated.
     pub verification: Option<VerificationTerms>,
+    /// The terms on which a program's tasks are rerun, not yet validated.
+    pub reruns: Option<RerunTerms>,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.
@@ -149,6 +152,8 @@ pub struct BlocksDone {
     pub root: Hash,
     /// The artifact with the task records, if there was anything to save.
     pub records: Option<Hash>,
+    /// The claimed fuel of the tasks, which is zero outside the virtual machine.
+    pub fuel: ReportedFuel,
 }
 
 /// Reports that a machine has finished some tasks of a chunk while others are still running.
@@ -331,6 +336,8 @@ impl Abilities {
     pub const INFERENCE: Self = Self(4);
     /// The worker runs language models on a GPU, whose speed and memory stand for the machine's.
     pub const MODELS_ON_GPU: Self = Self(8);
+    /// The worker runs and reruns verified programs, including those of the virtual machine.
+    pub const VERIFIED_PROGRAMS: Self = Self(16);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

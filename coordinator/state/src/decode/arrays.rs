@@ -68,6 +68,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
             .ok_or_else(|| malformed("network must be host, private or empty"))?,
         interactive: c.interactive,
         verification: c.verification.map(Into::into),
+        reruns: c.reruns.map(Into::into),
     })
 }
 
@@ -121,6 +122,7 @@ pub(super) fn blocks_done(c: &v1::BlocksDone) -> Result<BlocksDone, Refusal> {
         attempt: c.attempt,
         first: c.first,
         count: c.count,
+        fuel: c.fuel.unwrap_or_default().into(),
         failed: c.failed,
         ran_us: c.ran_us,
         root: array("root", &c.root)?,
@@ -190,6 +192,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::PRIVATE_NETWORKS, c.streams && c.private_networks)
         .with(Abilities::INFERENCE, c.streams && c.inference)
         .with(Abilities::MODELS_ON_GPU, c.models_on_gpu)
+        .with(Abilities::VERIFIED_PROGRAMS, c.verified_programs)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -254,6 +254,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::ModelDelivered(c) => steps::model_delivered(&c)?,
         Kind::SampleAnswer(c) => Command::SampleAnswer(super::verification::sample(&c)?.into()),
         Kind::AnswerChecked(c) => Command::AnswerChecked(super::verification::checked(&c)?.into()),
+        Kind::RerunCompared(c) => Command::RerunCompared(super::verification::compared(&c)?),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),

@@ -1,7 +1,9 @@
 //! Decodes the commands for checks of answers from their wire forms.
 
 use crate::{
-    command::verification::{AnswerChecked, AnswerFinding, SampleAnswer},
+    command::verification::{
+        AnswerChecked, AnswerFinding, RerunCompared, RerunFinding, SampleAnswer,
+    },
     ids::JobId,
     outcome::{Detail, Refusal},
 };
@@ -33,12 +35,20 @@ pub(super) fn checked(c: &v1::AnswerChecked) -> Result<AnswerChecked, Refusal> {
             AnswerFinding::Opened(AnswerOpening { result, witness }, path)
         }
         "differs" => AnswerFinding::Differs(bytes("dissent", &c.dissent)?),
+        "stored" => AnswerFinding::Stored(bytes("result", &c.result)?),
         "missing" => AnswerFinding::Missing,
         "failed" => AnswerFinding::Failed,
-        _ => return Err(malformed("finding must be opened, differs, missing or failed")),
+        _ => return Err(malformed("finding must be opened, differs, stored, missing or failed")),
     };
     let v1::AnswerChecked { check, attempt, cpu_us, .. } = *c;
     Ok(AnswerChecked { job: JobId(bytes("job", &c.job)?), check, attempt, finding, cpu_us })
+}
+
+pub(super) fn compared(c: &v1::RerunCompared) -> Result<RerunCompared, Refusal> {
+    let finding = RerunFinding::ALL.into_iter().find(|finding| finding.as_str() == c.finding);
+    let finding = finding.ok_or_else(|| malformed("the finding of the comparison is unknown"))?;
+    let v1::RerunCompared { check, attempt, fuel, .. } = *c;
+    Ok(RerunCompared { job: JobId(bytes("job", &c.job)?), check, attempt, finding, fuel })
 }
 
 fn malformed(reason: &str) -> Refusal {

@@ -186,6 +186,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Streams => self.has(Abilities::STREAMS),
             TextAttribute::PrivateNetworks => self.has(Abilities::PRIVATE_NETWORKS),
             TextAttribute::Inference => self.has(Abilities::INFERENCE),
+            TextAttribute::VerifiedPrograms => self.has(Abilities::VERIFIED_PROGRAMS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -358,6 +359,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Streams
             | TextAttribute::PrivateNetworks
             | TextAttribute::Inference
+            | TextAttribute::VerifiedPrograms
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
@@ -396,6 +398,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Streams
         | TextAttribute::PrivateNetworks
         | TextAttribute::Inference
+        | TextAttribute::VerifiedPrograms
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os

@@ -43,7 +43,8 @@ pub struct AnswerCheck {
     /// The ledger time by which the verifier must report, or else by which one must be found, in
     /// ms.
     pub(crate) due_ms: u64,
-    /// The first verifier that contradicted the answer, and its own leaf for the task.
+    /// The first verifier that contradicted the answer, and its own leaf for the task. For a
+    /// verified program, the hash is that of the verifier's task records.
     pub dissent: Option<(MachineId, Hash)>,
     /// The machines that were elected, and were late or reported no usable finding.
     pub(crate) failed: Vec<MachineId>,
@@ -57,6 +58,11 @@ impl AnswerCheck {
     /// Returns the machine that computed the answer.
     pub const fn prover(&self) -> MachineId {
         MachineId(self.commitment.prover)
+    }
+
+    /// Returns whether a machine has computed the answer or contradicted it.
+    pub(crate) fn involves(&self, machine: MachineId) -> bool {
+        self.prover() == machine || self.dissent.is_some_and(|(dissenter, _)| dissenter == machine)
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) enum Fraud {
     Training(JobId),
     /// The machine's result for a benchmark work unit differs from the kernel's correct output.
     Drilling(UnitId),
-    /// The machine's answer, or its check of one, differs from what two other machines computed.
+    /// The machine's answer or result, or its check of one, differs from what two other machines computed.
     Inference(JobId),
 }
 

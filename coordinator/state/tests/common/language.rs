@@ -31,6 +31,7 @@ mod assertions;
 mod blocks;
 mod commands;
 mod market;
+mod reruns;
 pub mod steps;
 pub mod verification;
 mod words;
@@ -226,7 +227,10 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
         };
         let may_have_ended = matches!(
             assignment.task,
-            Task::ReturnBlocks { .. } | Task::Block(_) | Task::CheckAnswer { .. }
+            Task::ReturnBlocks { .. }
+                | Task::Block(_)
+                | Task::CheckAnswer { .. }
+                | Task::Rerun { .. }
         );
         if may_have_ended && !still_owed() {
             continue;
@@ -268,6 +272,11 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             Task::Block(task) => blocks::answer(world, name, task),
             Task::Member(task) => steps::answer(world, task),
             Task::Show { .. } => Vec::new(),
+            Task::Rerun { check, task, .. } => {
+                let Task::Array { job, .. } = **task else { panic!("a rerun has no array task") };
+                world.names.insert("owed".into(), job.0);
+                vec![format!("rerun job=owed check={check}")]
+            }
             Task::CheckAnswer { job, check, .. } => {
                 world.names.insert("owed".into(), job.0);
                 vec![format!("verified job=owed check={check}")]

@@ -172,6 +172,7 @@ pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
             | Task::Open { .. }
             | Task::Show { .. }
             | Task::CheckAnswer { .. }
+            | Task::Rerun { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

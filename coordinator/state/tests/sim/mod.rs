@@ -417,6 +417,7 @@ impl Sim {
             | Task::Open { .. }
             | Task::Show { .. }
             | Task::CheckAnswer { .. }
+            | Task::Rerun { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

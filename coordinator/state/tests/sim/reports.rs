@@ -20,6 +20,7 @@ pub fn needs_slot(task: &Task) -> bool {
         | Task::Open { .. }
         | Task::Show { .. }
         | Task::CheckAnswer { .. }
+        | Task::Rerun { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::ReturnBlocks { .. }
@@ -140,7 +141,11 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             let root = lie(root, behaviour.lie_trace);
             trace_opened(name, *job, *segment, (*round, *virtual_worker), root)
         }
-        Task::Show { .. } | Task::Block(_) | Task::CheckAnswer { .. } | Task::Member(_) => {
+        Task::Show { .. }
+        | Task::Block(_)
+        | Task::CheckAnswer { .. }
+        | Task::Rerun { .. }
+        | Task::Member(_) => {
             return None;
         }
         // The machines of this simulation run no array jobs.

@@ -28,6 +28,8 @@ pub enum Work {
     /// The task holds the model in the job's bundle, or some of its layers, and answers the requests
     /// that the job's owner sends over a stream.
     Serving,
+    /// The task runs the WebAssembly module in the job's bundle, in the virtual machine.
+    Wasm,
 }
 
 /// The work, environment, inputs and outputs of an array job's tasks.
@@ -105,16 +107,17 @@ impl Work {
             Self::Bundle => "bundle",
             Self::Inference => "inference",
             Self::Serving => "serving",
+            Self::Wasm => "wasm",
         }
     }
 
-    /// Returns whether the task runs code supplied by the submitter, which the machine's owner must
-    /// permit.
+    /// Returns whether the task runs code supplied by the submitter outside the virtual machine,
+    /// which the machine's owner must permit.
     #[must_use]
     pub const fn runs_program(&self) -> bool {
         match self {
             Self::Command(_) | Self::Bundle => true,
-            Self::Nothing | Self::Drill(_) | Self::Inference | Self::Serving => false,
+            Self::Nothing | Self::Drill(_) | Self::Inference | Self::Serving | Self::Wasm => false,
         }
     }
 
@@ -126,7 +129,7 @@ impl Work {
 
     fn validate(&self) -> Result<(), ArrayError> {
         match self {
-            Self::Nothing | Self::Bundle | Self::Inference | Self::Serving => Ok(()),
+            Self::Nothing | Self::Bundle | Self::Inference | Self::Serving | Self::Wasm => Ok(()),
             Self::Command(argv) => {
                 check("argv", argv.len() as u64, 1, PARTS_MAX as u64)?;
                 text("the program's name", argv.first().is_some_and(|name| !name.is_empty()))?;

@@ -22,7 +22,7 @@ from ._errors import (
 from ._infer_options import InferenceOptions, MachineOptions, Requests
 from ._job import Job
 from ._options import Duration, JobOptions, Money
-from ._records import Agreement, KeptFile, Status, Task
+from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
 
 __all__ = [
@@ -47,6 +47,7 @@ __all__ = [
     "RemoteError",
     "Rent",
     "Requests",
+    "Reruns",
     "Status",
     "Task",
     "Timeout",

@@ -87,8 +87,8 @@ class Cluster:
             MatrixAIError: The submission failed. After `OutcomeUnknown`, the job may have been submitted.
         """
         words = _options.listed("command", command)
-        if not words and not options.get("image"):
-            raise UsageError("a job needs a command or an image")
+        if not words and not options.get("image") and not options.get("wasm"):
+            raise UsageError("a job needs a command or an image, or a module in `wasm`")
         args = ["job", "run", "--yes", f"--stop-after-fails={stop_after_fails}", *_options.arguments(options)]
         args += [f"--keep={path}" for path in _options.listed("keep", keep)]
         args += [] if tasks is None else [f"--tasks={tasks}"]

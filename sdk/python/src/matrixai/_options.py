@@ -70,6 +70,14 @@ class JobOptions(TypedDict, total=False):
     """The ids of the jobs that this job depends on."""
     files_of: Sequence[str]
     checkpoint: str
+    verify: bool | float
+    """Whether other machines rerun a sample of the tasks, or the lowest share of the tasks that they rerun."""
+    tolerance: float
+    """The difference up to which two decimal numbers in the results of a rerun are equal."""
+    wasm: FilePath
+    """For `submit`, a WASI module to run in the virtual machine. The command then holds only its arguments."""
+    seed: int
+    fuel: int
 
 
 def money(amount: Money) -> str:
@@ -101,7 +109,7 @@ def arguments(options: JobOptions) -> list[str]:
         if value is None:
             continue
         flag = "--" + _RENAMED.get(name, name).replace("_", "-")
-        if name in _SWITCHES:
+        if name in _SWITCHES or (name == "verify" and isinstance(value, bool)):
             args += [flag] if value else []
         elif name == "env":
             args += [f"{flag}={_variable(key)}={text}" for key, text in value.items()]
@@ -144,5 +152,5 @@ _LISTS = {"inputs", "after", "files_of"}
 _WRITERS: dict[str, Callable[[Any], str]] = {
     **dict.fromkeys(["budget", "price", "total"], money),
     **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], duration),
-    **dict.fromkeys(["image", "requirements"], _path),
+    **dict.fromkeys(["image", "requirements", "wasm"], _path),
 }

@@ -9,6 +9,21 @@ _OPEN = {"waiting", "running", "seeding", "training", "challenging", "verifying"
 
 
 @dataclass(frozen=True)
+class Reruns:
+    """The checks of a job that was submitted with `verify` or `wasm`."""
+
+    sampled: int
+    confirmed: int
+    unchecked: int
+    """The number of sampled tasks for which no independent machine was available."""
+    rejected: tuple[str, ...]
+    """The ids of the machines whose results were discarded."""
+    reproducible: bool
+    fuel: int | None
+    """The fuel that the tasks used in the virtual machine."""
+
+
+@dataclass(frozen=True)
 class Status:
     """A snapshot of a job's status."""
 
@@ -22,6 +37,7 @@ class Status:
     done: int
     """The number of finished tasks, including failed ones."""
     failed: int
+    reruns: Reruns | None = None
 
     @property
     def is_open(self) -> bool:
@@ -98,6 +114,7 @@ def status_of(value: Any) -> Status:
         tasks=counts["tasks"],
         done=counts["done"],
         failed=counts["failed"],
+        reruns=_reruns_of(value.get("verification") or {}),
     )
 
 
@@ -128,4 +145,17 @@ def agreement_of(value: Any) -> Agreement:
         earned=Decimal(value["earned"]),
         by_second=value["by_second"],
         closed=value["closed"],
+    )
+
+
+def _reruns_of(checks: Any) -> Reruns | None:
+    if "reproducible" not in checks:
+        return None
+    return Reruns(
+        sampled=checks["checks"],
+        confirmed=checks["equal"],
+        unchecked=checks["unchecked"],
+        rejected=tuple(checks["rejected"]),
+        reproducible=checks["reproducible"],
+        fuel=checks["fuel"],
     )

@@ -91,6 +91,14 @@ async fn prepare(
     // Check the bundle's requirements here, because the ledger knows only what the submitter
     // declared about them.
     host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
+    let declares_container = array.custody.as_ref().is_some_and(|custody| custody.container);
+    let is_connected = bundle.interaction.is_some()
+        || bundle.stdin.as_ref().is_some_and(|input| input.streamed)
+        || bundle.container.as_ref().is_some_and(|of| of.internet || of.environment.is_some());
+    if array.verified && (is_connected || declares_container != bundle.container.is_some()) {
+        let reason = "a verified program must declare its container, and has no outside connection";
+        return Err(Failure::bad_data(reason).into());
+    }
     let program = program(&bundle).map_err(PrepareError::Tasks)?;
     let secrets = secrets(job, &bundle.secrets).await?;
     let v1::Bundle { salt, checkpoint, files, container, stdin, interaction, .. } = bundle;

@@ -99,6 +99,7 @@ impl ContainerHost {
             decoder_features: true,
             streams: true,
             inference: true,
+            verified_programs: true,
             private_networks: resources.as_ref().is_some_and(|of| of.runtime.engine.is_none())
                 && has_tun_devices(),
             ..v1::Features::default()

@@ -15,10 +15,10 @@ use std::{
 const IDLE_LAUNCHER_TTL: Duration = Duration::from_secs(10);
 
 /// An idle launcher. It is reused only for the same account, since programs could have changed its
-/// directory.
+/// directory. That of a verified program is reused only for the same job, whose results it may hold.
 #[derive(Debug)]
 struct IdleLauncher {
-    owner: [u8; 20],
+    user: [u8; 20],
     since: Instant,
     launcher: Launcher,
 }
@@ -46,7 +46,7 @@ impl LauncherPool {
             // mounts hide more than a new launcher's would.
             (*idle, others) = std::mem::take(&mut *idle)
                 .into_iter()
-                .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
+                .partition(|idle| idle.user == user(array) && !idle.launcher.hides_too_much());
             let fits = idle.iter().rposition(|idle| idle.launcher.matches(plan.as_ref(), gpus));
             fits.map(|at| idle.remove(at))
         };
@@ -56,8 +56,10 @@ impl LauncherPool {
             (None, Some(plan)) => Launcher::start_in_container(workspace, plan, gpus).await?,
             (None, None) => {
                 let (workspace, guest) = (workspace.clone(), array.guest);
+                // A verified program could otherwise send its results to a buyer who does not pay.
+                let offline = guest && array.verified;
                 // The blocking task registers the launcher's channel with the caller's runtime.
-                blocking(move || Launcher::start(&workspace, guest)).await?
+                blocking(move || Launcher::start(&workspace, guest, offline)).await?
             }
         };
         launcher.serve(array, prepared);
@@ -66,7 +68,7 @@ impl LauncherPool {
 
     /// Keeps an idle launcher for the next lease, for a limited time.
     pub(super) fn park(&self, array: &Array, launcher: Launcher) {
-        self.idle().push(IdleLauncher { owner: array.owner, since: Instant::now(), launcher });
+        self.idle().push(IdleLauncher { user: user(array), since: Instant::now(), launcher });
         let pool = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(IDLE_LAUNCHER_TTL).await;
@@ -77,4 +79,9 @@ impl LauncherPool {
     fn idle(&self) -> MutexGuard<'_, Vec<IdleLauncher>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the id of the account or the job that may reuse a lease's launchers.
+const fn user(array: &Array) -> [u8; 20] {
+    if array.verified { array.job } else { array.owner }
 }

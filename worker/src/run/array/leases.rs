@@ -192,6 +192,7 @@ mod tests {
             unproven: false,
             replaces: false,
             accepts_cannot_start: false,
+            verified: false,
             mesh: None,
             any_order: true,
             spec,

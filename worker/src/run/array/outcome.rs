@@ -23,6 +23,7 @@ pub(super) fn result(task: &v1::TaskRecord, salt: &[u8]) -> TaskResult {
         .position(|end| *end == task.end)
         .unwrap_or(launcher::FINAL_OUTCOMES.len());
     let files: Vec<u8> = task.outputs.iter().flat_map(|file| &file.sha256).copied().collect();
-    let stdout = sha256(&[salt, &task.stdout_bytes.to_le_bytes(), &task.stdout, &files]);
+    let stdout =
+        sha256(&[salt, &task.blinding, &task.stdout_bytes.to_le_bytes(), &task.stdout, &files]);
     TaskResult { end: u8::try_from(end).unwrap_or(u8::MAX), code: task.code, stdout }
 }

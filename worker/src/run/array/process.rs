@@ -20,10 +20,12 @@ const EXIT_TIMEOUT_S: i64 = 2;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Spawns a launcher process in a directory, in its own PID namespace if `pid_namespace` is set.
+/// Only then can `offline` take its network away.
 pub(super) fn spawn_launcher(
     dir: &Path,
     pid_namespace: bool,
     guest: bool,
+    offline: bool,
 ) -> io::Result<(net::UnixStream, Child)> {
     let (ours, theirs) = net::UnixStream::pair()?;
     let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
@@ -39,7 +41,7 @@ pub(super) fn spawn_launcher(
     Ok((
         ours,
         if pid_namespace {
-            launcher::isolation::spawn_in_pid_namespace(&mut command)?
+            launcher::isolation::spawn_in_pid_namespace(&mut command, offline)?
         } else {
             command.spawn()?
         },
@@ -51,7 +53,7 @@ pub(super) fn spawn_launcher(
 /// # Errors
 /// Returns the reason if they cannot.
 pub(super) fn probe_pid_namespace(dir: &Path) -> io::Result<()> {
-    let (ours, mut process) = spawn_launcher(dir, true, true)?;
+    let (ours, mut process) = spawn_launcher(dir, true, true, false)?;
     let ready = ours
         .set_read_timeout(Some(PROBE_TIMEOUT))
         .and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));

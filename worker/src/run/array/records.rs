@@ -42,6 +42,11 @@ impl Recorder {
         array: &Array,
         tasks: Vec<TaskRecord>,
     ) -> Result<Hash, Failure> {
+        if array.verified {
+            // The ledger shows this hash, so another job of the same account could read a cached copy.
+            let (hash, records) = encode(tasks).await;
+            return artifacts.send(&hash, records).await.map(|()| hash).map_err(Failure::internal);
+        }
         if tasks.iter().map(prost::Message::encoded_len).sum::<usize>() >= UNBATCHED_BYTES {
             return put(artifacts, tasks).await;
         }
@@ -80,8 +85,12 @@ impl Recorder {
 }
 
 async fn put(artifacts: &Artifacts, tasks: Vec<TaskRecord>) -> Result<Hash, Failure> {
-    let records = TaskRecords { tasks }.encode_to_vec();
-    let (hash, records) = blocking(move || (sha256(&[&records]), records)).await;
-    artifacts.put(&hash, records.into()).await.map_err(Failure::internal)?;
+    let (hash, records) = encode(tasks).await;
+    artifacts.put(&hash, records).await.map_err(Failure::internal)?;
     Ok(hash)
+}
+
+async fn encode(tasks: Vec<TaskRecord>) -> (Hash, Arc<[u8]>) {
+    let records = TaskRecords { tasks }.encode_to_vec();
+    blocking(move || (sha256(&[&records]), records.into())).await
 }

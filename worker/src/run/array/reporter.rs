@@ -23,6 +23,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,
     array::{TaskChunks, TaskResult, Work, chunk_hash, report_root},
+    reruns::ReportedFuel,
 };
 use prost::Message as _;
 use rustix::process::Signal;
@@ -144,7 +145,10 @@ impl<'a> Reporter<'a> {
                 None => Ok(records.recv().await),
             };
             match next {
-                Ok(Some(record)) => {
+                Ok(Some(mut record)) => {
+                    if self.array.verified {
+                        self.job.blind(&self.array.job, &mut record)?;
+                    }
                     let broken =
                         self.array.spec.gang && !succeeded(&record) && !self.unreported.is_empty();
                     // If the whole gang is being stopped, each task gets its own grace period.
@@ -314,6 +318,7 @@ impl<'a> Reporter<'a> {
     /// Moves the records of a range of complete chunks to `all`, and returns their report.
     fn take(&mut self, run: Range<u32>, all: &mut Vec<v1::TaskRecord>) -> v1::BlocksDone {
         let (mut hashes, mut failed, mut ran_us) = (Vec::with_capacity(run.len()), 0, 0);
+        let start = all.len();
         for chunk in run.clone() {
             let OpenChunk { mut tasks, bytes, .. } = self.open.remove(&chunk).unwrap_or_default();
             self.bytes -= bytes;
@@ -338,7 +343,9 @@ impl<'a> Reporter<'a> {
             .flat_map(without)
             .filter(|unreported| !unreported.is_empty())
             .collect();
+        let fuel = || ReportedFuel::of(run.clone().zip(all[start..].iter().map(|task| task.fuel)));
         v1::BlocksDone {
+            fuel: (self.array.program.work == Work::Wasm).then(|| fuel().into()),
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,
             first: run.start,

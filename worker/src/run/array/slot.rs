@@ -129,14 +129,15 @@ pub(super) enum LauncherResponse {
 
 impl Launcher {
     /// Starts a launcher on the host. `guest` is set for programs of an account other than the
-    /// machine's owner. This call blocks.
-    pub(super) fn start(workspace: &Workspace, guest: bool) -> io::Result<Self> {
+    /// machine's owner, and `offline` for those that get no network. This call blocks.
+    pub(super) fn start(workspace: &Workspace, guest: bool, offline: bool) -> io::Result<Self> {
         let dir = workspace.create_dir()?;
         let home = std::fs::canonicalize(&dir.0)?;
         let covered = isolation::inaccessible_ancestor(&home)
             .filter(|_| workspace.has_pid_namespaces())
             .map(Path::to_owned);
-        let (ours, process) = spawn_launcher(&dir.0, workspace.has_pid_namespaces(), guest)?;
+        let (ours, process) =
+            spawn_launcher(&dir.0, workspace.has_pid_namespaces(), guest, offline)?;
         let mut launcher = Self::new(workspace, dir, ours, process, None)?;
         launcher.covered = covered;
         Ok(launcher)

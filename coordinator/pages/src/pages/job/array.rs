@@ -22,7 +22,7 @@ use crate::{
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_protocol::{array::Work, money};
-use matrixai_views::ModelJob;
+use matrixai_views::{ModelJob, VerifiedJob};
 
 /// The maximum numbers of failed, running and finished tasks on one page.
 const FAILED: usize = 5;
@@ -162,9 +162,10 @@ pub(super) async fn content(
             &card("terms", "Task settings", &task_settings(array, job.private, submitted)),
             &card("times", "Timeline", &timeline),
         ),
-        match model_job {
-            Some(_) => Html::default(),
-            None => collapsible("checked", "Verification", &checked),
+        match (model_job, VerifiedJob::of(array)) {
+            (Some(_), _) => Html::default(),
+            (None, Some(verified)) => super::verified::checks_card(job, verified),
+            (None, None) => collapsible("checked", "Verification", &checked),
         },
     ]);
     Ok((content, has_files))
@@ -471,10 +472,12 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
     let command = match program.work() {
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
-        Some(Work::Bundle) if private => "private; the owner can see it under `matrixai open`, \
+        Some(Work::Bundle | Work::Wasm) if private => {
+            "private; the owner can see it under `matrixai open`, \
                                           and invited accounts with `matrixai job status`"
-            .to_owned(),
-        Some(Work::Bundle) => {
+                .to_owned()
+        }
+        Some(Work::Bundle | Work::Wasm) => {
             "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned()
         }
         Some(Work::Inference) => "answer requests to a language model".to_owned(),
@@ -487,7 +490,10 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
     let command = match submitted {
         Some(of) if !of.command.is_empty() => html("<code>{}</code>", &[&of.command]),
         Some(of) if !of.image.is_empty() => html("the image's default command", &[]),
-        _ if program.work().is_some_and(|work| work == Work::Bundle || work.runs_model()) => {
+        _ if program
+            .work()
+            .is_some_and(|work| matches!(work, Work::Bundle | Work::Wasm) || work.runs_model()) =>
+        {
             components::prose(&command)
         }
         _ => html("<code>{}</code>", &[&command]),

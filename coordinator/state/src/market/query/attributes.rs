@@ -133,6 +133,8 @@ attributes! {
         Inference = "inference",
         /// The device on which the machine runs language models: `cpu` or `cuda`.
         Device = "device",
+        /// Whether the machine's worker runs verified programs and the virtual machine: `yes` or `no`.
+        VerifiedPrograms = "verified_programs",
     }
 }
 

@@ -123,6 +123,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .collect(),
             custody: custody(args),
             verification: verification::terms(args),
+            reruns: super::reruns::terms(args),
             // The offline allowance is 0 by default, because most scenarios do not test outages.
             // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
@@ -159,6 +160,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let count = args.number("count", lease.end.saturating_sub(first).into()) as u32;
             let root = verification::root(world, (JobId(job), signer), (first, count), args);
             Kind::BlocksDone(v1::BlocksDone {
+                fuel: super::reruns::fuel(first, count, args),
                 job: job.to_vec(),
                 attempt: args.number("attempt", attempt.into()) as u32,
                 first,
@@ -284,6 +286,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         streams: args.get("streams").is_some(),
         models_on_gpu: args.get("device") == Some("cuda"),
         inference: args.get("inference").is_some(),
+        verified_programs: args.get("verified_programs").is_some(),
         private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),
         containers: args.get("containers")?.to_owned(),

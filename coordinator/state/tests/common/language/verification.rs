@@ -67,7 +67,9 @@ pub(super) fn root(
 
 /// Returns a job's terms of verification. `terms=yes` and `terms=no` override whether it has any.
 pub(super) fn terms(args: &Args<'_>) -> Option<v1::VerificationTerms> {
-    let has_terms = args.get("terms").map_or(args.get("model").is_some(), |has| has == "yes");
+    let has_terms = args
+        .get("terms")
+        .map_or(args.get("model").is_some_and(|kind| kind != "wasm"), |has| has == "yes");
     has_terms.then(|| v1::VerificationTerms {
         share_e6: args.number("share", 1_000_000) as u32,
         at_once: args.number("at_once", 1) as u32,
@@ -80,7 +82,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
     match name {
         "sample" => Some(Kind::SampleAnswer(sample(world, args))),
         "verified" => Some(Kind::AnswerChecked(verified(world, signer, args))),
-        _ => None,
+        _ => super::reruns::command(world, signer, name, args),
     }
 }
 
@@ -170,7 +172,19 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
     let checks = || state.answer_checks(job);
     let verdicts = checks().map(|of| of.verdict.map_or("open", |of| of.as_str()).to_owned());
     let verifiers = checks().map(|of| of.verifier.map_or_else(|| "none".to_owned(), name_of));
+    let readable = |signer| {
+        let may_read = state.readable_by(signer);
+        let members = state.array_members(job).map(|(machine, _)| machine);
+        let stored =
+            members.filter(|of| state.upload_scope(job, *of).is_some_and(|of| may_read(&of)));
+        stored.map(name_of).collect::<Vec<_>>()
+    };
+    let mut released = readable(matrixai_state::Signer::Account(state.owner_of(job).unwrap()));
+    released.sort();
+    let machines = state.machines().map(|of| matrixai_state::Signer::Machine(of.id, of.owner));
     BTreeMap::from([
+        ("read_by_buyer", list(released)),
+        ("read_by_machines", list(machines.flat_map(readable).collect())),
         ("unsampled", state.unsampled_reports(job).to_string()),
         ("checks", row.checks.to_string()),
         ("open", row.open.to_string()),

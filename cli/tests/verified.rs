@@ -1,0 +1,136 @@
+//! Verified programs and the virtual machine on real workers of three owners.
+#![allow(clippy::unwrap_used)]
+
+use crate::harness::{Cluster, needs, person::Person};
+use serde_json::{Value, json};
+use std::fs;
+
+const RENT: &str = "--rent 3 --price 1 --total 4 --yes";
+const PROGRAM: &str = r#"
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+int main(int count, char **words) {
+    unsigned random;
+    char text[32] = "";
+    if (count < 2) abort();
+    getentropy(&random, sizeof random);
+    fgets(text, sizeof text, fopen("in.txt", "r"));
+    printf("%s %s %u\n", words[1], text, random);
+    FILE *large = fopen("large.txt", "w");
+    for (int line = 0; line < 3000; line++) fprintf(large, "%30u\n", random + line);
+    return fclose(large);
+}"#;
+
+fn market() -> (Cluster, Person) {
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    cluster.add_workers(&["0.4", "0.4", "0.4"]);
+    let buyer = Person::new(&cluster, "buyer");
+    buyer.stdout_of("faucet 100", "");
+    (cluster, buyer)
+}
+
+fn printed(job: &Value) -> Vec<&str> {
+    job["results"].as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect()
+}
+
+/// Returns the machines that have earned something in a job.
+fn paid(buyer: &Person, job: &Value) -> Vec<Value> {
+    let orders = buyer.json("order list --all", "");
+    let rentals = orders["agreements"].as_array().unwrap().iter();
+    rentals
+        .filter(|of| of["order"] == job["job"] && of["earned"] != "0")
+        .map(|of| of["machine"].clone())
+        .collect()
+}
+
+#[test]
+fn a_lying_machine_is_unpaid_and_an_irreproducible_program_is_paid() {
+    let (mut cluster, buyer) = market();
+    // The task's directory tells the first worker from the others.
+    let script =
+        |lie: &str| format!("case $PWD in */worker-1/*) echo {lie};; *) echo {{index}}.5;; esac");
+    let run = |options: &str| format!("run {RENT} --tasks 12 --verify 1 {options} -- sh -c");
+    let close = buyer.json(&run("--tolerance 1e-6"), &script("{index}.5000001"));
+    assert_eq!(
+        (&close["verification"]["equal"], paid(&buyer, &close).len()),
+        (&json!(12), 3),
+        "{close}"
+    );
+
+    let (job, liar) =
+        (buyer.json(&run(""), &script("wrong")), json!(cluster.workers[0].text("machine")));
+    assert_eq!(printed(&job), (0..12).map(|index| format!("{index}.5\n")).collect::<Vec<_>>());
+    assert_eq!(job["verification"]["rejected"], json!([liar]));
+    let earners = paid(&buyer, &job);
+    assert!(earners.len() == 2 && !earners.contains(&liar), "{earners:?}");
+
+    let random = buyer.run(&format!("--output json {}", run("")), "od -An -N16 -tx1 /dev/urandom");
+    assert!(random.status == 1 && random.stderr.contains("not reproducible"), "{random:?}");
+    let random: Value = random.stdout.parse().unwrap();
+    assert_eq!((printed(&random).len(), paid(&buyer, &random).len()), (12, 3));
+
+    // A new leader takes over the comparisons. Only root can take the network away from the tasks.
+    let is_root = rustix::process::geteuid().is_root();
+    let routes = if is_root { "tail -n +2 /proc/net/route | wc -l" } else { "echo 0" };
+    let id = buyer.stdout_of(&run("--detach"), routes);
+    let leader = cluster.leader();
+    cluster.coordinators[leader].kill();
+    assert_eq!(buyer.stdout_of("logs --follow", id.trim()), "0\n".repeat(12));
+    assert_eq!(buyer.json("job status", id.trim())["state"], "completed");
+    cluster.assert_conserved();
+}
+
+#[test]
+fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offline() {
+    let Some(clang) = needs::program("clang") else { return };
+    let (mut cluster, buyer) = market();
+    buyer.write("p.c", PROGRAM);
+    buyer.write("in.txt", "file");
+    buyer.write("lines.txt", "a\nb\nc\nd\n");
+    let compile = ["--target=wasm32-wasi", "-O2", "p.c", "-o", "p.wasm"];
+    assert!(buyer.command(clang).args(compile).status().unwrap().success());
+    let run = "run --wasm p.wasm --input in.txt --each-line lines.txt --keep large.txt";
+    let rented = buyer.json(&format!("{run} {RENT} --seed 7 --"), "{line}");
+    let checks = &rented["verification"];
+    assert!(checks["equal"].as_u64() > Some(0) && checks["equal"] == checks["checks"], "{rented}");
+    assert!(printed(&rented)[2].starts_with("c file "), "{rented}");
+
+    buyer.add_worker(&mut cluster, "programs = 'none'");
+    let own = buyer.json(&format!("{run} --seed 7 --"), "{line}");
+    assert_eq!(printed(&own), printed(&rented));
+    assert_eq!(
+        (&own["verification"]["fuel"], &own["verification"]["checks"]),
+        (&checks["fuel"], &json!(0))
+    );
+    assert_ne!(buyer.stdout_of(&format!("{run} --seed 8 --"), "{line}"), printed(&own).concat());
+    for (options, status, message) in [
+        ("p.wasm", 134, "trapped"),
+        ("p.wasm --fuel 100 -- x", 124, "out of fuel"),
+        ("p.wasm --input in.txt --keep absent -- x", 1, "did not produce absent"),
+        ("p.c", 2, "WebAssembly"),
+        ("p.wasm --internet", 2, "cannot be combined"),
+    ] {
+        let ended = buyer.run(&format!("run --wasm {options}"), "");
+        assert!(ended.status == status && ended.stderr.contains(message), "{options}: {ended:?}");
+    }
+
+    buyer.stdout_of("proof make receipt --job", rented["job"].as_str().unwrap());
+    cluster.assert_conserved();
+    cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
+    assert_eq!(buyer.json("proof verify receipt", "")["holds"], true);
+    let receipt = buyer.directory.join("receipt");
+    let artifacts =
+        fs::read_dir(receipt.join("proof/artifacts")).unwrap().map(|of| of.unwrap().path());
+    let others = ["results/1/stdout", "results/3/files/large.txt", "proof/job.pb"];
+    for path in artifacts.chain(others.map(|name| receipt.join(name))) {
+        let genuine = fs::read(&path).unwrap();
+        let mut forged = genuine.clone();
+        forged[genuine.len() / 2] ^= 1;
+        fs::write(&path, forged).unwrap();
+        assert_eq!(buyer.run("proof verify receipt --quick", "").status, 1, "{path:?}");
+        fs::write(&path, genuine).unwrap();
+    }
+    buyer.write("receipt/results/4/stdout", "invented");
+    assert_eq!(buyer.run("proof verify receipt --quick", "").status, 1);
+}

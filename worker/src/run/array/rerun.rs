@@ -1,0 +1,73 @@
+//! Runs one task of a verified program again, and stores its record for a coordinator to compare.
+
+use super::{
+    bundle, env::ArrayEnv, gang::LeaseNetwork, inputs::Inputs, outputs::FinishedTask,
+    tasks::TaskDispatcher, texts::TaskParameters, wasm,
+};
+use crate::{
+    agent::{Array, Rerun},
+    launcher::NOT_STARTED,
+    run::{
+        failure::Failure,
+        job::{ALL_E6, Job},
+    },
+};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_protocol::{Hash, array::Work};
+use tokio::sync::mpsc;
+
+pub(in crate::run) async fn run(job: &Job, env: &ArrayEnv, rerun: &Rerun) -> Result<(), Failure> {
+    let (id, check, attempt) = (rerun.array.job.to_vec(), rerun.check, rerun.attempt);
+    let mut report = v1::AnswerChecked { job: id, check, attempt, ..Default::default() };
+    let finding = match store_result(job, env, &rerun.array).await {
+        Ok((records, ran_us)) => {
+            (report.result, report.cpu_us) = (records.into(), ran_us);
+            "stored"
+        }
+        Err(Failure::Stopped) => return Err(Failure::Stopped),
+        Err(failure) => {
+            tracing::warn!(key = &*job.key, ?failure, "cannot rerun a task");
+            "failed"
+        }
+    };
+    finding.clone_into(&mut report.finding);
+    job.report(0, Kind::AnswerChecked(report), None, ALL_E6).await
+}
+
+/// Runs the task, and returns the artifact with its record and its run time in microseconds.
+async fn store_result(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(Hash, u64), Failure> {
+    if array.spec.chunks().tasks_of(array.first, array.end - array.first) != 1 {
+        return Err(Failure::bad_data("a rerun must have exactly one task"));
+    }
+    let in_container = array.custody.as_ref().is_some_and(|custody| custody.container);
+    let job = &Job { as_nobody: job.as_nobody && !in_container, ..job.clone() };
+    let (done, mut finished) = mpsc::channel(1);
+    if array.program.work == Work::Wasm {
+        wasm::run(job, array, done).await?;
+    } else {
+        launch(job, env, array, done).await?;
+    }
+    let mut record = finished.recv().await.ok_or(Failure::Stopped)?.store(job).await?;
+    // A machine that lacks the program has no result with which to contradict another machine.
+    if record.end == NOT_STARTED && array.program.work != Work::Wasm {
+        return Err(Failure::internal("the program cannot be started here"));
+    }
+    job.blind(&array.job, &mut record)?;
+    let ran_us = record.ran_us;
+    Ok((job.env.recorder.store(&job.artifacts, array, vec![record]).await?, ran_us))
+}
+
+async fn launch(
+    job: &Job,
+    env: &ArrayEnv,
+    array: &Array,
+    done: mpsc::Sender<FinishedTask>,
+) -> Result<(), Failure> {
+    let held = bundle::acquire(job, env, array).await?;
+    let (mut array, prepared) = (held.prepared.apply_to(array), &held.prepared);
+    let texts = TaskParameters::fetch(job, &array).await?;
+    let inputs = Inputs::fetch(job, &array, &texts, prepared.files.clone(), &env.inputs).await?;
+    let network = LeaseNetwork::establish(job, env, &mut array, prepared).await?;
+    let machine = (job, &env.launchers, &network);
+    TaskDispatcher::new(machine, &array, prepared, texts, inputs, &[], done).run().await.map(drop)
+}
