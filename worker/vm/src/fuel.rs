@@ -7,7 +7,9 @@ use crate::ending::{Ending, Interrupted};
 use crate::failure::Halt;
 
 /// The cost of compiling one byte of the code section.
-pub(crate) const CODE_BYTE: u64 = 64;
+pub(crate) const CODE_BYTE: u64 = 128;
+/// The most fuel that a metering point charges for basic blocks that may not be reached.
+pub(crate) const ADVANCE_MAX: usize = 32;
 /// The base cost of every host call.
 pub(crate) const HOST_CALL: u64 = 300;
 /// The cost of an I/O buffer, an argument, an environment variable or a poll subscription.
@@ -69,9 +71,9 @@ impl<'a> Meter<'a> {
         if (self.proceed)() { Ok(()) } else { Err(Interrupted::Cancelled) }
     }
 
-    /// Returns the fuel that the interpreter may use before it pauses, which is at least `required`.
-    /// It never exceeds the remaining fuel, so a guest runs out at the same instruction with any
-    /// slice length.
+    /// Returns the fuel that the interpreter may use before it pauses, which is at least
+    /// `required`. It never exceeds the remaining fuel, so a guest runs out at the same instruction
+    /// with any slice length.
     pub(crate) fn allowance(&mut self, required: u64) -> Result<u64, Halt> {
         self.require(required)?;
         Ok(self.slice_left.max(required).min(self.limit - self.used))

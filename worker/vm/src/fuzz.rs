@@ -30,7 +30,8 @@ impl Random {
     }
 
     /// Draws mostly plausible arguments, since uniform ones would all fail the first check. In a
-    /// pattern, `d` is a directory, `f` a descriptor, `p` a path, `r` rights and `s` a small number.
+    /// pattern, `d` is a directory, `f` a descriptor, `p` a path, `r` rights and `s` a small
+    /// number.
     fn arguments(&mut self, name: &str) -> Arguments {
         let pattern = match name {
             "path_open" => "dspsrrs",

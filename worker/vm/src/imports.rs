@@ -17,7 +17,8 @@ pub(crate) struct Import {
     function: fn(&mut Call<'_, '_>, &mut dyn FnMut() -> u64) -> CallResult,
 }
 
-/// Derives each import's name and type from its Rust function, so the compiler checks that they agree.
+/// Derives each import's name and type from its Rust function, so the compiler checks that they
+/// agree.
 macro_rules! imports {
     ($($module:literal { $($file:ident::$name:ident($($parameter:ty),*);)* })*) => {
         &[$($(Import {

@@ -17,6 +17,7 @@ mod fs;
 mod fuel;
 mod host;
 mod imports;
+mod instrument;
 mod limits;
 mod machine;
 mod matrix;

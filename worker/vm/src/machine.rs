@@ -47,8 +47,8 @@ pub struct Execution {
 
 /// Runs a module on the calling thread.
 ///
-/// `proceed` is called after every few milliseconds of work, although a single copy or allocation is
-/// never divided. It may sleep to throttle the guest, and returns false to cancel the execution.
+/// `proceed` is called after every few milliseconds of work, although a single copy or allocation
+/// is never divided. It may sleep to throttle the guest, and returns false to cancel the execution.
 ///
 /// # Errors
 /// Returns [`Interrupted`] if `proceed` cancels the execution or the host runs out of memory.

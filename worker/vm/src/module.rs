@@ -8,6 +8,7 @@ use wasmparser::{Parser, Payload};
 
 use crate::fuel;
 use crate::imports::Import;
+use crate::instrument::{instrument, operator_costs};
 use crate::limits::{
     CALL_DEPTH_MAX, LOCALS_MAX, MODULE_BYTES_MAX, PARAMETERS_MAX, RESULTS_MAX, STACK_BYTES_MAX,
     TABLE_ELEMENTS_MAX, TABLES_MAX,
@@ -90,12 +91,15 @@ impl Module {
             return Err(ModuleError::Component);
         }
         let code_bytes = check_sections(wasm)?;
-        match wasmi::Module::new(&engine(), wasm) {
+        let engine = engine();
+        wasmi::Module::validate(&engine, wasm).map_err(invalid)?;
+        match wasmi::Module::new(&engine, instrument(wasm).map_err(invalid)?) {
             Ok(compiled) => {
                 let initial_memory_bytes = check_interface(&compiled)?;
                 Ok(Self { compiled: Some(compiled), code_bytes, initial_memory_bytes })
             }
-            // wasmi does not export the type of translation errors, so only the text identifies one.
+            // wasmi does not export the type of translation errors, so only the text identifies
+            // one.
             Err(error)
                 if matches!(error.kind(), ErrorKind::Translation(_))
                     && error.to_string().contains("out of system memory") =>
@@ -117,13 +121,13 @@ fn engine() -> Engine {
     let mut config = Config::default();
     // Lazy compilation would charge only the first execution of a module for its functions.
     config.consume_fuel(true).compilation_mode(CompilationMode::Eager);
-    config.fuel_cost(CustomFuelCosts {
+    config.operator_cost(operator_costs()).fuel_cost(CustomFuelCosts {
         bytes_copied_per_fuel: fuel::BYTES_PER_UNIT,
         fuel_per_bytes_translated: 0,
         fuel_per_bytes_validated: 0,
     });
     config.set_max_recursion_depth(CALL_DEPTH_MAX).set_max_stack_height(STACK_BYTES_MAX);
-    config.set_max_cached_stacks(0).wasm_multi_memory(false).ignore_custom_sections(true);
+    config.set_max_cached_stacks(0).wasm_multi_memory(false);
     Engine::new(&config)
 }
 

@@ -1,5 +1,5 @@
-// Checks the file system, its limits and the clocks through the C library. It expects the input file
-// `data/in.txt` and a memory limit of 8 MiB.
+// Checks the file system, its limits and the clocks through the C library. It expects the input
+// file `data/in.txt` and a memory limit of 8 MiB.
 
 #include <assert.h>
 #include <dirent.h>

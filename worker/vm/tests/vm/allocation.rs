@@ -59,7 +59,7 @@ fn a_failed_allocation_interrupts_the_execution() {
 
 #[test]
 fn a_failed_allocation_during_compilation_is_not_a_module_error() {
-    let calls = "(call 0)".repeat(200_000);
+    let calls = "(call 0)".repeat(120_000);
     let text = format!(r#"(memory (export "memory") 1) (func (export "_start") {calls})"#);
     let wasm = wat::parse_str(text).unwrap();
     BYTES_MAX.set(1 << 20);

@@ -55,7 +55,8 @@ fn corrupted_modules_are_rejected_or_run_repeatably() {
 #[test]
 fn the_order_of_additions_is_invisible() {
     let list = program(
-        "(drop (call $list (i32.const 3) (i32.const 0) (i32.const 500) (i64.const 2) (i32.const 500)))
+        "(drop (call $list (i32.const 3) (i32.const 0) (i32.const 500)
+           (i64.const 2) (i32.const 500)))
          (call $print (i32.load (i32.const 500)))",
     );
     let [first, second] = [["c", "a/x", "b"], ["./b", "c", "a//x"]].map(|paths| {

@@ -12,7 +12,7 @@ fn a_mixed_program_has_a_known_result() {
     let [stdout, memory] = hashes.map(|hash: [u8; 32]| hex::encode(&hash[..8]));
     assert_eq!(
         (matrixai_vm::VERSION, execution.fuel, &*stdout, &*memory),
-        (1, 190_896, "e9913ba5320ace61", "9c3a2d0b4574d3fe")
+        (1, 205_782, "e7f921efb06b04f8", "166f0823dfb8b6e8")
     );
 }
 
@@ -21,20 +21,22 @@ fn operations_have_known_costs() {
     let bodies = [
         "",
         "(local i32)
-         (loop (br_if 0 (i32.ne (local.tee 0 (i32.add (local.get 0) (i32.const 1))) (i32.const 999))))",
+         (loop (br_if 0 (i32.ne (local.tee 0 (i32.add (local.get 0) (i32.const 1)))
+           (i32.const 999))))",
         "(drop (memory.grow (i32.const 3)))",
         "(call $print (i32.const 4000))",
         "(drop (call $random (i32.const 0) (i32.const 33)))",
         "(call $create) (drop (call $resize (i32.const 4) (i64.const 40000)))",
         "(drop (call $matmul (i32.const 20000) (i32.const 0) (i32.const 0)
            (i32.const 30) (i32.const 40) (i32.const 50) (i32.const 0)))",
+        &format!("(local i32) {}", "(block (br_if 0 (local.get 0)) (call $create))".repeat(50)),
         // These two pin the depth at which each stack limit is reached.
         "(call $start)",
         &format!("(local {}) (call $start)", "i64 ".repeat(1000)),
     ];
     assert_eq!(
         bodies.map(|body| execute_body(body).fuel),
-        [20_161, 29_306, 69_635, 21_842, 21_312, 31_980, 31_525, 220_288, 286_672]
+        [23_937, 34_234, 73_731, 25_938, 25_536, 36_460, 36_517, 122_626, 224_192, 290_768]
     );
 }
 

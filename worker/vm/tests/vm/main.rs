@@ -7,3 +7,4 @@ mod harness;
 mod inputs;
 mod known_answers;
 mod limits;
+mod metering;
