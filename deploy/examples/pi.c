@@ -1,5 +1,5 @@
-// Estimates pi from the fraction of random points in a square that fall inside a quarter circle.
-// In the virtual machine, getentropy() derives its bytes from the job's seed, so the same seed gives
+// Estimates pi from the fraction of random points in a square that fall inside a quarter circle. In
+// the virtual machine, getentropy() derives its bytes from the job's seed, so the same seed gives
 // the same estimate on every machine.
 //
 //     clang --target=wasm32-wasi -O2 pi.c -o pi.wasm
