@@ -21,7 +21,7 @@ pub(crate) fn running(options: &str) -> World {
          bob: create_account ; faucet amount=100MAI => done ; done
          n1: online machine=m1 ; online machine=m2 ; online machine=m3 => done ; done ; done
          measure m1 m2 m3
-         bob: array vault=v bundle=b alone=1 rent=3 {options} => done as j"
+         bob: array vault=v bundle=b alone=1 rent=3 least=1 {options} => done as j"
     ));
     for (owner, machine) in ["alice", "carol", "dave"].into_iter().zip(MACHINES) {
         run_lines(

@@ -9,8 +9,8 @@ pub const SHARE_E6_MIN: u32 = 10_000;
 pub const SHARE_E6_DEFAULT: u32 = 50_000;
 /// The tolerance 1, in the unit of [`RerunTerms::tolerance_e15`]. Tolerances are below it.
 pub const TOLERANCE_ONE: u64 = 1_000_000_000_000_000;
-/// The fuel that is billed as one millisecond of one core.
-pub const FUEL_PER_CORE_MS: u64 = 1_000_000;
+/// The fuel that is billed as one millisecond of one core, which is about the interpreter's speed.
+pub const FUEL_PER_CORE_MS: u64 = 3_000_000;
 /// The number of tasks of one report up to which a short record raises the sample.
 const RAISED_SAMPLE_MAX: u32 = 16;
 

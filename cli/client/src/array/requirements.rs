@@ -98,7 +98,11 @@ impl Requirements {
                 (!custody.arch.is_empty(), format!("arch == {:?}", custody.arch)),
                 (gpus > 0, format!("gpus >= {}", gpus.div_ceil(GPU_E2))),
                 (cores > 1, format!("cores >= {cores}")),
-                (command.memory_bytes > 0, format!("ram >= {}MiB", command.memory_bytes >> 20)),
+                // A query counts memory in GiB with nine decimals, which cannot express an odd MiB.
+                (
+                    command.memory_bytes > 0,
+                    format!("ram >= {}MiB", 2 * command.memory_bytes.div_ceil(2 << 20)),
+                ),
             ];
             for_rented.extend(
                 needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)),

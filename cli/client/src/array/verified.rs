@@ -15,7 +15,7 @@ use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
 /// The number of owners that a verdict needs: the prover's, the verifier's and the tie-breaker's.
 pub(super) const OWNERS_WANTED: u32 = 3;
-/// The default fuel of a task, which lasts for a few hours.
+/// The default fuel of a task, which lasts for about an hour.
 const FUEL_DEFAULT: u64 = 10_000_000_000_000;
 /// The memory that a task gets by default besides that for its files, in bytes.
 const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;

@@ -66,7 +66,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
 }
 
 /// Builds the assignment message that tells a verifier to run a sampled task again.
-pub(super) fn rerun(
+pub(super) fn rerun_assignment(
     state: &State,
     verifier: &MachineRow,
     (job, number): (JobId, u32),

@@ -5,7 +5,8 @@
 //! needs no slot, because a machine that serves a model never frees its own.
 
 use super::{
-    assignments, lending, matching, renting, reports, rerun_verdicts, reruns, verdicts,
+    assignments::rerun_assignment,
+    lending, matching, renting, reports, rerun_verdicts, reruns, verdicts,
     verification::{self, ELECTED_MAX},
 };
 use crate::{
@@ -326,7 +327,7 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
     let assignment = |(job, number): (JobId, u32)| {
         let check = state.arrays.checks.get(&(job, number))?;
         if state.reruns(job).is_some() {
-            return assignments::rerun(state, machine, (job, number), check);
+            return rerun_assignment(state, machine, (job, number), check);
         }
         let task = Task::CheckAnswer {
             job,

@@ -64,6 +64,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             each_of_command: args.get("each_of_command").map(|place| place.parse().unwrap()),
             rent: args.get("rent").map(|machines| v1::PlaceOrder {
                 machines: machines.parse().unwrap(),
+                least: args.number("least", 0) as u32,
                 price_limit: "2000000000".to_owned(),
                 total_limit: args.money("total", "20000000000"),
                 duration_s: 7_200,
