@@ -19,16 +19,12 @@ use crate::{
     error::{InferenceError, check_token},
     logits::{ScoredToken, first_equal, maximum},
 };
-use matrixai_kernels::exact::{Floats, InstructionSet};
+use matrixai_kernels::exact::{BINS_PER_GAP, Floats, GAP_MAX, InstructionSet};
 use matrixai_protocol::{philox::Philox, sha256};
 use std::{collections::BTreeMap, fmt};
 
-/// Tokens whose log-probability is at least this far below the best token's are never sampled.
-const GAP_MAX: usize = 20;
-/// The weight of the best token. The weights of the largest vocabulary, 2²⁰, sum to at most 2⁶³.
-const WEIGHT_ONE: f64 = (1u64 << 43) as f64;
-/// The number of histogram bins per unit of gap.
-const BINS_PER_GAP: usize = 16;
+/// The number of logits that are filtered between two applications of `top_k`.
+const FILTER_BLOCK: usize = 64;
 const NOTHING_ALLOWED: &str = "the constraint and the logit bias allow no token";
 
 /// The parameters that choose tokens from logits.
@@ -83,19 +79,23 @@ pub(crate) struct Sampler {
 #[derive(Debug, Default)]
 pub(crate) struct SamplerScratch {
     pub(crate) logits: Floats,
-    candidates: Vec<Candidate>,
-    bin: Vec<Candidate>,
+    candidates: Candidates,
 }
 
-/// A token that may be sampled.
-#[derive(Debug, Clone, Copy)]
-struct Candidate {
-    /// The bits of the token's distance, which order like its value because it is not negative.
-    distance: u32,
-    id: u32,
-    bin: u32,
-    weight: u64,
+/// The tokens that may be sampled, as parallel arrays in no particular order.
+#[derive(Debug, Default)]
+struct Candidates {
+    /// Each token's distance in the high half and its id in the low half. The bits of a distance
+    /// order like its value, because it is not negative.
+    ranks: Vec<u64>,
+    weights: Vec<u64>,
+    bins: Vec<u16>,
+    /// The ranks and weights of the tokens in one bin.
+    members: Vec<(u64, u64)>,
 }
+
+/// The total weight of the tokens in each bin.
+type Histogram = [u64; GAP_MAX * BINS_PER_GAP];
 
 impl Default for Sampling {
     fn default() -> Self {
@@ -163,7 +163,7 @@ impl Sampler {
         logprobs: Option<u8>,
         scratch: &mut SamplerScratch,
     ) -> Result<ScoredToken, String> {
-        let id = self.choose(logits, scratch)?;
+        let id = self.choose(simd, logits, scratch)?;
         let Some(alternatives) = logprobs else { return Ok(ScoredToken::unscored(id)) };
         ScoredToken::new(simd, logits, id, alternatives, &mut scratch.logits)
             .map_err(|error| error.to_string())
@@ -178,8 +178,13 @@ impl Sampler {
         self.constraint.as_mut().map_or(Ok(()), |constraint| constraint.accept(id))
     }
 
-    fn choose(&mut self, logits: &[f32], scratch: &mut SamplerScratch) -> Result<u32, String> {
-        let SamplerScratch { logits: adjusted, candidates, bin } = scratch;
+    fn choose(
+        &mut self,
+        simd: InstructionSet,
+        logits: &[f32],
+        scratch: &mut SamplerScratch,
+    ) -> Result<u32, String> {
+        let SamplerScratch { logits: adjusted, candidates } = scratch;
         let best = maximum(logits).filter(|best| best.is_finite());
         let (mut logits, mut best) =
             (logits, best.ok_or_else(|| InferenceError::NotFinite.to_string())?);
@@ -196,20 +201,14 @@ impl Sampler {
         if temperature == 0.0 {
             return Ok(first_equal(logits, best).expect("the maximum is one of the logits"));
         }
-        find_candidates(logits, best, temperature, top_k as usize, candidates);
-        let mut histogram = [0; GAP_MAX * BINS_PER_GAP];
-        for candidate in candidates.iter_mut() {
-            let gap = f64::from(f32::from_bits(candidate.distance)) / temperature;
-            candidate.bin = (gap * BINS_PER_GAP as f64) as u32;
-            candidate.weight = (libm::exp(-gap) * WEIGHT_ONE) as u64;
-            histogram[candidate.bin as usize] += candidate.weight;
-        }
+        candidates.find(logits, best, distance_max(temperature), top_k as usize);
+        let histogram = candidates.weigh(simd, temperature);
         let mut nucleus = histogram.iter().sum();
         if top_p < 1.0 {
-            nucleus = reaching(share(nucleus, top_p), &histogram, candidates, bin).1;
+            nucleus = candidates.reaching(share(nucleus, top_p), &histogram).1;
         }
         let fraction = f64::from(self.draw()) / f64::from(u32::MAX);
-        Ok(reaching(share(nucleus, fraction), &histogram, candidates, bin).0)
+        Ok(candidates.reaching(share(nucleus, fraction), &histogram).0)
     }
 
     /// Applies the bias, the penalties and the constraint.
@@ -232,69 +231,78 @@ impl Sampler {
     }
 }
 
-impl Candidate {
-    const fn rank(&self) -> (u32, u32) {
-        (self.distance, self.id)
+impl Candidates {
+    /// Lists the ranks of the tokens that `distance_max` and `top_k` allow.
+    fn find(&mut self, logits: &[f32], best: f32, mut distance_max: f32, top_k: usize) {
+        let keep_best = |ranks: &mut Vec<u64>| {
+            let last = *ranks.select_nth_unstable(top_k - 1).1;
+            ranks.truncate(top_k);
+            f32::from_bits((last >> 32) as u32)
+        };
+        self.ranks.clear();
+        let mut kept = [0; FILTER_BLOCK];
+        for (first, block) in (0u64..).step_by(FILTER_BLOCK).zip(logits.chunks(FILTER_BLOCK)) {
+            // Every rank is written, because a branch on the distance would be unpredictable.
+            let mut count = 0;
+            for (id, logit) in (first..).zip(block) {
+                let distance = (best - logit).abs();
+                kept[count] = u64::from(distance.to_bits()) << 32 | id;
+                count += usize::from(distance <= distance_max);
+            }
+            self.ranks.extend_from_slice(&kept[..count]);
+            if (1..=self.ranks.len() / 4).contains(&top_k) {
+                distance_max = keep_best(&mut self.ranks);
+            }
+        }
+        if (1..self.ranks.len()).contains(&top_k) {
+            keep_best(&mut self.ranks);
+        }
+    }
+
+    /// Computes the weights and bins of the listed tokens.
+    fn weigh(&mut self, simd: InstructionSet, temperature: f64) -> Histogram {
+        self.weights.resize(self.ranks.len(), 0);
+        self.bins.resize(self.ranks.len(), 0);
+        simd.sampling_weights(&self.ranks, temperature, &mut self.weights, &mut self.bins);
+        let mut histogram = [0; GAP_MAX * BINS_PER_GAP];
+        for (bin, weight) in self.bins.iter().zip(&self.weights) {
+            histogram[usize::from(*bin)] += weight;
+        }
+        histogram
+    }
+
+    /// Returns the first token of the ranking whose cumulative weight reaches `target`, and that
+    /// weight.
+    fn reaching(&mut self, target: u64, histogram: &Histogram) -> (u32, u64) {
+        let (mut bin, mut cumulative) = (0, 0);
+        while cumulative + histogram[bin] < target {
+            cumulative += histogram[bin];
+            bin += 1;
+        }
+        let in_bin = (0..self.bins.len()).filter(|index| usize::from(self.bins[*index]) == bin);
+        self.members.clear();
+        self.members.extend(in_bin.map(|index| (self.ranks[index], self.weights[index])));
+        self.members.sort_unstable();
+        let found = self.members.iter().find(|(_, weight)| {
+            cumulative += weight;
+            cumulative >= target
+        });
+        (found.expect("a bin's weight is that of its members").0 as u32, cumulative)
     }
 }
 
-/// Lists the tokens that the gap and `top_k` allow, in no particular order and without weights.
-fn find_candidates(
-    logits: &[f32],
-    best: f32,
-    temperature: f64,
-    top_k: usize,
-    candidates: &mut Vec<Candidate>,
-) {
-    // This bound is slightly too wide. It only spares most tokens the exact test's division.
-    let mut distance_max = (1.001 * GAP_MAX as f64 * temperature) as f32;
-    let keep_best = |candidates: &mut Vec<Candidate>| {
-        let last = *candidates.select_nth_unstable_by_key(top_k - 1, Candidate::rank).1;
-        candidates.truncate(top_k);
-        f32::from_bits(last.distance)
-    };
-    candidates.clear();
-    for (id, logit) in logits.iter().enumerate() {
-        let distance = (best - logit).abs();
-        if distance <= distance_max && f64::from(distance) / temperature < GAP_MAX as f64 {
-            let (distance, id) = (distance.to_bits(), id as u32);
-            candidates.push(Candidate { distance, id, bin: 0, weight: 0 });
-            if candidates.len() == top_k.saturating_mul(4) {
-                distance_max = keep_best(candidates);
-            }
-        }
+/// Returns the largest distance whose gap is below [`GAP_MAX`] at a positive temperature.
+fn distance_max(temperature: f64) -> f32 {
+    let mut distance = ((GAP_MAX as f64 * temperature) as f32).next_up();
+    while f64::from(distance) / temperature >= GAP_MAX as f64 {
+        distance = distance.next_down();
     }
-    if (1..candidates.len()).contains(&top_k) {
-        keep_best(candidates);
-    }
+    distance
 }
 
 /// Returns a fraction of a weight, rounded up to a number from 1 to that weight.
 fn share(weight: u64, fraction: f64) -> u64 {
     ((weight as f64 * fraction).ceil() as u64).clamp(1, weight)
-}
-
-/// Returns the first token of the ranking whose cumulative weight reaches `target`, and that
-/// weight.
-fn reaching(
-    target: u64,
-    histogram: &[u64],
-    candidates: &[Candidate],
-    members: &mut Vec<Candidate>,
-) -> (u32, u64) {
-    let (mut bin, mut cumulative) = (0, 0);
-    while cumulative + histogram[bin] < target {
-        cumulative += histogram[bin];
-        bin += 1;
-    }
-    members.clear();
-    members.extend(candidates.iter().filter(|candidate| candidate.bin as usize == bin));
-    members.sort_unstable_by_key(Candidate::rank);
-    let found = members.iter().find(|member| {
-        cumulative += member.weight;
-        cumulative >= target
-    });
-    (found.expect("a bin's weight is that of its members").id, cumulative)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use matrixai_kernels::exact::WEIGHT_ONE;
 use matrixai_protocol::philox::Draw;
 
 /// Returns logits from −16 to 16 in steps of 1/16, so that many are equal.
@@ -13,7 +14,7 @@ fn logits(count: usize) -> Vec<f32> {
 fn sample(sampling: &Sampling, logits: &[f32], count: usize) -> Result<Vec<u32>, String> {
     let (mut sampler, mut scratch) = (Sampler::new(sampling.clone(), None), Default::default());
     let mut next = || {
-        let id = sampler.choose(logits, &mut scratch)?;
+        let id = sampler.choose(InstructionSet::fastest(), logits, &mut scratch)?;
         sampler.accept(id).map(|()| id)
     };
     (0..count).map(|_| next()).collect()
@@ -60,6 +61,33 @@ fn tokens_are_those_of_a_full_sort() {
                 let found = sample(&sampling, &logits, 12).unwrap();
                 assert_eq!(found, reference(&sampling, &logits, 12), "{sampling:?}");
             }
+        }
+    }
+}
+
+#[test]
+fn weights_are_those_of_libm_on_every_instruction_set() {
+    for temperature in [1e-300, 0.05, 0.7, 1.0, 100.0] {
+        let last = distance_max(temperature);
+        assert!(f64::from(last) / temperature < 20.0);
+        assert!(f64::from(last.next_up()) / temperature >= 20.0);
+        // The argument reduction changes at the odd multiples of ln(2) / 2.
+        let edges = (1..58).flat_map(|halves| {
+            let edge = (f64::from(halves) * std::f64::consts::LN_2 / 2.0 * temperature) as f32;
+            edge.to_bits().saturating_sub(64)..last.to_bits().min(edge.to_bits() + 64)
+        });
+        let distances: Vec<u32> = (0..=last.to_bits()).rev().step_by(2_003).chain(edges).collect();
+        let ranks = distances.iter().map(|bits| u64::from(*bits) << 32).collect();
+        let gaps = distances.iter().map(|bits| f64::from(f32::from_bits(*bits)) / temperature);
+        let (weights, bins): (Vec<_>, Vec<_>) =
+            gaps.map(|gap| ((libm::exp(-gap) * WEIGHT_ONE) as u64, (gap * 16.0) as u16)).unzip();
+        let mut candidates = Candidates { ranks, ..Candidates::default() };
+        for simd in InstructionSet::available() {
+            candidates.weigh(simd, temperature);
+            assert!(
+                candidates.weights == weights && candidates.bins == bins,
+                "{simd:?} at {temperature}"
+            );
         }
     }
 }
