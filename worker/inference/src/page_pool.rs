@@ -3,9 +3,18 @@
 //! A full page can be published under a key, which hashes the adapter and all tokens up to the
 //! page's end. Such a page is never written again, so any number of sequences may share it. After
 //! its last user has released it, it stays in the cache until its memory is needed.
+//!
+//! Fresh memory costs page faults, which are wasted on a batch whose prompts never repeat. The
+//! prefix cache therefore starts small, remembers the keys that it has evicted, and grows when one
+//! of them is requested, like the ghost lists of an adaptive replacement cache.
 
 use matrixai_protocol::Hash;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The number of pages without a user that the prefix cache may keep at first.
+const RETAINED_PAGES_INITIAL: usize = 128;
+/// The maximum number of evicted keys that are remembered.
+const GHOSTS_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
 pub(crate) struct PagePool {
@@ -18,6 +27,11 @@ pub(crate) struct PagePool {
     /// The published pages that have no user, by the time of their release.
     evictable: BTreeMap<u64, usize>,
     releases: u64,
+    /// The number of evictable pages above which one is evicted instead of taking fresh memory.
+    retained_max: usize,
+    /// The keys of recently evicted pages, and their order of eviction.
+    ghosts: BTreeSet<Hash>,
+    ghost_order: VecDeque<Hash>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +50,9 @@ impl PagePool {
             published: BTreeMap::new(),
             evictable: BTreeMap::new(),
             releases: 0,
+            retained_max: RETAINED_PAGES_INITIAL,
+            ghosts: BTreeSet::new(),
+            ghost_order: VecDeque::new(),
         }
     }
 
@@ -45,23 +62,40 @@ impl PagePool {
     }
 
     /// Returns a page for one user to write. Recycled pages come first, because they add no memory,
-    /// and the least recently used page of the prefix cache comes last.
+    /// and the least recently used page of the prefix cache comes last unless that cache is full.
     pub(crate) fn allocate(&mut self) -> Option<usize> {
         let page = match self.free.pop() {
             Some(page) => page,
-            None if self.pages.len() < self.capacity => {
+            None if self.pages.len() < self.capacity
+                && self.evictable.len() <= self.retained_max =>
+            {
                 self.pages.push(PageState::default());
                 self.pages.len() - 1
             }
-            None => self.evictable.pop_first()?.1,
+            None => self.evict()?,
         };
         self.withdraw(page);
         self.pages[page].users = 1;
         Some(page)
     }
 
+    fn evict(&mut self) -> Option<usize> {
+        let (_, page) = self.evictable.pop_first()?;
+        self.ghosts.extend(self.pages[page].key);
+        self.ghost_order.extend(self.pages[page].key);
+        if self.ghost_order.len() > self.capacity.min(GHOSTS_MAX)
+            && let Some(oldest) = self.ghost_order.pop_front()
+        {
+            self.ghosts.remove(&oldest);
+        }
+        Some(page)
+    }
+
     /// Adds a user to the page with this key, if there is one.
     pub(crate) fn share(&mut self, key: &Hash) -> Option<usize> {
+        if self.ghosts.remove(key) {
+            self.retained_max = self.retained_max.saturating_mul(2);
+        }
         let page = *self.published.get(key)?;
         let state = &mut self.pages[page];
         if state.users == 0 {
@@ -125,6 +159,25 @@ mod tests {
         assert_eq!((pool.available(), pool.allocate()), (2, Some(2)));
         assert_eq!((pool.share(&[2; 32]), pool.share(&[1; 32])), (None, Some(1)));
         assert_eq!(pool.allocate(), None);
+    }
+
+    #[test]
+    fn the_prefix_cache_grows_only_if_evicted_pages_are_requested() {
+        let mut pool = PagePool::new(1_000);
+        let mut request_all = || {
+            let mut hits = 0;
+            for key in (0..=u8::MAX).map(|byte| [byte; 32]) {
+                let cached = pool.share(&key);
+                hits += usize::from(cached.is_some());
+                let page = cached.unwrap_or_else(|| {
+                    let page = pool.allocate().unwrap();
+                    pool.publish(page, &key)
+                });
+                pool.release(&[page]);
+            }
+            (hits, pool.pages.len())
+        };
+        assert_eq!([(); 3].map(|()| request_all()), [(0, 129), (129, 256), (256, 256)]);
     }
 
     #[test]
