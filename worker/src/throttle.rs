@@ -13,6 +13,9 @@
 //! sleeping off its debt. The ledger measures speed from the time between assignment and
 //! commitment, so starting with credit or passing debt on would make a machine look faster than it
 //! is, especially on short work.
+//!
+//! Inference is the exception, because it runs in many short pieces and waits for input between
+//! them. Its pieces share a token bucket that holds the credit of [`BURST`].
 
 use crate::cancel::Cancel;
 use crate::identity::{IdentityError, write_atomically};
@@ -30,6 +33,8 @@ use std::{
 
 /// The longest single sleep, which is also the maximum credit that can accumulate.
 pub(crate) const PERIOD: Duration = Duration::from_millis(100);
+/// The time whose unused share inference may spend later. It covers a round trip through a pipeline.
+const BURST: Duration = Duration::from_secs(1);
 /// Shorter sleeps are deferred to a later call. With 80 ms, individual speed measurements were up
 /// to 25 % off, and with this value 11 % (`bench --bin speeds`).
 const SLEEP_MIN: Duration = Duration::from_millis(190);
@@ -140,6 +145,16 @@ pub(crate) struct Budget {
     busy: AtomicU32,
     /// The CPU time that all work has been charged so far, in microseconds.
     charged_us: AtomicU64,
+    bucket: Mutex<Option<TokenBucket>>,
+}
+
+/// The state of the accounts at the end of the last piece of work that allowed bursts.
+#[derive(Debug, Clone, Copy)]
+struct TokenBucket {
+    /// The unused CPU time of all threads together, in seconds.
+    credit_s: f64,
+    wall: Duration,
+    charged_us: u64,
 }
 
 /// The last valid value that was read from the file with the CPU limit.
@@ -161,6 +176,7 @@ impl Budget {
             cached,
             busy: AtomicU32::new(0),
             charged_us: AtomicU64::new(0),
+            bucket: Mutex::new(None),
         }
     }
 
@@ -207,6 +223,7 @@ pub(crate) struct Throttle<T: Timing = SystemTiming> {
     wall_seen: Duration,
     /// The CPU seconds that may still be used. A negative value is debt.
     balance_s: f64,
+    allows_bursts: bool,
 }
 
 impl<T: Timing> Throttle<T> {
@@ -224,7 +241,20 @@ impl<T: Timing> Throttle<T> {
             cpu_seen: cpu,
             wall_seen: wall,
             balance_s: 0.0,
+            allows_bursts: false,
         }
+    }
+
+    /// Starts this work with the credit that all work has left unused since the last piece that
+    /// allowed bursts, and makes it pass its own credit on.
+    fn allow_bursts(&mut self) {
+        self.allows_bursts = true;
+        let bucket = self.budget.bucket.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(TokenBucket { credit_s, wall, charged_us }) = bucket else { return };
+        let earned = self.wall_seen.saturating_sub(wall).as_secs_f64() * self.limit;
+        let used_us = self.budget.charged_us.load(Ordering::Relaxed).wrapping_sub(charged_us);
+        let credit_s = (credit_s + earned - used_us as f64 / 1e6) / f64::from(self.threads);
+        self.balance_s = credit_s.clamp(0.0, BURST.as_secs_f64() * self.share());
     }
 
     /// Returns the fraction of a core that each compute thread may use.
@@ -236,6 +266,14 @@ impl<T: Timing> Throttle<T> {
     /// used beyond the limit.
     pub(crate) fn end(mut self, cancel: &Cancel) {
         self.pay_down(cancel, FORGIVEN_DEBT);
+        if self.allows_bursts {
+            let bucket = TokenBucket {
+                credit_s: self.balance_s * f64::from(self.threads),
+                wall: self.wall_seen,
+                charged_us: self.budget.charged_us.load(Ordering::Relaxed),
+            };
+            *self.budget.bucket.lock().unwrap_or_else(PoisonError::into_inner) = Some(bucket);
+        }
     }
 
     /// Charges the CPU time used since the last call and sleeps off the debt, unless it is too
@@ -264,7 +302,8 @@ impl<T: Timing> Throttle<T> {
             self.budget.charged_us.fetch_add(used_us, Ordering::Relaxed);
             let earned = wall.saturating_sub(self.wall_seen).as_secs_f64() * share;
             (self.cpu_seen, self.wall_seen) = (cpu, wall);
-            self.balance_s = (self.balance_s + earned - used).min(PERIOD.as_secs_f64() * share);
+            let window = if self.allows_bursts { BURST } else { PERIOD };
+            self.balance_s = (self.balance_s + earned - used).min(window.as_secs_f64() * share);
             let debt = Duration::from_secs_f64((-self.balance_s / share).max(0.0));
             if share >= 1.0 || debt < minimum {
                 return;
@@ -316,6 +355,12 @@ impl<'a> Pacer<'a> {
     /// Runs `wait`, which must not compute, without taking a part of the CPU limit meanwhile.
     pub(crate) fn suspended<R>(&mut self, wait: impl FnOnce() -> R) -> R {
         self.throttle.suspended(wait)
+    }
+
+    /// Lets this work use the share that has recently been left unused. Work whose duration measures
+    /// the machine's speed must not call this.
+    pub(crate) fn allow_bursts(&mut self) {
+        self.throttle.allow_bursts();
     }
 
     /// Estimates the CPU time of all of the work's threads since the last call, in microseconds.

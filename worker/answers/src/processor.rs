@@ -33,10 +33,12 @@ use std::{collections::BTreeMap, mem, ops::Range, sync::Arc};
 const SEQUENCES_MAX: usize = 1_024;
 /// The maximum size of an encoded request in bytes, besides its prompt.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of tokens in a forward pass. A stage takes fewer, so that the next one can
-/// start on a long prompt sooner.
+/// The maximum number of tokens in a forward pass. Each pass reads all weights, so large passes are
+/// cheaper per token.
 const BATCH_TOKENS: usize = 256;
-const STAGE_BATCH_TOKENS: usize = 64;
+/// A stage with less spare memory than this takes fewer tokens, which need fewer activations.
+const SMALL_STAGE_SPARE_BYTES: u64 = 512 << 20;
+const SMALL_STAGE_BATCH_TOKENS: usize = 64;
 /// The size of the KV cache in bytes, unless one context needs more or the machine has less.
 const KV_CACHE_BYTES: u64 = 2 << 30;
 
@@ -133,11 +135,16 @@ impl Processor {
         let spare =
             ram_bytes.checked_sub(model.memory_bytes(&layers)).ok_or(ModelError::TooLarge)?;
         let least = model.context_bytes(&layers);
+        let is_small_stage = !is_whole && spare < SMALL_STAGE_SPARE_BYTES;
         let limits = EngineLimits {
             context: model.context,
             kv_cache_bytes: least.saturating_add(spare / 2).min(KV_CACHE_BYTES).max(least),
             batch_sequences: batch,
-            batch_tokens: if is_whole { BATCH_TOKENS } else { STAGE_BATCH_TOKENS.max(batch) },
+            batch_tokens: if is_small_stage {
+                SMALL_STAGE_BATCH_TOKENS.max(batch)
+            } else {
+                BATCH_TOKENS
+            },
             reuses_prefixes: true,
         };
         let (mut adapter, mut capacity) = (None, u64::MAX);

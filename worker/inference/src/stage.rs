@@ -23,6 +23,10 @@ use matrixai_kernels::{
 use matrixai_protocol::{Hash, Sha256};
 use std::collections::{BTreeMap, VecDeque};
 
+/// The maximum number of one sequence's tokens in a forward pass, so that the next stage can start
+/// on a long prompt early.
+const CHUNK_TOKENS_MAX: usize = 64;
+
 /// Runs a range of layers for many sequences.
 #[derive(Debug)]
 pub struct StageEngine {
@@ -222,7 +226,7 @@ impl StageEngine {
         self.ready.retain(|id| self.sequences[id].unprocessed(is_last) > 0);
         let mut counts = BTreeMap::new();
         for id in self.ready.iter().take(self.limits.batch_sequences) {
-            let count = self.sequences[id].unprocessed(is_last).min(budget);
+            let count = self.sequences[id].unprocessed(is_last).min(CHUNK_TOKENS_MAX).min(budget);
             budget -= count;
             counts.extend((count > 0).then_some((*id, count)));
         }

@@ -68,6 +68,30 @@ fn two_pieces_of_work_that_take_turns_share_one_limit() {
 }
 
 #[test]
+fn bursts_spend_only_the_share_that_was_recently_left_unused() {
+    let data = tempfile::tempdir().unwrap();
+    set_limit(data.path(), 0.25).unwrap();
+    let (budget, fake) = (Arc::new(Budget::new(data.path(), 2)), Fake::default());
+    let elapsed_ms = |allows_bursts: bool, cpu_ms: u64| {
+        let (mut throttle, start) =
+            (Throttle::begin(&fake, Arc::clone(&budget), 1), fake.wall.get());
+        if allows_bursts {
+            throttle.allow_bursts();
+        }
+        fake.compute(ms(cpu_ms));
+        throttle.end(&Cancel::default());
+        ((fake.wall.get() - start).as_secs_f64() * 1e3).round() as u64
+    };
+    assert_eq!(elapsed_ms(true, 100), 400);
+    fake.idle(ms(600));
+    assert_eq!([(); 3].map(|()| elapsed_ms(true, 100)), [100, 100, 400]);
+    assert_eq!([elapsed_ms(false, 100), elapsed_ms(true, 100)], [400, 400], "the share was used");
+    fake.idle(ms(60_000));
+    assert_eq!(elapsed_ms(false, 100), 400, "other work gets no credit");
+    assert_eq!(elapsed_ms(true, 1_000), 3_000, "the credit is that of one second");
+}
+
+#[test]
 fn the_share_is_the_limit_whatever_the_steps_are() {
     let data = tempfile::tempdir().unwrap();
     for (limit, step) in [(0.5, ms(2)), (0.25, ms(2)), (0.9, ms(1)), (0.1, ms(50)), (0.01, ms(2))] {

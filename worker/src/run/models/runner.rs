@@ -147,6 +147,7 @@ async fn drive(mut driven: Driven, compute: Compute) {
             first = Some(submission);
         }
         let slice = compute.acquire_exclusive().await.run(&never, move |pacer| {
+            pacer.allow_bursts();
             first.into_iter().for_each(|submission| driven.accept(submission));
             driven.work(pacer).map(|()| driven)
         });
