@@ -4,7 +4,10 @@
 
 use crate::{
     cheating::status,
-    harness::{Cluster, minor},
+    harness::{
+        Cluster, minor,
+        trainings::{share, weights},
+    },
     inference::{INFER, answered_here, choices, market},
     language_models::{buyer, with_buyer},
 };
@@ -42,14 +45,6 @@ fn add_gpu(cluster: &mut Cluster) -> (MockDriver, String) {
     (driver, machine)
 }
 
-fn weights(cluster: &Cluster, directory: &str) -> Vec<u8> {
-    fs::read(cluster.home.path().join(directory).join("model.safetensors")).unwrap()
-}
-
-fn share<'a>(receipt: &'a Value, machine: &str) -> &'a Value {
-    receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap()
-}
-
 #[test]
 fn a_gpu_and_two_cpus_train_the_same_weights_and_are_paid() {
     let mut cluster = with_buyer();
@@ -78,8 +73,9 @@ fn a_gpu_and_two_cpus_train_the_same_weights_and_are_paid() {
     cluster.assert_conserved();
 }
 
-/// Injects a fault into a running training, and returns whether the GPU is still in use afterwards.
-fn survives_in_training(fault: &str) -> bool {
+/// Injects a fault into a running training, which must still succeed without a conviction. Returns
+/// the cluster and the GPU's machine.
+fn train_with_fault(fault: &str) -> (Cluster, String) {
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.3"; 3]);
     let (driver, gpu) = add_gpu(&mut cluster);
@@ -105,22 +101,25 @@ fn survives_in_training(fault: &str) -> bool {
         "{log}"
     );
     cluster.assert_conserved();
-    is_gpu_machine(&cluster, &gpu)
+    (cluster, gpu)
 }
 
 #[test]
 fn a_gpu_that_flips_a_bit_is_withdrawn_without_a_conviction() {
-    assert!(!survives_in_training("flip exact_adamw"));
+    let (cluster, gpu) = train_with_fault("flip exact_adamw");
+    cluster.until("the GPU is withdrawn", |cluster| !is_gpu_machine(cluster, &gpu));
 }
 
 #[test]
 fn a_gpu_that_disappears_is_withdrawn_without_a_conviction() {
-    assert!(!survives_in_training("lost exact_round"));
+    let (cluster, gpu) = train_with_fault("lost exact_round");
+    cluster.until("the GPU is withdrawn", |cluster| !is_gpu_machine(cluster, &gpu));
 }
 
 #[test]
 fn a_gpu_without_memory_gives_the_training_back() {
-    assert!(survives_in_training("memory 1000"));
+    let (cluster, gpu) = train_with_fault("memory 1000");
+    assert!(is_gpu_machine(&cluster, &gpu));
 }
 
 #[test]

@@ -5,12 +5,10 @@ use crate::{artifacts::blocking, hardware};
 use matrixai_devices::{ComputeDevice, DeviceChoice, ExactGpu, SelectionError, mock_driver};
 use matrixai_kernels::gpu::Gpus;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
-/// The interval at which the worker looks for a failure that a model has met, and the number of
-/// such intervals after which it repeats the known-answer tests itself.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const POLLS_PER_CHECK: u32 = 60;
+/// The interval at which the worker repeats the known-answer tests, even if the GPU is idle.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Devices {
@@ -75,17 +73,16 @@ impl Devices {
 
     async fn until_withdrawn(&self) {
         let Some(gpu) = self.models.gpu() else { return std::future::pending().await };
-        for poll in (1..=POLLS_PER_CHECK).cycle() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if poll == POLLS_PER_CHECK {
-                let gpu = gpu.clone();
-                // The device records a failure.
-                blocking(move || gpu.confirm()).await.ok();
+        let error = loop {
+            if let Ok(error) = timeout(CHECK_INTERVAL, gpu.withdrawn()).await {
+                break error;
             }
-            if let Some(error) = gpu.failure() {
-                tracing::error!(device = %self.models, %error, "the GPU is withdrawn until the worker restarts; language models now run on the CPU");
-                return self.drilling.withdraw(gpu.ordinal());
-            }
-        }
+            let gpu = gpu.clone();
+            // A failed test withdraws the device.
+            blocking(move || gpu.confirm()).await.ok();
+        };
+        tracing::error!(device = %self.models, %error, "the GPU is withdrawn until the worker \
+            restarts; language models now run on the CPU");
+        self.drilling.withdraw(gpu.ordinal());
     }
 }

@@ -1,9 +1,10 @@
 //! Helpers that submit tiny training jobs with custom terms and check the account statements of
-//! jobs that end unpaid.
+//! jobs that end unpaid, and that read the results of trainings.
 #![allow(clippy::unwrap_used)]
 
 use super::{Cluster, client::Client, minor};
 use matrixai_proto::v1::{CancelJob, Job, OrderTerms, SubmitTraining, TrainingSpec, command::Kind};
+use serde_json::Value;
 use std::fs;
 use tokio::runtime::{Builder, Runtime};
 
@@ -104,4 +105,14 @@ pub fn put(cluster: &Cluster, bytes: &[u8]) -> (Vec<u8>, u64) {
     fs::write(cluster.home.path().join("artifact"), bytes).unwrap();
     let put = cluster.run(&["artifact", "put", "artifact", "--key", "trainer-1.key"]);
     (hex::decode(put["sha256"].as_str().unwrap()).unwrap(), bytes.len() as u64)
+}
+
+/// Returns the weight file of the language model in a directory of the cluster's home.
+pub fn weights(cluster: &Cluster, directory: &str) -> Vec<u8> {
+    fs::read(cluster.home.path().join(directory).join("model.safetensors")).unwrap()
+}
+
+/// Returns a machine's entry in the receipt of a training.
+pub fn share<'a>(receipt: &'a Value, machine: &str) -> &'a Value {
+    receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap()
 }

@@ -84,6 +84,11 @@ impl ExactGpu {
         self.loaded.failure()
     }
 
+    /// Waits until the device is withdrawn, and returns its failure.
+    pub async fn withdrawn(&self) -> &DeviceError {
+        std::future::poll_fn(|context| self.loaded.poll_failure(context)).await
+    }
+
     /// Opens a stream, on which one model can compute independently of all others.
     #[must_use]
     pub fn stream(&self) -> GpuStream {

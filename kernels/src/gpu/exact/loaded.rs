@@ -1,7 +1,8 @@
 //! A device with the kernels of language models loaded, and the ways in which it can fail.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker};
 
 use cust::error::CudaError;
 use cust::module::Module;
@@ -44,6 +45,8 @@ pub(super) struct LoadedDevice {
     /// The ratio of idle time to working time, which limits the GPU's duty cycle.
     pub(super) idle_ratio: f64,
     failure: OnceLock<DeviceError>,
+    /// The tasks that wait for the device to be withdrawn.
+    waiting: Mutex<Vec<Waker>>,
     // The module is declared first, so that it is unloaded before the context is released.
     _module: Module,
     pub(super) device: Device,
@@ -59,12 +62,34 @@ impl LoadedDevice {
             kernels.insert(name, LoadedKernel { handle, parameters });
         }
         let (idle_ratio, failure) = (share.recip() - 1.0, OnceLock::new());
-        Ok(Self { kernels, idle_ratio, failure, _module: module, device })
+        Ok(Self {
+            kernels,
+            idle_ratio,
+            failure,
+            waiting: Mutex::default(),
+            _module: module,
+            device,
+        })
     }
 
     /// Stops all further work on this device. The first reason is kept.
     pub(super) fn withdraw(&self, reason: DeviceError) {
         self.failure.get_or_init(|| reason);
+        let waiting =
+            std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
+        waiting.into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn poll_failure(&self, context: &Context<'_>) -> Poll<&DeviceError> {
+        // The failure is read under the lock, so that a concurrent withdrawal cannot be missed.
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(failure) = self.failure() {
+            return Poll::Ready(failure);
+        }
+        if !waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+            waiting.push(context.waker().clone());
+        }
+        Poll::Pending
     }
 
     pub(super) fn failure(&self) -> Option<&DeviceError> {

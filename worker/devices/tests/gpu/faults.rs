@@ -3,6 +3,14 @@
 use crate::support::{driver, mock_gpu};
 use matrixai_devices::{ComputeDevice, DeviceError, ExactGpu, qualify, trials::Trial};
 use matrixai_kernels::{Stopped, Unthrottled};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
 
 #[test]
 fn one_flipped_bit_or_a_skipped_launch_of_any_kernel_withdraws_the_device() {
@@ -51,6 +59,25 @@ fn only_a_sound_device_qualifies() {
     qualify(1, 1.0).unwrap();
     driver.inject("flip exact_rope").unwrap();
     assert_eq!(qualify(1, 1.0).unwrap_err(), DeviceError::WrongAnswer("attention".to_owned()));
+}
+
+#[test]
+fn a_withdrawal_wakes_the_task_that_waits_for_it() {
+    struct Woken(AtomicBool);
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let driver = driver();
+    let (gpu, woken) = (mock_gpu(&driver), Arc::new(Woken(AtomicBool::new(false))));
+    let (waker, mut withdrawn) = (Waker::from(Arc::clone(&woken)), pin!(gpu.withdrawn()));
+    let mut context = Context::from_waker(&waker);
+    assert!(withdrawn.as_mut().poll(&mut context).is_pending() && !woken.0.load(Ordering::Relaxed));
+    driver.inject("flip exact_norm").unwrap();
+    let failure = gpu.confirm().unwrap_err();
+    assert!(woken.0.load(Ordering::Relaxed));
+    assert_eq!(withdrawn.poll(&mut context), Poll::Ready(&failure));
 }
 
 #[test]
