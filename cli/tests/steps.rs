@@ -6,7 +6,12 @@ mod liar;
 
 use crate::{
     cheating::status,
-    harness::{Cluster, machine::Machine, minor},
+    harness::{
+        Cluster, Process,
+        machine::Machine,
+        minor,
+        trainings::{share, weights},
+    },
     language_models::{add_buyer, buyer, with_buyer},
     proofs,
 };
@@ -21,17 +26,9 @@ use tokio::runtime::Builder;
 const TRAIN: &str = "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 10 \
                      --learning-rate 0.01 --sync step --seed 5";
 
-fn weights(cluster: &Cluster, directory: &str) -> Vec<u8> {
-    fs::read(cluster.home.path().join(directory).join("model.safetensors")).unwrap()
-}
-
 fn trained_here(cluster: &Cluster, steps: u32) -> Vec<u8> {
     buyer(cluster, &format!("{TRAIN} --steps {steps} --here --out here")).unwrap();
     weights(cluster, "here")
-}
-
-fn share<'a>(receipt: &'a Value, machine: &str) -> &'a Value {
-    receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap()
 }
 
 #[test]
@@ -54,6 +51,25 @@ fn one_two_and_five_unlike_machines_train_the_same_weights() {
     cluster.assert_conserved();
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
     proofs::verifies_and_forgeries_fail(&cluster.home.path().join("on-5"));
+}
+
+#[test]
+fn two_machines_of_one_owner_share_a_training() {
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"; 3]);
+    let (directory, join) = (cluster.home.path().join("worker-4"), cluster.addresses().remove(0));
+    fs::create_dir(&directory).unwrap();
+    let line = format!("worker --join {join} --data data --owner ../trainer-1.key --cpu-limit 0.3");
+    cluster.workers.push(Process::start(&directory, &line.split(' ').collect::<Vec<_>>()));
+    cluster.measure_workers();
+    let second = cluster.workers[3].text("machine");
+    cluster.run(&["offer", "make", &second, "--price", "0.5", "--key", "trainer-1.key"]);
+
+    let receipt = buyer(&cluster, &format!("{TRAIN} --steps 40 --machines 4 --out paid")).unwrap();
+    assert_eq!(receipt["shares"].as_array().unwrap().len(), 4, "{receipt}");
+    assert!(weights(&cluster, "paid") == trained_here(&cluster, 40));
+    cluster.run(&["proof", "verify", "paid", "--all"]);
+    cluster.assert_conserved();
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod cheating;
 mod cluster;
 mod failures;
+mod owners;
 
 use crate::{
     common::{

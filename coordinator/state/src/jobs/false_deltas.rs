@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The minimum number of accusers. As with any disputed replay, one owner alone cannot convict a
-/// machine. The market gives a training job at most one machine per owner.
+/// machine. The market gives a training in rounds at most one machine per owner.
 const ACCUSERS_MIN: usize = 2;
 
 /// A weight update (delta) in a training job that has been proven false.

@@ -9,7 +9,7 @@ use crate::{
     ids::{AccountId, JobId},
     ledger::job_holds,
     limits,
-    market::book,
+    market::{book, recruits},
     outcome::{Detail, Outcome, Refusal},
     rows::{
         jobs::{JobRow, JobState, Stage},
@@ -95,12 +95,6 @@ pub(crate) fn submit_training(
     if state.jobs.rows.contains(&id) {
         return Refusal::IdReused.into();
     }
-    let held = limits::check_open(state, owner, 1)
-        .and_then(|()| book::check_terms(state, owner, &order, memory_bytes))
-        .and_then(|()| job_holds::hold_for_job(state, ctx, owner, id, cmd.order.total_limit));
-    if let Err(refusal) = held {
-        return refusal.into();
-    }
     let row = JobRow {
         id,
         owner,
@@ -127,6 +121,14 @@ pub(crate) fn submit_training(
         accepted: None,
         accuracy: None,
     };
+    let order =
+        OrderTerms { machines: recruits::owners_to_order(state, ctx.now_ms, &row), ..order };
+    let held = limits::check_open(state, owner, 1)
+        .and_then(|()| book::check_terms(state, owner, &order, memory_bytes))
+        .and_then(|()| job_holds::hold_for_job(state, ctx, owner, id, cmd.order.total_limit));
+    if let Err(refusal) = held {
+        return refusal.into();
+    }
     state.jobs.rows.insert(id, row);
     state.custodies.open(id, cmd.vault.map(|vault| Custody { vault, ..Custody::default() }));
     limits::opened(state, owner);

@@ -20,6 +20,7 @@ use super::{
     },
     index_sync, orders, pricing,
     query::Query,
+    recruits,
 };
 use crate::{
     agreements::lifecycle,
@@ -332,13 +333,17 @@ fn fill_order(
     (place, row): (RowPosition, &OrderRow),
     mut machines: Vec<MatchedMachine>,
 ) {
+    let proposed = machines.len();
+    if row.job.is_some_and(|job| !recruits::complete_match(state, ctx, job, &mut machines)) {
+        return;
+    }
     machines.truncate(affordable_count(row, &machines));
     if machines.is_empty() {
         return;
     }
     match row.select {
         Some(_) => {}
-        None => index.settle(place, machines.len()),
+        None => index.settle(place, machines.len().min(proposed)),
     }
     for matched in &machines {
         // The machine is no longer free, so all its offers are closed.

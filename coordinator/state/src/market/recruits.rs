@@ -1,5 +1,6 @@
-//! Rents further machines to a training job that is already running. Its order has left the book by
-//! then, so the offers are searched directly, under the same conditions as in a match.
+//! Rents machines to a step-synchronous job outside the order book, whose matches have one machine
+//! of each owner. These are further machines of the same owners, and recruits for a running job. The
+//! offers are searched directly, under the same conditions as in a match.
 
 use super::{attributes::OfferRows, book, buyer::Buyer, index_sync, matching};
 use crate::{
@@ -12,7 +13,9 @@ use crate::{
         reliability::BuyerProfile,
     },
     state::State,
+    steps::members::OWNERS_MIN,
 };
+use std::collections::BTreeSet;
 
 /// The maximum number of offers that one search examines.
 const OFFERS_SCANNED_MAX: usize = 4_096;
@@ -52,6 +55,39 @@ pub(crate) fn offers_for(state: &State, now_ms: u64, job: &JobRow) -> Vec<Matche
         })
     };
     offers.into_iter().filter_map(matched).collect()
+}
+
+/// Returns the number of machines of distinct owners that a new job orders from the book. It is less
+/// than the job's size only if a step-synchronous job finds enough machines now, but too few owners.
+pub(crate) fn owners_to_order(state: &State, now_ms: u64, job: &JobRow) -> u32 {
+    let wanted = job.order.machines;
+    if !job.spec.sync.is_step() || wanted <= OWNERS_MIN {
+        return wanted;
+    }
+    let (machines, owners): (BTreeSet<_>, BTreeSet<_>) =
+        offers_for(state, now_ms, job).iter().map(|offer| (offer.machine, offer.owner)).unzip();
+    let (machines, owners) = (machines.len() as u32, owners.len() as u32);
+    if machines >= wanted && owners >= OWNERS_MIN { owners.min(wanted) } else { wanted }
+}
+
+/// Adds the cheapest fitting machines of any owner to a job's match until it has the job's size, and
+/// returns whether it has. The search is charged to the entry's work budget for matching.
+pub(super) fn complete_match(
+    state: &State,
+    ctx: &mut Context,
+    job: JobId,
+    machines: &mut Vec<MatchedMachine>,
+) -> bool {
+    let is_short =
+        |row: &&JobRow| row.spec.sync.is_step() && machines.len() < row.order.machines as usize;
+    let Some(row) = state.jobs.get(&job).filter(is_short) else { return true };
+    let scanned = state.market.machine_offers.len().min(OFFERS_SCANNED_MAX as u64);
+    ctx.match_budget = ctx.match_budget.saturating_sub(scanned as u32);
+    let mut taken: BTreeSet<_> = machines.iter().map(|matched| matched.machine).collect();
+    let missing = (row.order.machines as usize).saturating_sub(machines.len());
+    let offers = offers_for(state, ctx.now_ms, row).into_iter();
+    machines.extend(offers.filter(|offer| taken.insert(offer.machine)).take(missing));
+    machines.len() == row.order.machines as usize
 }
 
 /// Rents a machine that [`offers_for`] has found to a job, until the job closes.

@@ -1,5 +1,6 @@
 //! The members' reports of checkpoints, and their agreement. Checkpoints are agreed in order, each
-//! once all active members have reported it and a strict majority has the same result.
+//! once all active members have reported it and a strict majority of their owners has the same
+//! result.
 
 use super::{
     billing, ending, members,
@@ -120,8 +121,10 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
         .collect();
     let Some((_, detail)) = complaints.first() else { return };
     let next = state.steps.next_checkpoint(job);
-    // A member that is left alone must not be able to void the work that others have agreed on.
-    if members::is_majority(row, complaints.len()) && (next == 0 || complaints.len() > 1) {
+    let complaining = steps.active(row).filter(|(_, participant)| participant.bad_data.is_some());
+    let owners = members::owner_count(complaining.map(|(member, _)| member));
+    // An owner that is left alone must not be able to void the work that others have agreed on.
+    if members::is_majority(row, owners) && (next == 0 || owners > 1) {
         let text = format!("Its members found the data wrong: {detail}");
         return ending::close_job(
             state,
@@ -147,17 +150,14 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     let round = state.steps.next_checkpoint(job);
     let result_of = |member: &Member| {
         let vote = state.steps.vote(job, round, member.machine).filter(|vote| vote.current)?;
-        Some((member.machine, &vote.result))
+        Some(&vote.result)
     };
-    let votes: Option<Vec<(MachineId, &SegmentResult)>> = row.active().map(result_of).collect();
-    let Some(votes) = votes.filter(|votes| votes.len() >= members::ACTIVE_MIN as usize) else {
+    let votes: Option<Vec<_>> =
+        row.active().map(|member| Some((member, result_of(member)?))).collect();
+    let Some(votes) = votes.filter(|_| members::active_owners(row) >= members::OWNERS_MIN) else {
         return false;
     };
-    let results = || votes.iter().map(|(_, result)| *result);
-    let has_majority = |result: &&SegmentResult| {
-        members::is_majority(row, results().filter(|other| other == result).count())
-    };
-    let Some(result) = results().find(has_majority).cloned() else {
+    let Some(result) = majority_result(row, &votes).cloned() else {
         let text = format!("The members disagree on checkpoint {round} and none has a majority.");
         rollback::roll_back(state, ctx, job, RollbackCause::Disagreement, &text);
         return true;
@@ -165,7 +165,7 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     let dissenters: Vec<(MachineId, bool)> = votes
         .iter()
         .filter(|(_, other)| **other != result)
-        .map(|(machine, other)| (*machine, other.record == result.record))
+        .map(|(member, other)| (member.machine, other.record == result.record))
         .collect();
     state.steps.remove_votes(job, |of, _, vote| of == round && vote.result != result);
     for (machine, has_same_record) in dissenters {
@@ -184,6 +184,21 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
         ending::cut(state, ctx, job, unpaid, &text);
     }
     true
+}
+
+/// Returns the only result that a majority of the owners has reported. An owner counts once for
+/// each result of its members, so one faulty machine does not cancel the vote of its sound ones.
+fn majority_result<'a>(
+    row: &JobRow,
+    votes: &[(&Member, &'a SegmentResult)],
+) -> Option<&'a SegmentResult> {
+    let has_majority = |result: &&SegmentResult| {
+        let agreeing = votes.iter().filter(|(_, other)| other == result);
+        members::is_majority(row, members::owner_count(agreeing.map(|(member, _)| *member)))
+    };
+    let results = || votes.iter().map(|(_, result)| *result);
+    let first = results().find(has_majority)?;
+    results().all(|other| other == first || !has_majority(&other)).then_some(first)
 }
 
 /// Appends an agreed checkpoint to the chain, and creates the checks of the segment before it.

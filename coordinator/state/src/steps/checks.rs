@@ -169,7 +169,7 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     state.steps.remove_votes(job, |round, _, _| round < end);
     let Some(steps) = state.steps.rows.get_mut(&job) else { return false };
     (steps.verified, steps.progress_ms) = (end, ctx.now_ms);
-    (steps.undecided_rollbacks, steps.members_wanted) = (0, members::ACTIVE_MIN);
+    (steps.undecided_rollbacks, steps.members_wanted) = (0, members::OWNERS_MIN);
     ending::commit_if_verified(state, ctx, job);
     true
 }

@@ -96,17 +96,18 @@ pub(super) fn commit_if_verified(state: &mut State, ctx: &mut Context, job: JobI
     ctx.event("job.committed", job, text);
 }
 
-/// Settles a job once two members, or its only active one, have confirmed the delivery.
+/// Settles a job once members of two owners, or of its only active one, have confirmed the delivery.
 pub(super) fn settle_if_delivered(state: &mut State, ctx: &mut Context, job: JobId) {
-    let active = state.jobs.get(&job).map_or(0, members::active_count);
-    settle_if_confirmed(state, ctx, job, active.clamp(1, members::ACTIVE_MIN));
+    let active = state.jobs.get(&job).map_or(0, members::active_owners);
+    settle_if_confirmed(state, ctx, job, active.clamp(1, members::OWNERS_MIN));
 }
 
-/// Settles a job if at least `needed` members have confirmed the delivery.
+/// Settles a job if members of at least `needed` owners have confirmed the delivery.
 pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: JobId, needed: u32) {
     let Some((row, steps)) = state.step_rows(job) else { return };
-    let confirmed = steps.participants.iter().filter(|participant| participant.delivered).count();
-    if row.state != JobState::Verifying || confirmed < needed as usize {
+    let all = row.members.iter().zip(&steps.participants);
+    let confirming = all.filter(|(_, participant)| participant.delivered).map(|(member, _)| member);
+    if row.state != JobState::Verifying || members::owner_count(confirming) < needed {
         return;
     }
     let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };

@@ -11,7 +11,6 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::steps::MEMBERS_MAX;
-use std::collections::BTreeSet;
 
 /// Checks the invariants of every step-synchronous job that has been seeded.
 pub(crate) fn check(state: &State) -> Result<(), String> {
@@ -30,7 +29,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'static str); 6] {
     let (job, is_closed) = (row.id, row.state.closed());
     let machines = row.members.iter().map(|member| member.machine);
-    let owners: BTreeSet<_> = row.active().map(|member| member.owner).collect();
+    let missing_owners = members::DISPUTE_OWNERS.saturating_sub(members::active_owners(row));
     let examples_of = |machine| {
         let own = state.share_checks(job).filter(|(_, check)| check.work.machine == machine);
         own.fold(0, |sum: u32, (_, check)| sum.saturating_add(check.work.examples))
@@ -49,7 +48,10 @@ fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'stati
             row.members.len() <= MEMBERS_MAX && members::active_count(row) <= members::ACTIVE_MAX,
             "has too many members",
         ),
-        (owners.len() == row.active().count(), "has two active members of one owner"),
+        (
+            members::active_count(row).saturating_add(missing_owners) <= members::ACTIVE_MAX,
+            "has no room for the owners that a dispute needs",
+        ),
         (
             is_closed || row.active().all(|member| member.leases.len() == 1),
             "has an active member without exactly one lease",

@@ -1,10 +1,12 @@
 //! The members of a step-synchronous job and their leases. Each active member has exactly one
 //! lease, which lasts until the member fails, training is rolled back or the job closes.
+//!
+//! Several members may have one owner. They are not independent, so every quorum counts owners.
 
 use crate::{
     context::Context,
     drilling::unit_leases,
-    ids::{JobId, MachineId},
+    ids::{AccountId, JobId, MachineId},
     jobs::FAILURES_MAX,
     leases,
     rows::{
@@ -15,9 +17,12 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::steps::MACHINES_MAX;
+use std::collections::BTreeSet;
 
-/// The minimum number of active members that can agree on a checkpoint and check each other.
-pub(super) const ACTIVE_MIN: u32 = 2;
+/// The minimum number of owners whose members can agree on a checkpoint and check each other.
+pub(crate) const OWNERS_MIN: u32 = 2;
+/// The number of owners that can decide a dispute.
+pub(super) const DISPUTE_OWNERS: u32 = 3;
 /// The maximum number of active members: the largest order, and two that decide a dispute.
 pub(super) const ACTIVE_MAX: u32 = MACHINES_MAX + 2;
 /// The time by which a lease can outlast the rental, in ms. The remaining checks and the delivery
@@ -29,9 +34,32 @@ pub(super) fn active_count(row: &JobRow) -> u32 {
     row.active().count() as u32
 }
 
-/// Returns whether this many members are a strict majority of a job's active members.
-pub(super) fn is_majority(row: &JobRow, members: usize) -> bool {
-    members.saturating_mul(2) > row.active().count()
+/// Returns the number of distinct owners of these members.
+pub(super) fn owner_count<'a>(members: impl Iterator<Item = &'a Member>) -> u32 {
+    members.map(|member| member.owner).collect::<BTreeSet<_>>().len() as u32
+}
+
+/// Returns the number of owners that have an active member in a job.
+pub(super) fn active_owners(row: &JobRow) -> u32 {
+    owner_count(row.active())
+}
+
+/// Returns whether this many owners are a strict majority of those with an active member.
+pub(super) fn is_majority(row: &JobRow, owners: u32) -> bool {
+    owners.saturating_mul(2) > active_owners(row)
+}
+
+/// Returns whether an owner has no active member in a job.
+pub(super) fn is_new_owner(row: &JobRow, owner: AccountId) -> bool {
+    row.active().all(|member| member.owner != owner)
+}
+
+/// Returns whether a job has room for another active member of this owner. Places are reserved for
+/// the owners that a dispute needs, so that one owner's machines cannot keep all verifiers out.
+pub(super) fn has_room_for(row: &JobRow, owner: AccountId) -> bool {
+    let missing = DISPUTE_OWNERS.saturating_sub(active_owners(row));
+    let reserved = if is_new_owner(row, owner) { 0 } else { missing };
+    active_count(row).saturating_add(reserved) < ACTIVE_MAX
 }
 
 /// Reactivates the lost members that are available again, and gives a lease to every active member
@@ -57,19 +85,17 @@ pub(super) fn grant_leases(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Returns a lost member that can become active again. No owner may have two active members,
-/// because majorities and checks count on their independence. While the model is being delivered,
-/// a member returns only if no other is left to deliver it.
+/// Returns a lost member that can become active again. While the model is being delivered, a member
+/// returns only if no other is left to deliver it.
 fn returning(state: &State, row: &JobRow) -> Option<MachineId> {
-    let active_max = if row.state == JobState::Training { ACTIVE_MAX } else { 1 };
     let can_return = |member: &&Member| {
         let machine = state.machines.get(&member.machine);
         member.status == MemberStatus::Lost
             && machine.is_some_and(|machine| machine.available() && !machine.is_unresponsive())
-            && row.active().all(|other| other.owner != member.owner)
+            && has_room_for(row, member.owner)
     };
     let member = row.members.iter().find(can_return)?;
-    (active_count(row) < active_max).then_some(member.machine)
+    (row.state == JobState::Training || active_count(row) == 0).then_some(member.machine)
 }
 
 /// Handles a member's lease that takes its machine's slot. Returns the lease's deadline, or `None`

@@ -43,7 +43,7 @@ fn seed(state: &mut State, ctx: &mut Context, job: JobId) {
         verified: 0,
         progress_ms: ctx.now_ms,
         closing_ms: None,
-        members_wanted: members::ACTIVE_MIN,
+        members_wanted: members::OWNERS_MIN,
         recruit_beat: 0,
         tokens: 0,
         participants: row.members.iter().map(participant).collect(),

@@ -1,7 +1,7 @@
 //! The recruitment of further members from the market: replacements for computing members that are
 //! gone, and members that only verify if the job has too few owners.
 
-use super::members::{self, ACTIVE_MAX, ACTIVE_MIN};
+use super::members::{self, OWNERS_MIN};
 use crate::{
     beacon,
     context::Context,
@@ -9,12 +9,12 @@ use crate::{
     jobs,
     market::recruits,
     money::InMai,
-    rows::{market::MatchedMachine, steps::Participant},
+    rows::{jobs::JobRow, market::MatchedMachine, steps::Participant},
     state::State,
 };
 use matrixai_protocol::steps::MEMBERS_MAX;
 
-/// The explanation for users of why a job with too few active members makes no progress.
+/// The explanation for users of why a job with too few active owners makes no progress.
 const WAITING_REASON: &str =
     "It waits for machines of two owners that fit its order, so that they can check each other.";
 
@@ -25,24 +25,31 @@ enum Vacancy {
     Verifying,
 }
 
-/// Fills a job's vacancies from the market, or else with the members that only verify so far. If
-/// a vacancy remains, the market is searched again in the next beacon round.
+/// Fills a job's vacancies with machines of new owners. Failing that, a computing member is replaced
+/// by one that only verifies so far, or else by a further machine of an active owner. If a vacancy
+/// remains, the market is searched again in the next beacon round.
 pub(super) fn fill_vacancies(state: &mut State, ctx: &mut Context, job: JobId) {
     if vacancy(state, job).is_some() {
-        let mut offers = search(state, ctx.now_ms, job).into_iter();
-        while let Some(vacancy) = vacancy(state, job) {
-            match offers.find(|offer| may_join(state, job, offer)) {
-                Some(offer) => recruit(state, ctx, job, &offer, vacancy),
-                None if vacancy == Vacancy::Computing && promote(state, ctx, job) => {}
-                None => {
-                    retry_later(state, job);
-                    break;
-                }
+        let offers = search(state, ctx.now_ms, job);
+        while let Some((vacancy, row)) = vacancy(state, job).zip(state.jobs.get(&job)) {
+            let computes = vacancy == Vacancy::Computing;
+            let independent = offers
+                .iter()
+                .find(|offer| members::is_new_owner(row, offer.owner) && may_join(row, offer));
+            let offer = independent
+                .or_else(|| offers.iter().find(|offer| computes && may_join(row, offer)));
+            if computes && independent.is_none() && promote(state, ctx, job) {
+                continue;
             }
+            let Some(offer) = offer else {
+                retry_later(state, job);
+                break;
+            };
+            recruit(state, ctx, job, offer, vacancy);
         }
     }
     let Some((row, _)) = state.training_step_rows(job) else { return };
-    let reason = if members::active_count(row) < ACTIVE_MIN { WAITING_REASON } else { "" };
+    let reason = if members::active_owners(row) < OWNERS_MIN { WAITING_REASON } else { "" };
     if row.reason != reason
         && let Some(row) = state.jobs.get_mut_for_steps(&job)
     {
@@ -57,7 +64,7 @@ fn vacancy(state: &State, job: JobId) -> Option<Vacancy> {
     if has_steps_left && computing < row.order.machines as usize {
         return Some(Vacancy::Computing);
     }
-    (members::active_count(row) < steps.members_wanted).then_some(Vacancy::Verifying)
+    (members::active_owners(row) < steps.members_wanted).then_some(Vacancy::Verifying)
 }
 
 /// Returns the offers that fit a job, cheapest first. A search that left a vacancy is not repeated
@@ -76,13 +83,11 @@ fn search(state: &State, now_ms: u64, job: JobId) -> Vec<MatchedMachine> {
     recruits::offers_for(state, now_ms, row)
 }
 
-/// Returns whether a job has room for an offer's machine, and no active member of the same owner.
-fn may_join(state: &State, job: JobId, offer: &MatchedMachine) -> bool {
-    state.jobs.get(&job).is_some_and(|row| {
-        row.members.len() < MEMBERS_MAX
-            && members::active_count(row) < ACTIVE_MAX
-            && row.active().all(|member| member.owner != offer.owner)
-    })
+/// Returns whether a job has room for an offer's machine, and has not rented it already.
+fn may_join(row: &JobRow, offer: &MatchedMachine) -> bool {
+    row.members.len() < MEMBERS_MAX
+        && row.member(offer.machine).is_none()
+        && members::has_room_for(row, offer.owner)
 }
 
 fn recruit(

@@ -21,9 +21,9 @@ pub(super) enum RollbackCause {
     Conviction,
     /// The aggregator may be at fault, and is replaced.
     Aggregator,
-    /// A check cannot be decided, so the job recruits a further member.
+    /// A check cannot be decided, so the job recruits a member of a further owner.
     Dispute,
-    /// No result has a majority. The aggregator is replaced, and a further member breaks the tie.
+    /// No result has a majority. The aggregator is replaced, and a further owner breaks the tie.
     Disagreement,
     /// No member has reached the next checkpoint, so the aggregator is replaced.
     Stall,
@@ -38,7 +38,7 @@ pub(super) fn convict(
     reason: &str,
 ) {
     if let Some(steps) = state.steps.rows.get_mut(&job) {
-        (steps.undecided_rollbacks, steps.members_wanted) = (0, members::ACTIVE_MIN);
+        (steps.undecided_rollbacks, steps.members_wanted) = (0, members::OWNERS_MIN);
     }
     let text = format!("Machine {machine} was proven wrong in job {job}: {reason}.");
     ctx.event("job.convicted", job, text);
@@ -73,8 +73,8 @@ pub(super) fn roll_back(
         return ending::cut_to_verified(state, ctx, job, unpaid, text);
     }
     if matches!(cause, Dispute | Disagreement) {
-        let wanted = members::active_count(row).saturating_add(1);
-        steps.members_wanted = wanted.clamp(members::ACTIVE_MIN, members::ACTIVE_MAX);
+        let wanted = members::active_owners(row).saturating_add(1);
+        steps.members_wanted = wanted.clamp(members::OWNERS_MIN, members::ACTIVE_MAX);
     }
     (steps.epoch, steps.progress_ms) = (steps.epoch.saturating_add(1), ctx.now_ms);
     let step = row.spec.steps_before(steps.verified);

@@ -15,13 +15,13 @@ use matrixai_state::{
 };
 
 /// Returns the names of the machines that have been suspended.
-fn suspended(cluster: &StepCluster) -> Vec<&str> {
+pub fn suspended(cluster: &StepCluster) -> Vec<&str> {
     let is_suspended = |id| cluster.sim.world.state.machine(id).unwrap().proven_wrong();
     let workers = cluster.sim.workers.iter().filter(|worker| is_suspended(worker.id));
     workers.map(|worker| worker.name.as_str()).collect()
 }
 
-fn assert_convicted(cluster: &StepCluster, name: &str) {
+pub fn assert_convicted(cluster: &StepCluster, name: &str) {
     let member = cluster.member(name);
     assert_eq!((member.status, member.paid()), (MemberStatus::Guilty, Money::ZERO));
     assert_eq!(suspended(cluster), [name]);

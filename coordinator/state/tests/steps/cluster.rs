@@ -84,8 +84,22 @@ fn true_share(machine: [u8; 20], step: u32, examples: Vec<u32>) -> (ShareRecord,
 /// Returns a network of equal machines whose workers support step-synchronous training. The first
 /// `offered` are for rent, at 1, 2, … MAI an hour.
 pub fn step_market(machines: usize, offered: usize) -> Sim {
-    let mut sim = market(&vec![SPEED; machines], offered);
-    for number in 1..=machines {
+    with_step_support(market(&vec![SPEED; machines], offered))
+}
+
+/// Returns a network like that of [`step_market`], with one machine for each listed owner.
+pub fn step_market_of(owners: &[u8], offered: usize) -> Sim {
+    let mut sim = Sim::new(&[]);
+    for (number, owner) in (1..).zip(owners) {
+        sim.join_as(&format!("m{number}"), &format!("t{owner}"), SPEED);
+    }
+    sim.measure();
+    sim.offer_all(offered);
+    with_step_support(sim)
+}
+
+fn with_step_support(mut sim: Sim) -> Sim {
+    for number in 1..=sim.workers.len() {
         let name = format!("m{number}");
         let declare = command_of(&sim.world, &name, "capacity containers=none step_sync=yes", "");
         assert_eq!(sim.send(&name, declare), Outcome::DONE);

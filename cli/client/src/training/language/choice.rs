@@ -7,7 +7,7 @@ mod tests;
 use super::{
     proposal::{Proposal, SpendingLimits},
     rounds::RoundsPlanner,
-    selection::{Candidate, DEFAULT_MACHINES_MAX, owners},
+    selection::{Candidate, DEFAULT_MACHINES_MAX},
     steps::StepPlanner,
 };
 use crate::{duration, format::count};
@@ -72,7 +72,7 @@ pub(super) fn choose(
         .map(|alone| format!("one machine {}", time(alone)))
         .chain(shared)
         .collect();
-    let usable = owners(step_offers).min(MACHINES_MAX as usize);
+    let usable = step_offers.len().min(MACHINES_MAX as usize);
     let rents_fewer = machines.is_none() && (proposal.selection.machines as usize) < usable;
     let mut reason = Vec::new();
     if rounds.is_some() || machines.is_none() {

@@ -6,7 +6,7 @@ use super::{
     preparation::LanguageJob,
     proposal::SpendingLimits,
     rental::RentalPlan,
-    requirements::{Requirement, disk_gib, listed_owners, no_machines},
+    requirements::{Requirement, cheapest_per_machine, disk_gib, listed_owners, no_machines},
     rounds::RoundsPlanner,
     selection::{Candidate, MachineSelection},
     steps::StepPlanner,
@@ -215,7 +215,8 @@ impl Market<'_> {
 
     async fn supply(&self, spec: &TrainingSpec, disk_gib: u64) -> Result<Supply> {
         let requirements = Requirement::all(spec, disk_gib, self.options)?;
-        let offers = self.search(&requirements).await?.iter().filter_map(candidate).collect();
+        let listings = self.search(&requirements).await?;
+        let offers = cheapest_per_machine(&listings).into_iter().filter_map(candidate).collect();
         Ok(Supply { disk_gib, requirements, offers })
     }
 
@@ -236,14 +237,23 @@ impl Market<'_> {
     }
 
     /// Applies the requirements one after another, and returns a refusal that describes the first
-    /// one that leaves too few owners.
+    /// one that leaves too few owners or machines.
     async fn shortage(&self, supply: &Supply) -> Result<Error> {
         let needed = self.options.machines.unwrap_or(0).max(2) as usize;
+        let owners = if supply.requirements.contains(&Requirement::StepSync) { 2 } else { needed };
         let mut offered = self.search(&[]).await?;
         for (index, requirement) in supply.requirements.iter().enumerate() {
             let passing = self.search(&supply.requirements[..=index]).await?;
-            if listed_owners(&passing).len() < needed {
-                return Ok(requirement.shortage(needed, &offered, &passing));
+            if listed_owners(&passing).len() < owners {
+                return Ok(requirement.shortage(owners, &offered, &passing));
+            }
+            let machines = cheapest_per_machine(&passing).len();
+            if machines < needed {
+                let condition = Requirement::query([requirement]);
+                return Ok(no_machines(format!(
+                    "the job needs {needed} machines, but only {machines} offered machines remain \
+                     with `{condition}`"
+                )));
             }
             offered = passing;
         }

@@ -185,6 +185,14 @@ pub(super) fn listed_owners(listings: &[v1::Listing]) -> BTreeSet<&[u8]> {
     listings.iter().filter_map(|listing| Some(&listing.offer.as_ref()?.owner[..])).collect()
 }
 
+/// Returns each machine's cheapest offer, since a machine can be rented only once.
+pub(super) fn cheapest_per_machine(listings: &[v1::Listing]) -> Vec<&v1::Listing> {
+    let (mut all, mut machines) = (Vec::from_iter(listings), BTreeSet::new());
+    all.sort_by_key(|listing| listing.offer.as_ref().map(|offer| units(&offer.price_per_hour)));
+    all.retain(|listing| listing.offer.as_ref().is_some_and(|of| machines.insert(&of.machine)));
+    all
+}
+
 /// Returns the disk space that each member of a job needs, in GiB.
 pub(super) fn disk_gib(spec: &TrainingSpec) -> u64 {
     let language = spec.language().expect("a language model's training");

@@ -54,11 +54,6 @@ impl Candidate {
     }
 }
 
-/// Returns the number of distinct owners of these machines.
-pub(super) fn owners(offered: &[Candidate]) -> usize {
-    offered.iter().map(|candidate| &candidate.owner).collect::<BTreeSet<_>>().len()
-}
-
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct MachineSelection {
     pub(super) machines: u32,
@@ -145,17 +140,23 @@ impl MachineSelection {
         selections
     }
 
-    /// Selects the cheapest machines of at least `speed`, one per owner. A single machine comes
-    /// with its verifier, which the ledger recruits under the same query and price limit.
+    /// Selects machines of at least `speed` as the ledger does: the cheapest of each owner, and then
+    /// the cheapest of the rest. At least two owners are needed. A single machine comes with its
+    /// verifier, which the ledger recruits under the same query and price limit.
     fn for_steps_with_speed(offered: &[&Candidate], machines: usize, speed: u64) -> Option<Self> {
-        let cheapest = |speed: u64| {
+        let ranked = |speed: u64| {
             let mut owners = BTreeSet::new();
-            offered.iter().filter(move |offer| offer.speed >= speed && owners.insert(&offer.owner))
+            let fast = offered.iter().copied().filter(|offer| offer.speed >= speed);
+            let (first, rest): (Vec<_>, Vec<_>) =
+                fast.partition(|offer| owners.insert(&offer.owner));
+            first.into_iter().chain(rest)
         };
         let needed = machines.max(2);
-        let mut members: Vec<Candidate> =
-            cheapest(speed).take(needed).map(|member| (*member).clone()).collect();
-        let highest_price = members.get(needed - 1)?.price;
+        let mut members: Vec<Candidate> = ranked(speed).take(needed).cloned().collect();
+        if members.len() < needed || members.iter().all(|member| member.owner == members[0].owner) {
+            return None;
+        }
+        let highest_price = members.iter().map(|member| member.price).max()?;
         let slowest = members.iter().map(|member| member.speed).min()? as f64;
         let excluded = offered
             .iter()
@@ -167,10 +168,10 @@ impl MachineSelection {
         }
         let required_speed =
             (REQUIRED_SPEED_FRACTION * slowest).max(f64::midpoint(excluded, slowest)) as u64;
-        let replacement = cheapest(required_speed).nth(needed).map(|offer| offer.price);
+        let replacement = ranked(required_speed).nth(needed).map(|offer| offer.price);
         let price_limit = replacement
             .filter(|price| *price <= highest_price.saturating_mul(REPLACEMENT_PRICE_FACTOR))
-            .unwrap_or(highest_price);
+            .map_or(highest_price, |price| price.max(highest_price));
         let non_members = members.split_off(machines);
         Some(Self {
             machines: machines as u32,
@@ -253,7 +254,20 @@ mod tests {
     }
 
     #[test]
-    fn a_selection_has_one_machine_per_owner() {
+    fn steps_take_further_machines_of_an_owner_once_every_owner_has_one() {
+        let offered =
+            candidates(&[(1, 1, 100), (1, 2, 100), (1, 4, 100), (2, 8, 100), (3, 32, 100)]);
+        let prices = |offers: usize, machines| {
+            let selection = MachineSelection::for_steps(&offered[..offers], machines).pop()?;
+            Some((selection.price_sum, selection.price_limit))
+        };
+        assert_eq!((prices(5, 3), prices(5, 4)), (Some((41, 32)), Some((43, 32))));
+        assert_eq!((prices(4, 3), prices(4, 4)), (Some((11, 8)), Some((15, 8))));
+        assert_eq!((prices(3, 3), prices(4, 5)), (None, None));
+    }
+
+    #[test]
+    fn a_selection_for_rounds_has_one_machine_per_owner() {
         let offered = [(1, 10, 100), (1, 10, 100), (1, 10, 100), (2, 30, 100)];
         assert_eq!(chosen(&offered, None), Some((2, 100, 30)));
         assert_eq!(chosen(&offered, Some(3)), None);

@@ -205,9 +205,9 @@ impl<'a> StepPlanner<'a> {
                 let ops =
                     steps * batch_ops + earlier_checks_ops + members.len() as f64 * following_ops;
                 let ops_per_s: f64 = members.iter().map(|member| 1.0 / member.compute_s(1.0)).sum();
-                let gpu_check_s = gpu_check_s(members, step);
-                let working_s = (ops / ops_per_s).max((checks - last_checks) * gpu_check_s);
-                (working_s, (CHECK_OVER_STEP * step.seconds).max(gpu_check_s))
+                let bottleneck_s = bottleneck_check_s(members, step);
+                let working_s = (ops / ops_per_s).max((checks - last_checks) * bottleneck_s);
+                (working_s, (CHECK_OVER_STEP * step.seconds).max(bottleneck_s))
             }
         };
         // A checkpoint is agreed as soon as a majority has reported it.
@@ -241,17 +241,23 @@ impl<'a> StepPlanner<'a> {
     }
 }
 
-/// Returns the mean time in seconds that the other members need to check one step of the GPU that
-/// is hardest to check, or 0 if no member is a GPU. A CPU may need a hundred times as long as the GPU.
-fn gpu_check_s(members: &[Candidate], step: &SimulatedStep) -> f64 {
-    let provers = members.iter().zip(&step.computing_s).filter(|(member, _)| member.is_gpu);
-    let check_s = |(prover, seconds): (&Candidate, &f64)| {
-        let others = members.iter().filter(|other| other.owner != prover.owner);
-        let total_s: f64 =
-            others.map(|other| other.compute_s(seconds / prover.compute_s(1.0))).sum();
-        total_s / (members.len() - 1).max(1) as f64
+/// Returns the time in seconds that other owners need to check one step of the owner that is hardest
+/// to check, or 0 if every owner has a single CPU machine. A CPU may need a hundred times as long as
+/// a GPU, and the shares of one owner's machines may queue for a few verifiers.
+fn bottleneck_check_s(members: &[Candidate], step: &SimulatedStep) -> f64 {
+    let check_s = |prover: &Candidate| {
+        let (own, others): (Vec<_>, Vec<_>) = members
+            .iter()
+            .zip(&step.computing_s)
+            .partition(|(member, _)| member.owner == prover.owner);
+        if others.is_empty() || own.len() == 1 && !prover.is_gpu {
+            return 0.0;
+        }
+        let ops: f64 = own.iter().map(|(member, seconds)| *seconds / member.compute_s(1.0)).sum();
+        let total_s: f64 = others.iter().map(|(other, _)| other.compute_s(ops)).sum();
+        total_s / others.len() as f64 / own.len().min(others.len()) as f64
     };
-    provers.map(check_s).fold(0.0, f64::max)
+    members.iter().map(check_s).fold(0.0, f64::max)
 }
 
 /// Returns the number of steps of a step-synchronous job that other owners' machines recompute.
