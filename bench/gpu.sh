@@ -12,7 +12,12 @@ mkdir -p "$folder"
 command -v nvidia-smi > /dev/null && nvidia-smi > "$folder/nvidia-smi.txt"
 # Keep going after a wrong result, so that the report includes the shapes that trigger it.
 status=0
+rm -f "$folder/report.json"
 "$binary" drill selftest --gpu --report "$folder/report.json" | tee "$folder/selftest.txt" || status=1
+if [ ! -e "$folder/report.json" ]; then
+    echo "The self-test has written no report, so there is no GPU to measure." >&2
+    exit 1
+fi
 
 seed=$(printf '07%.0s' {1..32})
 while read -r kernel params; do
@@ -42,7 +47,7 @@ UNITS
 # The loop ran in a subshell, so its changes to `status` were lost.
 if grep -q DIFFER "$folder/shapes.txt"; then status=1; fi
 
-"$binary" drill bench --output json | tail -n 1 > "$folder/bench.json"
+"$binary" drill bench --output json | tail -n 1 > "$folder/bench.json" || status=1
 python3 "$(dirname "$0")/peers/gpu.py" "$binary" ${3:+--gguf "$3"} | tee "$folder/models.jsonl" || status=1
 tar --create --gzip --file "${folder%/}.tar.gz" --directory "$folder" .
 echo "Please send ${folder%/}.tar.gz to the developers."

@@ -3,8 +3,8 @@
 
     python3 bench/peers/gpu.py MATRIXAI [--device cuda:N] [--gguf FILE] [--width N] [--layers N] [--tokens N]
 
-Each case prints one JSON object, with speeds in tokens per second. A peer that is not installed is null. The exit status is 1 if the device's
-result differs from the CPU's. With `--device cpu`, all three programs use the CPU.
+Each case prints one JSON object, with speeds in tokens per second. A peer that is not installed, or a PyTorch without CUDA, is null.
+The exit status is 1 if the device's result differs from the CPU's. With `--device cpu`, all three programs use the CPU.
 
     training   Steps of AdamW on a Llama from scratch, in f32. The peer needs `torch` and `transformers`, and is also measured with BF16 autocast,
                which MatrixAI cannot use. The weights after two steps are compared with the CPU's.
@@ -32,7 +32,10 @@ SHORT_TOKENS = 4
 def train(args: argparse.Namespace, device: str, steps: int, directory: str) -> Any:
     options = f"--layers {args.layers} --width {args.width} --steps {steps} --batch {BATCH} --seed 1 --validation-fraction 0 --device {device}"
     command = [args.matrixai, "train", "--here", "--data", "example:stories", *options.split(), "--out", directory, "--output", "json"]
-    return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).stdout.splitlines()[-1])
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"The training on {device} has failed:\n{done.stderr}")
+    return json.loads(done.stdout.splitlines()[-1])
 
 
 def pytorch_training(directory: str, device: str, length: int) -> dict[str, float] | None:
@@ -40,6 +43,8 @@ def pytorch_training(directory: str, device: str, length: int) -> dict[str, floa
     try:
         torch, transformers = map(importlib.import_module, ["torch", "transformers"])
     except ImportError:
+        return None
+    if device != "cpu" and not torch.cuda.is_available():
         return None
     model = transformers.AutoModelForCausalLM.from_pretrained(directory).to(device).train()
     optimiser = torch.optim.AdamW(model.parameters())
