@@ -25,7 +25,7 @@ pub(crate) struct StepRow {
     /// The ledger time by which the checks of a job that was cut, or later the delivery of the
     /// model, must finish, in ms.
     pub(crate) closing_ms: Option<u64>,
-    /// The number of active members below which the job recruits one that only verifies.
+    /// The number of active owners below which the job recruits a member that only verifies.
     pub(crate) members_wanted: u32,
     /// The beacon round before which the market is not searched again.
     pub(crate) recruit_beat: u64,
