@@ -16,8 +16,8 @@ from typing import Any
 BENCHMARKS = [
     "apply --accounts 100000 --rounds 3",
     "market --commands 200000 --rounds 3 --check 1000 --explain 10",
-    "jobs --rounds 1 --timed 50 --program {build}/matrixai",
-    "tasks --kind null --program {build}/matrixai",
+    "jobs --rounds 1 --timed 50 --binary {build}/matrixai",
+    "tasks --kind null --binary {build}/matrixai",
 ]
 
 
