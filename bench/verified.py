@@ -28,7 +28,7 @@ class Market(SlowCluster):
         pathlib.Path(self.home, "job.toml").write_text(f"{settings}[rent]\nmachines = 3\nbudget = '5'\n")
         job = self.run("job submit job.toml --wait --yes")
         rentals = [rental for rental in self.run("order list --all")["agreements"] if rental["order"] == job["job"]]
-        correct = sum(task["stdout"] == f"{task['index']}\n" for task in self.run(f"job tasks {job['job']}"))
+        correct = sum(task["stdout"] == f"{task['task']}\n" for task in self.run(f"job tasks {job['job']}"))
         checks = job.get("verification", {"checks": 0, "rejected": []})
         earned = sorted(float(rental["earned"]) for rental in rentals)
         return {"earned_mai": earned, "checks": checks["checks"], "rejected": len(checks["rejected"]), "false_results": tasks - correct}

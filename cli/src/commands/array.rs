@@ -186,20 +186,20 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 /// Describes the maximum cost of the machines rented for an array job.
 fn describe_rental(job: &v1::SubmitArray) -> Option<String> {
     let (name, order) = (&job.name, job.rent.as_ref()?);
-    let is_wasm = job.program.as_ref().is_some_and(|of| of.kind == Work::Wasm.kind());
     let (max_price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
     let (machines, time) =
         (count(order.machines.into(), "machine"), duration::format_approx(order.duration_s));
     Some(format!(
         "{name} rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
          {total} MAI in all, fees included; {}",
-        if is_wasm { "paid by fuel" } else { billing(order) }
+        billing(job)
     ))
 }
 
 /// Describes how machines are billed when a rental ends early.
-pub(super) fn billing(order: &v1::PlaceOrder) -> &'static str {
-    match is_budget(order) {
+pub(super) fn billing(job: &v1::SubmitArray) -> &'static str {
+    match job.rent.as_ref().is_some_and(is_budget) {
+        _ if job.program.as_ref().is_some_and(|of| of.kind == Work::Wasm.kind()) => "paid by fuel",
         true => "paid by the second, at least a minute",
         false => "paid by the second or by the started hour, depending on the offer",
     }

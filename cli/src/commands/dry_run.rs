@@ -41,7 +41,7 @@ impl DryRunReport {
         let value = json!({ "name": command.name, "tasks": command.tasks, "has_machines": false, "places": [], "rent": null, "image": null });
         let mut report = Self { value, lines: Vec::new() };
         if let Some((order, offers)) = command.rent.as_ref().zip(dry_run.offers.as_ref()) {
-            report.rent(order, offers);
+            report.rent(command, order, offers);
         }
         match &dry_run.placement {
             Ok(reply) => report.machines(command, reply),
@@ -93,7 +93,12 @@ impl DryRunReport {
         }
     }
 
-    fn rent(&mut self, order: &v1::PlaceOrder, matching_offers: &[(v1::Machine, u128)]) {
+    fn rent(
+        &mut self,
+        command: &v1::SubmitArray,
+        order: &v1::PlaceOrder,
+        matching_offers: &[(v1::Machine, u128)],
+    ) {
         let (total, limit, time) = (
             wire_mai(&order.total_limit),
             wire_mai(&order.price_limit),
@@ -139,7 +144,7 @@ impl DryRunReport {
         self.lines.push(format!(
             "{total} MAI are reserved, fees included, and the unused part is refunded. Machines \
              are {}.",
-            array::billing(order)
+            array::billing(command)
         ));
     }
 

@@ -169,7 +169,7 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
             "" => "on none of your machines".to_owned(),
             reason => format!("on none of your machines. {}", reason.trim_end_matches('.')),
         };
-        let rent = rent.as_ref().map(rental_text).unwrap_or_default();
+        let rent = rent.as_ref().map(|rental| rental_text(command, rental)).unwrap_or_default();
         let estimate = estimate.map_or_else(|| NOT_KNOWN.to_owned(), duration_text);
         notes.push(format!("{}: {places}.{rent} {estimate}", command.name));
         rows.push(
@@ -191,7 +191,7 @@ fn rental_json(rental: &RentalForecast) -> Value {
     })
 }
 
-fn rental_text(rental: &RentalForecast) -> String {
+fn rental_text(command: &v1::SubmitArray, rental: &RentalForecast) -> String {
     let RentalForecast { order, offered, all } = rental;
     let total = wire_mai(&order.total_limit);
     if offered.is_empty() {
@@ -210,7 +210,7 @@ fn rental_text(rental: &RentalForecast) -> String {
              most {total} MAI in all; {}.",
         offered.len(),
         order.machines,
-        array::billing(order)
+        array::billing(command)
     )
 }
 

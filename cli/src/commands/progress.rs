@@ -175,7 +175,11 @@ pub(crate) fn array_progress(job: &v1::Job) -> String {
         remaining => format!(", {:.0} s to go", (remaining as f64 / 1e3).ceil()),
     };
     let position = match ModelJob::of(&array) {
-        None => format!("{} of {} tasks{failed}{remaining}", array.done, array.tasks),
+        None => {
+            let checks = VerifiedJob::of(&array).and_then(VerifiedJob::checks_text);
+            let checks = checks.map(|text| format!(" ({text})")).unwrap_or_default();
+            format!("{} of {} tasks{failed}{checks}{remaining}", array.done, array.tasks)
+        }
         Some(of) if of.is_serving => format!("serving a model ({})", of.checks_text()),
         Some(of) => format!(
             "inference, {} of {} answers ({}){remaining}",

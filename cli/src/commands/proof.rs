@@ -23,6 +23,11 @@ use std::path::Path;
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
     match subcommand {
         ProofCommand::Make { folder, job } => make(context, &folder, job.as_deref()).await,
+        ProofCommand::Show { folder } if WasmReceipt(&folder).exists() => {
+            let (found, verdict) =
+                WasmReceipt(&folder).verify(&TrustAnchor::default(), ReplayDepth::Nothing);
+            context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
+        }
         ProofCommand::Show { folder } => proof::show(existing(&folder)?, context.format),
         ProofCommand::Verify { folder, quick, all, answers, model, cluster_id, coordinators }
             if is_batch_directory(&folder) =>

@@ -45,6 +45,12 @@ impl<'a> VerifiedJob<'a> {
         findings
     }
 
+    /// Summarises the checks, as in `8 sampled, 8 equal`, unless nothing was sampled.
+    pub fn checks_text(self) -> Option<String> {
+        (self.checks.checks > 0)
+            .then(|| ModelJob { is_serving: false, checks: self.checks }.checks_text())
+    }
+
     /// Returns the JSON view of the checks, which extends that of an inference job.
     pub fn checks_json(self) -> Value {
         let mut value = ModelJob { is_serving: false, checks: self.checks }.checks_json();
