@@ -37,7 +37,7 @@ class Market(SlowCluster):
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    honest = "sleep 0.3; echo {index}"
+    honest = "sleep 0.5; echo {index}"
     with tempfile.TemporaryDirectory() as home:
         market = Market(os.path.abspath(sys.argv[1]), home, [1.0] * 3, throttled=False)
         try:
