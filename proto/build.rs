@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/types.proto",
     "matrixai/v1/admin.proto",
     "matrixai/v1/blocks.proto",
+    "matrixai/v1/pools.proto",
     "matrixai/v1/ledger.proto",
     "matrixai/v1/accounts.proto",
     "matrixai/v1/market.proto",

@@ -8,6 +8,7 @@ pub mod cost;
 pub mod inference;
 mod network;
 mod ordering;
+pub mod pools;
 pub mod steps;
 pub mod weighing;
 

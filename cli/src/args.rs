@@ -13,6 +13,7 @@ mod infer;
 mod job;
 mod machine;
 mod market;
+mod pool;
 mod power;
 mod predict;
 mod proof;
@@ -39,6 +40,7 @@ pub(crate) use job::{
 };
 pub(crate) use machine::{MachineCommand, RevokeArgs};
 pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
+pub(crate) use pool::PoolCommand;
 pub(crate) use power::{PowerCommand, PowerPolicyArgs};
 pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
@@ -202,6 +204,9 @@ pub(crate) enum Subcommands {
     /// Offer a machine for rent.
     #[command(subcommand)]
     Offer(OfferCommand),
+    /// Sell many owners' machines together, as a computing pool.
+    #[command(subcommand)]
+    Pool(PoolCommand),
     /// Order machines for rent, and manage your orders and rentals.
     #[command(subcommand)]
     Order(OrderCommand),

@@ -34,6 +34,7 @@ pub(crate) mod order;
 mod output_printer;
 pub(crate) mod outputs;
 pub(crate) mod plan;
+pub(crate) mod pool;
 pub(crate) mod port;
 pub(crate) mod power;
 pub(crate) mod predict;

@@ -199,6 +199,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Faucet { amount } => commands::account::faucet(&context, &amount).await,
         Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
         Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,
+        Subcommands::Pool(subcommand) => commands::pool::run(&context, subcommand).await,
         Subcommands::Order(subcommand) => commands::order::run(&context, subcommand).await,
         Subcommands::Market(subcommand) => commands::market::run(&context, subcommand).await,
         Subcommands::Power(subcommand) => commands::power::run(&context, subcommand).await,

@@ -28,6 +28,7 @@ mod nginx;
 mod open;
 mod outages;
 mod piping;
+mod pools;
 mod privacy;
 mod programs;
 mod proofs;

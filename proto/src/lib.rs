@@ -39,6 +39,22 @@ impl v1::OutputFile {
     }
 }
 
+impl v1::Machine {
+    /// Returns the account that counts as the machine's owner in verification: the operator of the
+    /// owner's pool, or else the owner.
+    pub fn party(&self) -> &[u8] {
+        if self.affiliation.is_empty() { &self.owner } else { &self.affiliation }
+    }
+}
+
+impl v1::Offer {
+    /// Returns the account that counts as the machine's owner in verification: the operator of the
+    /// owner's pool, or else the owner.
+    pub fn party(&self) -> &[u8] {
+        if self.affiliation.is_empty() { &self.owner } else { &self.affiliation }
+    }
+}
+
 impl v1::Pack {
     /// Returns the total number of files, empty directories and links in the pack.
     pub const fn entries(&self) -> usize {

@@ -13,6 +13,7 @@ use matrixai_bench::{
     incentives::{
         Strategy, cost,
         inference::InferenceStrategy,
+        pools::PoolStrategy,
         steps::{NAMED_WITHIN_STEPS, StepIncentives},
         weighing::WeightStrategy,
     },
@@ -122,6 +123,12 @@ fn main() -> ExitCode {
         report::note(&format!("{name:24} ≤ {:+6.1} % {:+7.1} %", 100.0 * formula, 100.0 * profit));
         good &= profit <= 0.0;
         rows.push(json!({ "strategy": name, "formula": formula, "measured": profit }));
+    }
+    for strategy in PoolStrategy::ALL {
+        let (name, gain) = (format!("{strategy:?}"), strategy.gain());
+        report::note(&format!("pool strategy {name:16} gains {gain} minor units"));
+        good &= gain <= 0;
+        rows.push(json!({ "strategy": name, "gain": gain.to_string() }));
     }
     let steps = StepIncentives::measure(jobs);
     good &= steps.is_bounded();

@@ -79,6 +79,10 @@ const COMMANDS: &[&str] = &[
     "WriteBlock",
     "AttestBlock",
     "SignHandover",
+    "CreatePool",
+    "UpdatePool",
+    "JoinPool",
+    "LeavePool",
 ];
 
 /// The names of all administrative actions, as the variants of [`Action`].

@@ -7,6 +7,7 @@
 mod admins;
 mod fuzz;
 mod keys;
+mod pools;
 mod renting;
 
 pub use admins::ADMINS;
@@ -190,6 +191,7 @@ impl SimulatedUsers {
             }
             64..69 => self.administer(state),
             69..72 => self.wandering(state),
+            72 => self.pooling(state),
             _ => self.random_request(state, newest),
         }
     }

@@ -26,8 +26,8 @@ pub enum Flow {
 const LOSSES: [&str; 2] = ["pay_returned", "slash"];
 /// The causes of money movements that an account statement shows as earnings of machines and their
 /// owners.
-const EARNINGS: [&str; 6] =
-    ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
+const EARNINGS: [&str; 7] =
+    ["earn", "pay_rent", "pay_training", "pay_verification", "pool_fee", "reward", "subsidy"];
 
 impl Flow {
     /// Returns the statement category of a money movement.

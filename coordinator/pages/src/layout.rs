@@ -49,9 +49,10 @@ const SECTIONS: [(Section, &str, &str); 4] = [
     (Section::Network, "/network", "Network"),
 ];
 
-const NETWORK: [(&str, &str); 7] = [
+const NETWORK: [(&str, &str); 8] = [
     ("/network", "Coordinators"),
     ("/machines", "Machines"),
+    ("/pools", "Pools"),
     ("/drilling", "Benchmarking"),
     ("/power", "Contribution"),
     ("/blocks", "Blocks"),

@@ -17,6 +17,7 @@ pub(crate) mod network;
 pub(crate) mod new_job;
 mod orders;
 pub(crate) mod owner_controls;
+pub(crate) mod pools;
 pub(crate) mod power;
 pub(crate) mod rent;
 pub(crate) mod share;

@@ -66,6 +66,8 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         "/network" => pages::network::page,
         "/machines" => pages::machines::page,
         "/machines/{id}" => pages::machine::page,
+        "/pools" => pages::pools::page,
+        "/pools/{name}" => pages::pools::detail_page,
         "/drilling" => pages::drilling::page,
         "/power" => pages::power::page,
         "/power/{id}" => pages::power::detail_page,

@@ -12,6 +12,7 @@ mod ids;
 mod jobs;
 mod machines;
 mod market;
+mod pools;
 mod power;
 mod requests;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub(crate) use machines::{fill_measured_times, machine_list};
 pub(crate) use market::{
     explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades,
 };
+pub(crate) use pools::{pool, pool_list};
 pub(crate) use power::{leaders, power};
 pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown};
 pub(crate) use verification::inference_record;

@@ -4,10 +4,10 @@ use super::convert;
 use crate::shared::Shared;
 use matrixai_proto::v1::{
     ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply, ExplainOfferRequest,
-    ExplainOrderReply, ExplainOrderRequest, ListMachinesReply, ListMachinesRequest,
-    ListOffersReply, ListOffersRequest, ListOrdersReply, ListOrdersRequest, ListTradesReply,
-    ListTradesRequest, SearchOffersReply, SearchOffersRequest, SuggestPriceReply,
-    SuggestPriceRequest, market_server::Market,
+    ExplainOrderReply, ExplainOrderRequest, GetPoolReply, GetPoolRequest, ListMachinesReply,
+    ListMachinesRequest, ListOffersReply, ListOffersRequest, ListOrdersReply, ListOrdersRequest,
+    ListPoolsReply, ListPoolsRequest, ListTradesReply, ListTradesRequest, SearchOffersReply,
+    SearchOffersRequest, SuggestPriceReply, SuggestPriceRequest, market_server::Market,
 };
 use matrixai_state::{
     State,
@@ -16,6 +16,7 @@ use matrixai_state::{
         listing::{MarketSearch, PAGE_MAX, Ranking},
         query::Query,
     },
+    pools::POOL_NAME_BYTES_MAX,
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -125,6 +126,37 @@ impl Market for MarketService {
         query_blocking(state, move |state| convert::orders(state, account, request.all))
             .await
             .map(Response::new)
+    }
+
+    async fn list_pools(
+        &self,
+        request: Request<ListPoolsRequest>,
+    ) -> Result<Response<ListPoolsReply>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        let after = pool_name(request.into_inner().after)?;
+        query_blocking(state, move |state| convert::pool_list(state, &after))
+            .await
+            .map(Response::new)
+    }
+
+    /// Checks the length of a pool's name in a request.
+    fn pool_name(name: String) -> Result<String, Status> {
+        if name.len() > POOL_NAME_BYTES_MAX {
+            let message = format!("a pool's name has at most {POOL_NAME_BYTES_MAX} bytes");
+            return Err(Status::invalid_argument(message));
+        }
+        Ok(name)
+    }
+
+    async fn get_pool(
+        &self,
+        request: Request<GetPoolRequest>,
+    ) -> Result<Response<GetPoolReply>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        let name = pool_name(request.into_inner().name)?;
+        let row =
+            state.pool(&name).ok_or_else(|| convert::unknown("pool", &name.escape_debug()))?;
+        Ok(Response::new(convert::pool(&state, row)))
     }
 
     async fn explain_order(

@@ -9,7 +9,7 @@ use crate::{
     accounts,
     admin::{self, rights::Right},
     agreements, arrays, beacon, blocks,
-    command::{Command, HoldFunds, PostHold, VoidHold},
+    command::{Command, HoldFunds, PostHold, VoidHold, pools::PoolCommand},
     context::Context,
     decode, drilling,
     effect::{Applied, Memo},
@@ -21,7 +21,7 @@ use crate::{
     machines, market, nodes,
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
-    roots,
+    pools, roots,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
         admin::Policy,
@@ -253,6 +253,11 @@ impl State {
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),
             Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),
             Command::Block(c) => blocks::decide(self, ctx, (machine(), node()), *c)?,
+            Command::Pool(c) => {
+                let signer =
+                    if matches!(*c, PoolCommand::Leave(_)) { account() } else { participant() };
+                pools::commands::apply(self, ctx, signer?, *c).into()
+            }
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
             Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),
             Command::AnswerChecked(c) => arrays::verifiers::checked(self, ctx, machine()?, &c),

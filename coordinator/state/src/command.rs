@@ -9,6 +9,7 @@ pub(crate) mod blocks;
 pub(crate) mod drilling;
 pub(crate) mod keys;
 pub(crate) mod market;
+pub(crate) mod pools;
 pub(crate) mod steps;
 pub(crate) mod verification;
 
@@ -24,6 +25,7 @@ pub use market::{
     AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder,
     RenewAgreement, ReportFetching, SubmitTraining, WithdrawOffer,
 };
+pub use pools::{CreatePool, JoinPool, PoolCommand, UpdatePool};
 pub use steps::{MemberReport, StepCommand};
 pub use verification::{AnswerChecked, AnswerFinding, RerunCompared, RerunFinding, SampleAnswer};
 
@@ -170,6 +172,8 @@ pub enum Command {
     AnswerChecked(Box<AnswerChecked>),
     /// Command 142 reports a coordinator's comparison of a rerun.
     RerunCompared(RerunCompared),
+    /// Creates, updates, joins or leaves a computing pool.
+    Pool(Box<PoolCommand>),
 }
 
 impl Command {
@@ -235,6 +239,7 @@ impl Command {
             Command::ReportFetching(_) => 112,
             Command::Block(command) => command.number(),
             Command::Step(command) => command.number(),
+            Command::Pool(command) => command.number(),
             Command::SampleAnswer(_) => 140,
             Command::AnswerChecked(_) => 141,
             Command::RerunCompared(_) => 142,

@@ -7,6 +7,7 @@
 mod arrays;
 pub(crate) mod blocks;
 mod orders;
+mod pools;
 mod steps;
 pub(crate) mod typed;
 mod verification;

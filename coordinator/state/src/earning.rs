@@ -43,6 +43,12 @@ impl State {
     }
 }
 
+/// Returns whether any of an account's machines has an agreement or job whose pay is not settled.
+pub(crate) fn is_pending(state: &State, account: AccountId) -> bool {
+    let first = (account, MachineId([0; 20]), Earning::Agreement(AgreementId([0; 20])));
+    state.earnings.rows.range(first..).next().is_some_and(|((owner, ..), ())| *owner == account)
+}
+
 /// Returns what a job will pay a machine if the machine's proof is accepted.
 fn job_pay(row: &JobRow, machine: MachineId) -> Money {
     let rent = |price: Money, ms| price.rent_paid(ms).unwrap_or(Money::MAX);

@@ -119,11 +119,13 @@ pub enum Cause {
     OrderCancelled,
     /// Reserved money was refunded because the order expired before it was filled.
     OrderLapsed,
+    /// A pool's operator received its share of a member's income.
+    PoolFee,
 }
 
 impl Cause {
     /// All reasons for which money can move.
-    const ALL: [Cause; 27] = [
+    const ALL: [Cause; 28] = [
         Cause::Faucet,
         Cause::Transfer,
         Cause::Hold,
@@ -151,6 +153,7 @@ impl Cause {
         Cause::Unspent,
         Cause::OrderCancelled,
         Cause::OrderLapsed,
+        Cause::PoolFee,
     ];
 
     /// Returns the name of this cause of a money movement as it appears in API messages.
@@ -183,6 +186,7 @@ impl Cause {
             Cause::Unspent => "unspent",
             Cause::OrderCancelled => "order_cancelled",
             Cause::OrderLapsed => "order_lapsed",
+            Cause::PoolFee => "pool_fee",
         }
     }
 

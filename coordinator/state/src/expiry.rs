@@ -6,7 +6,7 @@
 
 use crate::{
     admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits,
-    market, power, rewards, rows::time::Timer, stakes, state::State, steps, verdicts,
+    market, pools, power, rewards, rows::time::Timer, stakes, state::State, steps, verdicts,
 };
 
 /// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone
@@ -52,6 +52,8 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Weight(machine) => blocks::weights::on_due(state, ctx, machine),
             Timer::Inquiry(unit) => drilling::inquiry::on_due(state, ctx, unit),
             Timer::Stake(machine) => stakes::on_due(state, ctx, machine),
+            Timer::Pool(operator) => pools::commands::refresh_offers(state, ctx, operator),
+            Timer::Affiliation(owner) => pools::departure::on_affiliation_due(state, owner),
             Timer::Loan(user) => arrays::lending::wake_machines(state, user),
             Timer::Machine(machine) => {
                 arrays::grace::check_rental_end(state, ctx, machine);

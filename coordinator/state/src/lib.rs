@@ -15,6 +15,7 @@
 //!   match.
 //! - `ledger.rs` is the only place where a balance changes.
 //! - `market/` has the order book and matching, and `drilling.rs` has verified benchmarking.
+//! - `pools.rs` has computing pools, and defines which machines are independent of each other.
 //! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for
 //!   many indices).
 //! - `steps/` has the rules of step-synchronous training jobs, from their seeding onwards.
@@ -80,6 +81,7 @@ pub mod nodes;
 pub mod outcome;
 mod part;
 pub mod plants;
+pub mod pools;
 pub mod power;
 mod registry;
 pub mod reliability;

@@ -391,6 +391,26 @@ refusals! {
         handover that the signer still has to sign";
     BadBlockShare = 255, "bad_block_share", "block rewards cannot exceed the treasury's share of \
         the emission, and blocks need epochs of at least two beacon rounds";
+    // Refusals 270–289 concern computing pools.
+    UnknownPool = 270, "unknown_pool", "there is no such pool; `pool list` shows the pools";
+    BadPoolName = 271, "bad_pool_name", "a pool's name must have 1 to 32 lowercase letters, digits \
+        or hyphens, and start with a letter";
+    BadPoolFee = 272, "bad_pool_fee", "a pool's fee can be at most 50 %";
+    PoolExists = 273, "pool_exists", "a pool with this name exists already; choose another name";
+    NotYourPool = 274, "not_your_pool", "only the pool's operator can change its terms";
+    OtherPool = 275, "other_pool", "the account already belongs to a pool; an operator does so \
+        permanently, and a member until a day after it has left and its rentals are settled";
+    PoolTerms(detail) = 276, "pool_terms", "the pool's terms are outside a member's minimum price \
+        or maximum fee";
+    NotAdmitted(detail) = 277, "not_admitted", "the machine does not satisfy the pool's admission \
+        query";
+    PoolFull = 278, "pool_full", "a pool can have at most 256 machines; choose another pool";
+    WorkPending = 279, "work_pending", "a rented machine cannot join a pool, and an account's \
+        first machine can join only once all of the account's earnings are paid out; use `machine \
+        drain` and try again later";
+    MachineInPool = 280, "machine_in_pool", "the machine's pool controls its offer; `pool leave` \
+        withdraws it";
+    NotInPool = 281, "not_in_pool", "the machine is not in a pool";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

@@ -10,8 +10,12 @@ pub use crate::rows::reliability::{AccountReliability, Reliability};
 
 use crate::{
     closing::{CloseReason, Fault},
-    ids::{AccountId, JobId, MachineId},
-    rows::jobs::{JobState, MemberStatus},
+    ids::{AccountId, AgreementId, JobId, MachineId},
+    rows::{
+        agreements::Earning,
+        jobs::{JobState, MemberStatus},
+        time::Timer,
+    },
     state::State,
 };
 use std::collections::BTreeSet;
@@ -31,26 +35,39 @@ impl State {
 /// this before releasing the machine, because the release refreshes its offers.
 pub(crate) fn agreement_closed(
     state: &mut State,
+    agreement: AgreementId,
     machine: MachineId,
     seller: AccountId,
     buyer: AccountId,
     (reason, rented_ms): (CloseReason, u64),
 ) {
+    let work = Earning::Agreement(agreement);
     if reason == CloseReason::Completed && rented_ms >= COUNTED_MS_MIN {
-        record_seller(state, machine, seller, true);
+        record_seller(state, work, machine, seller, true);
         record_buyer(state, buyer, true);
     }
     match reason.fault() {
-        Fault::Provider => record_seller(state, machine, seller, false),
+        Fault::Provider => record_seller(state, work, machine, seller, false),
         Fault::Buyer => record_buyer(state, buyer, false),
         Fault::Nobody => {}
     }
 }
 
-/// Records a completed or failed rental for a machine and its owner.
-fn record_seller(state: &mut State, machine: MachineId, seller: AccountId, completed: bool) {
+/// Records a completed or failed rental for a machine, its owner, and the pool that sold it.
+fn record_seller(
+    state: &mut State,
+    work: Earning,
+    machine: MachineId,
+    seller: AccountId,
+    completed: bool,
+) {
     state.machines.record_reliability(&machine, completed);
     update(state, seller, |conduct| conduct.seller.count(completed));
+    if let Some(sale) = state.pools.sale(machine, work) {
+        state.pools.record_reliability(sale.operator, completed);
+        // A later time lets all rentals that end in this entry share one refresh of the offers.
+        state.timers.set(state.head.now_ms().saturating_add(1), Timer::Pool(sale.operator));
+    }
 }
 
 /// Records whether a buyer saw a rental through or abandoned it.
@@ -95,7 +112,7 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
         | JobState::Verifying => None,
     };
     for (machine, owner, completed) in counted {
-        record_seller(state, machine, owner, completed);
+        record_seller(state, Earning::Job(job), machine, owner, completed);
     }
     if let Some(completed) = buyer {
         record_buyer(state, owner, completed);

@@ -21,7 +21,11 @@ use crate::{
     effect::{Cause, Reference},
     ids::{AccountId, CampaignId, MachineId},
     invariants::ensure,
-    ledger::{self, supply},
+    ledger::{
+        self,
+        pool_fees::{self, Payout},
+        supply,
+    },
     money::Money,
     rows::{ledger::Budget, time::UnpaidRewards},
     stakes,
@@ -193,6 +197,9 @@ fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money 
     supply::pay_out(state, ctx, from, owner, own, cause, reference);
     stakes::add_to_deposit(state, ctx, owner, machine, deposit);
     supply::pay_out(state, ctx, from, payee, amount.saturating_sub(own), cause, reference);
+    if cause == Cause::Reward {
+        pool_fees::on_reward(state, ctx, Payout { machine, payee, amount, deposit }, reference);
+    }
     amount
 }
 

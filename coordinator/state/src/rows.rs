@@ -13,6 +13,7 @@ pub(crate) mod ledger;
 pub(crate) mod machines;
 pub(crate) mod market;
 pub(crate) mod nodes;
+pub(crate) mod pools;
 pub(crate) mod power;
 pub(crate) mod reliability;
 pub(crate) mod replays;

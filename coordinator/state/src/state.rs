@@ -26,6 +26,7 @@ use crate::{
     market::{book_index::LazyBookIndex, tables::Market},
     nodes::tables::Nodes,
     part::{Part, Singleton},
+    pools::tables::Pools,
     power::tables::Power,
     reliability::tables::Conducts,
     rewards::tables::RewardBooks,
@@ -54,7 +55,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 120] = [
+const ORDER: [&str; 126] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -73,6 +74,7 @@ const ORDER: [&str; 120] = [
     "abilities", "gang_networks", "interactive",
     "verifications", "unsampled", "answer_checks", "open_checks", "elected", "provers", "late_verifiers",
     "reruns", "rerun_provers", "comparisons", "withheld", "track_records", "contingent",
+    "pools", "pool_names", "pool_members", "pool_machines", "pool_affiliations", "pool_sales",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -173,6 +175,7 @@ state! {
         stakes: Stakes,
         market: Market,
         agreements: Agreements,
+        pools: Pools,
         conducts: Conducts,
         earnings: Earnings,
         beats: Beats,

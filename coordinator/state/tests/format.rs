@@ -90,6 +90,10 @@ const COMMANDS: &[&str] = &[
     "verified job=j check=3 attempt=2 finding=differs",
     "rerun job=j attempt=2",
     "compared job=j attempt=2 fuel=9",
+    "create_pool admit=cores>=2",
+    "update_pool price=2MAI fee=0 admit=false",
+    "join machine=m1",
+    "leave machine=m1",
 ];
 
 /// One example of each administrative action, in order of field number.

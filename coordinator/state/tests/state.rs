@@ -12,6 +12,7 @@ mod language_models;
 mod lending;
 mod measuring;
 mod outages;
+mod pools;
 mod properties;
 mod reruns;
 mod sellers;

@@ -73,6 +73,10 @@ scenarios![
     orders,
     parts,
     payouts,
+    pool_rentals,
+    pool_rewards,
+    pool_verifiers,
+    pools,
     power,
     preferences,
     private,
@@ -116,6 +120,8 @@ const SHOWN_ELSEWHERE: &[&str] = &[
     "too_many_machines",
     // The test `node_count_is_limited` in `administration.rs` covers this refusal.
     "too_many_nodes",
+    // The test `the_size_of_a_pool_is_limited` in `pools.rs` covers this refusal.
+    "pool_full",
     // Only rules version 2 produced this refusal.
     "not_ready",
 ];

@@ -3,7 +3,7 @@
 use crate::founded::{Cluster, TIMEOUT, until};
 use matrixai_proto::{
     envelope::Signer,
-    v1::{EnrolMachine, Inventory, command::Kind},
+    v1::{CreatePool, EnrolMachine, Inventory, command::Kind},
 };
 use prost::Message as _;
 use tokio::{
@@ -52,6 +52,7 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
         ("/machines", "No machine has been enrolled yet."),
         ("/market/", "No machines are on offer at the moment."),
         ("/jobs", "No job has been submitted yet."),
+        ("/pools", "No pool has been created yet."),
         ("/drilling", "No campaign has been published yet."),
     ] {
         let page = get(web, path).await;
@@ -103,6 +104,29 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
     for path in ["/static/style.css", "/static/site.js"] {
         assert_eq!(get(web, path).await.status, 200);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_page_shows_its_admission_query_as_text() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
+    let (operator, _) = cluster.account().await;
+    let pool = CreatePool {
+        name: "lab".to_owned(),
+        price_per_hour: "500000000".to_owned(),
+        fee_bp: 250,
+        admission: "region == \"<i>\"".to_owned(),
+        duration_max_s: 3_600,
+    };
+    assert_eq!(cluster.submit(&operator, vec![Kind::CreatePool(pool)]).await[0].code, 0);
+    let web = cluster.web(0);
+    until("the pool is listed", async || get(web, "/pools").await.body.contains("/pools/lab"))
+        .await;
+    let page = get(web, "/pools/lab").await.body;
+    assert!(
+        page.contains("2.5 %") && page.contains("region ==") && !page.contains("<i>"),
+        "{page}"
+    );
+    assert_eq!(get(web, "/pools/other").await.status, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,7 @@ mod inference;
 mod job;
 mod machine;
 mod market;
+mod pool;
 mod progress;
 mod verified;
 
@@ -27,6 +28,7 @@ pub use job::{
 };
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
+pub use pool::{fee_percent, pool, pool_member};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use verified::VerifiedJob;
 

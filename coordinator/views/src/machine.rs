@@ -13,6 +13,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
         "id": id,
         "machine": id,
         "owner": hex::encode(&machine.owner),
+        "pool": machine.pool,
         "key": hex::encode(&machine.key),
         "status": machine.status,
         "price_per_hour": price_per_hour.map(mai),

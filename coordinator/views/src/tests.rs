@@ -129,7 +129,7 @@ fn machines_keep_their_fields() {
     };
     has(
         &machine(&row, None),
-        "id machine owner key status price_per_hour stake programs measured measured.kernel \
+        "id machine owner pool key status price_per_hour stake programs measured measured.kernel \
          measured.ops_per_s measured.min_ops_per_s measured.min measured.max_ops_per_s \
          measured.max measured.samples measured.provisional class qualities qualities.name \
          qualities.value qualities.provenance qualities.by claimed claimed.cpu_model \

@@ -2,7 +2,11 @@
 //! many.
 
 use matrixai_bench::incentives::{
-    Strategy, cost, inference::InferenceStrategy, steps::StepIncentives, weighing::WeightStrategy,
+    Strategy, cost,
+    inference::InferenceStrategy,
+    pools::{PRICE, PoolStrategy},
+    steps::StepIncentives,
+    weighing::WeightStrategy,
 };
 
 #[test]
@@ -47,6 +51,20 @@ fn cheating_in_inference_gains_nothing_and_is_caught_as_predicted() {
         assert_eq!(income.caught > 0.0, is_provable, "{strategy:?}: {income:?}");
         // An honest machine must keep its pay and its deposit, or the losses would prove nothing.
         assert!(strategy != Honest || income.profit.abs() < 1e-9, "{income:?}");
+    }
+}
+
+#[test]
+fn no_pool_strategy_gains_anything() {
+    for strategy in PoolStrategy::ALL {
+        // Selling through a pool must cost its fee, and self-dealing the network's fee.
+        let least_loss = match strategy {
+            PoolStrategy::Joins => PRICE / 10,
+            PoolStrategy::RentsOwnPool => PRICE / 100,
+            _ => 0,
+        };
+        let gain = strategy.gain();
+        assert!(gain <= -(least_loss as i128), "{strategy:?} gains {gain}");
     }
 }
 

@@ -40,6 +40,32 @@ impl Client {
         Ok(ask!(self, market_client::MarketClient.list_offers, request.clone())?.offers)
     }
 
+    /// Fetches all computing pools in order of name, page by page.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or refuses the request.
+    pub async fn list_pools(&self) -> Result<Vec<v1::Pool>> {
+        let mut pools: Vec<v1::Pool> = Vec::new();
+        loop {
+            let after = pools.last().map(|pool| pool.name.clone()).unwrap_or_default();
+            let request = v1::ListPoolsRequest { after };
+            let page = ask!(self, market_client::MarketClient.list_pools, request.clone())?;
+            pools.extend(page.pools);
+            if !page.more {
+                return Ok(pools);
+            }
+        }
+    }
+
+    /// Fetches a computing pool with its members.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or has no such pool.
+    pub async fn pool(&self, name: &str) -> Result<v1::GetPoolReply> {
+        let request = v1::GetPoolRequest { name: name.to_owned() };
+        ask!(self, market_client::MarketClient.get_pool, request.clone())
+    }
+
     /// Fetches the waiting orders and the agreements of an account, or of all accounts if it is
     /// empty.
     ///

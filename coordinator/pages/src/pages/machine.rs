@@ -1,7 +1,7 @@
 //! The page of one machine, which separates verified measurements from the hardware that its worker
 //! claims.
 
-use super::{blocks, hardware, owner_controls};
+use super::{blocks, hardware, owner_controls, pools};
 use crate::{
     capability::Capabilities,
     chart,
@@ -57,6 +57,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         .map(|done_e6| components::progress("Task progress", done_e6.into(), 1_000_000));
     // The machine's owner already sees its block rewards among the controls above.
     let rewards = if own { None } else { blocks::machine_rewards(context, &machine).await? };
+    let pool = (!machine.pool.is_empty())
+        .then(|| html("<p>It is offered through the pool {}.</p>", &[&pools::link(&machine.pool)]));
     let sentences: Html = found
         .sentences
         .iter()
@@ -64,6 +66,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         .map(|sentence| components::paragraph(&components::prose(sentence)))
         .chain(done)
         .chain(rewards)
+        .chain(pool)
         .collect();
     let name = hardware::name(&machine);
     let content = stack([

@@ -189,7 +189,7 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
     };
     html(
         "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet \
-         small\">{}<br>Runs {} · up to {}{}</div></div><div>{}</div><div class=\"record\">{}<div \
+         small\">{}<br>Runs {} · up to {}{}{}</div></div><div>{}</div><div class=\"record\">{}<div \
          class=\"quiet small\">{}</div></div><div class=\"cost\"><div \
          class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div \
          class=\"do\">{}</div></li>",
@@ -200,6 +200,8 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
             &hardware::capabilities(&machine),
             &units::seconds(offer.duration_max_s),
             &(!offer.reserve_price.is_empty()).then_some(", interruptible"),
+            &(!machine.pool.is_empty())
+                .then(|| html(" · pool {}", &[&super::pools::link(&machine.pool)])),
             &hardware::speed(&machine, context.status.now_ms),
             &hardware::reliability(machine.reliability),
             &hardware::location(&machine),

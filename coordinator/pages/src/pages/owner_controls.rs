@@ -81,6 +81,7 @@ pub(super) async fn controls(
         }
     };
     let price = match found.offers.first() {
+        Some(_) if !machine.pool.is_empty() => super::pools::membership(machine),
         Some(offer) => offer_controls(context, offer),
         None if hardware::fgemm(machine).is_some() => offer_form(context, machine).await?,
         None => Html::default(),

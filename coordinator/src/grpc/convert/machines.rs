@@ -98,6 +98,8 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
         programs: row.programs.as_str().to_owned(),
         features: features(state, row),
         measured_ms: 0,
+        pool: state.pool_of(row.id).map(|pool| pool.name.clone()).unwrap_or_default(),
+        affiliation: affiliation(state, row.owner),
         task_cores: state.capacity(row.id).map_or(0, |capacity| capacity.room.cores),
         agreement: row.agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
     }
@@ -134,6 +136,12 @@ fn quality(of: Quality, (value, source): (u64, QualitySource)) -> v1::Quality {
 
 pub(super) fn reliability(of: Reliability) -> v1::Reliability {
     v1::Reliability { completed: of.completed, failed: of.failed }
+}
+
+/// Returns an owner's party if that is another account, and otherwise an empty id.
+pub(super) fn affiliation(state: &State, owner: AccountId) -> Vec<u8> {
+    let party = state.party_of_owner(owner);
+    if party == owner { Vec::new() } else { party.0.to_vec() }
 }
 
 fn inventory(found: &Inventory) -> v1::Inventory {

@@ -1,7 +1,7 @@
 //! Converts offers, orders, trades and agreements to protobuf messages.
 
 use super::{
-    machines::{fill_measured_times, machine, reliability},
+    machines::{affiliation, fill_measured_times, machine, reliability},
     requests::WHOLE_LIST_MAX,
 };
 use matrixai_proto::v1;
@@ -54,6 +54,7 @@ fn offer(state: &State, row: &OfferRow) -> v1::Offer {
         grace_min: row.interruption.map_or(0, |of| of.grace_min),
         buyers: row.buyers.to_string(),
         by_second: state.is_by_second(row.id),
+        affiliation: affiliation(state, row.owner),
     }
 }
 

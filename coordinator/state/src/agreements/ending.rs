@@ -8,6 +8,9 @@
 //! | machines_failed | the time before the task that failed to start; nothing if that is under a minute | orders a replacement from another owner |
 //! | never_started | nothing | is refunded |
 //! | proof_rejected | only what has already been paid | is refunded, including locked pay |
+//!
+//! A pool's machine is also replaced after `seller` and `never_started`, and its replacement may have
+//! the same owner.
 
 use super::{change, contingent, pay, per_second, preemption};
 use crate::{
@@ -31,7 +34,7 @@ use crate::{
     power::effective,
     reliability,
     rows::{
-        agreements::{AgreementRow, MS_PER_S, after},
+        agreements::{AgreementRow, Earning, MS_PER_S, after},
         market::OrderRow,
     },
     state::State,
@@ -140,12 +143,16 @@ pub(crate) fn close(
     let remainder = row.held.saturating_sub(spent.unwrap_or(row.held));
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
+    let is_pooled = state.pools.sale(machine, Earning::Agreement(agreement)).is_some();
+    let replacement = || {
+        let asked = row.original_order.as_deref()?;
+        replacement_order(asked, agreement, (machine, seller), is_pooled, left_s, remainder)
+    };
     let next = match reason {
         CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
-            row.original_order.as_deref().and_then(|asked| {
-                replacement_order(asked, agreement, (machine, seller), left_s, remainder)
-            })
+            replacement()
         }
+        CloseReason::Seller | CloseReason::NeverStarted if is_pooled => replacement(),
         CloseReason::Completed
         | CloseReason::Buyer
         | CloseReason::Seller
@@ -181,7 +188,14 @@ pub(crate) fn close(
     pay::close(state, ctx, agreement, earned);
     let refunded = if next.is_some() { Money::ZERO } else { remainder };
     orders::refund(state, ctx, Parties { agreement, buyer, seller }, refunded);
-    reliability::agreement_closed(state, machine, seller, buyer, (rated_reason, online_ms));
+    reliability::agreement_closed(
+        state,
+        agreement,
+        machine,
+        seller,
+        buyer,
+        (rated_reason, online_ms),
+    );
     let held_machine =
         state.machines.get(&machine).is_some_and(|row| row.agreement == Some(agreement));
     if held_machine {
@@ -253,12 +267,14 @@ fn targets_only(query: &Query, machine: MachineId, owner: AccountId) -> bool {
 }
 
 /// Builds a replacement order for the remaining time and money, excluding the owner of the lost
-/// machine. Returns `None` if no time or money remains, if the original order targeted one offer,
-/// this machine or this owner, or if the query would become too long.
+/// machine, or in a pool only that machine. Returns `None` if no time or money remains, if the
+/// original order targeted one offer, this machine or this owner, or if the query would become too
+/// long.
 fn replacement_order(
     asked: &OrderRow,
     agreement: AgreementId,
     (machine, lost): (MachineId, AccountId),
+    is_pooled: bool,
     left_s: u64,
     money: Money,
 ) -> Option<OrderRow> {
@@ -269,7 +285,11 @@ fn replacement_order(
     {
         return None;
     }
-    let other = format!("owner != \"{lost}\"");
+    let other = if is_pooled {
+        format!("machine != \"{machine}\"")
+    } else {
+        format!("owner != \"{lost}\"")
+    };
     let text =
         if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
     let query = Query::parse(&text).ok()?;

@@ -13,7 +13,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     power::effective,
     rows::{
-        agreements::{AgreementRow, after},
+        agreements::{AgreementRow, Earning, after},
         machines::MachineRow,
         market::{DURATION_S_MAX, MatchedMachine, OrderRow},
         time::Timer,
@@ -82,6 +82,7 @@ pub(crate) fn begin(
     );
     ctx.event("agreement.made", id, text);
     state.agreements.rows.insert(row);
+    state.pools.record_sale(matched.machine, Earning::Agreement(id));
     if let Some(array) = order.array {
         state.arrays.add_rental(array, id);
     }

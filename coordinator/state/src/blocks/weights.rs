@@ -143,6 +143,11 @@ pub(crate) fn clear(state: &mut State, ctx: &mut Context, machine: MachineId) {
     change(state, ctx, machine, |row| (row.average, row.credit) = (0, 0));
 }
 
+/// Pays out the reward that a machine has accrued by its weight.
+pub(crate) fn settle(state: &mut State, ctx: &mut Context, machine: MachineId) {
+    change(state, ctx, machine, |_| {});
+}
+
 /// Pays out a machine's accrued reward, applies a change to its row, and recomputes its weight.
 fn change(
     state: &mut State,

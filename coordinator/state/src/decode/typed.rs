@@ -238,6 +238,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::DeclareCapacity(c) => Command::DeclareCapacity(arrays::capacity(c)?),
         Kind::DeclareRoom(c) => Command::DeclareRoom(arrays::spare_capacity(c)?),
         Kind::BlockPart(c) => Command::BlockPart(arrays::block_part(&c)?),
+        Kind::CreatePool(c) => Command::Pool(super::pools::create(c)?.into()),
+        Kind::UpdatePool(c) => Command::Pool(super::pools::update(c)?.into()),
+        Kind::JoinPool(c) => Command::Pool(super::pools::join(c)?.into()),
+        Kind::LeavePool(c) => Command::Pool(super::pools::leave(&c)?.into()),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => {
             Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })

@@ -8,7 +8,6 @@ use super::{
     sampling::{self, CandidatePool, NewUnit},
 };
 use crate::{
-    accounts::keys,
     context::Context,
     ids::{AccountId, UnitId},
     rows::{
@@ -126,7 +125,7 @@ fn assign_to_new_owners(
     let before: BTreeSet<AccountId> = lineage
         .iter()
         .flat_map(|row| &row.replicas)
-        .flat_map(|replica| [replica.owner, keys::payee(state, replica.owner)])
+        .flat_map(|replica| state.beneficiaries(replica.owner))
         .collect();
     let Some(campaign) = state.drilling.campaigns.get(&old.campaign) else { return false };
     let number = campaign.created();

@@ -7,7 +7,6 @@ use super::{
     default_campaign, inquiry, reassign, unconfirmed,
 };
 use crate::{
-    accounts::keys,
     context::Context,
     ids::{AccountId, CampaignId, Hash, MachineId, UnitId},
     leases,
@@ -51,7 +50,7 @@ const ATTEMPTS_OF_A_MACHINE_MAX: usize = 2;
 pub(super) struct Candidate {
     machine: MachineId,
     owner: AccountId,
-    payee: AccountId,
+    parties: [AccountId; 2],
     ram_bytes: u64,
     capacity: usize,
 }
@@ -73,11 +72,10 @@ impl Candidate {
         // gets no new benchmark work units.
         let capacity = DRILLS_WAITING_MAX.checked_sub(waiting).filter(|capacity| *capacity > 0);
         let capacity = capacity.filter(|_| queue.is_none_or(|queue| queue.rows.is_empty()))?;
-        let payee = keys::payee(state, row.owner);
         Some(Self {
             machine,
             owner: row.owner,
-            payee,
+            parties: state.beneficiaries(row.owner),
             ram_bytes: row.inventory.ram_bytes,
             capacity,
         })
@@ -87,10 +85,10 @@ impl Candidate {
         unconfirmed::has_memory_for(state, (self.machine, self.ram_bytes), workload)
     }
 
-    /// Returns the accounts that profit from this machine: its owner and the owner's payee. Members
-    /// of a quorum have no such account in common.
+    /// Returns the parties that profit from this machine: its owner's and the payee's. Members of a
+    /// quorum have no such party in common.
     pub(super) fn parties(&self) -> [AccountId; 2] {
-        [self.owner, self.payee]
+        self.parties
     }
 }
 
@@ -400,7 +398,7 @@ fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: U
     };
     let owners = unit.active().map(|replica| replica.owner);
     let parties: BTreeSet<AccountId> =
-        owners.flat_map(|owner| [owner, keys::payee(state, owner)]).collect();
+        owners.flat_map(|owner| state.beneficiaries(owner)).collect();
     let mut attempts: BTreeMap<MachineId, usize> = BTreeMap::new();
     for replica in &unit.replicas {
         let count = attempts.entry(replica.machine).or_default();

@@ -6,7 +6,6 @@
 //! without a reliable speed, and to a few units at a time.
 
 use crate::{
-    accounts::keys,
     ids::MachineId,
     rows::{
         drilling::CampaignRow,
@@ -70,7 +69,7 @@ fn has_enough_machines(state: &State, campaign: &CampaignRow) -> bool {
         .iter()
         .filter_map(|(machine, ())| state.machines.get(machine))
         .filter(|row| {
-            let of_machine = [row.owner, keys::payee(state, row.owner)];
+            let of_machine = state.beneficiaries(row.owner);
             let fits = row.drills()
                 && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
             let independent = fits && of_machine.iter().all(|party| !parties.contains(party));

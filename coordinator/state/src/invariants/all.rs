@@ -5,7 +5,7 @@ use crate::{
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
-    power, rewards,
+    pools, power, rewards,
     rows::{
         accounts::{AccountRole, KeyOwner},
         admin::ProposalRow,
@@ -35,6 +35,7 @@ impl State {
         drilling::check(self)?;
         agreements::check(self)?;
         earning::check(self)?;
+        pools::invariants::check(self)?;
         power::effective::check(self)?;
         stakes::check(self)?;
         rewards::check(self)?;

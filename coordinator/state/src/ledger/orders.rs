@@ -2,7 +2,11 @@
 //! its hold to each agreement, which changes no account. As the machine earns the money, it is
 //! locked and then paid out.
 
-use super::{Change, change, from_hold, supply};
+use super::{
+    Change, change, from_hold,
+    pool_fees::{self, Payout},
+    supply,
+};
 use crate::{
     accounts::keys,
     context::{Context, MovementDetails},
@@ -11,6 +15,7 @@ use crate::{
     limits,
     money::Money,
     outcome::Refusal,
+    rows::agreements::Earning,
     state::State,
 };
 
@@ -122,19 +127,19 @@ pub(crate) fn lock(
     }
 }
 
-/// Pays the seller's payout account. The seller itself gets at least `own` of the amount, because
-/// it owes that much.
+/// Pays the seller's payout account, and collects any pool fee. The seller itself gets at least
+/// `deposit` of the amount, because it owes that much.
 pub(crate) fn pay(
     state: &mut State,
     ctx: &mut Context,
     parties: Parties,
     from: PaymentSource,
     amount: Money,
-    own: Money,
+    deposit: Money,
 ) {
     let Parties { agreement, buyer, seller } = parties;
     let payee = keys::payee(state, seller);
-    let own = if payee == seller { amount } else { own };
+    let own = if payee == seller { amount } else { deposit };
     let rent = details(Cause::PayRent, Reference::Agreement(agreement));
     for (to, amount) in [(seller, own), (payee, amount.saturating_sub(own))] {
         match from {
@@ -151,6 +156,10 @@ pub(crate) fn pay(
             }
             PaymentSource::Locked => from_hold(state, ctx, seller, to, amount, rent),
         }
+    }
+    if let Some(machine) = state.agreements.get(&agreement).map(|row| row.machine) {
+        let payout = Payout { machine, payee, amount, deposit };
+        pool_fees::on_pay(state, ctx, payout, Earning::Agreement(agreement));
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     ids::{MachineId, OfferId},
     money::Money,
     outcome::Detail,
+    pools::tables::Pools,
     rows::{
         machines::{MachineRow, Quality, QualitySource},
         market::{Interruption, OfferRow, OfferStatus},
@@ -57,7 +58,7 @@ const OFFER_ONLY: [Attribute; 7] = [
 pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
     match OFFER_ONLY.into_iter().find(|attribute| query.condition().mentions(*attribute)) {
         Some(attribute) => Err(Detail::new(format_args!(
-            "only an offer has {attribute}, so it cannot be used to select machines for tasks"
+            "only an offer has {attribute}, so it cannot be used to select machines for tasks or pools"
         ))),
         None => Ok(()),
     }
@@ -74,6 +75,7 @@ pub(crate) struct MachineRows<'a> {
     step_sync: &'a Table<MachineId, (), 64>,
     decoder_features: &'a Table<MachineId, (), 64>,
     abilities: &'a Table<MachineId, Abilities, 64>,
+    pools: &'a Pools,
 }
 
 impl<'a> MachineRows<'a> {
@@ -86,6 +88,7 @@ impl<'a> MachineRows<'a> {
             step_sync: state.machines.step_sync(),
             decoder_features: state.machines.decoder_features(),
             abilities: state.machines.abilities(),
+            pools: &state.pools,
         }
     }
 
@@ -152,6 +155,9 @@ impl<'a> MachineRows<'a> {
             }
             NumberAttribute::TotalPower => Number::ratio(self.power?.total_micro_ut(), MICRO)?,
             NumberAttribute::Reliability => self.machine?.reliability.share()?,
+            NumberAttribute::PoolReliability => {
+                self.pools.listed(self.machine?)?.listed_reliability.share()?
+            }
             NumberAttribute::Price
             | NumberAttribute::RentMin
             | NumberAttribute::RentMax
@@ -173,6 +179,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Owner => Some(self.machine?.owner.to_string().into()),
             TextAttribute::Machine => Some(self.machine?.id.to_string().into()),
             TextAttribute::Rent | TextAttribute::Billing => None,
+            TextAttribute::Pool => Some(self.pools.listed(self.machine?)?.name.as_str().into()),
             TextAttribute::GpuModel => Some(self.gpus()?.model.into()),
             TextAttribute::Containers => Some(self.access_policy(|of| of.containers)),
             TextAttribute::Internet => Some(self.access_policy(|of| of.internet)),
@@ -248,7 +255,15 @@ impl<'a> OfferRows<'a> {
         let (features, step_sync) = (state.machines.features(), state.machines.step_sync());
         let (decoder_features, abilities) =
             (state.machines.decoder_features(), state.machines.abilities());
-        let of = MachineRows { machine, power, features, step_sync, decoder_features, abilities };
+        let of = MachineRows {
+            machine,
+            power,
+            features,
+            step_sync,
+            decoder_features,
+            abilities,
+            pools: &state.pools,
+        };
         Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
@@ -312,6 +327,7 @@ impl<'a> OfferRows<'a> {
             | NumberAttribute::Cps
             | NumberAttribute::TotalPower
             | NumberAttribute::Reliability
+            | NumberAttribute::PoolReliability
             | NumberAttribute::Age => return self.of.number_with_provenance(attribute),
         };
         Some((of_ledger, Provenance::Ledger))
@@ -364,6 +380,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
             | TextAttribute::Region
+            | TextAttribute::Pool
             | TextAttribute::Programs => self.of.text(attribute),
         }
     }
@@ -384,6 +401,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         TextAttribute::Owner
         | TextAttribute::Machine
         | TextAttribute::Rent
+        | TextAttribute::Pool
         | TextAttribute::Billing => Provenance::Ledger,
         TextAttribute::Class => Provenance::Measured,
         TextAttribute::Cpu

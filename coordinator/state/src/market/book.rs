@@ -8,6 +8,7 @@ use crate::{
     limits,
     money::InMai,
     outcome::{Outcome, Refusal},
+    pools::departure,
     registry::RowPosition,
     rows::{
         market::{
@@ -48,6 +49,9 @@ pub(crate) fn make_offer(
     }
     if machine.suspended {
         return Refusal::MachineSuspended.into();
+    }
+    if state.pools.member(cmd.machine).is_some() {
+        return Refusal::MachineInPool.into();
     }
     if let Err(refusal) = terms::check_disk(cmd.disk_gib, machine) {
         return refusal.into();
@@ -116,6 +120,12 @@ pub(crate) fn amend_offer(
     if row.status.ended() {
         return Refusal::OfferClosed.into();
     }
+    // The only amendment of a pool's offer is the one that gives it the pool's price.
+    if let Some(pool) = state.pool_of(row.machine)
+        && (cmd.price_per_hour != pool.price_per_hour || cmd.expires_ms.is_some())
+    {
+        return Refusal::MachineInPool.into();
+    }
     if cmd.price_per_hour.is_zero() {
         return Refusal::ZeroPrice.into();
     }
@@ -167,6 +177,9 @@ pub(crate) fn withdraw_offer(
     }
     match row.status {
         OfferStatus::Withdrawn | OfferStatus::Lapsed => Refusal::OfferClosed.into(),
+        OfferStatus::Open | OfferStatus::Rented if state.pools.member(row.machine).is_some() => {
+            Refusal::MachineInPool.into()
+        }
         OfferStatus::Open | OfferStatus::Rented => {
             close_offer(state, ctx, cmd.offer, OfferStatus::Withdrawn);
             Outcome::DONE
@@ -183,7 +196,8 @@ pub(crate) fn withdraw_all(state: &mut State, ctx: &mut Context, machine: Machin
     }
 }
 
-/// Withdraws an offer on its owner's behalf, because its machine failed to start a rental.
+/// Withdraws an offer on its owner's behalf, because its machine failed to start a rental, or
+/// joins or leaves a pool.
 pub(crate) fn force_withdraw(state: &mut State, ctx: &mut Context, offer: OfferId) {
     close_offer(state, ctx, offer, OfferStatus::Withdrawn);
 }
@@ -228,7 +242,7 @@ pub(crate) fn check_terms(
     for (_, owner) in state.machines.by_memory().range((memory_bytes, MachineId([0; 20]))..) {
         scanned = scanned.saturating_add(1);
         if *owner != buyer {
-            owners.insert(*owner);
+            owners.insert(state.party_of_owner(*owner));
         }
         if owners.len() >= terms.machines as usize || scanned >= CAPABLE_SCAN_MAX {
             return Ok(());
@@ -308,6 +322,7 @@ fn close_offer(state: &mut State, ctx: &mut Context, offer: OfferId, status: Off
         offer,
         format!("The offer of machine {machine} is {}.", status.as_str()),
     );
+    departure::on_offer_closed(state, ctx, machine);
 }
 
 /// Returns the next sequence number, which gives offers and orders a finer time priority than the

@@ -95,6 +95,7 @@ impl AttributeSource for Buyer {
             | NumberAttribute::Disk
             | NumberAttribute::GpuRam
             | NumberAttribute::Gpus
+            | NumberAttribute::PoolReliability
             | NumberAttribute::DiskSpeed
             | NumberAttribute::Network
             | NumberAttribute::SpeedIgemm

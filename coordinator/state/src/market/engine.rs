@@ -34,7 +34,7 @@ use super::{
     buyer::Buyer,
     query::{Query, attributes::Attributes, preference::Preference},
 };
-use crate::money::Money;
+use crate::{money::Money, pools::tables::Affiliations};
 use access::{Access, AccessIndex};
 use ladder::{Ladder, SlotHandle};
 use std::{
@@ -133,6 +133,8 @@ pub struct Engine<O, B> {
     stamps: u32,
     /// The cached queries that no waiting order uses any more, longest unused first.
     idle: VecDeque<Slot>,
+    /// The accounts that count as one owner, because they are affiliated with the same pool.
+    pub(super) affiliations: Affiliations,
     /// Buffers kept between calls to avoid allocation.
     scratch: Scratch<O>,
 }
@@ -217,6 +219,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             on_price: 0,
             stamps: 0,
             idle: VecDeque::new(),
+            affiliations: Affiliations::new(),
             scratch: Scratch::default(),
         }
     }

@@ -166,6 +166,7 @@ pub struct Explanation {
 /// An offer that a single change to the order could make acceptable.
 struct Candidate<'a> {
     row: &'a OfferRow,
+    party: AccountId,
     /// The offer's current hourly price.
     price: Money,
     /// The grace period that the machine's current renter gets before being preempted, in seconds.
@@ -202,6 +203,7 @@ impl State {
                 let notice_s = rows.preemption.map_or(0, |back| back.notice_s);
                 candidates.push(Candidate {
                     row: rows.offer,
+                    party: self.party_of_owner(rows.offer.owner),
                     price: rows.price(),
                     notice_s,
                     fails,
@@ -420,10 +422,10 @@ impl ChangeSearch<'_> {
             }
             let row = candidate.row;
             let duplicate = machines.contains(&row.machine)
-                || (self.order.job.is_some() && owners.contains(&row.owner));
+                || (self.order.job.is_some() && owners.contains(&candidate.party));
             if !duplicate {
                 machines.insert(row.machine);
-                owners.insert(row.owner);
+                owners.insert(candidate.party);
                 taken.push(candidate);
             }
         }

@@ -113,6 +113,13 @@ pub(crate) fn machine_changed(state: &mut State, ctx: &mut Context, machine: Mac
     offers.into_iter().for_each(|(offer, place)| changed_at(state, ctx, offer, place, true));
 }
 
+/// Updates the engine after an account's affiliation with a pool began or ended.
+pub(crate) fn parties_changed(state: &mut State) {
+    with_index(state, |index, state| {
+        index.engine.affiliations = state.pools.affiliations().clone()
+    });
+}
+
 /// Starts tracking changes for an atomic (linked) envelope, so that they can be rolled back.
 pub(crate) fn begin_link(state: &mut State) {
     with_index(state, |index, _| index.changed = Some(ChangedRows::default()));
@@ -131,6 +138,7 @@ pub(crate) fn undo_link(state: &mut State, mut live: LazyBookIndex) {
     let touched = live.0.as_mut().and_then(|index| index.changed.take());
     let Some(touched) = touched else { return };
     state.live = live;
+    parties_changed(state);
     let deferred = deferred(state);
     with_index(state, |index, state| {
         for place in touched.offers {
@@ -203,6 +211,7 @@ fn deferred(state: &State) -> Deferred {
 impl BookIndex {
     fn of(state: &State, fresh: &Fresh) -> Self {
         let mut index = Self::default();
+        index.engine.affiliations = state.pools.affiliations().clone();
         let mut deferred = deferred(state);
         deferred.orders.extend(fresh.orders.iter().map(|order| order.id));
         for ((_, offer), place) in state.market.machine_offers.iter() {

@@ -59,7 +59,9 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
     let mut taken: Vec<MatchedMachine> = Vec::new();
     for (offer, price) in fitting {
         let same = |other: &MatchedMachine| {
-            other.machine == offer.machine || (order.job.is_some() && other.owner == offer.owner)
+            other.machine == offer.machine
+                || (order.job.is_some()
+                    && state.party_of_owner(other.owner) == state.party_of_owner(offer.owner))
         };
         let duplicate = taken.iter().any(same);
         let Some(place) = state.market.offers.find(&offer.id).filter(|_| !duplicate) else {

@@ -252,17 +252,18 @@ impl State {
     /// other than the offer's.
     fn other_machine_prices(&self, offer: &OfferRow, order: &OrderRow, count: usize) -> Vec<Money> {
         let (mut machines, mut owners) =
-            (BTreeSet::from([offer.machine]), BTreeSet::from([offer.owner]));
+            (BTreeSet::from([offer.machine]), BTreeSet::from([self.party_of_owner(offer.owner)]));
         let mut prices = Vec::new();
         for (price, _, row) in self.rentable_offers() {
             if prices.len() >= count || price > order.price_limit {
                 break;
             }
-            let duplicate = machines.contains(&row.machine)
-                || (order.job.is_some() && owners.contains(&row.owner));
+            let party = self.party_of_owner(row.owner);
+            let duplicate =
+                machines.contains(&row.machine) || (order.job.is_some() && owners.contains(&party));
             if !duplicate && self.order_failures(order, row).fails == 0 {
                 machines.insert(row.machine);
-                owners.insert(row.owner);
+                owners.insert(party);
                 // Whichever of the offer and the order entered the order book first sets the trade
                 // price.
                 let older = row.sequence < order.sequence;

@@ -72,6 +72,10 @@ pub(crate) enum Timer {
     Weight(MachineId),
     /// The open checks of an inference job are reconsidered.
     Checks(JobId),
+    /// The offers of this operator's pool need its new price or reliability.
+    Pool(AccountId),
+    /// The cooling-off period of an account that has left a pool is over.
+    Affiliation(AccountId),
 }
 
 impl Timer {
@@ -80,7 +84,7 @@ impl Timer {
         match self {
             Timer::Offer(_) | Timer::Proposal(_) | Timer::Stake(_) | Timer::Loan(_) => 1,
             Timer::Order(_) | Timer::Agreement(_) => 4,
-            Timer::Power(_) | Timer::Weight(_) => 16,
+            Timer::Power(_) | Timer::Weight(_) | Timer::Affiliation(_) => 16,
             Timer::Drill { .. }
             | Timer::Reveal(_)
             | Timer::Lease { .. }
@@ -89,6 +93,7 @@ impl Timer {
             | Timer::Inquiry(_)
             | Timer::Machine(_) => 32,
             Timer::Checks(_) => 128,
+            Timer::Pool(_) => 1_024,
         }
     }
 }

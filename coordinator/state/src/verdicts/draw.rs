@@ -1,6 +1,6 @@
 //! The election of verifiers, which happens after the commit. A verifier's owner is neither the
 //! prover's owner nor the buyer. Machines outside the job that are offered within its price limit
-//! are preferred, and members are the fallback.
+//! are preferred, and members are the fallback. A pool counts as one owner.
 
 use super::{
     replay_leases::{self, Candidate},
@@ -103,7 +103,7 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
             let Candidate { price_per_hour, .. } =
                 found.entry(offer.machine).or_insert(Candidate {
                     machine: offer.machine,
-                    owner: offer.owner,
+                    party: state.party_of_owner(offer.owner),
                     price_per_hour: offer.price_per_hour,
                 });
             *price_per_hour = offer.price_per_hour.min(*price_per_hour);
@@ -125,13 +125,13 @@ fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
         })
         .map(|member| Candidate {
             machine: member.machine,
-            owner: member.owner,
+            party: state.party_of_owner(member.owner),
             price_per_hour: member.price_per_hour,
         })
         .collect()
 }
 
-/// Returns the accounts whose machines may not verify a segment: the owners of the prover, of any
+/// Returns the parties whose machines may not verify a segment: those of the prover, of any
 /// sole reducer of an adjacent model, and of an earlier dissenting verifier.
 fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
     let Some(replay) = state.verdicts.replays.get(&(job, segment)) else { return Vec::new() };
@@ -140,7 +140,7 @@ fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
         .into_iter()
         .flatten()
         .chain(reducers)
-        .filter_map(|machine| state.machines.get(&machine).map(|row| row.owner))
+        .filter_map(|machine| state.machines.get(&machine).map(|row| state.party_of(row)))
         .collect()
 }
 
@@ -152,14 +152,14 @@ fn member_may_return(state: &State, job: JobId, barred: &[AccountId]) -> bool {
     state.jobs.get(&job).is_some_and(|row| {
         row.members.iter().any(|member| {
             member.status != MemberStatus::Guilty
-                && !barred.contains(&member.owner)
+                && !barred.contains(&state.party_of_owner(member.owner))
                 && usable(member.machine)
         })
     })
 }
 
 fn pick(draw: &mut Draw, from: &[Candidate], barred: &[AccountId]) -> Option<Candidate> {
-    let fits = |candidate: &&Candidate| !barred.contains(&candidate.owner);
+    let fits = |candidate: &&Candidate| !barred.contains(&candidate.party);
     from.iter().find(fits)?;
     let sampled = (0..SAMPLES_MAX)
         .find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));

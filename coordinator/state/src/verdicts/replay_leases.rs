@@ -8,7 +8,9 @@ use crate::{
     leases,
     money::Money,
     power::speeds,
-    rows::{jobs::JobState, machines::Lease, replays::ReplayState, time::Timer},
+    rows::{
+        agreements::Earning, jobs::JobState, machines::Lease, replays::ReplayState, time::Timer,
+    },
     state::State,
 };
 
@@ -16,7 +18,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) machine: MachineId,
-    pub(super) owner: AccountId,
+    pub(super) party: AccountId,
     pub(super) price_per_hour: Money,
 }
 
@@ -38,6 +40,7 @@ pub(super) fn lease(
     replay.attempt = attempt;
     replay.granted_ms = 0;
     replay.report = None;
+    state.pools.record_sale(verifier.machine, Earning::Job(job));
     leases::enqueue(state, ctx, verifier.machine, replay_lease(job, segment, attempt));
 }
 

@@ -10,11 +10,15 @@ use crate::{
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
     jobs::{close, member_status},
-    ledger::job_holds,
+    ledger::{
+        job_holds,
+        pool_fees::{self, Payout},
+    },
     market::index_sync,
     money::Money,
     power, rewards,
     rows::{
+        agreements::Earning,
         jobs::{Accuracy, ExternalVerifier, JobRow, JobState, MemberStatus},
         replays::ReplayState,
     },
@@ -97,7 +101,8 @@ fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<Machine
         .replays_of(job)
         .filter_map(|replay| {
             let machine = replay.verifier?;
-            Some((machine, state.machines.get(&machine)?.owner, replay.report.as_ref()?.accuracy))
+            let party = state.party_of(state.machines.get(&machine)?);
+            Some((machine, party, replay.report.as_ref()?.accuracy))
         })
         .collect();
     let mut counts: Vec<Accuracy> = Vec::new();
@@ -226,7 +231,9 @@ fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) 
     let paid = job_holds::pay_from_hold(state, ctx, job, owner, own, cause);
     stakes::add_to_deposit(state, ctx, owner, machine, deposit.at_most(paid));
     let rest = job_holds::pay_from_hold(state, ctx, job, payee, amount.saturating_sub(own), cause);
-    paid.checked_add(rest).unwrap_or(Money::MAX)
+    let amount = paid.checked_add(rest).unwrap_or(Money::MAX);
+    pool_fees::on_pay(state, ctx, Payout { machine, payee, amount, deposit }, Earning::Job(job));
+    amount
 }
 
 /// Returns a job's payments: training first, then verification, each in the job's order of

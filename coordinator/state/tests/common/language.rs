@@ -31,6 +31,7 @@ mod assertions;
 mod blocks;
 mod commands;
 mod market;
+mod pools;
 mod reruns;
 pub mod steps;
 pub mod verification;

@@ -130,4 +130,11 @@ pub(super) const TEMPLATES: &[&str] = &[
     "sample job=X by=rig1",
     "verified job=X",
     "verified job=X check=N attempt=N hashes=R",
+    "create_pool price=1MAI",
+    "create_pool pool=R price=P fee=N max=N",
+    "update_pool price=P fee=N",
+    "join machine=M",
+    "join machine=M",
+    "join pool=R machine=M min_price=P max_fee=N",
+    "leave machine=M",
 ];

@@ -22,6 +22,7 @@ from ._errors import (
 from ._infer_options import InferenceOptions, MachineOptions, Requests
 from ._job import Job
 from ._options import Duration, JobOptions, Money
+from ._pools import Pool, PoolMember, Pools
 from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
 
@@ -43,6 +44,9 @@ __all__ = [
     "MatrixAIError",
     "Money",
     "OutcomeUnknown",
+    "Pool",
+    "PoolMember",
+    "Pools",
     "Refused",
     "RemoteError",
     "Rent",

@@ -17,6 +17,7 @@ from ._errors import MatrixAIError, UsageError
 from ._infer_options import InferenceOptions, Requests
 from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
+from ._pools import Pools
 from ._rent import Rent, rented
 
 if TYPE_CHECKING:
@@ -57,6 +58,11 @@ class Cluster:
         if address is not None:
             options.append(f"--cluster={address if isinstance(address, str) else ','.join(address)}")
         self._program = _program.Program(_program.find(program), tuple(options))
+
+    @property
+    def pools(self) -> Pools:
+        """The cluster's computing pools, to list, create, update, join or leave."""
+        return Pools(self._program)
 
     def submit(
         self,

@@ -13,6 +13,7 @@ use crate::{
         query::{number::Number, preference::Preference},
     },
     money::Money,
+    pools::tables::{Affiliations, party_in},
     rows::market::OFFERS_PER_MACHINE_MAX,
 };
 use std::{cmp::Reverse, ops::Bound};
@@ -231,7 +232,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                 continue;
             }
             match prefer {
-                None => fill(entry, slot, bid, &mut wanted, fills),
+                None => fill(entry, slot, bid, &self.affiliations, &mut wanted, fills),
                 Some(prefer) => {
                     let Some(left) = budget.checked_sub(preference_cost(prefer)) else {
                         return SearchResult::Unfinished;
@@ -252,7 +253,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         ranked.sort_unstable();
         for (_, _, slot) in ranked {
             if let Some(entry) = self.ask_entry(slot) {
-                fill(entry, slot, bid, &mut wanted, fills);
+                fill(entry, slot, bid, &self.affiliations, &mut wanted, fills);
             }
         }
         let got = bid.wanted.saturating_sub(wanted);
@@ -312,14 +313,16 @@ fn fill<O: Copy>(
     entry: &AskEntry<O>,
     slot: Slot,
     bid: &Bid,
+    affiliations: &Affiliations,
     wanted: &mut u32,
     fills: &mut Vec<Fill<O>>,
 ) {
     let ask = entry.ask;
     // An order never takes the same machine twice, and with `distinct_owners` it takes one machine
-    // per owner.
+    // per owner or pool.
+    let party = |ask: &Ask| party_in(affiliations, ask.owner);
     let same = |fill: &Fill<O>| {
-        fill.ask.machine == ask.machine || (bid.distinct_owners && fill.ask.owner == ask.owner)
+        fill.ask.machine == ask.machine || (bid.distinct_owners && party(&fill.ask) == party(&ask))
     };
     if *wanted == 0 || fills.iter().any(same) {
         return;

@@ -80,6 +80,9 @@ attributes! {
         Age = "age",
         /// The number of GPUs that tasks may use.
         Gpus = "gpus",
+        /// The reliability of all work sold through the machine's pool; undefined without a pool or
+        /// a record.
+        PoolReliability = "pool.reliability",
     }
 }
 
@@ -133,6 +136,8 @@ attributes! {
         Inference = "inference",
         /// The device on which the machine runs language models: `cpu` or `cuda`.
         Device = "device",
+        /// The name of the machine's pool; undefined if it is in none.
+        Pool = "pool",
         /// Whether the machine's worker runs verified programs and the virtual machine: `yes` or `no`.
         VerifiedPrograms = "verified_programs",
     }

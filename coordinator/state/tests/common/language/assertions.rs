@@ -135,6 +135,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
+        "pool" => fields = super::pools::fields(world, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
         "checks" => fields = super::verification::fields(world, name, place),
         // `see drawers j alice=given,made m1=none` checks which kinds of a private job's artifacts

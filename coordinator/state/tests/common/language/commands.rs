@@ -1,8 +1,8 @@
 //! Maps the short command names of scenarios to commands, with defaults for omitted arguments.
 
 use super::{
-    Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, steps, verification,
-    words::numbers,
+    Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, pools, steps,
+    verification, words::numbers,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, sha256, training};
@@ -217,6 +217,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         other => arrays::command(world, signer, other, args)
             .or_else(|| blocks::command(world, signer, other, args))
             .or_else(|| verification::command(world, signer, other, args))
+            .or_else(|| pools::command(world, other, args))
             .unwrap_or_else(|| market::command(world, other, args)),
     }
 }

@@ -1,0 +1,48 @@
+//! JSON views of computing pools and their members.
+
+use super::common::{mai, reliability};
+use matrixai_proto::v1;
+use serde_json::{Value, json};
+
+/// Returns the JSON view of a pool. Its cores, memory and speed are those of the online members.
+pub fn pool(pool: &v1::Pool) -> Value {
+    json!({
+        "name": pool.name,
+        "operator": hex::encode(&pool.operator),
+        "price_per_hour": mai(&pool.price_per_hour),
+        "fee_bp": pool.fee_bp,
+        "admission": pool.admission,
+        "duration_max_s": pool.duration_max_s,
+        "created_ms": pool.created_ms,
+        "reliability": reliability(pool.reliability),
+        "income": mai(&pool.income),
+        "fees": mai(&pool.fees),
+        "machines": pool.machines,
+        "owners": pool.owners,
+        "online": pool.online,
+        "free": pool.free,
+        "cores": pool.cores,
+        "ram_bytes": pool.ram_bytes,
+        "ops_per_s": pool.ops_per_s,
+    })
+}
+
+/// Returns the JSON view of a pool's member. Its `income` includes the operator's `fees`.
+pub fn pool_member(member: &v1::PoolMember) -> Value {
+    let machine = member.machine.clone().unwrap_or_default();
+    json!({
+        "machine": hex::encode(&machine.id),
+        "owner": hex::encode(&machine.owner),
+        "status": machine.status,
+        "price_min": mai(&member.price_min),
+        "fee_max_bp": member.fee_max_bp,
+        "joined_ms": member.joined_ms,
+        "income": mai(&member.income),
+        "fees": mai(&member.fees),
+    })
+}
+
+/// Formats a fee in basis points as an exact percentage, such as `2.5 %`.
+pub fn fee_percent(fee_bp: u32) -> String {
+    format!("{} %", f64::from(fee_bp) / 100.0)
+}
