@@ -139,15 +139,6 @@ impl Market for MarketService {
             .map(Response::new)
     }
 
-    /// Checks the length of a pool's name in a request.
-    fn pool_name(name: String) -> Result<String, Status> {
-        if name.len() > POOL_NAME_BYTES_MAX {
-            let message = format!("a pool's name has at most {POOL_NAME_BYTES_MAX} bytes");
-            return Err(Status::invalid_argument(message));
-        }
-        Ok(name)
-    }
-
     async fn get_pool(
         &self,
         request: Request<GetPoolRequest>,
@@ -189,6 +180,15 @@ impl Market for MarketService {
             found.ok_or_else(|| convert::unknown("open offer", &offer))?,
         )))
     }
+}
+
+/// Checks the length of a pool's name in a request.
+fn pool_name(name: String) -> Result<String, Status> {
+    if name.len() > POOL_NAME_BYTES_MAX {
+        let message = format!("a pool's name has at most {POOL_NAME_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(message));
+    }
+    Ok(name)
 }
 
 /// Runs a slow query on a blocking thread, so that it does not delay other requests.

@@ -67,9 +67,13 @@ fn job_pay(row: &JobRow, machine: MachineId) -> Money {
         .fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
 
-/// Adds the machines that were just rented for a job to the index of pending earnings.
+/// Adds the machines that were just rented for a job to the index of pending earnings, and fixes
+/// the fees of their pools.
 pub(crate) fn job_matched(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
+    for member in &row.members {
+        state.pools.record_sale(member.machine, Earning::Job(job));
+    }
     for key in job_keys(row) {
         state.earnings.rows.insert(key, ());
     }

@@ -92,10 +92,16 @@ impl Run {
                     let (unit, text) = match owed.task {
                         Task::Drill { unit, .. } => (unit, "commit unit=u"),
                         Task::Reveal { unit } => (unit, "reveal unit=u"),
+                        Task::ShowRows { unit, .. } => (unit, "rows unit=u"),
                         _ => continue,
                     };
                     self.world.names.insert("u".into(), unit.0);
                     self.submit(&machine, text, "");
+                    if text.starts_with("rows") {
+                        for node in ["n1", "n2"] {
+                            self.submit(node, "finding unit=u shown=1", "");
+                        }
+                    }
                 }
             }
         }

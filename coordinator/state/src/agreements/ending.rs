@@ -146,7 +146,11 @@ pub(crate) fn close(
     let is_pooled = state.pools.sale(machine, Earning::Agreement(agreement)).is_some();
     let replacement = || {
         let asked = row.original_order.as_deref()?;
-        replacement_order(asked, agreement, (machine, seller), is_pooled, left_s, remainder)
+        let order =
+            replacement_order(asked, agreement, (machine, seller), is_pooled, left_s, remainder)?;
+        // A waiting order pays its limit to a machine that joins later, and the remaining money
+        // covers only the old price.
+        Some(if is_pooled { OrderRow { price_limit: row.price_per_hour, ..order } } else { order })
     };
     let next = match reason {
         CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
