@@ -159,6 +159,7 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
 pub(crate) struct Candidate {
     pub(crate) id: Vec<u8>,
     pub(crate) key: Vec<u8>,
+    /// The machine's owner, or the operator of the owner's pool, which counts as one owner.
     pub(crate) owner: Vec<u8>,
     pub(crate) ram_bytes: u64,
     /// The machine's measured speed on matrix products, in operations per second.
@@ -171,8 +172,9 @@ impl Candidate {
     fn of(machine: v1::Machine, offer: Option<v1::Offer>) -> Self {
         let measured = machine.speeds.iter().find(|of| of.kernel == "fgemm" && of.ops_per_s > 0);
         let speed = measured.map_or(SPEED_DEFAULT, |of| of.ops_per_s);
+        let owner = machine.party().to_vec();
         let ram_bytes = machine.inventory.map_or(0, |inventory| inventory.ram_bytes);
-        Self { id: machine.id, key: machine.key, owner: machine.owner, ram_bytes, speed, offer }
+        Self { id: machine.id, key: machine.key, owner, ram_bytes, speed, offer }
     }
 
     /// Returns the machine's price in minor units per hour.

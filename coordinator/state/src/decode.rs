@@ -10,6 +10,7 @@ mod orders;
 mod pools;
 mod steps;
 pub(crate) mod typed;
+mod values;
 mod verification;
 
 pub use typed::command;
@@ -38,6 +39,7 @@ use matrixai_proto::{
     v1,
 };
 use matrixai_protocol::drilling::WorkloadError;
+use values::money;
 
 /// The maximum number of commands in one envelope (a signed batch of commands).
 pub const COMMANDS_MAX: usize = 8_192;
@@ -333,13 +335,6 @@ fn post_hold(hold: &[u8], amount: &str) -> Result<(HoldId, Option<Money>), Refus
     Ok((hold, amount))
 }
 
-/// Parses a query that machines must satisfy.
-fn query(text: &str) -> Result<Query, Refusal> {
-    let query = Query::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)))?;
-    buyer::check_machine(&query).map_err(Refusal::BadQuery)?;
-    Ok(query)
-}
-
 /// Parses a query that buyers must satisfy.
 fn buyers(text: &str) -> Result<Query, Refusal> {
     let query = Query::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)))?;
@@ -375,10 +370,6 @@ impl From<BadMessage> for Refusal {
             | BadMessage::TwoModels => malformed(error),
         }
     }
-}
-
-fn money(name: &str, text: &str) -> Result<Money, Refusal> {
-    Money::parse(text).ok_or_else(|| Refusal::BadAmount(Detail::new(name)))
 }
 
 fn too_long() -> Refusal {

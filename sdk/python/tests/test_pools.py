@@ -37,7 +37,7 @@ def test_a_member_earns_through_a_pool(network: Live) -> None:
     assert operator.pools.update("lab", fee_percent=10).fee_percent == 10
 
     assert buyer.map(abs, [-3], budget="0.5", where=pool.query, timeout=DEADLINE_S) == [3]
-    until("the rental is paid", lambda: buyer.pools.get("lab").income >= Decimal("0.01"))
+    until("the rental is paid", lambda: buyer.pools.get("lab").fees >= Decimal("0.001"))
     (member,) = buyer.pools.members("lab")
     assert (member.machine, member.min_price, member.max_fee_percent) == (machine, Decimal("0.6"), Decimal(10))
     assert Decimal("0.001") <= member.fees <= member.income / 10

@@ -1,6 +1,6 @@
 //! Decodes the commands for array jobs from their wire forms.
 
-use super::{array, job, malformed, orders, preference, query};
+use super::{array, job, malformed, orders, preference, values::query};
 use crate::{
     command::arrays::{
         Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines,

@@ -1,6 +1,9 @@
 //! Decodes rental orders, both those placed on their own and those that are part of a job.
 
-use super::{DecodedCommand, array, money, other, preference, query};
+use super::{
+    DecodedCommand, array, other, preference,
+    values::{money, optional_money, query},
+};
 use crate::{
     canonical::{Fields, NotCanonical},
     command::{
@@ -8,7 +11,6 @@ use crate::{
         market::{AgreementStarted, AmendOffer, AmendOrder, CancelOrder, PlaceOrder},
     },
     ids::{AgreementId, OfferId, OrderId},
-    money::Money,
     outcome::Refusal,
     rows::market::OrderTerms,
 };
@@ -189,10 +191,6 @@ fn flag(number: u64) -> Result<bool, NotCanonical> {
 /// Converts a wire value in which zero means "not set".
 fn nonzero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
-}
-
-pub(super) fn optional_money(name: &str, text: &str) -> Result<Option<Money>, Refusal> {
-    if text.is_empty() { Ok(None) } else { money(name, text).map(Some) }
 }
 
 pub(super) fn terms(wire: v1::OrderTerms) -> Result<OrderTerms, Refusal> {

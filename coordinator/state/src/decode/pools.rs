@@ -1,6 +1,6 @@
 //! Decodes the commands for computing pools from their wire forms.
 
-use super::{array, money, orders::optional_money, query};
+use super::values::{money, optional_money, query};
 use crate::{
     command::pools::{CreatePool, JoinPool, PoolCommand, UpdatePool},
     ids::MachineId,
@@ -8,7 +8,7 @@ use crate::{
     outcome::Refusal,
     rows::pools::{MemberLimits, POOL_NAME_BYTES_MAX},
 };
-use matrixai_proto::v1;
+use matrixai_proto::{convert::bytes, v1};
 
 pub(super) fn create(c: v1::CreatePool) -> Result<PoolCommand, Refusal> {
     Ok(PoolCommand::Create(CreatePool {
@@ -30,14 +30,14 @@ pub(super) fn update(c: v1::UpdatePool) -> Result<PoolCommand, Refusal> {
 }
 
 pub(super) fn join(c: v1::JoinPool) -> Result<PoolCommand, Refusal> {
-    let (name, machine) = (name(c.name)?, MachineId(array("machine", &c.machine)?));
+    let (name, machine) = (name(c.name)?, MachineId(bytes("machine", &c.machine)?));
     let limits =
         MemberLimits { price_min: money("price_min", &c.price_min)?, fee_max_bp: c.fee_max_bp };
     Ok(PoolCommand::Join(JoinPool { name, machine, limits }))
 }
 
 pub(super) fn leave(c: &v1::LeavePool) -> Result<PoolCommand, Refusal> {
-    Ok(PoolCommand::Leave(MachineId(array("machine", &c.machine)?)))
+    Ok(PoolCommand::Leave(MachineId(bytes("machine", &c.machine)?)))
 }
 
 /// Validates a name, which can then appear in queries, URLs and events without escaping.

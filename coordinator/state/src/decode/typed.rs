@@ -1,7 +1,10 @@
 //! Converts wire commands into typed commands. An invalid field causes a refusal that names the
 //! field.
 
-use super::{array, arrays, blocks, buyers, job, malformed, money, orders, post_hold, steps};
+use super::{
+    array, arrays, blocks, buyers, job, malformed, orders, post_hold, steps,
+    values::{money, optional_money},
+};
 use crate::{
     command::{
         AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
@@ -101,7 +104,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             duration_max_s: c.duration_max_s,
             expires_ms: c.expires_ms,
             disk_gib: (c.disk_gib != 0).then_some(c.disk_gib),
-            reserve_price: orders::optional_money("reserve_price", &c.reserve_price)?,
+            reserve_price: optional_money("reserve_price", &c.reserve_price)?,
             grace_min: c.grace_min,
             by_second: c.by_second,
             buyers: buyers(&c.buyers)?,
@@ -226,7 +229,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::RenewAgreement(c) => Command::RenewAgreement(RenewAgreement {
             agreement: AgreementId(array("agreement", &c.agreement)?),
             duration_s: c.duration_s,
-            cost_limit: orders::optional_money("cost_limit", &c.cost_limit)?,
+            cost_limit: optional_money("cost_limit", &c.cost_limit)?,
         }),
         Kind::SubmitArray(c) => Command::SubmitArray(Box::new(arrays::submit(*c)?)),
         Kind::BlocksDone(c) => Command::BlocksDone(arrays::blocks_done(&c)?),

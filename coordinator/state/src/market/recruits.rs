@@ -64,8 +64,10 @@ pub(crate) fn owners_to_order(state: &State, now_ms: u64, job: &JobRow) -> u32 {
     if !job.spec.sync.is_step() || wanted <= OWNERS_MIN {
         return wanted;
     }
-    let (machines, owners): (BTreeSet<_>, BTreeSet<_>) =
-        offers_for(state, now_ms, job).iter().map(|offer| (offer.machine, offer.owner)).unzip();
+    let (machines, owners): (BTreeSet<_>, BTreeSet<_>) = offers_for(state, now_ms, job)
+        .iter()
+        .map(|offer| (offer.machine, state.party_of_owner(offer.owner)))
+        .unzip();
     let (machines, owners) = (machines.len() as u32, owners.len() as u32);
     if machines >= wanted && owners >= OWNERS_MIN { owners.min(wanted) } else { wanted }
 }

@@ -122,9 +122,9 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
     let Some((_, detail)) = complaints.first() else { return };
     let next = state.steps.next_checkpoint(job);
     let complaining = steps.active(row).filter(|(_, participant)| participant.bad_data.is_some());
-    let owners = members::owner_count(complaining.map(|(member, _)| member));
+    let owners = members::owner_count(state, complaining.map(|(member, _)| member));
     // An owner that is left alone must not be able to void the work that others have agreed on.
-    if members::is_majority(row, owners) && (next == 0 || owners > 1) {
+    if members::is_majority(state, row, owners) && (next == 0 || owners > 1) {
         let text = format!("Its members found the data wrong: {detail}");
         return ending::close_job(
             state,
@@ -154,10 +154,11 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     };
     let votes: Option<Vec<_>> =
         row.active().map(|member| Some((member, result_of(member)?))).collect();
-    let Some(votes) = votes.filter(|_| members::active_owners(row) >= members::OWNERS_MIN) else {
+    let Some(votes) = votes.filter(|_| members::active_owners(state, row) >= members::OWNERS_MIN)
+    else {
         return false;
     };
-    let Some(result) = majority_result(row, &votes).cloned() else {
+    let Some(result) = majority_result(state, row, &votes).cloned() else {
         let text = format!("The members disagree on checkpoint {round} and none has a majority.");
         rollback::roll_back(state, ctx, job, RollbackCause::Disagreement, &text);
         return true;
@@ -189,12 +190,17 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
 /// Returns the only result that a majority of the owners has reported. An owner counts once for
 /// each result of its members, so one faulty machine does not cancel the vote of its sound ones.
 fn majority_result<'a>(
+    state: &State,
     row: &JobRow,
     votes: &[(&Member, &'a SegmentResult)],
 ) -> Option<&'a SegmentResult> {
     let has_majority = |result: &&SegmentResult| {
         let agreeing = votes.iter().filter(|(_, other)| other == result);
-        members::is_majority(row, members::owner_count(agreeing.map(|(member, _)| *member)))
+        members::is_majority(
+            state,
+            row,
+            members::owner_count(state, agreeing.map(|(member, _)| *member)),
+        )
     };
     let results = || votes.iter().map(|(_, result)| *result);
     let first = results().find(has_majority)?;

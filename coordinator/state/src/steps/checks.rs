@@ -127,7 +127,7 @@ pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job
     let undecidable = state.steps.unverified_checks(job).find(|(_, check)| {
         check.dissent.is_some()
             && check.verifier.is_none()
-            && election::eligible(row, check).next().is_none()
+            && election::eligible(state, row, check).next().is_none()
     });
     let Some(((_, segment, _), check)) = undecidable else { return false };
     let text = format!(

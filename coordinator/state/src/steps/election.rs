@@ -19,15 +19,16 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// The expected number of tokens that each verifier still has to recompute.
 type Backlogs = BTreeMap<MachineId, u64>;
 
-/// Returns the active members that may verify a check: those whose owner is not that of the prover
+/// Returns the active members that may verify a check: those whose party is not that of the prover
 /// or of an earlier verifier that contradicted it. The market never rents a buyer's own machines.
 pub(super) fn eligible<'a>(
+    state: &'a State,
     row: &'a JobRow,
     check: &ShareCheck,
 ) -> impl Iterator<Item = &'a Member> + use<'a> {
     let parties = [Some(check.work.machine), check.dissent.map(|(machine, _)| machine)];
-    let barred = parties.map(|machine| Some(row.member(machine?)?.owner));
-    row.active().filter(move |member| !barred.contains(&Some(member.owner)))
+    let barred = parties.map(|machine| Some(state.party_of_owner(row.member(machine?)?.owner)));
+    row.active().filter(move |member| !barred.contains(&Some(state.party_of_owner(member.owner))))
 }
 
 /// Records the newest beacon value for the agreed segments that have been waiting for it.
@@ -79,7 +80,7 @@ fn add(backlogs: &mut Backlogs, verifier: MachineId, tokens: u64) -> u64 {
 /// shortest time. A member must first have confirmed the segment's checkpoint: otherwise it could
 /// be convicted for checking against steps with which the aggregator has deceived it.
 fn choose<'a>(
-    state: &State,
+    state: &'a State,
     row: &'a JobRow,
     backlogs: &Backlogs,
     (key, tokens): (CheckKey, u64),
@@ -92,7 +93,7 @@ fn choose<'a>(
         let scaled = u128::from(backlog).saturating_mul(1 << 64);
         scaled.checked_div(member.speed_matched.into()).unwrap_or(u128::MAX)
     };
-    let mut candidates: Vec<&Member> = eligible(row, check)
+    let mut candidates: Vec<&Member> = eligible(state, row, check)
         .filter(|member| state.steps.has_reported(job, segment.saturating_add(1), member.machine))
         .collect();
     let best = candidates.iter().map(|member| finish(member)).min()?;

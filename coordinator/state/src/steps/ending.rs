@@ -98,7 +98,7 @@ pub(super) fn commit_if_verified(state: &mut State, ctx: &mut Context, job: JobI
 
 /// Settles a job once members of two owners, or of its only active one, have confirmed the delivery.
 pub(super) fn settle_if_delivered(state: &mut State, ctx: &mut Context, job: JobId) {
-    let active = state.jobs.get(&job).map_or(0, members::active_owners);
+    let active = state.jobs.get(&job).map_or(0, |row| members::active_owners(state, row));
     settle_if_confirmed(state, ctx, job, active.clamp(1, members::OWNERS_MIN));
 }
 
@@ -107,7 +107,7 @@ pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: Job
     let Some((row, steps)) = state.step_rows(job) else { return };
     let all = row.members.iter().zip(&steps.participants);
     let confirming = all.filter(|(_, participant)| participant.delivered).map(|(member, _)| member);
-    if row.state != JobState::Verifying || members::owner_count(confirming) < needed {
+    if row.state != JobState::Verifying || members::owner_count(state, confirming) < needed {
         return;
     }
     let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };

@@ -29,14 +29,14 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'static str); 6] {
     let (job, is_closed) = (row.id, row.state.closed());
     let machines = row.members.iter().map(|member| member.machine);
-    let missing_owners = members::DISPUTE_OWNERS.saturating_sub(members::active_owners(row));
+    let missing_owners = members::DISPUTE_OWNERS.saturating_sub(members::active_owners(state, row));
     let examples_of = |machine| {
         let own = state.share_checks(job).filter(|(_, check)| check.work.machine == machine);
         own.fold(0, |sum: u32, (_, check)| sum.saturating_add(check.work.examples))
     };
     let has_eligible_verifiers = state.steps.unverified_checks(job).all(|(_, check)| {
         check.awaited().is_none_or(|verifier| {
-            election::eligible(row, check).any(|member| member.machine == verifier)
+            election::eligible(state, row, check).any(|member| member.machine == verifier)
         })
     });
     [

@@ -1,7 +1,8 @@
 //! The members of a step-synchronous job and their leases. Each active member has exactly one
 //! lease, which lasts until the member fails, training is rolled back or the job closes.
 //!
-//! Several members may have one owner. They are not independent, so every quorum counts owners.
+//! Several members may have one owner. They are not independent, so every quorum counts owners. All
+//! owners that are affiliated with one pool count as one (`State::party_of`).
 
 use crate::{
     context::Context,
@@ -35,30 +36,31 @@ pub(super) fn active_count(row: &JobRow) -> u32 {
 }
 
 /// Returns the number of distinct owners of these members.
-pub(super) fn owner_count<'a>(members: impl Iterator<Item = &'a Member>) -> u32 {
-    members.map(|member| member.owner).collect::<BTreeSet<_>>().len() as u32
+pub(super) fn owner_count<'a>(state: &State, members: impl Iterator<Item = &'a Member>) -> u32 {
+    members.map(|member| state.party_of_owner(member.owner)).collect::<BTreeSet<_>>().len() as u32
 }
 
 /// Returns the number of owners that have an active member in a job.
-pub(super) fn active_owners(row: &JobRow) -> u32 {
-    owner_count(row.active())
+pub(super) fn active_owners(state: &State, row: &JobRow) -> u32 {
+    owner_count(state, row.active())
 }
 
 /// Returns whether this many owners are a strict majority of those with an active member.
-pub(super) fn is_majority(row: &JobRow, owners: u32) -> bool {
-    owners.saturating_mul(2) > active_owners(row)
+pub(super) fn is_majority(state: &State, row: &JobRow, owners: u32) -> bool {
+    owners.saturating_mul(2) > active_owners(state, row)
 }
 
 /// Returns whether an owner has no active member in a job.
-pub(super) fn is_new_owner(row: &JobRow, owner: AccountId) -> bool {
-    row.active().all(|member| member.owner != owner)
+pub(super) fn is_new_owner(state: &State, row: &JobRow, owner: AccountId) -> bool {
+    let party = state.party_of_owner(owner);
+    row.active().all(|member| state.party_of_owner(member.owner) != party)
 }
 
 /// Returns whether a job has room for another active member of this owner. Places are reserved for
 /// the owners that a dispute needs, so that one owner's machines cannot keep all verifiers out.
-pub(super) fn has_room_for(row: &JobRow, owner: AccountId) -> bool {
-    let missing = DISPUTE_OWNERS.saturating_sub(active_owners(row));
-    let reserved = if is_new_owner(row, owner) { 0 } else { missing };
+pub(super) fn has_room_for(state: &State, row: &JobRow, owner: AccountId) -> bool {
+    let missing = DISPUTE_OWNERS.saturating_sub(active_owners(state, row));
+    let reserved = if is_new_owner(state, row, owner) { 0 } else { missing };
     active_count(row).saturating_add(reserved) < ACTIVE_MAX
 }
 
@@ -92,7 +94,7 @@ fn returning(state: &State, row: &JobRow) -> Option<MachineId> {
         let machine = state.machines.get(&member.machine);
         member.status == MemberStatus::Lost
             && machine.is_some_and(|machine| machine.available() && !machine.is_unresponsive())
-            && has_room_for(row, member.owner)
+            && has_room_for(state, row, member.owner)
     };
     let member = row.members.iter().find(can_return)?;
     (row.state == JobState::Training || active_count(row) == 0).then_some(member.machine)

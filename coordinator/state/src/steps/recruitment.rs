@@ -33,11 +33,11 @@ pub(super) fn fill_vacancies(state: &mut State, ctx: &mut Context, job: JobId) {
         let offers = search(state, ctx.now_ms, job);
         while let Some((vacancy, row)) = vacancy(state, job).zip(state.jobs.get(&job)) {
             let computes = vacancy == Vacancy::Computing;
-            let independent = offers
-                .iter()
-                .find(|offer| members::is_new_owner(row, offer.owner) && may_join(row, offer));
+            let independent = offers.iter().find(|offer| {
+                members::is_new_owner(state, row, offer.owner) && may_join(state, row, offer)
+            });
             let offer = independent
-                .or_else(|| offers.iter().find(|offer| computes && may_join(row, offer)));
+                .or_else(|| offers.iter().find(|offer| computes && may_join(state, row, offer)));
             if computes && independent.is_none() && promote(state, ctx, job) {
                 continue;
             }
@@ -49,7 +49,7 @@ pub(super) fn fill_vacancies(state: &mut State, ctx: &mut Context, job: JobId) {
         }
     }
     let Some((row, _)) = state.training_step_rows(job) else { return };
-    let reason = if members::active_owners(row) < OWNERS_MIN { WAITING_REASON } else { "" };
+    let reason = if members::active_owners(state, row) < OWNERS_MIN { WAITING_REASON } else { "" };
     if row.reason != reason
         && let Some(row) = state.jobs.get_mut_for_steps(&job)
     {
@@ -64,7 +64,7 @@ fn vacancy(state: &State, job: JobId) -> Option<Vacancy> {
     if has_steps_left && computing < row.order.machines as usize {
         return Some(Vacancy::Computing);
     }
-    (members::active_owners(row) < steps.members_wanted).then_some(Vacancy::Verifying)
+    (members::active_owners(state, row) < steps.members_wanted).then_some(Vacancy::Verifying)
 }
 
 /// Returns the offers that fit a job, cheapest first. A search that left a vacancy is not repeated
@@ -84,10 +84,10 @@ fn search(state: &State, now_ms: u64, job: JobId) -> Vec<MatchedMachine> {
 }
 
 /// Returns whether a job has room for an offer's machine, and has not rented it already.
-fn may_join(row: &JobRow, offer: &MatchedMachine) -> bool {
+fn may_join(state: &State, row: &JobRow, offer: &MatchedMachine) -> bool {
     row.members.len() < MEMBERS_MAX
         && row.member(offer.machine).is_none()
-        && members::has_room_for(row, offer.owner)
+        && members::has_room_for(state, row, offer.owner)
 }
 
 fn recruit(

@@ -57,6 +57,7 @@ pub(super) fn roll_back(
     text: &str,
 ) {
     use RollbackCause::{Aggregator, Conviction, Disagreement, Dispute, Stall};
+    let owners = state.jobs.get(&job).map_or(0, |row| members::active_owners(state, row));
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
     if cause != Conviction {
         steps.undecided_rollbacks = steps.undecided_rollbacks.saturating_add(1);
@@ -73,7 +74,7 @@ pub(super) fn roll_back(
         return ending::cut_to_verified(state, ctx, job, unpaid, text);
     }
     if matches!(cause, Dispute | Disagreement) {
-        let wanted = members::active_owners(row).saturating_add(1);
+        let wanted = owners.saturating_add(1);
         steps.members_wanted = wanted.clamp(members::OWNERS_MIN, members::ACTIVE_MAX);
     }
     (steps.epoch, steps.progress_ms) = (steps.epoch.saturating_add(1), ctx.now_ms);

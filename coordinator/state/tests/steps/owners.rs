@@ -4,7 +4,7 @@ use super::{
     cheating::{assert_convicted, suspended},
     cluster::{MemberFault, StepCluster, step_market_of},
 };
-use crate::common::language::steps::step_spec;
+use crate::common::language::{command_of, steps::step_spec};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{Outcome, jobs::JobState, money::Money, steps::AGGREGATOR_GRACE_MS};
 
@@ -141,4 +141,35 @@ fn one_owner_can_neither_replace_the_aggregator_nor_reject_the_data() {
         }
     }
     assert_eq!((cluster.row().state, cluster.view().aggregator), (JobState::Training, aggregator));
+}
+
+#[test]
+fn members_of_a_pool_train_together_but_cannot_outvote_or_verify_each_other() {
+    let pooled = || {
+        let mut sim = step_market_of(&[1, 2, 3, 4], 4);
+        for (owner, text) in
+            [("t1", "create_pool price=1MAI"), ("t2", "join machine=m2"), ("t3", "join machine=m3")]
+        {
+            let command = command_of(&sim.world, owner, text, "");
+            assert!(matches!(sim.send(owner, command), Outcome::Done { .. }), "{text}");
+        }
+        StepCluster::start(sim, 4, step_spec(STEPS, false, 0))
+    };
+    let mut honest = pooled();
+    settle(&mut honest);
+    let state = &honest.sim.world.state;
+    assert!(state.pool("lab").is_some_and(|pool| pool.income.fees > Money::ZERO));
+    let outsider = honest.sim.world.machine("m4");
+    for (_, check) in
+        state.share_checks(honest.job).filter(|(_, check)| check.work.machine != outsider)
+    {
+        assert_eq!(check.verifier, Some(outsider));
+    }
+
+    let mut colluding = pooled();
+    ["m1", "m2", "m3"]
+        .into_iter()
+        .for_each(|name| colluding.inject(name, MemberFault::FalseWeights));
+    assert_ne!(colluding.until_closed(), JobState::Settled);
+    assert!(suspended(&colluding).is_empty());
 }

@@ -282,7 +282,7 @@ fn candidate(listing: &v1::Listing) -> Option<Candidate> {
     let round_trip_us =
         if machine.round_trip_us == 0 { DEFAULT_ROUND_TRIP_US } else { machine.round_trip_us };
     (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
-        owner: offer.owner.clone(),
+        owner: offer.party().to_vec(),
         price,
         speed: speed.ops_per_s,
         gain: match is_gpu {

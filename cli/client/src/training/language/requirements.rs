@@ -97,8 +97,7 @@ impl Requirement {
         let owners = listed_owners(passing);
         // Only a machine of a further owner would relieve the shortage.
         let others = offered.iter().filter_map(|listing| {
-            let offer =
-                listing.offer.as_ref().filter(|offer| !owners.contains(&offer.owner[..]))?;
+            let offer = listing.offer.as_ref().filter(|offer| !owners.contains(offer.party()))?;
             Some((offer, listing.machine.as_ref()?))
         });
         let all = count(offered.len() as u64, "offered machine");
@@ -182,7 +181,7 @@ pub(super) fn no_machines(reason: String) -> Error {
 
 /// Returns the distinct owners of these offers.
 pub(super) fn listed_owners(listings: &[v1::Listing]) -> BTreeSet<&[u8]> {
-    listings.iter().filter_map(|listing| Some(&listing.offer.as_ref()?.owner[..])).collect()
+    listings.iter().filter_map(|listing| Some(listing.offer.as_ref()?.party())).collect()
 }
 
 /// Returns each machine's cheapest offer, since a machine can be rented only once.

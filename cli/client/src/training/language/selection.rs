@@ -24,6 +24,7 @@ const REPLACEMENT_PRICE_FACTOR: u128 = 2;
 /// An offered machine that could take part in the training job.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Candidate {
+    /// The machine's owner, or the operator of the owner's pool, which counts as one owner.
     pub(super) owner: Vec<u8>,
     /// The machine's price per hour, in minor units of money.
     pub(super) price: u128,

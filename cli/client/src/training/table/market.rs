@@ -98,7 +98,7 @@ impl MarketSnapshot {
                 && !["revoked", "suspended", "silent"].contains(&machine.status.as_str())
         };
         let row = |machine: v1::Machine| {
-            (machine.owner, machine.inventory.map_or(0, |has| has.ram_bytes))
+            (machine.party().to_vec(), machine.inventory.map_or(0, |has| has.ram_bytes))
         };
         Ok(Self {
             fitting,
@@ -113,7 +113,7 @@ impl MarketSnapshot {
     /// The number of owners whose offers fit the query, if all offers are known.
     pub(super) fn owners(&self) -> Option<u32> {
         let owners: BTreeSet<_> =
-            self.fitting.candidates.iter().map(|candidate| &candidate.offer.owner).collect();
+            self.fitting.candidates.iter().map(|candidate| candidate.offer.party()).collect();
         self.fitting.is_complete.then_some(owners.len() as u32)
     }
 
@@ -249,7 +249,7 @@ impl Offers {
             (offer.duration_min_s..=offer.duration_max_s).contains(&duration_s)
                 && rate.price_per_hour <= price_limit
                 && *ram_bytes >= memory_bytes
-                && owners.insert(offer.owner.clone())
+                && owners.insert(offer.party().to_vec())
         })
     }
 }
