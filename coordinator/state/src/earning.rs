@@ -43,6 +43,12 @@ impl State {
     }
 }
 
+/// Returns whether any of an account's machines has an agreement or job whose pay is not settled.
+pub(crate) fn is_pending(state: &State, account: AccountId) -> bool {
+    let first = (account, MachineId([0; 20]), Earning::Agreement(AgreementId([0; 20])));
+    state.earnings.rows.range(first..).next().is_some_and(|((owner, ..), ())| *owner == account)
+}
+
 /// Returns what a job will pay a machine if the machine's proof is accepted.
 fn job_pay(row: &JobRow, machine: MachineId) -> Money {
     let rent = |price: Money, ms| price.rent_paid(ms).unwrap_or(Money::MAX);
@@ -61,9 +67,13 @@ fn job_pay(row: &JobRow, machine: MachineId) -> Money {
         .fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
 
-/// Adds the machines that were just rented for a job to the index of pending earnings.
+/// Adds the machines that were just rented for a job to the index of pending earnings, and fixes
+/// the fees of their pools.
 pub(crate) fn job_matched(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
+    for member in &row.members {
+        state.pools.record_sale(member.machine, Earning::Job(job));
+    }
     for key in job_keys(row) {
         state.earnings.rows.insert(key, ());
     }
