@@ -39,7 +39,7 @@ pub(super) async fn diversify(
     };
     let offers: Vec<v1::Offer> =
         listings.into_iter().filter_map(|of| of.offer).filter(is_eligible).collect();
-    let chosen = choose(offers.iter().map(|offer| &offer.owner), order.machines as usize);
+    let chosen = choose(offers.iter().map(v1::Offer::party), order.machines as usize);
     if chosen.iter().any(|position| *position >= chosen.len()) {
         let names: Vec<String> =
             chosen.iter().map(|at| format!("{:?}", hex::encode(&offers[*at].machine))).collect();

@@ -61,11 +61,10 @@ impl State {
     }
 
     /// Returns the owners whose machines may not verify a check: the prover's, and those of the
-    /// verifiers that have contradicted the answer or reported its evidence as missing.
+    /// verifiers that have contradicted the answer or reported its evidence as missing. The members of
+    /// a pool count as its operator.
     pub fn involved_owners(&self, check: &AnswerCheck) -> Vec<AccountId> {
-        let parties = [Some(check.prover()), check.dissent.map(|(machine, _)| machine)];
-        let parties = parties.iter().flatten().chain(&check.missing);
-        parties.filter_map(|id| Some(self.machines.get(id)?.owner)).collect()
+        check.involved().filter_map(|id| Some(self.party_of(self.machines.get(&id)?))).collect()
     }
 }
 
@@ -212,12 +211,13 @@ pub(super) fn check(state: &State) -> Result<(), String> {
                 continue;
             };
             with_verifier = with_verifier.saturating_add(1);
-            let owner = state.machines.get(&verifier).map(|machine| machine.owner);
+            // Pools are not compared, because an owner without pay may join one during a check.
+            let owner = |id: MachineId| state.machines.get(&id).map(|machine| machine.owner);
             let prover = state.arrays.rerun_provers.get(&(*job, check.prover()));
             let is_independent = if prover.is_some_and(|of| of.is_rented == Some(false)) {
-                !check.involves(verifier)
+                check.involved().all(|other| other != verifier)
             } else {
-                owner.is_some_and(|of| !state.involved_owners(check).contains(&of))
+                check.involved().all(|other| owner(other) != owner(verifier))
             };
             ensure(
                 is_independent && state.arrays.elected.contains(&(verifier, *job, number)),

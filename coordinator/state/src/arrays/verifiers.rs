@@ -51,6 +51,7 @@ const RERUN_MARGIN_MS: u64 = 300_000;
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     id: MachineId,
+    /// The machine's owner, or the operator of that owner's pool.
     owner: AccountId,
     ram_bytes: u64,
     is_rented: bool,
@@ -226,7 +227,7 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
     };
     let candidate = |machine: &MachineRow| Candidate {
         id: machine.id,
-        owner: machine.owner,
+        owner: state.party_of(machine),
         ram_bytes: machine.inventory.ram_bytes,
         is_rented: machine.agreement.is_some(),
         was_late: state.arrays.late_verifiers.contains(&(job, machine.id)),
@@ -281,13 +282,16 @@ fn draw_verifier(
     available: &[Candidate],
 ) -> Option<MachineId> {
     let involved = state.involved_owners(check);
-    let failed_owners: Vec<AccountId> =
-        check.failed.iter().filter_map(|id| Some(state.machines.get(id)?.owner)).collect();
+    let failed_owners: Vec<AccountId> = check
+        .failed
+        .iter()
+        .filter_map(|id| Some(state.party_of(state.machines.get(id)?)))
+        .collect();
     // If no pay is at stake, a machine of the same owner is better than no verifier.
     let is_paid = reruns::is_paid(state, job, check.prover());
     let eligible = available.iter().filter(|machine| {
         (!is_paid || machine.is_rented && !involved.contains(&machine.owner))
-            && !check.involves(machine.id)
+            && check.involved().all(|other| other != machine.id)
             && !check.failed.contains(&machine.id)
             && machine.ram_bytes >= check.memory_bytes
     });

@@ -60,9 +60,10 @@ impl AnswerCheck {
         MachineId(self.commitment.prover)
     }
 
-    /// Returns whether a machine has computed the answer or contradicted it.
-    pub(crate) fn involves(&self, machine: MachineId) -> bool {
-        self.prover() == machine || self.dissent.is_some_and(|(dissenter, _)| dissenter == machine)
+    /// Returns the prover, and the verifiers that have contradicted it or missed its evidence.
+    pub(crate) fn involved(&self) -> impl Iterator<Item = MachineId> {
+        let dissenter = self.dissent.map(|(machine, _)| machine);
+        [self.prover()].into_iter().chain(dissenter).chain(self.missing.iter().copied())
     }
 }
 
