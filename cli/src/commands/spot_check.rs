@@ -49,14 +49,16 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
     let machines = client.list_machines().await?;
     let mut arrays = Vec::new();
     for (machine, sampled) in &by_machine {
-        let owner = machines
-            .iter()
-            .find(|row| row.id == *machine)
-            .map(|row| &row.owner)
-            .filter(|of| **of != job.owner);
-        // Exclude all machines of the same third-party owner, because they could collude.
-        let others = match owner {
-            Some(owner) => format!("owner != \"{}\"", hex::encode(owner)),
+        let foreign =
+            machines.iter().find(|row| row.id == *machine).filter(|row| row.owner != job.owner);
+        // Exclude all machines of the same third-party owner or pool, because they could collude.
+        let others = match foreign {
+            Some(row) if row.pool.is_empty() => format!("owner != \"{}\"", hex::encode(&row.owner)),
+            Some(row) => format!(
+                "owner != \"{}\" && (!defined(pool) || pool != {:?})",
+                hex::encode(&row.owner),
+                row.pool
+            ),
             None => format!("machine != \"{}\"", hex::encode(machine)),
         };
         let indices = sampled.iter().map(|sampled| sampled.original.index).collect();
