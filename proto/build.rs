@@ -15,6 +15,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/admin.proto",
     "matrixai/v1/blocks.proto",
     "matrixai/v1/pools.proto",
+    "matrixai/v1/catalog.proto",
     "matrixai/v1/ledger.proto",
     "matrixai/v1/accounts.proto",
     "matrixai/v1/market.proto",
@@ -50,6 +51,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = code.boxed(".matrixai.v1.DeclareCapacity.features");
     let code = code.boxed(".matrixai.v1.Command.kind.write_block");
     let code = code.boxed(".matrixai.v1.Command.kind.checkpoint_reached");
+    let code = code.boxed(".matrixai.v1.Command.kind.publish_listing");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! The baseline is what the same machines would have earned honestly in the very same elections, so
 //! chance cancels out.
 
+pub mod catalog;
 pub mod cost;
 pub mod inference;
 mod network;

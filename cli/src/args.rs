@@ -4,6 +4,7 @@
 mod account;
 mod admin;
 mod block;
+mod catalog;
 mod certs;
 mod cluster;
 mod context;
@@ -30,6 +31,7 @@ mod train_market;
 pub(crate) use account::{AccountCommand, StatementArgs};
 pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
+pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
@@ -213,6 +215,9 @@ pub(crate) enum Subcommands {
     /// Browse available machines, offers and past trades.
     #[command(subcommand)]
     Market(MarketCommand),
+    /// Sell and buy models, data sets and applications.
+    #[command(subcommand)]
+    Catalog(CatalogSubcommand),
     /// Show the computing power that machines and accounts contribute.
     #[command(subcommand)]
     Power(PowerCommand),
@@ -297,6 +302,7 @@ impl Subcommands {
                 | Self::Rent(_)
                 | Self::Infer(_)
                 | Self::Serve(_)
+                | Self::Catalog(CatalogSubcommand::Buy(_) | CatalogSubcommand::Download { .. })
                 | Self::Open { .. }
                 | Self::Resend { .. }
                 | Self::Account(

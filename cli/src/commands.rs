@@ -8,6 +8,8 @@ pub(crate) mod audit;
 pub(crate) mod auditor;
 pub(crate) mod block;
 pub(crate) mod bootstrap;
+pub(crate) mod catalog;
+pub(crate) mod catalog_references;
 pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;

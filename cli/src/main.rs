@@ -120,7 +120,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
             let files = (own_key, cli.tls_ca.as_deref());
             runtime()?.block_on(commands::login::run(&args, files, cli.output))
         }
-        subcommand => {
+        mut subcommand => {
             let runtime = match subcommand {
                 Subcommands::Port(_) | Subcommands::Ssh(_) => single_threaded_runtime()?,
                 _ => runtime()?,
@@ -149,6 +149,12 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 dialer: matrixai_client::rpc::dialer(tls_ca.as_deref())?,
                 acknowledgements: cli.acknowledgements,
             };
+            if cli.defaulted.needs_cluster {
+                runtime.block_on(commands::catalog_references::resolve_options(
+                    &context,
+                    &mut subcommand,
+                ))?;
+            }
             if let Subcommands::Open { no_browser, port } = subcommand {
                 return open::run(runtime, context, (port, !no_browser))
                     .map(|()| ExitCode::SUCCESS);
@@ -200,6 +206,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
         Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,
         Subcommands::Pool(subcommand) => commands::pool::run(&context, subcommand).await,
+        Subcommands::Catalog(subcommand) => commands::catalog::run(&context, subcommand).await,
         Subcommands::Order(subcommand) => commands::order::run(&context, subcommand).await,
         Subcommands::Market(subcommand) => commands::market::run(&context, subcommand).await,
         Subcommands::Power(subcommand) => commands::power::run(&context, subcommand).await,

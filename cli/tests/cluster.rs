@@ -6,6 +6,7 @@ mod arrays;
 mod auditing;
 mod blocks;
 mod by_hand;
+mod catalog;
 mod cheating;
 mod checkpoints;
 mod containers;

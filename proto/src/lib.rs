@@ -14,6 +14,7 @@ pub mod v1 {
 #[cfg(feature = "grpc")]
 pub mod artifacts;
 pub mod bounded;
+pub mod catalog;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod convert;

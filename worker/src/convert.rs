@@ -135,6 +135,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             task: wire.task,
             streamed: wire.streamed,
             decides: wire.decides,
+            listing: wire.listing.as_ref().map(TryInto::try_into).transpose()?,
         }),
         Wire::Deliver(v1::DeliverTask { job, attempt, artifacts }) => Task::Deliver(Deliver {
             job: bytes("job", &job)?,
@@ -298,6 +299,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         replaces: wire.replaces,
         accepts_cannot_start: wire.accepts_cannot_start,
         verified: wire.verified,
+        listings: wire.listings.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         hosts,
         mesh,
         guest,

@@ -9,6 +9,7 @@ mod drill;
 mod failure;
 mod job;
 mod language;
+mod listings;
 mod models;
 mod observed;
 mod reduce;

@@ -5,7 +5,10 @@ use crate::launcher::{
     EXITED, INCOMPLETE, SIGNALLED, TIMED_OUT, initial_record, matches_pattern, not_started,
     substitute, wire::LaunchRequest,
 };
-use matrixai_proto::v1::{self, OutputFile, TaskRecord};
+use matrixai_proto::{
+    catalog::root_of,
+    v1::{self, OutputFile, TaskRecord},
+};
 use matrixai_protocol::{
     Hash,
     array::{OUTPUT_BYTES_MAX, PARTS_MAX, PATH_BYTES_MAX, is_contained_path},
@@ -39,6 +42,10 @@ pub struct WasmJob {
     settings: v1::VirtualMachine,
     bundle: v1::Bundle,
     tasks: u64,
+    /// The names of the files and directories that come from listings, and are never kept.
+    concealed: Vec<String>,
+    /// A secret that is derived from their contents, if there are any.
+    blinding: Option<Hash>,
 }
 
 impl WasmJob {
@@ -90,7 +97,24 @@ impl WasmJob {
         let module = module.and_then(|bytes| Some((Module::new(bytes).ok()?, sha256(&[bytes]))));
         let (module, module_hash) = module.ok_or("the job has no valid WASI module")?;
         let settings = bundle.virtual_machine.take().unwrap_or_default();
-        Ok(Self { module, module_hash, files, settings, bundle, tasks })
+        Ok(Self {
+            module,
+            module_hash,
+            files,
+            settings,
+            bundle,
+            tasks,
+            concealed: Vec::new(),
+            blinding: None,
+        })
+    }
+
+    /// Keeps the listings under these names out of the tasks' records. `contents` are their bytes.
+    #[must_use]
+    pub(crate) fn concealing(self, concealed: Vec<String>, contents: &[u8]) -> Self {
+        let blinding =
+            (!concealed.is_empty()).then(|| sha256(&[b"MatrixAI/listing/blinding/v1", contents]));
+        Self { concealed, blinding, ..self }
     }
 
     /// Returns the SHA-256 of the module's file.
@@ -116,10 +140,15 @@ impl WasmJob {
             let reason = "its arguments and environment exceed 16 MiB";
             return Ok((not_started(record, reason), Vec::new()));
         }
-        let execution = matrixai_vm::run(&self.module, self.invocation(&request), proceed)?;
+        let mut execution = matrixai_vm::run(&self.module, self.invocation(&request), proceed)?;
+        // A buyer could stop the program after each byte that it reads, and guess that byte from the
+        // plain hash of its memory.
+        if let Some(blinding) = &self.blinding {
+            execution.memory_hash = sha256(&[blinding, &execution.memory_hash]);
+        }
         let kept: Vec<String> =
             self.bundle.outputs.iter().map(|of| substitute(of, &request)).collect();
-        Ok(complete(record, execution, &kept))
+        Ok(complete(record, execution, &kept, &self.concealed))
     }
 
     /// Returns an upper bound on the size of all texts after their placeholders are replaced.
@@ -159,6 +188,7 @@ fn complete(
     mut record: TaskRecord,
     mut execution: Execution,
     kept: &[String],
+    concealed: &[String],
 ) -> (TaskRecord, LargeOutputs) {
     let (end, code) = match execution.ending {
         Ending::Exit(status) => (EXITED, status.cast_signed()),
@@ -175,7 +205,7 @@ fn complete(
     };
     (record.stdout, record.stdout_bytes, record.all_stdout) = stream(&execution.stdout);
     (record.stderr, record.stderr_bytes, record.all_stderr) = stream(&execution.stderr);
-    record.outputs = kept_files(&execution.files, kept, &mut large);
+    record.outputs = kept_files(&execution.files, kept, concealed, &mut large);
     let is_incomplete =
         (end, code) == (EXITED, 0) && record.outputs.iter().any(OutputFile::is_missing);
     (record.end, record.code) = (if is_incomplete { INCOMPLETE } else { end }.to_owned(), code);
@@ -183,7 +213,12 @@ fn complete(
     (record, large)
 }
 
-fn kept_files(files: &Files, kept: &[String], large: &mut LargeOutputs) -> Vec<OutputFile> {
+fn kept_files(
+    files: &Files,
+    kept: &[String],
+    concealed: &[String],
+    large: &mut LargeOutputs,
+) -> Vec<OutputFile> {
     let unsaved = |path: &str, problem: &str| OutputFile {
         path: path.chars().take(PATH_BYTES_MAX).collect(),
         problem: problem.to_owned(),
@@ -191,6 +226,7 @@ fn kept_files(files: &Files, kept: &[String], large: &mut LargeOutputs) -> Vec<O
     };
     let matches = |name: &str, path: &str| name == path || matches_pattern(name, path);
     let mut files = files.regular_files();
+    files.retain(|(path, _)| concealed.iter().all(|name| name != root_of(path)));
     files
         .retain(|(path, _)| is_contained_path(path) && kept.iter().any(|name| matches(name, path)));
     let missing = kept.iter().filter(|name| !files.iter().any(|(path, _)| matches(name, path)));

@@ -11,7 +11,9 @@
 use clap::Parser;
 use matrixai_bench::{
     incentives::{
-        Strategy, cost,
+        Strategy,
+        catalog::CatalogStrategy,
+        cost,
         inference::InferenceStrategy,
         pools::PoolStrategy,
         steps::{NAMED_WITHIN_STEPS, StepIncentives},
@@ -127,6 +129,12 @@ fn main() -> ExitCode {
     for strategy in PoolStrategy::ALL {
         let (name, gain) = (format!("{strategy:?}"), strategy.gain());
         report::note(&format!("pool strategy {name:16} gains {gain} minor units"));
+        good &= gain <= 0;
+        rows.push(json!({ "strategy": name, "gain": gain.to_string() }));
+    }
+    for strategy in CatalogStrategy::ALL {
+        let (name, gain) = (format!("{strategy:?}"), strategy.gain());
+        report::note(&format!("catalog strategy {name:16} gains {gain} minor units"));
         good &= gain <= 0;
         rows.push(json!({ "strategy": name, "gain": gain.to_string() }));
     }

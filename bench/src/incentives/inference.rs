@@ -129,7 +129,7 @@ impl InferenceStrategy {
 }
 
 /// Returns a network whose machines have deposits, and are on offer for inference.
-fn market() -> Network {
+pub(super) fn market() -> Network {
     let mut network = Network::new(MACHINES, 1);
     network.drill_in_quorums(0..MACHINES);
     // A work unit that is left in a machine's slot would delay the start of its lease.

@@ -83,6 +83,9 @@ const COMMANDS: &[&str] = &[
     "UpdatePool",
     "JoinPool",
     "LeavePool",
+    "PublishListing",
+    "WithdrawListing",
+    "BuyListing",
 ];
 
 /// The names of all administrative actions, as the variants of [`Action`].

@@ -5,6 +5,7 @@
 //! while every kind of refusal still occurs in a campaign.
 
 mod admins;
+mod catalog;
 mod fuzz;
 mod keys;
 mod pools;
@@ -192,6 +193,7 @@ impl SimulatedUsers {
             64..69 => self.administer(state),
             69..72 => self.wandering(state),
             72 => self.pooling(state),
+            73 => self.trading_listings(state),
             _ => self.random_request(state, newest),
         }
     }

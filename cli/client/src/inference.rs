@@ -22,7 +22,8 @@ use crate::{
     transfer::{Readers, Uploader},
     v1,
 };
-use matrixai_answers::{ModelShape, PinnedModel, TEXTS_BYTES_MAX};
+use matrixai_answers::{ModelShape, PinnedModel, TEXT_RULES_VERSION, TEXTS_BYTES_MAX};
+use matrixai_inference::ARITHMETIC_VERSION;
 use matrixai_model::{WeightFile, pieces, plan::Plan};
 use matrixai_protocol::{
     Hash, MODEL_BYTES_MAX,
@@ -40,6 +41,8 @@ pub struct InferenceSource {
     adapter: Option<(Lora, LocalFile)>,
     /// The tokenizer, the chat template and the configuration, as one JSON object.
     texts: Vec<u8>,
+    /// The description of a model that is sold by use, whose weights are not on this machine.
+    listed: Option<v1::InferenceModel>,
 }
 
 impl InferenceSource {
@@ -76,7 +79,21 @@ impl InferenceSource {
         let hub = weights.first().and_then(|local| source.public(&local.file));
         let base =
             BaseModel { hub, files: weights.iter().map(|local| local.file.clone()).collect() };
-        Ok(Self { shape, base, weights, adapter, texts })
+        Ok(Self { shape, base, weights, adapter, texts, listed: None })
+    }
+
+    /// Returns a model that is sold by use, from the description in its manifest.
+    pub(crate) fn listed(model: v1::InferenceModel, texts: Vec<u8>) -> Result<Self> {
+        // A listing outlives the engine version with which it was published.
+        let listed = Some(v1::InferenceModel {
+            arithmetic_version: ARITHMETIC_VERSION,
+            text_version: TEXT_RULES_VERSION,
+            ..model
+        });
+        let bundle = v1::InferenceBundle { model: listed.clone(), ..Default::default() };
+        let PinnedModel { shape, weights: base, .. } = PinnedModel::of(&bundle)
+            .map_err(|error| Error::refused(error.to_string()).named("bad_listing"))?;
+        Ok(Self { shape, base, weights: Vec::new(), adapter: None, texts, listed })
     }
 
     /// Returns the base model alone.
@@ -102,6 +119,9 @@ impl InferenceSource {
 
     /// Returns the description of the model, for prompts and answers of at most `context` tokens.
     pub fn describe(&self, context: usize) -> v1::InferenceModel {
+        if let Some(listed) = self.listed.clone() {
+            return v1::InferenceModel { context: context as u32, ..listed };
+        }
         let (sha256, bytes) = (sha256(&[&self.texts]), self.texts.len() as u64);
         let adapter = self.adapter.as_ref().map(|(lora, local)| {
             (&Lora { start: Some(local.file.clone()), ..lora.clone() }).into()
@@ -128,6 +148,11 @@ impl InferenceSource {
     /// # Errors
     /// Fails if a file cannot be opened.
     pub fn map(&self) -> Result<(Vec<WeightFile>, Option<WeightFile>)> {
+        if self.listed.is_some() {
+            return Err(Error::usage(
+                "the model is sold by use, so only its hosts have its weights",
+            ));
+        }
         let weights = self.weights.iter().map(|local| map_weights(&local.path));
         let adapter = self.adapter.as_ref().map(|(_, local)| map_weights(&local.path));
         Ok((weights.collect::<Result<_>>()?, adapter.transpose()?))
@@ -155,6 +180,9 @@ impl InferenceSource {
 
     /// Returns the number of bytes that [`Self::upload`] sends.
     pub fn upload_bytes(&self) -> u64 {
+        if self.listed.is_some() {
+            return 0;
+        }
         let weights = self.weights.iter().filter(|_| self.base.hub.is_none());
         let files = weights.chain(self.adapter.as_ref().map(|(_, local)| local));
         files.map(|local| local.file.bytes).sum::<u64>() + self.texts.len() as u64
@@ -171,6 +199,9 @@ impl InferenceSource {
         readers: Readers,
         pieces: &[v1::ModelPiece],
     ) -> Result<()> {
+        if self.listed.is_some() {
+            return Ok(());
+        }
         let uploader = Uploader { client, signer, readers };
         let whole = self.weights.iter().filter(|_| self.base.hub.is_none() && pieces.is_empty());
         for local in whole.chain(self.adapter.as_ref().map(|(_, local)| local)) {

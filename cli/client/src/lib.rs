@@ -10,6 +10,7 @@
 //! | Connect and sign | [`Client::builder`], [`keys`], [`Signer`] |
 //! | Run a program | [`array`](mod@array) |
 //! | Train a model | [`training`] |
+//! | Sell and buy models, data and programs | [`catalog`] |
 //! | Find and follow a job | [`Client::resolve_id`], [`Client::follow`], [`JobState`] |
 //! | Save and verify results | [`proof`], [`receipt`], [`model`] |
 //! | Use any other command or read | [`Client::submit_one`], [`ask!`], [`v1`], [`rpc`], [`transfer`] |
@@ -31,6 +32,7 @@
 
 pub mod array;
 mod cache;
+pub mod catalog;
 mod client;
 pub mod convert;
 pub mod duration;

@@ -29,7 +29,7 @@ const ORDER_WAIT_S: u64 = 120;
 const AWAY_S: u64 = 60;
 const RENTAL_S_MAX: u64 = 30 * 86_400;
 
-/// Submits a job for the batch's missing sequences, which may spend `budget`, and returns its id.
+/// Submits a job for the batch's missing sequences, with `budget` for rent, and returns its id.
 pub(crate) async fn submit(
     buyer: &Buyer,
     batch: &Batch,
@@ -45,15 +45,21 @@ pub(crate) async fn submit(
         if bytes >= PART_BYTES || missing.peek().is_none() {
             let requests = std::mem::take(&mut requests);
             let positions = requests.iter().map(|request| request.position).collect();
+            let tokens_max = requests.iter().map(v1::InferenceRequest::billable_tokens).sum();
             let sha256 = batch
                 .pinned
                 .store(buyer, &v1::InferenceRequests { requests }.encode_to_vec())
                 .await?;
-            parts.push(v1::RequestPart { sha256: sha256.into(), positions });
+            parts.push(v1::RequestPart { sha256: sha256.into(), positions, tokens_max });
             bytes = 0;
         }
     }
+    let tokens_max = parts.iter().map(|part| part.tokens_max).sum();
     let (mut job, model) = (batch.pinned.job(buyer, terms, parts).await?, &batch.pinned.model);
+    job.listings = terms
+        .listing
+        .as_ref()
+        .map(|of| v1::ListingUse { listings: vec![of.entry.id.clone()], tokens_max });
     job.memory_bytes = model.memory_bytes(&model.all_layers());
     let (machines, checks) = (&plan.placement.machines, job.verification.get_or_insert_default());
     checks.at_once = checks.at_once.min(job.tasks.div_ceil(machines.len() as u64) as u32);

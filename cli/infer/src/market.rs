@@ -5,6 +5,7 @@ use futures::future::LocalBoxFuture;
 use matrixai_answers::PinnedModel;
 use matrixai_client::{
     Client, Error, Result, Signer, ask,
+    catalog::CatalogListing,
     inference::InferenceSource,
     money::units,
     transfer::{self, Readers},
@@ -62,6 +63,23 @@ pub struct MarketTerms {
     pub stages: Option<u32>,
     /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
     pub uses_own_machines: bool,
+    /// The model's listing, if it is sold by use.
+    pub listing: Option<CatalogListing>,
+}
+
+impl MarketTerms {
+    /// Restricts the terms to the hosts of a model that is sold by use.
+    ///
+    /// # Errors
+    /// Fails if the terms ask for stages, whose hidden states would reveal the weights.
+    pub fn with_listing(self, listing: CatalogListing) -> Result<Self> {
+        if self.stages.is_some_and(|stages| stages > 1) {
+            return Err(Error::usage("a model that is sold by use cannot be split into stages"));
+        }
+        let wanted = self.query.map(|query| format!(" && ({query})")).unwrap_or_default();
+        let query = Some(format!("({}){wanted}", listing.terms.hosts));
+        Ok(Self { query, stages: Some(1), listing: Some(listing), ..self })
+    }
 }
 
 /// A model with the salt and the vault that all its jobs share.

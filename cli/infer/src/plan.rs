@@ -4,7 +4,9 @@
 use crate::market::{Buyer, Candidate, MarketTerms};
 use matrixai_answers::{ModelShape, PinnedModel};
 use matrixai_client::{
-    Error, Result, duration,
+    Error, Result,
+    catalog::royalty_limit,
+    duration,
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
@@ -46,6 +48,8 @@ pub struct Workload {
     pub sequences: u64,
     /// The expected number of tokens of all prompts and answers.
     pub tokens: u64,
+    /// The number of tokens if every answer reaches its limit.
+    pub tokens_max: u64,
 }
 
 impl Workload {
@@ -54,7 +58,11 @@ impl Workload {
         let tokens = |of: &v1::InferenceRequest| {
             of.prompt.len() as u64 + u64::from(of.tokens_max.min(ANSWER_TOKENS_EXPECTED))
         };
-        Self { sequences: sequences.len() as u64, tokens: sequences.iter().map(tokens).sum() }
+        Self {
+            sequences: sequences.len() as u64,
+            tokens: sequences.iter().map(tokens).sum(),
+            tokens_max: sequences.iter().map(v1::InferenceRequest::billable_tokens).sum(),
+        }
     }
 
     /// Returns the probability with which each answer is checked, in millionths.
@@ -84,6 +92,8 @@ pub struct Plan {
     /// The expected cost and the budget, in minor units, including fees.
     pub expected_cost: u128,
     pub budget: u128,
+    /// The part of the budget that is reserved for a listed model's royalty and its fee.
+    pub royalty_limit: u128,
     /// The cost of a million tokens while all machines are busy, in minor units.
     pub price_per_million: u128,
     pub(crate) fee_bp: u32,
@@ -223,21 +233,24 @@ impl Plan {
         let expected_s = (workload.tokens as f64 * checked / tokens_per_s).ceil() as u64;
         let offers = placement.machines.iter().flat_map(|machine| &machine.offer);
         let least_s = offers.map(|offer| offer.duration_min_s).fold(BILLED_S_MIN, u64::max);
-        let budget = terms
-            .budget
-            .unwrap_or_else(|| cost((BUDGET_FACTOR * expected_s).max(BUDGET_S_MIN).max(least_s)));
+        let royalty = |tokens| royalty_limit(terms.listing.as_slice(), tokens, fee_bp);
+        let royalty_limit = royalty(workload.tokens_max);
+        let budget = terms.budget.unwrap_or_else(|| {
+            royalty_limit + cost((BUDGET_FACTOR * expected_s).max(BUDGET_S_MIN).max(least_s))
+        });
         // Each machine's share is rounded up separately.
-        let least = cost(least_s + 1);
+        let least = cost(least_s + 1) + royalty_limit;
         if budget < least {
             let machines = count(placement.machines.len() as u64, "machine");
+            let royalty = if royalty_limit > 0 { " with the royalty" } else { "" };
             let text = format!(
-                "the shortest rental of {machines} needs a budget of {} MAI",
+                "the shortest rental of {machines}{royalty} needs a budget of {} MAI",
                 at_most(least)
             );
             return Err(Error::refused(text).named("total_too_low"));
         }
         let price_per_million = (cost(3_600) as f64 / 3_600.0 * 1e6 / tokens_per_s) as u128;
-        let expected_cost = cost(expected_s.max(BILLED_S_MIN));
+        let expected_cost = cost(expected_s.max(BILLED_S_MIN)) + royalty(workload.tokens);
         Ok(Self {
             placement,
             workload,
@@ -245,6 +258,7 @@ impl Plan {
             expected_s,
             expected_cost,
             budget,
+            royalty_limit,
             price_per_million,
             fee_bp,
         })
@@ -273,10 +287,15 @@ impl Plan {
             let tokens = only_answering(format!(" for about {tokens} tokens"));
             lines.push(("Time", format!("about {time}{tokens}")));
         }
+        if self.royalty_limit > 0 {
+            let (limit, tokens) = (at_most(self.royalty_limit), self.workload.tokens_max);
+            lines.push(("Royalty", format!("at most {limit} MAI, for up to {tokens} tokens")));
+        }
         if !is_rented {
+            let cost = if self.royalty_limit > 0 { "only the royalty" } else { "nothing" };
             lines.push((
                 "Cost",
-                "nothing, and answers are not checked, since no machine is rented".to_owned(),
+                format!("{cost}, and answers are not checked, since no machine is rented"),
             ));
             return lines;
         }
@@ -318,6 +337,12 @@ impl Plan {
 fn shortage(terms: &MarketTerms, model: &PinnedModel, all: &[Candidate]) -> Error {
     let needed = format::bytes(model.memory_bytes(&model.all_layers()));
     let place = if terms.uses_own_machines { "of yours" } else { "on the market" };
+    if let Some(query) = terms.query.as_ref().filter(|_| terms.listing.is_some()) {
+        let text = format!(
+            "no machine {place} has {needed} of memory and is a host of this listing: {query}"
+        );
+        return Error::refused(text).named("no_machines");
+    }
     let matching = if terms.query.is_some() { " that matches --where" } else { "" };
     let text = match (all.iter().map(|machine| machine.ram_bytes).max(), terms.stages) {
         (None, _) => format!("no machine {place}{matching} can run language models"),
@@ -465,8 +490,8 @@ mod tests {
 
     #[test]
     fn a_small_batch_has_a_larger_share_checked() {
-        let shares =
-            [1, 16, 160, 10_000].map(|sequences| Workload { sequences, tokens: 0 }.share_e6());
+        let shares = [1, 16, 160, 10_000]
+            .map(|sequences| Workload { sequences, ..Workload::default() }.share_e6());
         assert_eq!(shares, [E6, 500_000, 50_000, 50_000]);
     }
 }

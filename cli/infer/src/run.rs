@@ -14,6 +14,7 @@ use crate::{
 };
 use matrixai_client::{
     Error, JobState, Result,
+    catalog::royalty_cost,
     format::{count, short_id},
     inference::InferenceSource,
     proof::{RecordKind, SignedRecord},
@@ -39,6 +40,11 @@ pub struct MarketTotals {
     /// The amount that the jobs have cost or still reserve, in minor units.
     #[serde(skip)]
     pub cost: u128,
+    /// The part of the cost that is a listed model's royalty and its fee, and the tokens billed.
+    #[serde(skip)]
+    pub royalty: u128,
+    #[serde(skip)]
+    pub billed_tokens: u64,
     pub checks: u32,
     pub equal: u32,
     pub unchecked: u32,
@@ -140,7 +146,8 @@ impl<'a> BatchRun<'a> {
     ) -> Result<Vec<u8>> {
         batch.save()?;
         batch.pinned.upload(self.buyer, source).await?;
-        let job = array_job::submit(self.buyer, batch, self.terms, plan, plan.budget).await?;
+        let rent = plan.budget.saturating_sub(plan.royalty_limit);
+        let job = array_job::submit(self.buyer, batch, self.terms, plan, rent).await?;
         self.submitted.push(job.clone());
         Ok(job)
     }
@@ -157,7 +164,7 @@ impl<'a> BatchRun<'a> {
         mut plan: Plan,
         progress: &dyn Fn(&Batch),
     ) -> Result<()> {
-        let budget = plan.budget;
+        let mut budget = plan.budget;
         for _ in 0..ROUNDS_MAX {
             if plan.placement.is_staged() {
                 self.run_stages(batch, source, &plan, progress).await?;
@@ -176,6 +183,7 @@ impl<'a> BatchRun<'a> {
             {
                 break;
             }
+            budget = budget.saturating_sub(royalty_cost(&last));
             let left = budget.saturating_sub(self.buyer.committed(&self.submitted).await?);
             let distrusted = self
                 .totals(batch)
@@ -243,6 +251,10 @@ impl<'a> BatchRun<'a> {
             let checks = checks_of(&job);
             totals.jobs.push(hex::encode(&job.id));
             totals.open_jobs.extend(JobState::of(&job).is_open().then(|| hex::encode(&job.id)));
+            totals.cost += royalty_cost(&job);
+            totals.royalty += royalty_cost(&job);
+            totals.billed_tokens +=
+                job.array.iter().flat_map(|of| &of.royalties).map(|of| of.units).sum::<u64>();
             totals.checks += checks.checks;
             totals.equal += checks.equal;
             totals.unchecked += checks.unchecked;

@@ -15,6 +15,7 @@ use matrixai_answers::{
 };
 use matrixai_client::{
     Error, Result,
+    catalog::is_reference,
     format::{count, short_id},
     inference::InferenceSource,
     proof::{CheckFinding, RecordKind, SignedRecord, TrustAnchor, Verification},
@@ -66,6 +67,15 @@ pub fn verify(
         check_files(&batch, &mut found)?;
         let records = check_records(&batch, anchor, &mut found)?;
         check_commitments(&batch, &records, &mut found)?;
+        let mut receipts = batch.journal.answers.values().flat_map(|proven| &proven.stages);
+        if *recomputation == Recomputation::Sample
+            && is_reference(&batch.settings().source)
+            && receipts.all(|stage| records.contains_key(&stage.job))
+        {
+            let text = "no answer was recomputed here, because the model is sold by use";
+            found.unchecked.push(finding("answers", text));
+            return Ok(());
+        }
         let positions = choose(&batch, recomputation)?;
         if positions.is_empty() {
             found.unchecked.push(finding("answers", "no answer was recomputed on this computer"));

@@ -21,7 +21,7 @@ use matrixai_client::{
     duration,
     format::{count, short_id},
     ids::IdKind,
-    money::wire_mai,
+    money::{mai, wire_mai},
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -47,7 +47,13 @@ pub(super) async fn confirm_and_submit(
     yes: bool,
 ) -> Result<(Vec<PreparedArray>, Vec<Vec<u8>>)> {
     let plan = client.plan_arrays(signer, arrays).await?;
-    let costs: Vec<String> = plan.commands().filter_map(describe_rental).collect();
+    let mut costs: Vec<String> = plan.commands().filter_map(describe_rental).collect();
+    if plan.royalty_limit() > 0 {
+        costs.push(format!(
+            "the royalties add at most {} MAI, fees included",
+            mai(plan.royalty_limit())
+        ));
+    }
     if !costs.is_empty() {
         confirm::announce(&costs.join("\n"), yes)?;
     }

@@ -9,7 +9,12 @@ use crate::{
 };
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_client::{
-    Error, Result, format::count, inference::InferenceSource, money, training::InputReader,
+    Error, Result,
+    catalog::{CatalogListing, is_reference},
+    format::count,
+    inference::InferenceSource,
+    money,
+    training::InputReader,
 };
 use matrixai_infer::{
     Batch, BatchRun, BatchSettings, BatchTotals, MarketTotals, Placement, Plan, PromptOptions,
@@ -23,7 +28,12 @@ use std::path::Path;
 pub(crate) const JOB_NAME: &str = "infer";
 
 pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
-    let (mut batch, source) = open(args, &inputs::reader())?;
+    let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
+    let (mut listing, listed) = open_listed(context, given).await?.unzip();
+    let (mut batch, mut source) = open_with(args, &inputs::reader(), listed)?;
+    if source.is_none() && !args.here && !batch.missing().is_empty() {
+        (listing, source) = open_listed(context, Some(&batch.settings().source)).await?.unzip();
+    }
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} answers, {eta} left");
     let bar = ProgressBar::no_length()
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
@@ -47,6 +57,10 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     } else {
         let (buyer, terms) =
             (market::buyer(context).await?, args.market.terms(JOB_NAME, args.machines)?);
+        let terms = match listing {
+            Some(listing) => terms.with_listing(listing)?,
+            None => terms,
+        };
         let mut run = BatchRun::new(&buyer, &terms);
         let work = async {
             if is_batch_directory(&args.out) && !args.market.plan {
@@ -109,6 +123,26 @@ pub(crate) fn open(
     args: &InferArgs,
     reader: &InputReader,
 ) -> Result<(Batch, Option<InferenceSource>)> {
+    open_with(args, reader, None)
+}
+
+/// Opens a model if it is a listing that is sold by use.
+async fn open_listed(
+    context: &CliContext,
+    model: Option<&str>,
+) -> Result<Option<(CatalogListing, InferenceSource)>> {
+    let Some(reference) = model.filter(|model| is_reference(model)) else { return Ok(None) };
+    let client = context.client().await?;
+    let listing = client.find_listing(reference, &[]).await?;
+    client.open_listed_model(&listing).await.map(|source| Some((listing, source)))
+}
+
+/// Works like [`open`], and takes the `listed` model in place of local files if there is one.
+fn open_with(
+    args: &InferArgs,
+    reader: &InputReader,
+    listed: Option<InferenceSource>,
+) -> Result<(Batch, Option<InferenceSource>)> {
     let exists = is_batch_directory(&args.out);
     let Some((model, input)) = args.model.as_ref().zip(args.input.as_ref()) else {
         if !exists {
@@ -123,7 +157,8 @@ pub(crate) fn open(
     // A mistyped file is reported before gigabytes of weights are downloaded.
     std::fs::metadata(input)
         .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
-    let source = InferenceSource::open(model, args.revision.as_deref(), reader)?;
+    let source = listed
+        .map_or_else(|| InferenceSource::open(model, args.revision.as_deref(), reader), Ok)?;
     let absolute = Path::new(model).canonicalize().map(|path| path.display().to_string());
     let settings = BatchSettings {
         name: default_name(Path::new(model)),
@@ -239,6 +274,15 @@ fn report(
                 .map(|id| line("Rejected", &format!("the answers of machine {id:.8}"))),
         );
         let verb = if market.open_jobs.is_empty() { "" } else { "at most " };
+        if market.royalty > 0 {
+            let (royalty, tokens) = (rounded(market.royalty), market.billed_tokens);
+            value["market"]["royalty"] = json!(money::mai(market.royalty));
+            value["market"]["billed_tokens"] = json!(tokens);
+            lines.push(line(
+                "Royalty",
+                &format!("{verb}{royalty} MAI, with {tokens} tokens billed"),
+            ));
+        }
         lines.push(line("Cost", &format!("{verb}{} MAI", rounded(market.cost))));
         let running = |id: &String| {
             line("Running", &format!("job {id:.8}, which `matrixai stop {id:.8}` ends"))

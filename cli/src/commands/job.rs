@@ -2,7 +2,9 @@
 //! receipts.
 
 use super::{
-    CliContext, array, artifact, cluster, fetch, infer_file, listing, outputs, plan,
+    CliContext, array, artifact,
+    catalog_references::job_file_text,
+    cluster, fetch, infer_file, listing, outputs, plan,
     progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
     retry, spot_check,
 };
@@ -23,7 +25,6 @@ use matrixai_client::{
     model::{self, Evaluation},
     rpc::refusal,
     training::{
-        job_file_text,
         language::{LanguageFile, output_directory},
         table::TableJob,
     },
@@ -68,7 +69,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                      COLUMN`"
                 )));
             }
-            let text = job_file_text(&file)?;
+            let text = job_file_text(context, &file).await?;
             if is_array_job_file(&text) {
                 let mut arrays = read_job_file(&file, &text, &crate::terminal::observer())?;
                 if let Some(query) = query {
@@ -127,7 +128,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Explain { job } => plan::explain(context, &job).await,
         JobCommand::Plan { file } => {
-            let text = job_file_text(&file)?;
+            let text = job_file_text(context, &file).await?;
             if let Some(file) = InferenceFile::parse(&file, &text, &inputs::reader())? {
                 return infer_file::plan(context, file).await;
             }

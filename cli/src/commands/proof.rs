@@ -91,6 +91,11 @@ async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<
     let client = context.client().await?;
     let job = client.job(&id).await?;
     if job.array.as_ref().and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm) {
+        if job.array.as_ref().is_some_and(|array| array.royalties.is_some()) {
+            let text =
+                "this job has no receipt, because a replay needs listings that are sold by use";
+            return Err(Error::refused(text).named("no_proof"));
+        }
         let tasks = WasmReceipt(folder).save(&client, &id).await?;
         let value = json!({ "job": hex::encode(id), "folder": name.to_string(), "tasks": tasks });
         output::show(context.format, &value, || {

@@ -52,6 +52,7 @@ impl ModelMarketArgs {
             machines,
             stages: self.stages,
             uses_own_machines: self.own_machines,
+            listing: None,
         })
     }
 
@@ -70,8 +71,11 @@ impl ModelMarketArgs {
             plan.describe(&pinned.model).into_iter().map(|(label, text)| line(label, &text)),
         );
         if !self.plan {
-            return confirm::announce(&lines.join("\n"), self.yes || self.own_machines)
-                .map(|()| true);
+            return confirm::announce(
+                &lines.join("\n"),
+                self.yes || self.own_machines && plan.royalty_limit == 0,
+            )
+            .map(|()| true);
         }
         let value = json!({
             "machines": plan.placement.machine_count(),
@@ -81,6 +85,7 @@ impl ModelMarketArgs {
             "expected_s": plan.expected_s,
             "expected_cost": money::mai(plan.expected_cost),
             "price_per_million_tokens": money::mai(plan.price_per_million),
+            "royalty_limit": money::mai(plan.royalty_limit),
             "budget": money::mai(plan.budget),
         });
         output::show(context.format, &value, || lines.join("\n"));

@@ -88,8 +88,13 @@ pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Opti
     let terms = market.terms(args.market.name.as_deref().unwrap_or("train"), None)?;
     let (steps, batch) = (u64::from(run.spec.steps()), u64::from(run.spec.batch));
     let tokens = PASSES_PER_TOKEN * steps * batch * u64::from(run.language.mean_tokens);
-    let plan =
-        Plan::of(&buyer, &terms, &pinned.model, Workload { sequences: steps, tokens }).await?;
+    let plan = Plan::of(
+        &buyer,
+        &terms,
+        &pinned.model,
+        Workload { sequences: steps, tokens, tokens_max: tokens },
+    )
+    .await?;
     check_pass_size(run, &plan)?;
     if !market.approve(context, vec![prepared.summary()], (&plan, &pinned, &source))? {
         return Ok(None);

@@ -24,10 +24,18 @@ pub enum Flow {
 
 /// The causes of money movements that an account statement shows as losses.
 const LOSSES: [&str; 2] = ["pay_returned", "slash"];
-/// The causes of money movements that an account statement shows as earnings of machines and their
-/// owners.
-const EARNINGS: [&str; 7] =
-    ["earn", "pay_rent", "pay_training", "pay_verification", "pool_fee", "reward", "subsidy"];
+/// The causes of money movements that an account statement shows as earnings of machines, their
+/// owners and the catalog's sellers.
+const EARNINGS: [&str; 8] = [
+    "earn",
+    "pay_rent",
+    "pay_training",
+    "pay_verification",
+    "pool_fee",
+    "reward",
+    "royalty",
+    "subsidy",
+];
 
 impl Flow {
     /// Returns the statement category of a money movement.

@@ -49,10 +49,11 @@ const SECTIONS: [(Section, &str, &str); 4] = [
     (Section::Network, "/network", "Network"),
 ];
 
-const NETWORK: [(&str, &str); 8] = [
+const NETWORK: [(&str, &str); 9] = [
     ("/network", "Coordinators"),
     ("/machines", "Machines"),
     ("/pools", "Pools"),
+    ("/catalog", "Catalog"),
     ("/drilling", "Benchmarking"),
     ("/power", "Contribution"),
     ("/blocks", "Blocks"),

@@ -3,6 +3,7 @@
 
 pub(crate) mod account;
 pub(crate) mod blocks;
+pub(crate) mod catalog;
 pub(crate) mod check;
 pub(crate) mod drilling;
 pub(crate) mod economy;

@@ -68,6 +68,8 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         "/machines/{id}" => pages::machine::page,
         "/pools" => pages::pools::page,
         "/pools/{name}" => pages::pools::detail_page,
+        "/catalog" => pages::catalog::page,
+        "/catalog/{id}" => pages::catalog::detail_page,
         "/drilling" => pages::drilling::page,
         "/power" => pages::power::page,
         "/power/{id}" => pages::power::detail_page,

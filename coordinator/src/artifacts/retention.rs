@@ -1,7 +1,7 @@
 //! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently
-//! closed job or drilling campaign references it. Other artifacts are deleted, which releases their
-//! quota. Job rows keep the hashes permanently, so anyone who has the data can still prove that it
-//! is the original.
+//! closed job or drilling campaign, or a current or recently withdrawn listing, references it.
+//! Other artifacts are deleted, which releases their quota. Job rows keep the hashes permanently,
+//! so anyone who has the data can still prove that it is the original.
 //!
 //! Each coordinator applies retention independently, using ledger time. A file's timestamp is never
 //! earlier than the ledger time at which it was last stored, so a clock jump cannot make it expire.
@@ -15,7 +15,10 @@ use super::{
     is_stored,
 };
 use crate::shared::Shared;
-use matrixai_proto::v1::Bundle;
+use matrixai_proto::{
+    bounded::{self, Described},
+    v1::{Bundle, ListingManifest},
+};
 use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX};
 use matrixai_state::{
     State,
@@ -77,12 +80,14 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         if keep_days != 0 && hourly {
             let disk = Arc::clone(&shared.artifacts().disk);
             let bundles = bundles(&state, before_ms);
-            let all_here = shared.artifacts().fetch_bundles(&bundles).await;
+            let manifests = manifests(&state, before_ms);
+            let all_here = shared.artifacts().fetch_bundles(&(&bundles | &manifests)).await;
             let named = move |old: &mut BTreeSet<Hash>| {
                 if !all_here {
                     return old.clear();
                 }
                 bundles.iter().for_each(|bundle| exclude_bundle(&disk, bundle, old));
+                manifests.iter().for_each(|manifest| exclude_listing(&disk, manifest, old));
                 state.jobs().for_each(|row| exclude_training_job(&state, row, before_ms, old));
                 let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
                 arrays.for_each(|row| exclude_array_job(&state, row, before_ms, old));
@@ -224,16 +229,35 @@ fn bundles(state: &State, before_ms: u64) -> BTreeSet<Hash> {
 /// Removes a bundle and all the artifacts that it references from the deletion set.
 fn exclude_bundle(disk: &DiskStore, hash: &Hash, from: &mut BTreeSet<Hash>) {
     from.remove(hash);
-    let Ok(Some((file, _))) = disk.read(hash) else { return };
-    let mut bytes = Vec::new();
-    let bundle = file
-        .take(BUNDLE_BYTES_MAX)
-        .read_to_end(&mut bytes)
-        .ok()
-        .and_then(|_| matrixai_proto::bounded::decode::<Bundle>(&bytes).ok());
-    for named in bundle.iter().flat_map(Bundle::artifacts) {
+    for named in read_stored(disk, hash).iter().flat_map(Bundle::artifacts) {
         from.remove(named);
     }
+}
+
+/// Returns the manifests of the listings that were not withdrawn before `before_ms`, or that an open
+/// job uses.
+fn manifests(state: &State, before_ms: u64) -> BTreeSet<Hash> {
+    let recent = state
+        .catalog_entries()
+        .filter(|row| row.withdrawn_ms.is_none_or(|at_ms| at_ms >= before_ms));
+    let open =
+        state.newest_job_ids().filter(|id| state.array(*id).is_some_and(|row| !row.state.closed()));
+    recent.chain(open.flat_map(|id| state.listings_of(id))).map(|row| row.terms.manifest).collect()
+}
+
+/// Removes a listing's manifest and contents from the deletion set.
+fn exclude_listing(disk: &DiskStore, manifest: &Hash, from: &mut BTreeSet<Hash>) {
+    from.remove(manifest);
+    for named in read_stored(disk, manifest).iter().flat_map(ListingManifest::artifacts) {
+        from.remove(named);
+    }
+}
+
+/// Decodes a bundle or a manifest that this coordinator stores.
+fn read_stored<M: Described>(disk: &DiskStore, hash: &Hash) -> Option<M> {
+    let ((file, _), mut bytes) = (disk.read(hash).ok()??, Vec::new());
+    file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    bounded::decode(&bytes).ok()
 }
 
 /// Removes the programs of recent or proposed benchmark (drilling) campaigns from the set of
@@ -354,6 +378,49 @@ mod tests {
                 .for_each(|bundle| exclude_bundle(&disk, bundle, &mut old));
             assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
         }
+    }
+
+    #[test]
+    fn a_listing_keeps_its_contents_until_a_period_after_its_withdrawal() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
+        let file = |name| v1::ModelFile { sha256: vec![name; 32], ..Default::default() };
+        let model = v1::InferenceModel {
+            weights: Some(v1::BaseModel { hub: None, files: vec![file(1)] }),
+            adapter: Some(v1::Lora { start: Some(file(2)), ..Default::default() }),
+            texts: Some(file(3)),
+            ..Default::default()
+        };
+        let parts = vec![v1::PackPart { sha256: vec![4; 32], bytes: 1 }];
+        let files = Some(v1::Pack { parts, ..Default::default() });
+        let bytes = ListingManifest { files, model: Some(model) }.encode_to_vec();
+        let hash = sha256(&[&bytes]);
+        let mut upload = disk.upload(hash, bytes.len() as u64, 0).unwrap();
+        upload.write(&bytes).unwrap();
+        upload.commit().unwrap();
+        let [name, kind, licence, price] = ["a", "model", "MIT", "1"].map(str::to_owned);
+        let terms = v1::PublishListing {
+            name: name.clone(),
+            kind,
+            licence,
+            price,
+            manifest: hash.into(),
+            vault: vec![7; 16],
+            ..Default::default()
+        };
+        let commands = [
+            Kind::CreateAccount(CreateAccount::default()),
+            Kind::PublishListing(terms.into()),
+            Kind::WithdrawListing(v1::WithdrawListing { name }),
+        ];
+        let deleted = |applied: usize, before_ms| {
+            let mut old: BTreeSet<Hash> = (1..=5).map(|name| [name; 32]).chain([hash]).collect();
+            for manifest in manifests(&rows::state(commands[..applied].to_vec()), before_ms) {
+                exclude_listing(&disk, &manifest, &mut old);
+            }
+            old.len()
+        };
+        assert_eq!([deleted(2, u64::MAX), deleted(3, 0), deleted(3, u64::MAX)], [1, 1, 6]);
     }
 
     #[test]

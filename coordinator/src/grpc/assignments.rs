@@ -94,7 +94,9 @@ fn wire_task(task: Task) -> Wire {
             custody,
             agreement,
             verified,
+            listings,
         } => Wire::Array(v1::ArrayTask {
+            listings: listings.into_iter().map(Into::into).collect(),
             verified,
             job: job.0.to_vec(),
             attempt,
@@ -168,7 +170,9 @@ fn wire_task(task: Task) -> Wire {
             task,
             streamed,
             decides,
+            listing,
         } => Wire::CheckAnswer(v1::CheckAnswerTask {
+            listing: listing.map(Into::into),
             job: job.0.to_vec(),
             owner: owner.0.to_vec(),
             agreement: agreement.0.to_vec(),

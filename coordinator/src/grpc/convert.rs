@@ -6,6 +6,7 @@
 mod admin;
 mod arrays;
 pub(crate) mod blocks;
+mod catalog;
 mod drilling;
 mod economy;
 mod ids;
@@ -21,6 +22,7 @@ mod verification;
 
 pub(crate) use admin::policy;
 pub(crate) use arrays::{explained, part, planned, reports};
+pub(crate) use catalog::{catalog_entry, catalog_page};
 pub(crate) use drilling::{drilling, unit};
 pub(crate) use economy::economy;
 pub(crate) use ids::ids;

@@ -3,8 +3,9 @@
 use super::convert;
 use crate::shared::Shared;
 use matrixai_proto::v1::{
-    ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply, ExplainOfferRequest,
-    ExplainOrderReply, ExplainOrderRequest, GetPoolReply, GetPoolRequest, ListMachinesReply,
+    CatalogEntry, ExplainMachineReply, ExplainMachineRequest, ExplainOfferReply,
+    ExplainOfferRequest, ExplainOrderReply, ExplainOrderRequest, GetCatalogEntryRequest,
+    GetPoolReply, GetPoolRequest, ListCatalogReply, ListCatalogRequest, ListMachinesReply,
     ListMachinesRequest, ListOffersReply, ListOffersRequest, ListOrdersReply, ListOrdersRequest,
     ListPoolsReply, ListPoolsRequest, ListTradesReply, ListTradesRequest, SearchOffersReply,
     SearchOffersRequest, SuggestPriceReply, SuggestPriceRequest, market_server::Market,
@@ -148,6 +149,22 @@ impl Market for MarketService {
         let row =
             state.pool(&name).ok_or_else(|| convert::unknown("pool", &name.escape_debug()))?;
         Ok(Response::new(convert::pool(&state, row)))
+    }
+
+    async fn list_catalog(
+        &self,
+        request: Request<ListCatalogRequest>,
+    ) -> Result<Response<ListCatalogReply>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        convert::catalog_page(&state, request.get_ref()).map(Response::new)
+    }
+
+    async fn get_catalog_entry(
+        &self,
+        request: Request<GetCatalogEntryRequest>,
+    ) -> Result<Response<CatalogEntry>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        convert::catalog_entry(&state, request.get_ref()).map(Response::new)
     }
 
     async fn explain_order(

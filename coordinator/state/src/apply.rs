@@ -8,8 +8,10 @@
 use crate::{
     accounts,
     admin::{self, rights::Right},
-    agreements, arrays, beacon, blocks,
-    command::{Command, HoldFunds, PostHold, VoidHold, pools::PoolCommand},
+    agreements, arrays, beacon, blocks, catalog,
+    command::{
+        Command, HoldFunds, PostHold, VoidHold, catalog::CatalogCommand, pools::PoolCommand,
+    },
     context::Context,
     decode, drilling,
     effect::{Applied, Memo},
@@ -257,6 +259,14 @@ impl State {
                 let signer =
                     if matches!(*c, PoolCommand::Leave(_)) { account() } else { participant() };
                 pools::commands::apply(self, ctx, signer?, *c).into()
+            }
+            Command::Catalog(c) => {
+                let signer = if matches!(c, CatalogCommand::Withdraw(_)) {
+                    account()
+                } else {
+                    participant()
+                };
+                catalog::commands::apply(self, ctx, signer?, c).into()
             }
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
             Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),

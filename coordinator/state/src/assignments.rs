@@ -14,6 +14,7 @@ use crate::{
     ids::{AccountId, AgreementId, Hash, JobId, MachineId, UnitId},
     rows::{arrays::PartialReportRow, jobs::JobRow},
 };
+use matrixai_proto::catalog::GrantedListing;
 use matrixai_protocol::{
     array::{ArraySpec, Program},
     blocks::BlockHeader,
@@ -223,6 +224,8 @@ pub enum Task {
         agreement: Option<AgreementId>,
         /// Whether the job is a verified program.
         verified: bool,
+        /// The listings of the catalog that the job uses.
+        listings: Vec<GrantedListing>,
     },
     /// Return the unstarted chunks of an array lease, from a given chunk onwards.
     ReturnBlocks {
@@ -280,6 +283,8 @@ pub enum Task {
         streamed: bool,
         /// Whether another verifier has contradicted the answer.
         decides: bool,
+        /// The job's model, if it is a listing of the catalog.
+        listing: Option<GrantedListing>,
     },
 }
 

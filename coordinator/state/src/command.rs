@@ -6,6 +6,7 @@
 
 pub(crate) mod arrays;
 pub(crate) mod blocks;
+pub(crate) mod catalog;
 pub(crate) mod drilling;
 pub(crate) mod keys;
 pub(crate) mod market;
@@ -19,6 +20,7 @@ pub use arrays::{
     ShareJob, SubmitArray,
 };
 pub use blocks::BlockCommand;
+pub use catalog::{CatalogCommand, RequestedListings};
 pub use drilling::{CommitUnit, PublishCampaign, ReportFinding, RevealUnit, ShowRows};
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
@@ -174,6 +176,8 @@ pub enum Command {
     RerunCompared(RerunCompared),
     /// Creates, updates, joins or leaves a computing pool.
     Pool(Box<PoolCommand>),
+    /// Publishes, withdraws or buys a listing of the catalog.
+    Catalog(CatalogCommand),
 }
 
 impl Command {
@@ -239,6 +243,7 @@ impl Command {
             Command::ReportFetching(_) => 112,
             Command::Block(command) => command.number(),
             Command::Step(command) => command.number(),
+            Command::Catalog(command) => command.number(),
             Command::Pool(command) => command.number(),
             Command::SampleAnswer(_) => 140,
             Command::AnswerChecked(_) => 141,

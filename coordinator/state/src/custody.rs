@@ -12,13 +12,17 @@
 //!
 //! The outputs of a verified program are `withheld`, in one scope for each machine. Nobody reads them
 //! until they are released, and then they count as `made`.
+//!
+//! The contents of a listing are `given`. Its buyers may read them, and so may its hosts while they
+//! work for a job that uses it. A host must ask in the listing's name instead of the job's, so that
+//! a hash in a buyer's bundle never opens them.
 
 pub(crate) mod tables;
 
 use crate::{
     arrays::{parallel_leases, reruns, verification},
     command::arrays::ShareJob,
-    ids::{AccountId, JobId, MachineId},
+    ids::{AccountId, JobId, ListingId, MachineId},
     outcome::{Detail, Outcome, Refusal},
     rows::machines::Lease,
     state::{Signer, State},
@@ -139,6 +143,8 @@ impl State {
                     let is_reader =
                         || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
                     scope.contents != Contents::Secret && (account == scope.owner || is_reader())
+                        || scope.contents == Contents::Given
+                            && self.has_bought(account, scope.owner, scope.vault)
                 }
                 Signer::Machine(..) => leased.contains(&scope),
                 // Coordinators authenticate to each other by other means.
@@ -157,7 +163,18 @@ impl State {
         let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
         let checked: BTreeSet<JobId> =
             verification::elected(self, machine).map(|(job, _)| job).collect();
-        let jobs = arrays.chain(row.job).chain(replayed).chain(checked);
+        let mut jobs = arrays.chain(row.job).chain(replayed).chain(checked);
+        if let Some(listing) = only.and_then(|id| self.catalog_entry(ListingId(id.0))) {
+            let is_hosted = jobs.any(|job| {
+                self.listings_of(job).any(|of| of.id == listing.id) && self.may_host(row, job)
+            });
+            let (owner, vault) = (listing.owner, listing.terms.vault);
+            return Vec::from_iter(is_hosted.then_some(AccessScope {
+                owner,
+                vault,
+                contents: Contents::Given,
+            }));
+        }
         let mut scopes = Vec::new();
         for job in jobs.filter(|job| only.is_none_or(|only| only == *job)) {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {

@@ -6,6 +6,7 @@
 
 mod arrays;
 pub(crate) mod blocks;
+mod catalog;
 mod orders;
 mod pools;
 mod steps;

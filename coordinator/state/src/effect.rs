@@ -121,11 +121,13 @@ pub enum Cause {
     OrderLapsed,
     /// A pool's operator received its share of a member's income.
     PoolFee,
+    /// A buyer paid the seller of a listing for its purchase or its use.
+    Royalty,
 }
 
 impl Cause {
     /// All reasons for which money can move.
-    const ALL: [Cause; 28] = [
+    const ALL: [Cause; 29] = [
         Cause::Faucet,
         Cause::Transfer,
         Cause::Hold,
@@ -154,6 +156,7 @@ impl Cause {
         Cause::OrderCancelled,
         Cause::OrderLapsed,
         Cause::PoolFee,
+        Cause::Royalty,
     ];
 
     /// Returns the name of this cause of a money movement as it appears in API messages.
@@ -186,6 +189,7 @@ impl Cause {
             Cause::Unspent => "unspent",
             Cause::OrderCancelled => "order_cancelled",
             Cause::OrderLapsed => "order_lapsed",
+            Cause::Royalty => "royalty",
             Cause::PoolFee => "pool_fee",
         }
     }

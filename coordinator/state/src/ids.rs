@@ -105,6 +105,11 @@ id!(
     HoldId
 );
 
+id!(
+    /// The id of a listing of the catalog: SHA-256("MatrixAI/listing/v1" || owner || name)[..20].
+    ListingId
+);
+
 impl From<JobId> for OrderId {
     fn from(job: JobId) -> Self {
         Self(job.0)

@@ -12,6 +12,7 @@ pub(crate) mod issue;
 pub(crate) mod job_holds;
 pub(crate) mod orders;
 pub(crate) mod pool_fees;
+pub(crate) mod purchases;
 pub(crate) mod stakes;
 pub mod supply;
 pub(crate) mod tables;

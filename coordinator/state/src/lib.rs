@@ -50,6 +50,7 @@ pub mod assignments;
 pub mod beacon;
 pub mod blocks;
 mod canonical;
+pub mod catalog;
 pub mod closing;
 pub mod command;
 mod context;

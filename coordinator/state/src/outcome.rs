@@ -411,6 +411,14 @@ refusals! {
     MachineInPool = 280, "machine_in_pool", "the machine's pool controls its offer; `pool leave` \
         withdraws it";
     NotInPool = 281, "not_in_pool", "the machine is not in a pool";
+    // Refusals 290–299 concern the catalog.
+    BadListing(detail) = 290, "bad_listing", "the listing is invalid";
+    UnknownListing = 291, "unknown_listing", "there is no such listing; `catalog list` shows the \
+        listings";
+    ListingExists = 292, "listing_exists", "the account has already published a listing with this \
+        name; choose another name";
+    ListingWithdrawn = 293, "listing_withdrawn", "the seller has withdrawn this listing";
+    ListingTerms(detail) = 294, "listing_terms", "the listing's terms do not allow this";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

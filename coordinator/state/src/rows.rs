@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod agreements;
 pub(crate) mod arrays;
 pub(crate) mod blocks;
+pub(crate) mod catalog;
 pub(crate) mod drilling;
 pub(crate) mod head;
 pub(crate) mod inquiries;

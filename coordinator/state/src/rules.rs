@@ -10,7 +10,7 @@
 //! | 2 | An offer is accepted only for a machine that is online and benchmarked, so that cheap offers of dead machines no longer use up an entry's matching budget. |
 //! | 3 | Any offer is accepted again, as in most clusters. Array tasks are durable as soon as they end, and get a grace period before they are stopped. An unanswered row challenge no longer suspends a machine permanently. A cluster switches its rules automatically. |
 //! | 4 | Spot checks continue while hundreds of work units are open. Machines return tasks that were dispatched but not started. Language models can be trained. Jobs can be private and run in containers. Rentals are billed by the second. Machines write blocks. |
-//! | 5 | An unreachable machine keeps its tasks for a while. A rented machine is not paid for tasks that it cannot start. GPU containers run only where the worker has tested one. Gangs can have private networks, and jobs can be interactive. Answers of language models are sampled and checked, and so are the tasks of verified programs. Machines can be sold through pools. |
+//! | 5 | An unreachable machine keeps its tasks for a while. A rented machine is not paid for tasks that it cannot start. GPU containers run only where the worker has tested one. Gangs can have private networks, and jobs can be interactive. Answers of language models are sampled and checked, and so are the tasks of verified programs. Machines can be sold through pools. A catalog sells models, data sets and applications. |
 
 pub mod switch;
 

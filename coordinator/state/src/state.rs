@@ -12,6 +12,7 @@ use crate::{
     arrays::tables::Arrays,
     beacon::tables::Beats,
     blocks::tables::BlockTables,
+    catalog::tables::Catalog,
     custody::tables::Custodies,
     drilling::tables::Drilling,
     earning::tables::Earnings,
@@ -55,7 +56,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 126] = [
+const ORDER: [&str; 132] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -75,6 +76,7 @@ const ORDER: [&str; 126] = [
     "verifications", "unsampled", "answer_checks", "open_checks", "elected", "provers", "late_verifiers",
     "reruns", "rerun_provers", "comparisons", "withheld", "track_records", "contingent",
     "pools", "pool_names", "pool_members", "pool_machines", "pool_affiliations", "pool_sales",
+    "listings", "listings_on_sale", "listing_counts", "purchases", "royalties", "billed_tokens",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -188,6 +190,7 @@ state! {
         steps: Steps,
         arrays: Arrays,
         custodies: Custodies,
+        catalog: Catalog,
         timers: Timers,
     }
     parts {

@@ -94,6 +94,9 @@ const COMMANDS: &[&str] = &[
     "update_pool price=2MAI fee=0 admit=false",
     "join machine=m1",
     "leave machine=m1",
+    "publish hosts=m1 applications=a",
+    "unlist name=a",
+    "buy listing=a",
 ];
 
 /// One example of each administrative action, in order of field number.

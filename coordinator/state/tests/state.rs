@@ -3,6 +3,7 @@
 
 mod administration;
 mod blocks;
+mod catalog;
 mod chaos;
 mod common;
 mod drilling;

@@ -3,7 +3,7 @@
 use crate::founded::{Cluster, TIMEOUT, until};
 use matrixai_proto::{
     envelope::Signer,
-    v1::{CreatePool, EnrolMachine, Inventory, command::Kind},
+    v1::{CreatePool, EnrolMachine, Inventory, PublishListing, command::Kind},
 };
 use prost::Message as _;
 use tokio::{
@@ -53,6 +53,7 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
         ("/market/", "No machines are on offer at the moment."),
         ("/jobs", "No job has been submitted yet."),
         ("/pools", "No pool has been created yet."),
+        ("/catalog", "Nothing is on sale yet."),
         ("/drilling", "No campaign has been published yet."),
     ] {
         let page = get(web, path).await;
@@ -127,6 +128,42 @@ async fn a_pool_page_shows_its_admission_query_as_text() {
         "{page}"
     );
     assert_eq!(get(web, "/pools/other").await.status, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_catalog_has_pages_and_shows_a_sellers_words_as_text() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
+    let (seller, _) = cluster.account().await;
+    let publish = |number| {
+        let [kind, description, licence, price] =
+            ["data", "<i>Maps", "<i>MIT", "0"].map(str::to_owned);
+        let (name, manifest, vault) = (format!("maps-{number}"), vec![1; 32], vec![1; 16]);
+        Kind::PublishListing(Box::new(PublishListing {
+            name,
+            kind,
+            description,
+            licence,
+            price,
+            manifest,
+            vault,
+            ..Default::default()
+        }))
+    };
+    let last =
+        hex::encode(&cluster.submit(&seller, (100..=200).map(publish).collect()).await[99].id);
+    let (web, next) = (cluster.web(0), format!("/catalog?after={last}"));
+    until("the first page is full", async || get(web, "/catalog").await.body.contains(&next)).await;
+    let rest = get(web, &next).await.body;
+    assert!(
+        rest.contains("maps-200") && !rest.contains("maps-199") && !rest.contains("<i>"),
+        "{rest}"
+    );
+    let page = get(web, &format!("/catalog/{last}")).await.body;
+    assert!(
+        page.contains("Maps") && page.contains("catalog download") && !page.contains("<i>"),
+        "{page}"
+    );
+    assert_eq!(get(web, &format!("/catalog/{}", "0".repeat(40))).await.status, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 //! their machines.
 
 use super::{
+    catalog::royalties,
     common::{list, mai, ut},
     inference::ModelJob,
 };
@@ -13,14 +14,20 @@ use serde_json::{Value, json};
 /// training fields are present but empty.
 pub fn job(job: &v1::Job) -> Value {
     match job.array {
-        Some(_) => merge([common_fields(job), training(job), array_fields(job), checks(job)]),
+        Some(_) => merge([
+            common_fields(job),
+            training(job),
+            array_fields(job),
+            checks(job),
+            royalties(job),
+        ]),
         None => merge([common_fields(job), training(job), language(job), step_fields(job)]),
     }
 }
 
 /// Returns the JSON view of an array job, without the training fields.
 pub fn array(job: &v1::Job) -> Value {
-    merge([common_fields(job), array_fields(job), checks(job)])
+    merge([common_fields(job), array_fields(job), checks(job), royalties(job)])
 }
 
 /// Merges the fields of several JSON objects into one.

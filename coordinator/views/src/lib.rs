@@ -11,6 +11,7 @@
 //! web API's meaning and the command line overrides it.
 
 mod account;
+mod catalog;
 mod common;
 mod inference;
 mod job;
@@ -21,6 +22,7 @@ mod progress;
 mod verified;
 
 pub use account::account;
+pub use catalog::{CatalogListing, royalty_cost};
 pub use common::{list, mai, sorted, ut};
 pub use inference::ModelJob;
 pub use job::{

@@ -1,6 +1,7 @@
 //! The worker's own types for the work that it can be assigned. `convert.rs` builds them from the
 //! wire types.
 
+use matrixai_proto::catalog::GrantedListing;
 use matrixai_protocol::{
     Hash,
     array::{ArraySpec, Custody, GangNetwork, Program, Vault},
@@ -165,6 +166,8 @@ pub struct CheckAnswer {
     /// Whether another verifier has contradicted the answer, so that this one reveals its hashes
     /// whatever they are.
     pub decides: bool,
+    /// The job's model, if it is a listing of the catalog.
+    pub listing: Option<GrantedListing>,
 }
 
 /// A request to run one task of a verified program again.
@@ -259,6 +262,8 @@ pub struct Array {
     pub accepts_cannot_start: bool,
     /// Whether the job is a verified program, whose results must stay hidden from its owner.
     pub verified: bool,
+    /// The listings of the catalog that the job uses.
+    pub listings: Vec<GrantedListing>,
     /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
     /// For a gang whose machines connect to each other first, the network that it asks for and the

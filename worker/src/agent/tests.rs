@@ -76,6 +76,7 @@ fn array(key: &str) -> Assignment {
         replaces: false,
         accepts_cannot_start: false,
         verified: false,
+        listings: Vec::new(),
         mesh: None,
         any_order: true,
         spec,

@@ -7,11 +7,15 @@ pub(super) mod check;
 mod files;
 pub(super) mod runner;
 
-use super::{failure::Failure, job::Job};
+use super::{failure::Failure, job::Job, listings::OpenListing};
 use crate::{agent::Array, artifacts::blocking, keyed_locks::KeyedLocks};
-use matrixai_answers::{ModelError, PinnedModel, Processor};
+use matrixai_answers::{ModelError, ModelFiles, PinnedModel, Processor};
 use matrixai_kernels::exact::{InstructionSet, ThreadPool};
-use matrixai_proto::{bounded, v1};
+use matrixai_proto::{
+    bounded,
+    catalog::{GrantedListing, checkpoint_hash},
+    v1,
+};
 use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX, ids::machine_id};
 use runner::{ModelRunner, ModelSession};
 use std::{ops::Range, sync::Arc, time::Duration};
@@ -20,6 +24,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 const RETENTION: Duration = Duration::from_secs(15);
 /// The maximum size of an artifact of requests, in bytes.
 const PART_BYTES_MAX: u64 = 16 << 20;
+const UNPAID_TOKENS: &str = "the requests allow more tokens than the job pays for";
 
 /// The purpose for which layers are loaded. Checks have their own engine, so that their CPU time is
 /// known and their KV cache cannot displace that of a served model.
@@ -42,20 +47,35 @@ pub(crate) struct LoadedModels(Arc<KeyedLocks<ModelKey, Option<ModelRunner>>>);
 pub(super) struct JobModel {
     pub(super) model: Arc<PinnedModel>,
     parts: Vec<v1::RequestPart>,
+    /// The listing that holds the weights, if the model is sold by use.
+    pub(super) listing: Option<OpenListing>,
 }
 
 impl JobModel {
     pub(super) async fn of_lease(job: &Job, array: &Array) -> Result<Self, Failure> {
         let bundle = array.custody.as_ref().and_then(|custody| custody.bundle);
-        Self::fetch(job, &bundle.ok_or_else(|| Failure::bad_data("the job has no bundle"))?).await
+        let bundle = bundle.ok_or_else(|| Failure::bad_data("the job has no bundle"))?;
+        Self::fetch(job, &bundle, array.listings.first().copied(), array.agreement).await
     }
 
-    async fn fetch(job: &Job, bundle: &Hash) -> Result<Self, Failure> {
+    async fn fetch(
+        job: &Job,
+        bundle: &Hash,
+        granted: Option<GrantedListing>,
+        agreement: Option<[u8; 20]>,
+    ) -> Result<Self, Failure> {
         let bundle: v1::InferenceBundle =
             bounded::decode(&job.fetch(bundle, BUNDLE_BYTES_MAX).await?)
                 .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
         let model = Arc::new(PinnedModel::of(&bundle).map_err(failure)?);
-        Ok(Self { model, parts: bundle.parts })
+        let mut listing = None;
+        if let Some(granted) = granted {
+            check_listed(
+                &bundle,
+                listing.insert(OpenListing::fetch(job, granted, agreement).await?),
+            )?;
+        }
+        Ok(Self { model, parts: bundle.parts, listing })
     }
 
     /// Returns the requests of a range of tasks.
@@ -74,7 +94,12 @@ impl JobModel {
                 let bytes = job.fetch(&hash, PART_BYTES_MAX).await?;
                 let all = blocking(move || bounded::decode::<v1::InferenceRequests>(&bytes)).await;
                 let all = all.ok().filter(|all| all.requests.len() == part.positions.len());
-                let numbered = (first..).zip(all.ok_or_else(malformed)?.requests);
+                let all = all.ok_or_else(malformed)?.requests;
+                let tokens: u64 = all.iter().map(v1::InferenceRequest::billable_tokens).sum();
+                if self.listing.is_some() && tokens > part.tokens_max {
+                    return Err(Failure::bad_data(UNPAID_TOKENS));
+                }
+                let numbered = (first..).zip(all);
                 found.extend(numbered.filter(|(task, _)| tasks.contains(task)).map(|(_, of)| of));
             }
         }
@@ -87,17 +112,22 @@ impl LoadedModels {
     pub(super) async fn session(
         &self,
         job: &Job,
-        model: &Arc<PinnedModel>,
+        (model, listing): (&Arc<PinnedModel>, Option<&OpenListing>),
         layers: Range<u32>,
         purpose: ModelUse,
     ) -> Result<ModelSession, Failure> {
+        // A listed model belongs to its own tenant, so a job without the listing cannot find it here.
+        let job = listing.map_or(job, |listing| &listing.reader);
+        let checkpoint = listing.and_then(|listing| listing.granted.checkpoint);
         let tenant = job.tenant.as_ref().map(|tenant| tenant.id);
         let entry = self.0.get((tenant, model.key, (layers.start, layers.end), purpose));
         let mut loaded = entry.lock().await;
         loaded.take_if(|runner| runner.has_stopped());
         let runner = match &mut *loaded {
             Some(runner) => runner,
-            vacant => vacant.insert(load(job, Arc::clone(model), layers, purpose).await?),
+            vacant => {
+                vacant.insert(load(job, Arc::clone(model), checkpoint, layers, purpose).await?)
+            }
         };
         let (session, ended) = runner.open_session();
         drop(loaded);
@@ -115,6 +145,7 @@ impl LoadedModels {
 async fn load(
     job: &Job,
     model: Arc<PinnedModel>,
+    checkpoint: Option<Hash>,
     layers: Range<u32>,
     purpose: ModelUse,
 ) -> Result<ModelRunner, Failure> {
@@ -130,10 +161,36 @@ async fn load(
     let files = files::fetch(job, &model, &layers).await?;
     let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
     let loaded = blocking(move || {
+        if checkpoint.is_some() && trained_hash(&files) != checkpoint {
+            return Err(ModelError::Invalid(
+                "its weights are not those of its training job".to_owned(),
+            ));
+        }
         let thread_pool = ThreadPool::new(InstructionSet::fastest(), threads);
         Processor::load(&model, files, layers, (&device, thread_pool, ram_bytes), batch as usize)
     });
     Ok(ModelRunner::start(loaded.await.map_err(failure)?, job.env.compute.clone()))
+}
+
+/// Checks that a buyer's bundle has exactly the listed model, and declares no unpaid tokens.
+fn check_listed(bundle: &v1::InferenceBundle, listing: &OpenListing) -> Result<(), Failure> {
+    if !bundle.model.as_ref().is_some_and(|model| listing.manifest.describes(model)) {
+        return Err(Failure::bad_data("the job's model differs from its listing"));
+    }
+    let tokens = bundle.parts.iter().map(|part| u128::from(part.tokens_max)).sum::<u128>();
+    if tokens > listing.granted.units_max.into() {
+        Err(Failure::bad_data(UNPAID_TOKENS))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the hash of the checkpoint in a model's adapter, or in its only weight file.
+fn trained_hash(files: &ModelFiles) -> Option<Hash> {
+    match (&files.adapter, &files.weights[..]) {
+        (Some(file), _) | (None, [file]) => checkpoint_hash(file.bytes()),
+        (None, _) => None,
+    }
 }
 
 /// Returns the ID of this machine, which its seals include.

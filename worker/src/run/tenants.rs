@@ -1,7 +1,7 @@
 //! The data that this machine keeps for tenants between their jobs: cached artifacts, private
-//! layers, environments and caches. A tenant is an account or a training job. A renter's data is
-//! removed when the rental ends, and a training job's when it closes, even if that happened while
-//! this worker was offline.
+//! layers, environments and caches. A tenant is an account, a training job or a listing. A renter's
+//! data is removed when the rental ends, and a training job's when it closes, even if that happened
+//! while this worker was offline.
 
 use super::language::ledger_job;
 use crate::{
@@ -116,10 +116,19 @@ impl Tenants {
                 return None;
             }
         };
+        Some((job, self.tenant(id, retention)))
+    }
+
+    /// Returns the tenant that holds a listing's contents, for as long as its user's data is kept.
+    pub(super) fn for_listing(&self, listing: Id, agreement: Option<Id>) -> Arc<Tenant> {
+        self.tenant(listing, agreement.map_or(Retention::Open, Retention::Rent))
+    }
+
+    fn tenant(&self, id: Id, retention: Retention) -> Arc<Tenant> {
         let new = || Tenant::new(id, self.root.join(hex::encode(id)), None);
         let tenant = Arc::clone(lock(&self.known).entry(id).or_insert_with(new));
         tenant.set_retention(retention);
-        Some((job, tenant))
+        tenant
     }
 
     /// Periodically removes the data of tenants that have left, for as long as the worker runs.

@@ -2,7 +2,9 @@
 //! many.
 
 use matrixai_bench::incentives::{
-    Strategy, cost,
+    Strategy,
+    catalog::{CatalogStrategy, ROYALTY},
+    cost,
     inference::InferenceStrategy,
     pools::{PRICE, PoolStrategy},
     steps::StepIncentives,
@@ -65,6 +67,13 @@ fn no_pool_strategy_gains_anything() {
         };
         let gain = strategy.gain();
         assert!(gain <= -(least_loss as i128), "{strategy:?} gains {gain}");
+    }
+}
+
+#[test]
+fn self_dealing_in_the_catalog_loses_exactly_the_fee() {
+    for strategy in CatalogStrategy::ALL {
+        assert_eq!(strategy.gain(), -(ROYALTY as i128) / 100, "{strategy:?}");
     }
 }
 

@@ -19,6 +19,8 @@ pub struct PaymentChecker {
     settled: BTreeMap<JobId, u64>,
     refunded: BTreeSet<JobId>,
     memos: BTreeSet<(AccountId, String)>,
+    /// The buyer, the seller and the listing's name of each purchase.
+    purchases: BTreeSet<(AccountId, Option<AccountId>, String)>,
 }
 
 impl PaymentChecker {
@@ -53,6 +55,15 @@ impl PaymentChecker {
             (Cause::Refund, Some(job)) => {
                 let fresh = self.refunded.insert(job) || movement.balance_change == 0;
                 ensure(NAME, fresh, || format!("job {job} is refunded again at {index}"))
+            }
+            (Cause::Royalty, None) if movement.balance_change < 0 => {
+                let name = movement.memo.as_deref().unwrap_or_default();
+                let fresh = self.purchases.insert((
+                    movement.account,
+                    movement.counterparty,
+                    name.to_owned(),
+                ));
+                ensure(NAME, fresh, || format!("listing {name} is bought again at {index}"))
             }
             (Cause::Transfer, _) => {
                 let memo = movement.memo.as_deref().unwrap_or_default();

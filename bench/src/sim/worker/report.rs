@@ -149,6 +149,7 @@ impl Secrets {
                 let done = |Range { start: first, end }: Range<u32>| {
                     let done = v1::BlocksDone {
                         fuel: None,
+                        tokens: 0,
                         job: array.job.to_vec(),
                         attempt: array.attempt,
                         first,

@@ -8,7 +8,9 @@ use super::{
     verified,
 };
 use crate::{
-    Error, Notice, Observer, Result, text,
+    Error, Notice, Observer, Result,
+    catalog::lookup::is_reference,
+    text,
     transfer::{
         self,
         packing::{Source, UploadEntry},
@@ -77,6 +79,7 @@ pub(super) fn split_off_bundle(
     let inputs = spec
         .inputs
         .iter()
+        .filter(|path| !is_reference(path))
         .map(|path| directory::input(path, base, observer.as_ref()))
         .collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();

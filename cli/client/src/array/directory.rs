@@ -35,7 +35,7 @@ const NO_FOLDER_HINT: &str = "add --no-folder, and name what the job needs with 
 
 /// Lists the files of one `--input`. A file or directory is placed under its last path component,
 /// and the contents of `.` at the top level.
-pub(super) fn input(path: &Path, base: &Path, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
+pub(crate) fn input(path: &Path, base: &Path, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
     let at = base.join(path);
     let failed = |error| Error::local(&format!("read {}", at.display()), error);
     let metadata = fs::metadata(&at).map_err(failed)?;

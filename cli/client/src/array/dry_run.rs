@@ -3,7 +3,7 @@
 
 use super::{
     budget::MarketShortage,
-    bundle,
+    bundle, listings,
     prepare::PreparedArray,
     pricing::{complete_order, matching_offers},
 };
@@ -45,6 +45,7 @@ impl Client {
         bundle::check_cluster(self, std::slice::from_ref(&array)).await?;
         let (mut offers, mut shortage) = (None, None);
         let placement: Result<v1::ExplainArrayReply> = async {
+            listings::apply_terms(self, &mut array).await?;
             if let Some(order) = &mut array.command.rent {
                 complete_order(self, &account, order)
                     .await?

@@ -2,7 +2,7 @@
 //! would take.
 
 use super::{
-    bundle,
+    bundle, listings,
     prepare::PreparedArray,
     pricing::{RentalForecast, complete_order},
     spec::is_budget,
@@ -56,6 +56,9 @@ impl Client {
         };
         let earlier = ask!(self, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
         bundle::check_cluster(self, &arrays).await?;
+        for array in &mut arrays {
+            listings::apply_terms(self, array).await?;
+        }
         let mut trial_commands = Vec::new();
         for command in arrays.iter_mut().map(|array| &mut array.command) {
             let mut rent = command.rent.clone();

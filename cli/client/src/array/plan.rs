@@ -1,6 +1,6 @@
 //! Submits array jobs in two steps, so that the caller can confirm their cost in between.
 
-use super::{bundle, owners, prepare::PreparedArray, pricing::complete_order};
+use super::{bundle, listings, owners, prepare::PreparedArray, pricing::complete_order};
 use crate::{
     Client, Error, Result, ask,
     rpc::{LINKED_REFUSED, refusal},
@@ -42,6 +42,9 @@ impl Client {
         mut arrays: Vec<PreparedArray>,
     ) -> Result<ArrayPlan> {
         bundle::check_cluster(self, &arrays).await?;
+        for array in &mut arrays {
+            listings::apply_terms(self, array).await?;
+        }
         for command in arrays.iter_mut().map(|array| &mut array.command) {
             let Some(order) = &mut command.rent else { continue };
             let buyer = self.own_account(signer).await?;
@@ -76,6 +79,11 @@ impl ArrayPlan {
     /// Iterates over the commands that will submit the jobs.
     pub fn commands(&self) -> impl Iterator<Item = &v1::SubmitArray> {
         self.arrays.iter().map(|array| &array.command)
+    }
+
+    /// Returns the most that the jobs' listings can cost, in minor units, including the fee.
+    pub fn royalty_limit(&self) -> u128 {
+        self.arrays.iter().map(|array| array.royalty_limit).sum()
     }
 
     /// Iterates over the names and orders of the jobs that rent machines. An order's `total_limit`

@@ -28,13 +28,21 @@ pub struct PreparedArray {
     /// The bundle to upload; `None` if it is already stored or the job has none.
     pub(super) unsent: Option<PendingBundle>,
     requirements: Requirements,
+    /// The most that the job's listings can cost, in minor units, once the job has been planned.
+    pub(super) royalty_limit: u128,
 }
 
 impl PreparedArray {
     /// Wraps a command for resubmission, whose query is already complete and whose bundle is
     /// already stored.
     pub(super) fn resubmitted(command: v1::SubmitArray, artifacts: Vec<Vec<u8>>) -> Self {
-        Self { command, artifacts, unsent: None, requirements: Requirements::default() }
+        Self {
+            command,
+            artifacts,
+            unsent: None,
+            requirements: Requirements::default(),
+            royalty_limit: 0,
+        }
     }
 
     /// Replaces the job's machine query, adding the conditions that the job's resource requests
@@ -186,6 +194,7 @@ pub(super) fn assemble(
         custody,
         memory_bytes: wasm_bytes.unwrap_or(spec.memory_mib.saturating_mul(1 << 20)),
         reruns,
+        listings: verified::listings(spec)?,
         time_limit_s: spec.time_limit_s,
         retries: spec.retries,
         stop_after_fails: spec.stop_after_fails,
@@ -224,6 +233,7 @@ pub(super) fn assemble(
         ..v1::SubmitArray::default()
     };
     let mut array = PreparedArray {
+        royalty_limit: 0,
         requirements: Requirements::of(spec, &command)?,
         command,
         artifacts,

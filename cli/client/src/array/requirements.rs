@@ -98,11 +98,7 @@ impl Requirements {
                 (!custody.arch.is_empty(), format!("arch == {:?}", custody.arch)),
                 (gpus > 0, format!("gpus >= {}", gpus.div_ceil(GPU_E2))),
                 (cores > 1, format!("cores >= {cores}")),
-                // A query counts memory in GiB with nine decimals, which cannot express an odd MiB.
-                (
-                    command.memory_bytes > 0,
-                    format!("ram >= {}MiB", 2 * command.memory_bytes.div_ceil(2 << 20)),
-                ),
+                (command.memory_bytes > 0, enough_memory(command.memory_bytes)),
             ];
             for_rented.extend(
                 needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)),
@@ -124,6 +120,12 @@ impl Requirements {
             order.query = with(query, &[self.for_all.as_slice(), &self.for_rented].concat());
         }
     }
+}
+
+/// Returns the condition that a machine has this much memory. Queries count GiB with at most nine
+/// decimals, which an odd number of MiB would exceed.
+pub(super) fn enough_memory(bytes: u64) -> String {
+    format!("ram >= {}MiB", 2 * bytes.div_ceil(2 << 20))
 }
 
 /// Returns the condition that a rented machine can give the containers of a gang their network.
@@ -178,6 +180,11 @@ fn gpu_memory(range: &str) -> Result<Vec<String>> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_odd_amount_of_memory_gives_a_valid_query() {
+        matrixai_state::market::query::Query::parse(&enough_memory(515 << 20)).unwrap();
+    }
 
     #[test]
     fn gpus_are_found_by_the_memory_that_they_are_sold_with() {

@@ -3,6 +3,7 @@
 use super::spec::{ArraySpec, Verify};
 use crate::{
     Error, Result,
+    catalog::lookup::{id_of, is_reference},
     transfer::packing::{Source, UploadEntry},
 };
 use matrixai_proto::v1;
@@ -98,6 +99,22 @@ fn check_options(spec: &ArraySpec) -> Result<()> {
     })
 }
 
+/// Returns the listings that a job pays to use: its module, and then its data sets.
+pub(super) fn listings(spec: &ArraySpec) -> Result<Option<v1::ListingUse>> {
+    let references = spec.wasm.iter().chain(&spec.inputs).filter(|path| is_reference(path));
+    let listings: Vec<_> =
+        references.map(|of| id_of(&of.to_string_lossy())).collect::<Result<_>>()?;
+    if listings.is_empty() {
+        return Ok(None);
+    }
+    if !spec.wasm.as_ref().is_some_and(is_reference) {
+        let text =
+            "a listing that is sold by use can be given only to the applications that it names";
+        return Err(Error::refused(text).named("listing_terms").with_hint(": run one with --wasm"));
+    }
+    Ok(Some(v1::ListingUse { listings, tokens_max: 0 }))
+}
+
 /// Validates a job's module, adds it to the files and puts its name before the arguments. Returns
 /// the settings of the virtual machine, or `None` for a job without a module.
 pub(super) fn add_module(
@@ -107,19 +124,22 @@ pub(super) fn add_module(
     files: &mut Vec<UploadEntry>,
 ) -> Result<Option<v1::VirtualMachine>> {
     let Some(path) = &spec.wasm else { return Ok(None) };
-    let invalid =
-        |reason: &dyn std::fmt::Display| Error::usage(format!("{}: {reason}", path.display()));
-    let mut module = Vec::new();
-    File::open(base.join(path))
-        .and_then(|file| file.take(MODULE_BYTES_MAX + 1).read_to_end(&mut module))
-        .map_err(|error| invalid(&error))?;
-    Module::new(&module).map_err(|error| invalid(&error))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    // The module is not among the guest's files, even if it lies in a directory that is sent.
-    files.retain(|file| file.path != name);
     argv.insert(0, name.clone());
-    let (bytes, source) = (module.len() as u64, Source::Buffered(Arc::new(module)));
-    files.push(UploadEntry { path: name, source, bytes, executable: false });
+    // The machines add a listed module themselves.
+    if !is_reference(path) {
+        let invalid =
+            |reason: &dyn std::fmt::Display| Error::usage(format!("{}: {reason}", path.display()));
+        let mut module = Vec::new();
+        File::open(base.join(path))
+            .and_then(|file| file.take(MODULE_BYTES_MAX + 1).read_to_end(&mut module))
+            .map_err(|error| invalid(&error))?;
+        Module::new(&module).map_err(|error| invalid(&error))?;
+        // The module is not among the guest's files, even if it lies in a directory that is sent.
+        files.retain(|file| file.path != name);
+        let (bytes, source) = (module.len() as u64, Source::Buffered(Arc::new(module)));
+        files.push(UploadEntry { path: name, source, bytes, executable: false });
+    }
     let input_bytes = total_bytes(files);
     let memory_bytes = match spec.memory_mib {
         0 => input_bytes.saturating_add(MEMORY_BYTES_DEFAULT).min(MEMORY_BYTES_MAX),

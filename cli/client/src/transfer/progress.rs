@@ -19,7 +19,7 @@ impl TransferProgress {
         Self(client.observer().transfer(direction, bytes).into())
     }
 
-    pub(super) fn transferred(&self, bytes: u64) {
+    pub(crate) fn transferred(&self, bytes: u64) {
         self.0.transferred(bytes);
     }
 

@@ -105,6 +105,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         verification: super::verification::summary(state, row.id)
             .filter(|_| state.reruns(row.id).is_none()),
         reruns: super::verification::reruns(state, row.id),
+        royalties: super::catalog::royalties(state, row.id),
         again: whole.then(|| state.resubmit_command(row)),
         ..v1::Array::with_array_spec(&row.spec)
     }

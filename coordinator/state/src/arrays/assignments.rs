@@ -37,6 +37,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
     let unproven = !copy && trials::is_unproven(state, row, lease.machine);
     let task = Task::Array {
         custody: state.custodies.get(&job).cloned(),
+        listings: state.granted_listings(job),
         agreement: state
             .machines
             .get(&lease.machine)
@@ -75,6 +76,7 @@ pub(super) fn rerun_assignment(
     let row = state.arrays.rows.get(&job)?;
     let task = Task::Array {
         custody: state.custodies.get(&job).cloned(),
+        listings: state.granted_listings(job),
         agreement: verifier.agreement,
         job,
         owner: row.owner,

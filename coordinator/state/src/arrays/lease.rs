@@ -2,6 +2,7 @@
 
 use super::{grace, lending, parallel_leases, remaining, run_queue};
 use crate::{
+    catalog::royalties,
     context::Context,
     ids::{AgreementId, JobId, MachineId},
     rows::{
@@ -72,9 +73,9 @@ pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
     parallel_leases::remove_additional(state, lease.machine, job, attempt);
     let row = state.arrays.rows.get(&job);
     let (owner, closed) = (row.map(|row| row.owner), row.is_some_and(|row| row.state.closed()));
-    if closed && has_rented(state, job) {
-        // The machines rented for the job are released once the job's last lease of tasks has
-        // ended.
+    if closed && (has_rented(state, job) || royalties::are_reserved(state, job)) {
+        // The machines rented for the job are released, and its royalties are settled, once its last
+        // lease of tasks has ended.
         state.timers.set(state.head.now_ms(), Timer::Job(job));
     }
     if let (Some(owner), Some(member)) =

@@ -154,6 +154,7 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
         let needed = if is_program { Abilities::VERIFIED_PROGRAMS } else { Abilities::INFERENCE };
         if !state.abilities(machine.id).contains(needed)
             || verification::is_rejected(state, needs.job, machine.id)
+            || !state.may_host(machine, needs.job)
         {
             return false;
         }

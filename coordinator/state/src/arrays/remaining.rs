@@ -3,6 +3,7 @@
 //! reports (`arrays/partial_reports.rs`).
 
 use crate::{
+    catalog::royalties,
     ids::{JobId, MachineId},
     rows::arrays::ArrayLease,
     state::State,
@@ -206,6 +207,7 @@ pub(super) fn remove_reports(state: &mut State, job: JobId, chunks: Range<u32>) 
 /// Removes a report so that its tasks can run again. Returns the number of chunks that it covered.
 pub(super) fn remove_report(state: &mut State, job: JobId, first: u32) -> u32 {
     let Some(report) = state.arrays.reports.remove(&(job, first)) else { return 0 };
+    royalties::on_report_removed(state, job, first);
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         row.done = row.done.saturating_sub(row.spec.chunks().tasks_of(first, report.count));
         row.failed = row.failed.saturating_sub(report.failed);

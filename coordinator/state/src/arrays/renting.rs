@@ -4,6 +4,7 @@
 use super::verification;
 use crate::{
     agreements::ending,
+    catalog::royalties,
     command::market::{CancelOrder, EndAgreement, PlaceOrder},
     context::Context,
     ids::{AccountId, AgreementId, JobId, OrderId},
@@ -25,7 +26,7 @@ pub(super) fn rent(
 }
 
 /// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended and
-/// its checks need no more verifiers.
+/// its checks need no more verifiers. Its royalties are settled once all checks are decided.
 pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
     let rented: Vec<AgreementId> =
@@ -38,6 +39,12 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
         .collect();
     for order in ordered {
         orders::cancel(state, ctx, owner, &CancelOrder { order });
+    }
+    if royalties::are_reserved(state, job)
+        && state.array_leases(job).next().is_none()
+        && !verification::is_pending(state, job)
+    {
+        royalties::settle(state, ctx, job);
     }
     if state.array_leases(job).next().is_some() || verification::retains_verifiers(state, job) {
         return;

@@ -5,6 +5,7 @@ use super::{
     remaining, reruns, returns, stealing, task_dependencies, trials, verification,
 };
 use crate::{
+    catalog::royalties,
     closing::CloseReason,
     command::{
         FailureReason, TaskFailed,
@@ -199,6 +200,7 @@ fn record_report(state: &mut State, now_ms: u64, machine: MachineId, cmd: &Block
         reported_ms: now_ms,
     };
     state.arrays.reports.insert((job, cmd.first), report);
+    royalties::on_reported(state, cmd);
     let Some(row) = state.arrays.rows.get_mut(&job) else { return };
     row.done = row.done.saturating_add(tasks);
     row.failed = row.failed.saturating_add(cmd.failed);

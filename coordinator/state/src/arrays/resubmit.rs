@@ -40,6 +40,10 @@ impl State {
                 .filter(|_| program.work.runs_model())
                 .map(|row| row.terms.into()),
             reruns: self.reruns(*id).map(|row| row.terms.into()),
+            listings: self.royalties(*id).map(|row| v1::ListingUse {
+                listings: row.listings.iter().map(|id| id.0.into()).collect(),
+                tokens_max: if program.work.runs_model() { row.units_max } else { 0 },
+            }),
             urgent: *urgent,
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),

@@ -5,6 +5,7 @@ use super::{
     task_dependencies, trials, verification,
 };
 use crate::{
+    catalog::royalties,
     command::{
         arrays::{DependencyCondition, SubmitArray},
         market::PlaceOrder,
@@ -29,7 +30,7 @@ use std::collections::BTreeSet;
 pub(super) const ARCH_BYTES_MAX: usize = 32;
 
 /// Submits an array job. The checks are, in order: its name, its parameters, its program, its
-/// dependencies, incompatible options, a reused id and the limit on open jobs.
+/// dependencies, incompatible options, its listings, a reused id and the limit on open jobs.
 pub(crate) fn submit(
     state: &mut State,
     ctx: &mut Context,
@@ -37,6 +38,7 @@ pub(crate) fn submit(
     cmd: SubmitArray,
 ) -> Outcome {
     let rerun_terms = reruns::validate(&cmd).map(|()| cmd.reruns);
+    let quote = royalties::quote(state, owner, &cmd);
     let SubmitArray {
         name,
         spec,
@@ -216,12 +218,19 @@ pub(crate) fn submit(
         // A dependency on the whole job makes the per-task dependency unnecessary.
         row.each_of = Some(before).filter(|before| runs && !after.contains(before));
     }
+    let quote = match quote {
+        Ok(quote) => quote,
+        Err(refusal) => return refusal.into(),
+    };
     let result = if every.is_empty() {
         open(state, ctx, row, program, after, rent)
     } else {
         schedule::create(state, ctx, row, program, every, rent)
     };
     result.map_or_else(Outcome::from, |()| {
+        if let Some(quote) = quote {
+            royalties::reserve(state, ctx, owner, id, quote);
+        }
         state.custodies.open(id, custody);
         outages::configure(state, id, away_s);
         gang_networks::configure(state, id, network);

@@ -220,6 +220,7 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
         }
         machine.agreement.is_some()
             && machine.owner != buyer
+            && state.may_host(machine, job)
             && !contingent::excludes(state, machine, job)
             && state.abilities(machine.id).contains(Abilities::INFERENCE)
             && !verification::is_rejected(state, job, machine.id)
@@ -344,6 +345,7 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
             task: check.task,
             streamed: state.verification(job)?.is_serving,
             decides: check.dissent.is_some(),
+            listing: state.granted_listings(job).pop(),
         };
         let key = format!("answer/{job}/{number}/{}", check.attempt);
         Some(Assignment { key, deadline_ms: check.due_ms, task })

@@ -2,6 +2,7 @@
 
 use super::market::PlaceOrder;
 use crate::{
+    command::catalog::RequestedListings,
     ids::{AccountId, Hash, JobId},
     market::query::{Query, preference::Preference},
 };
@@ -75,6 +76,8 @@ pub struct SubmitArray {
     pub verification: Option<VerificationTerms>,
     /// The terms on which a program's tasks are rerun, not yet validated.
     pub reruns: Option<RerunTerms>,
+    /// The listings of the catalog for whose use the job pays.
+    pub listings: Option<RequestedListings>,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.
@@ -154,6 +157,8 @@ pub struct BlocksDone {
     pub records: Option<Hash>,
     /// The claimed fuel of the tasks, which is zero outside the virtual machine.
     pub fuel: ReportedFuel,
+    /// The claimed tokens of the prompts and answers, which matter only for a listed model.
+    pub tokens: u64,
 }
 
 /// Reports that a machine has finished some tasks of a chunk while others are still running.

@@ -69,6 +69,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         interactive: c.interactive,
         verification: c.verification.map(Into::into),
         reruns: c.reruns.map(Into::into),
+        listings: c.listings.as_ref().map(super::catalog::requested).transpose()?,
     })
 }
 
@@ -122,6 +123,7 @@ pub(super) fn blocks_done(c: &v1::BlocksDone) -> Result<BlocksDone, Refusal> {
         attempt: c.attempt,
         first: c.first,
         count: c.count,
+        tokens: c.tokens,
         fuel: c.fuel.unwrap_or_default().into(),
         failed: c.failed,
         ran_us: c.ran_us,

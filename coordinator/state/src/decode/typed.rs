@@ -245,6 +245,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::UpdatePool(c) => Command::Pool(super::pools::update(c)?.into()),
         Kind::JoinPool(c) => Command::Pool(super::pools::join(c)?.into()),
         Kind::LeavePool(c) => Command::Pool(super::pools::leave(&c)?.into()),
+        Kind::PublishListing(c) => Command::Catalog(super::catalog::publish(*c)?),
+        Kind::WithdrawListing(c) => Command::Catalog(super::catalog::withdraw(c)?),
+        Kind::BuyListing(c) => Command::Catalog(super::catalog::buy(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => {
             Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })

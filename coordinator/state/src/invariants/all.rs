@@ -1,7 +1,7 @@
 //! The check of all of the state's invariants. Tests and the simulator run it after each log entry.
 
 use crate::{
-    accounts, agreements, arrays, blocks, drilling, earning,
+    accounts, agreements, arrays, blocks, catalog, drilling, earning,
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
@@ -42,6 +42,7 @@ impl State {
         blocks::check::check(self)?;
         jobs::views::check(self)?;
         steps::invariants::check(self)?;
+        catalog::invariants::check(self)?;
         arrays::invariants::check(self)
     }
 

@@ -1,4 +1,4 @@
-//! The escrow of training jobs: money that is held until a job settles.
+//! The escrow of training jobs and of royalties: money that is held until a job settles.
 
 use super::{Change, supply};
 use crate::{
@@ -68,8 +68,8 @@ pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Mo
     ledger::change(state, ctx, payer, Change::Release(excess), details);
 }
 
-/// Pays a machine's earnings from a job's hold (cause `PayTraining` or `PayVerification`). Returns
-/// the amount paid, which never exceeds what remains on hold.
+/// Pays a machine's earnings or a seller's royalty from a job's hold. Returns the amount paid,
+/// which never exceeds what remains on hold.
 pub(crate) fn pay_from_hold(
     state: &mut State,
     ctx: &mut Context,

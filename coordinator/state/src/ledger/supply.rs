@@ -140,14 +140,19 @@ pub(crate) fn burn_own(
 
 /// Burns the share of a fee that the genesis specifies. The treasury must just have received the
 /// fee.
-pub(super) fn burn_share(state: &mut State, ctx: &mut Context, fee: Money, reference: Reference) {
+pub(super) fn burn_share(
+    state: &mut State,
+    ctx: &mut Context,
+    fee: Money,
+    reference: impl Into<Option<Reference>>,
+) {
     let burn_bp = state.genesis.economy.burn_bp;
     let [_, burned] = fee.split([WHOLE_BP.saturating_sub(burn_bp), burn_bp]);
     if !burned.is_zero() {
         let details = MovementDetails {
             cause: Cause::Burn,
             counterparty: Some(AccountId::BURN),
-            reference: Some(reference),
+            reference: reference.into(),
             memo: None,
         };
         burn(state, ctx, AccountId::TREASURY, burned, details);

@@ -29,6 +29,7 @@ mod admin;
 mod arrays;
 mod assertions;
 mod blocks;
+mod catalog;
 mod commands;
 mod market;
 mod pools;

@@ -137,4 +137,7 @@ pub(super) const TEMPLATES: &[&str] = &[
     "join machine=M",
     "join pool=R machine=M min_price=P max_fee=N",
     "leave machine=M",
+    "publish price=P",
+    "buy listing=alice/a",
+    "unlist name=a",
 ];

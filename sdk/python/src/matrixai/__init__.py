@@ -6,6 +6,7 @@ new job, such as why it is waiting and what it may cost, are logged as warnings 
 
 from ._answers import Answer, InferencePlan, Verification
 from ._batch import Batch, BatchStatus
+from ._catalog import Catalog, Listing
 from ._cluster import Cluster
 from ._errors import (
     JobFailed,
@@ -31,6 +32,7 @@ __all__ = [
     "Answer",
     "Batch",
     "BatchStatus",
+    "Catalog",
     "Cluster",
     "Duration",
     "InferenceOptions",
@@ -39,6 +41,7 @@ __all__ = [
     "JobFailed",
     "JobOptions",
     "KeptFile",
+    "Listing",
     "LocalError",
     "MachineOptions",
     "MatrixAIError",

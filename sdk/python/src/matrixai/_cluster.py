@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from . import _batch, _infer_options, _map, _options, _program
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
+from ._catalog import Catalog
 from ._errors import MatrixAIError, UsageError
 from ._infer_options import InferenceOptions, Requests
 from ._job import Job
@@ -63,6 +64,11 @@ class Cluster:
     def pools(self) -> Pools:
         """The cluster's computing pools, to list, create, update, join or leave."""
         return Pools(self._program)
+
+    @property
+    def catalog(self) -> Catalog:
+        """The cluster's catalog, in which models, data sets and applications are sold."""
+        return Catalog(self._program)
 
     def submit(
         self,

@@ -33,14 +33,18 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
     let fetched = JobModel::of_lease(job, array).await?;
     let (model, chunks) = (&fetched.model, array.spec.chunks());
     let purpose = ModelUse::Answering(BATCH);
-    let session = env.models.session(job, model, model.all_layers(), purpose).await?;
+    let session = env
+        .models
+        .session(job, (model, fetched.listing.as_ref()), model.all_layers(), purpose)
+        .await?;
     let leased = chunks.start(array.first)..chunks.start(array.end);
     let requests = leased.clone().zip(fetched.requests(job, leased).await?).collect();
     let pending = Arc::new(Mutex::new(PendingTasks::for_lease(array, &[])));
     job.env.leases.begin(array, &pending);
     let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
     let reporter = Reporter::new(job, array, chunks, &model.key);
-    tokio::try_join!(answer_all(job, session, requests, &pending, done), reporter.run(records))?;
+    let answering = answer_all(job, session, requests, fetched.listing.is_some(), &pending, done);
+    tokio::try_join!(answering, reporter.run(records))?;
     Ok(())
 }
 
@@ -48,10 +52,13 @@ async fn answer_all(
     job: &Job,
     mut session: ModelSession,
     mut requests: BTreeMap<u64, v1::InferenceRequest>,
+    is_billed: bool,
     pending: &Mutex<PendingTasks>,
     done: mpsc::Sender<FinishedTask>,
 ) -> Result<(), Failure> {
     let (machine, mut running) = (own_id(job), BTreeMap::new());
+    let billed_prompts: BTreeMap<u64, usize> =
+        requests.iter().filter(|_| is_billed).map(|(id, of)| (*id, of.prompt.len())).collect();
     loop {
         let (started, is_draining) = {
             let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
@@ -78,12 +85,15 @@ async fn answer_all(
             let Some(end) = progress.end else { continue };
             let (completed, start) =
                 (end.map_err(Failure::Internal)?, running.remove(&progress.id));
+            let tokens = billed_prompts
+                .get(&progress.id)
+                .map_or(0, |prompt| (prompt + completed.answer.tokens.len()) as u64);
             let seal = completed.opening.seal(&machine).into();
             let sealed = v1::SealedAnswer { answer: Some(completed.answer), seal }.encode_to_vec();
             let request = TaskParameters::default().request(progress.id, 1);
             let record = start.unwrap_or_else(TaskStart::now).into_record(&request, sealed);
             // The tasks of a batch overlap, so their durations would add up to far more than the work.
-            let record = v1::TaskRecord { ran_us: output.cpu_us / ended, ..record };
+            let record = v1::TaskRecord { ran_us: output.cpu_us / ended, tokens, ..record };
             // The receiver is gone only if the lease has ended.
             done.send(record.into()).await.ok();
         }

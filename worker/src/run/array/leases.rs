@@ -182,6 +182,7 @@ mod tests {
         let spec = ArraySpec { tasks, ..ArraySpec::default() };
         let program = Arc::new(Program::default());
         Array {
+            listings: Vec::new(),
             job: JOB,
             owner: [2; 20],
             attempt,

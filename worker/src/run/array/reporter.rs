@@ -345,6 +345,7 @@ impl<'a> Reporter<'a> {
             .collect();
         let fuel = || ReportedFuel::of(run.clone().zip(all[start..].iter().map(|task| task.fuel)));
         v1::BlocksDone {
+            tokens: all[start..].iter().map(|task| task.tokens).sum(),
             fuel: (self.array.program.work == Work::Wasm).then(|| fuel().into()),
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,

@@ -115,7 +115,7 @@ async fn serve(
                 if let Some(v1::LoadLayers { layers, batch }) = load {
                     let layers = layers.map_or_else(|| model.all_layers(), |of| of.first..of.end);
                     let purpose = ModelUse::Answering(batch.clamp(1, AT_ONCE_MAX));
-                    loading = Some(env.models.session(job, model, layers, purpose).boxed());
+                    loading = Some(env.models.session(job, (model, None), layers, purpose).boxed());
                     session = None;
                 }
                 if let Some(session) = session.as_ref().filter(|_| !inputs.is_empty()) {

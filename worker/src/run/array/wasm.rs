@@ -1,8 +1,8 @@
 //! Runs the tasks of a lease in the virtual machine, on compute threads of the worker itself.
 
 use super::{
-    outputs::FinishedTask, pack, pending::PendingTasks, task_start::TaskStart, tasks::Remainder,
-    texts::TaskParameters,
+    listed_files::ListedFiles, outputs::FinishedTask, pack, pending::PendingTasks,
+    task_start::TaskStart, tasks::Remainder, texts::TaskParameters,
 };
 use crate::{
     agent::{Array, Event},
@@ -104,21 +104,27 @@ impl WasmLease<'_> {
         let unreadable = || Failure::bad_data("the job's bundle cannot be read");
         let hash = array.custody.as_ref().and_then(|of| of.bundle).ok_or_else(unreadable)?;
         let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
-        let bundle: v1::Bundle = bounded::decode(&bundle).map_err(|_| unreadable())?;
+        let mut bundle: v1::Bundle = bounded::decode(&bundle).map_err(|_| unreadable())?;
+        let own_parts = bundle.files.as_ref().map(|pack| pack.parts.clone()).unwrap_or_default();
+        let listed = ListedFiles::add_to(&mut bundle, job, array).await?;
         if WasmJob::memory_bytes(&bundle).map_err(Failure::bad_data)? > array.spec.memory_bytes {
             return Err(Failure::bad_data(
                 "the job's bundle needs more memory than the job reserves",
             ));
         }
-        let mut packed = Vec::new();
-        for part in bundle.files.iter().flat_map(|pack| &pack.parts) {
+        let mut packed = listed.fetch().await?;
+        let listed_bytes = packed.len();
+        for part in &own_parts {
             packed.extend_from_slice(&job.fetch(&pack::hash_of(part)?, part.bytes.into()).await?);
         }
         let tasks = array.spec.tasks;
-        blocking(move || WasmJob::new(bundle, &packed, tasks))
-            .await
-            .map(Arc::new)
-            .map_err(Failure::bad_data)
+        blocking(move || {
+            WasmJob::new(bundle, &packed, tasks)
+                .map(|program| program.concealing(listed.roots, &packed[..listed_bytes]))
+        })
+        .await
+        .map(Arc::new)
+        .map_err(Failure::bad_data)
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingTasks> {

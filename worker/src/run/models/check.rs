@@ -54,7 +54,7 @@ async fn recompute(
     models: &LoadedModels,
     check: &CheckAnswer,
 ) -> Result<Option<Recomputed>, Failure> {
-    let fetched = JobModel::fetch(job, &check.bundle).await?;
+    let fetched = JobModel::fetch(job, &check.bundle, check.listing, Some(check.agreement)).await?;
     let (model, CheckAnswer { commitment, task, .. }) = (&fetched.model, *check);
     let artifact = match job.artifacts.map(&commitment.evidence, ARTIFACT_BYTES_MAX).await {
         Err(ArtifactError::Unavailable { last, .. })
@@ -80,7 +80,8 @@ async fn recompute(
         let start = fetched.requests(job, task.into()..u64::from(task) + 1).await?.pop();
         (model.all_layers(), v1::SequenceInput { start, tokens, ..Default::default() }, path)
     };
-    let session = models.session(job, model, layers, ModelUse::Checking).await?;
+    let session =
+        models.session(job, (model, fetched.listing.as_ref()), layers, ModelUse::Checking).await?;
     let (completed, cpu_us) = session.complete(input).await?;
     Ok(Some((completed.opening, path, cpu_us)))
 }

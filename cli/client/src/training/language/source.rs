@@ -1,8 +1,8 @@
 //! Locates a model's files in a local directory, in a GGUF file or on the Hugging Face Hub.
 
 use crate::{
-    Error, ErrorKind, Notice, Observer, Result, text, training::InputReader,
-    transfer::saving::hash_file,
+    Error, ErrorKind, Notice, Observer, Result, catalog::lookup::is_reference, text,
+    training::InputReader, transfer::saving::hash_file,
 };
 use matrixai_hub::{Hub, HubError, HubRevision};
 use matrixai_model::{WeightFile, gguf::is_gguf};
@@ -21,7 +21,7 @@ use std::{
     sync::Arc,
 };
 
-pub(super) const WEIGHTS: &str = "model.safetensors";
+pub(crate) const WEIGHTS: &str = "model.safetensors";
 pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
@@ -54,6 +54,12 @@ impl ModelSource {
     /// Opens the local directory or GGUF file `name` if it exists, and otherwise the Hub model of
     /// that name. A GGUF file on the Hub is named `owner/repository/FILE.gguf`.
     pub(crate) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
+        if is_reference(name) {
+            return Err(Error::usage(format!(
+                "{name} is a listing, but this needs the model's files"
+            ))
+            .with_hint(": `matrixai catalog download` saves them, unless it is sold by use"));
+        }
         if Self::names_gguf(name, reader) {
             return Self::gguf(name, revision, reader);
         }

@@ -123,6 +123,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
+            listings: super::catalog::used(world, args),
             verification: verification::terms(args),
             reruns: super::reruns::terms(args),
             // The offline allowance is 0 by default, because most scenarios do not test outages.
@@ -161,6 +162,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let count = args.number("count", lease.end.saturating_sub(first).into()) as u32;
             let root = verification::root(world, (JobId(job), signer), (first, count), args);
             Kind::BlocksDone(v1::BlocksDone {
+                tokens: args.number("tokens", 0),
                 fuel: super::reruns::fuel(first, count, args),
                 job: job.to_vec(),
                 attempt: args.number("attempt", attempt.into()) as u32,

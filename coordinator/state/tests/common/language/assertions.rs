@@ -137,6 +137,12 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
         "pool" => fields = super::pools::fields(world, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
+        "listing" => {
+            fields = args
+                .pairs()
+                .map(|(who, _)| (who, super::catalog::access(world, name, who)))
+                .collect()
+        }
         "checks" => fields = super::verification::fields(world, name, place),
         // `see drawers j alice=given,made m1=none` checks which kinds of a private job's artifacts
         // each signer may read.

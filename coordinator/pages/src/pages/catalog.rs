@@ -1,0 +1,89 @@
+//! The catalog of models, data sets and applications, and the page of one listing.
+
+use crate::{
+    components::{self, card, definition_list, heading, stack, table},
+    html::{Html, html},
+    layout::{Page, Section},
+    problem::Result,
+    request_context::RequestContext,
+    site::ask,
+    units, widgets,
+};
+use matrixai_proto::v1::{self, market_client::MarketClient};
+use matrixai_views::CatalogListing;
+
+const LEAD: &str = "Authors sell models, data sets and applications here, either for download or \
+                    by use on machines that they choose.";
+const PUBLISH: &str = "matrixai catalog publish data PATH --name NAME --licence MIT --price 1";
+
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let after = hex::decode(context.query.text("after")).unwrap_or_default();
+    let request = v1::ListCatalogRequest { owner: Vec::new(), after };
+    let found = ask!(context.site, MarketClient.list_catalog, request)?;
+    let next = found.entries.last().filter(|_| found.more).map(|last| hex::encode(&last.id));
+    let next = next.map(|id| html("<p><a href=\"/catalog?after={}\">Next</a></p>", &[&id]));
+    let columns = ["Name", "Seller", "Kind", "Price", "Licence"].map(|title| (title, false));
+    let rows = found.entries.into_iter().map(|entry| row(&entry.into())).collect();
+    let content = stack([
+        heading("Catalog", &LEAD),
+        card("listings", "On sale", &table("Listings", &columns, &rows, "Nothing is on sale yet.")),
+        next.unwrap_or_default(),
+        card("publish", "Publish a listing", &widgets::command(PUBLISH)),
+    ]);
+    Ok(Page::new(Section::Network, "Catalog", content))
+}
+
+pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
+    let listing = hex::decode(context.path_param("id")).unwrap_or_default();
+    let request = v1::GetCatalogEntryRequest { listing, account: Vec::new() };
+    let listing =
+        CatalogListing::from(ask!(context.site, MarketClient.get_catalog_entry, request)?);
+    let CatalogListing { entry, terms } = &listing;
+    let details = definition_list(&[
+        ("Seller", &components::account_link(&entry.owner)),
+        ("Kind", &format!("{}, sold {}", terms.kind, listing.sale_text())),
+        ("Price", &listing.price_text()),
+        ("Licence", &terms.licence),
+        ("Size", &units::bytes(terms.bytes)),
+        ("Content hash", &html("<code>{}</code>", &[&hex::encode(&terms.manifest)])),
+    ]);
+    let usage = match entry.withdrawn_ms {
+        0 => widgets::command(&listing.usage()),
+        _ => components::paragraph(&"The seller has withdrawn this listing."),
+    };
+    let content = stack([
+        heading(&terms.name, &terms.description),
+        card("terms", "Terms", &stack([details, notes(terms)])),
+        card("usage", "Use this listing", &usage),
+    ]);
+    Ok(Page::new(Section::Network, terms.name.clone(), content))
+}
+
+/// Renders the hosts, the applications and the training job of a listing that has them.
+fn notes(terms: &v1::PublishListing) -> Html {
+    let hosts = "<p>It runs only on machines that match <code>{}</code>.</p>";
+    let reader = "<p>It can be read by <a href=\"/catalog/{}\">this application</a>.</p>";
+    let trained = "<p>The seller names a <a href=\"/jobs/{}\">verified training job</a>. \
+                   <code>matrixai catalog show</code> checks its verdict against the model.</p>";
+    let hosts = terms.by_use.then(|| html(hosts, &[&terms.hosts]));
+    let readers = terms.applications.iter().map(|id| html(reader, &[&hex::encode(id)]));
+    let trained =
+        (!terms.training.is_empty()).then(|| html(trained, &[&hex::encode(&terms.training)]));
+    hosts.into_iter().chain(readers).chain(trained).collect()
+}
+
+fn row(listing: &CatalogListing) -> Html {
+    let CatalogListing { entry, terms } = listing;
+    html(
+        "<tr><th scope=\"row\"><a href=\"/catalog/{}\">{}</a></th><td>{}</td><td>{}</td><td>{}</td>\
+         <td>{}</td></tr>",
+        &[
+            &hex::encode(&entry.id),
+            &terms.name,
+            &components::account_link(&entry.owner),
+            &terms.kind,
+            &listing.price_text(),
+            &terms.licence,
+        ],
+    )
+}

@@ -1,0 +1,143 @@
+//! The royalties of jobs that use listings.
+//!
+//! The command that submits a job reserves its rent and its largest possible royalties together, or
+//! is refused. The royalties are paid once no report can be added or rejected any more, for exactly
+//! the reports that remain.
+
+use super::commands::on_sale;
+use crate::{
+    command::arrays::{BlocksDone, SubmitArray},
+    context::Context,
+    effect::Cause,
+    ids::{AccountId, JobId},
+    ledger::job_holds,
+    limits,
+    money::Money,
+    outcome::{Detail, Refusal},
+    rows::catalog::{ListingKind, ListingRow, RoyaltyRow},
+    state::State,
+};
+use matrixai_protocol::array::Work;
+
+/// A use of listings that their terms allow, and the amount to reserve for it.
+#[derive(Debug)]
+pub(crate) struct RoyaltyQuote {
+    row: RoyaltyRow,
+    amount: Money,
+}
+
+/// Prices the listings of a submitted job, if it has any. The checks are, in order: they are on
+/// sale, their terms allow the job, and the account can pay for them and for the job's order.
+pub(crate) fn quote(
+    state: &State,
+    buyer: AccountId,
+    cmd: &SubmitArray,
+) -> Result<Option<RoyaltyQuote>, Refusal> {
+    let Some(requested) = &cmd.listings else { return Ok(None) };
+    let listings: Vec<&ListingRow> =
+        requested.listings.iter().map(|id| on_sale(state, *id)).collect::<Result<_, _>>()?;
+    let units_max = check_terms(&listings, cmd, requested.tokens_max)
+        .map_err(|reason| Refusal::ListingTerms(Detail::new(reason)))?;
+    let fee_bp = state.administration.policy().fee_bp;
+    let rent = cmd.rent.as_ref().map_or(Money::ZERO, |order| order.total_limit);
+    let amount = total(listings.into_iter(), units_max)
+        .and_then(|total| total.checked_add(total.fee_held(fee_bp)?))
+        .filter(|amount| *amount <= limits::spendable(state, buyer).saturating_sub(rent))
+        .ok_or(Refusal::InsufficientFunds)?;
+    let row = RoyaltyRow { listings: requested.listings.clone(), units_max, tokens: 0, fee_bp };
+    Ok(Some(RoyaltyQuote { row, amount }))
+}
+
+/// Reserves the royalties of a job that has just been created.
+pub(crate) fn reserve(
+    state: &mut State,
+    ctx: &mut Context,
+    buyer: AccountId,
+    job: JobId,
+    quote: RoyaltyQuote,
+) {
+    job_holds::hold_for_job(state, ctx, buyer, job, quote.amount)
+        .expect("only the job's order has reserved money since the quote");
+    state.catalog.royalties.insert(job, quote.row);
+}
+
+/// Bills the tokens of a new report.
+pub(crate) fn on_reported(state: &mut State, report: &BlocksDone) {
+    if report.tokens > 0
+        && let Some(row) = state.catalog.royalties.get_mut(&report.job)
+    {
+        row.tokens = row.tokens.saturating_add(report.tokens.into());
+        state.catalog.tokens.insert((report.job, report.first), report.tokens);
+    }
+}
+
+/// Stops billing the tokens of a report that is rejected or replaced.
+pub(crate) fn on_report_removed(state: &mut State, job: JobId, first: u32) {
+    if let Some(tokens) = state.catalog.tokens.remove(&(job, first))
+        && let Some(row) = state.catalog.royalties.get_mut(&job)
+    {
+        row.tokens = row.tokens.saturating_sub(tokens.into());
+    }
+}
+
+/// Returns whether a job has royalties that are not settled yet.
+pub(crate) fn are_reserved(state: &State, job: JobId) -> bool {
+    state.royalties(job).is_some() && state.hold(job).is_some_and(|hold| hold.open)
+}
+
+/// Pays the sellers and the fee of a job whose reports are final, and refunds the rest.
+pub(crate) fn settle(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some(&RoyaltyRow { fee_bp, .. }) = state.royalties(job) else { return };
+    let units = state.billed_units(job);
+    let fee = total(state.listings_of(job), units).and_then(|total| total.fee_paid(fee_bp));
+    let owed: Vec<_> = state.listings_of(job).map(|row| (row.owner, royalty(row, units))).collect();
+    for (seller, amount) in owed {
+        job_holds::pay_from_hold(
+            state,
+            ctx,
+            job,
+            seller,
+            amount.unwrap_or_default(),
+            Cause::Royalty,
+        );
+    }
+    job_holds::fee_from_hold(state, ctx, job, fee.unwrap_or_default());
+    job_holds::refund(state, ctx, job);
+}
+
+/// Returns the sum of the listings' royalties, or `None` on overflow.
+pub(super) fn total<'a>(
+    mut listings: impl Iterator<Item = &'a ListingRow>,
+    units: u64,
+) -> Option<Money> {
+    listings.try_fold(Money::ZERO, |sum, row| sum.checked_add(royalty(row, units)?))
+}
+
+fn royalty(row: &ListingRow, units: u64) -> Option<Money> {
+    row.terms.kind.royalty(row.terms.price, units)
+}
+
+/// Checks that no code of the buyer can read the listings, and returns the most tokens or tasks for
+/// which the job can be billed.
+fn check_terms(
+    listings: &[&ListingRow],
+    cmd: &SubmitArray,
+    tokens_max: u64,
+) -> Result<u64, &'static str> {
+    let (first, others) = listings.split_first().ok_or("the job names no listing")?;
+    if listings.iter().any(|row| row.terms.hosts.is_none()) {
+        return Err("a listing that is sold for download is bought once, and then used as a file");
+    }
+    if !others.iter().all(|data| data.terms.applications.contains(&first.id)) {
+        return Err("a data set can be given only to the applications that it names");
+    }
+    match first.terms.kind {
+        ListingKind::Model if cmd.program.work == Work::Inference && tokens_max > 0 => {
+            Ok(tokens_max)
+        }
+        ListingKind::Model => Err("a model can be used only by a batch with a limit on its tokens"),
+        ListingKind::Application if cmd.program.work == Work::Wasm => Ok(cmd.spec.tasks),
+        ListingKind::Application => Err("an application runs only in the virtual machine"),
+        ListingKind::Data => Err("a data set can be given only to the applications that it names"),
+    }
+}

@@ -1,0 +1,26 @@
+//! The tables of listings, purchases and royalties.
+
+use crate::{
+    ids::{AccountId, JobId, ListingId},
+    part::subsystem,
+    rows::catalog::{ListingRow, RoyaltyRow},
+    table::Table,
+};
+use matrixai_protocol::array::Vault;
+
+subsystem! {
+    /// The listings, and the accounts and jobs that pay for them.
+    Catalog {
+        pub(super) listings: Table<ListingId, ListingRow, 16> = "listings",
+        /// The listings that are on sale, by owner and name.
+        pub(super) on_sale: Table<(AccountId, String), ListingId, 64> = "listings_on_sale",
+        /// The number of listings that each account has ever published.
+        pub(super) published: Table<AccountId, u32, 64> = "listing_counts",
+        /// The rights to download, as `(seller, vault, buyer)`. Unlike the sharing of a job, the
+        /// seller cannot revoke them.
+        pub(super) purchases: Table<(AccountId, Vault, AccountId), (), 64> = "purchases",
+        pub(super) royalties: Table<JobId, RoyaltyRow, 16> = "royalties",
+        /// The billed tokens of each report, by job and first task.
+        pub(super) tokens: Table<(JobId, u32), u64, 64> = "billed_tokens",
+    }
+}

@@ -1,0 +1,34 @@
+//! The commands for the catalog.
+
+use crate::{ids::ListingId, rows::catalog::ListingTerms};
+
+/// A command about a listing, signed by an account.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CatalogCommand {
+    /// Publishes a listing that the signer owns.
+    Publish(Box<ListingTerms>),
+    /// Ends the sale of the signer's listing with this name.
+    Withdraw(String),
+    /// Pays for a listing that is sold for download.
+    Buy(ListingId),
+}
+
+impl CatalogCommand {
+    /// Returns the command's field number on the wire.
+    pub(crate) const fn number(&self) -> u32 {
+        match self {
+            Self::Publish(_) => 170,
+            Self::Withdraw(_) => 171,
+            Self::Buy(_) => 172,
+        }
+    }
+}
+
+/// The listings that a submitted job asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestedListings {
+    /// The distinct listings, of which there is at least one.
+    pub listings: Vec<ListingId>,
+    /// The most tokens of a model that the job pays for.
+    pub tokens_max: u64,
+}

@@ -1,0 +1,42 @@
+//! The payment for a listing that is sold for download.
+
+use super::supply;
+use crate::{
+    context::{Context, MovementDetails},
+    effect::{Cause, Memo},
+    ids::AccountId,
+    ledger, limits,
+    money::Money,
+    outcome::Refusal,
+    rows::catalog::ListingRow,
+    state::State,
+};
+
+/// Pays a listing's price to its seller, and the network's fee on top of it.
+///
+/// # Errors
+/// Refuses with `insufficient_funds`, and changes nothing.
+pub(crate) fn pay(
+    state: &mut State,
+    ctx: &mut Context,
+    buyer: AccountId,
+    listing: &ListingRow,
+) -> Result<(), Refusal> {
+    let price = listing.terms.price;
+    let fee = price.fee_paid(state.administration.policy().fee_bp).unwrap_or(Money::MAX);
+    if price.checked_add(fee).is_none_or(|total| total > limits::spendable(state, buyer)) {
+        return Err(Refusal::InsufficientFunds);
+    }
+    let memo = Memo::of(&listing.terms.name);
+    for (to, amount, cause) in
+        [(listing.owner, price, Cause::Royalty), (AccountId::TREASURY, fee, Cause::Fee)]
+    {
+        if !amount.is_zero() {
+            let details =
+                MovementDetails { cause, counterparty: None, reference: None, memo: memo.as_ref() };
+            ledger::pay(state, ctx, buyer, to, amount, details);
+        }
+    }
+    supply::burn_share(state, ctx, fee, None);
+    Ok(())
+}
