@@ -148,7 +148,9 @@ impl WasmJob {
         }
         let kept: Vec<String> =
             self.bundle.outputs.iter().map(|of| substitute(of, &request)).collect();
-        Ok(complete(record, execution, &kept, &self.concealed))
+        let mut large = LargeOutputs::new();
+        let outputs = kept_files(&execution.files, &kept, &self.concealed, &mut large, proceed)?;
+        Ok(complete(TaskRecord { outputs, ..record }, execution, large))
     }
 
     /// Returns an upper bound on the size of all texts after their placeholders are replaced.
@@ -183,12 +185,11 @@ impl WasmJob {
     }
 }
 
-/// Adds the end of an execution, its printed output and the files that match `kept` to a record.
+/// Adds the end of an execution and its printed output to a record that has its files.
 fn complete(
     mut record: TaskRecord,
     mut execution: Execution,
-    kept: &[String],
-    concealed: &[String],
+    mut large: LargeOutputs,
 ) -> (TaskRecord, LargeOutputs) {
     let (end, code) = match execution.ending {
         Ending::Exit(status) => (EXITED, status.cast_signed()),
@@ -198,14 +199,12 @@ fn complete(
     if end != EXITED {
         execution.stderr.extend(format!("{}\n", execution.ending).bytes());
     }
-    let mut large = LargeOutputs::new();
     let mut stream = |bytes: &[u8]| {
         let whole = (bytes.len() > INLINE_BYTES_MAX).then(|| entry(bytes, false, &mut large));
         (bytes[..bytes.len().min(INLINE_BYTES_MAX)].to_vec(), bytes.len() as u64, whole)
     };
     (record.stdout, record.stdout_bytes, record.all_stdout) = stream(&execution.stdout);
     (record.stderr, record.stderr_bytes, record.all_stderr) = stream(&execution.stderr);
-    record.outputs = kept_files(&execution.files, kept, concealed, &mut large);
     let is_incomplete =
         (end, code) == (EXITED, 0) && record.outputs.iter().any(OutputFile::is_missing);
     (record.end, record.code) = (if is_incomplete { INCOMPLETE } else { end }.to_owned(), code);
@@ -213,23 +212,37 @@ fn complete(
     (record, large)
 }
 
+/// Returns the entries of the files that match `kept`, except for those below a `concealed` name.
 fn kept_files(
     files: &Files,
     kept: &[String],
     concealed: &[String],
     large: &mut LargeOutputs,
-) -> Vec<OutputFile> {
+    proceed: &mut dyn FnMut() -> bool,
+) -> Result<Vec<OutputFile>, Interrupted> {
     let unsaved = |path: &str, problem: &str| OutputFile {
         path: path.chars().take(PATH_BYTES_MAX).collect(),
         problem: problem.to_owned(),
         ..Default::default()
     };
-    let matches = |name: &str, path: &str| name == path || matches_pattern(name, path);
-    let mut files = files.regular_files();
-    files.retain(|(path, _)| concealed.iter().all(|name| name != root_of(path)));
-    files
-        .retain(|(path, _)| is_contained_path(path) && kept.iter().any(|name| matches(name, path)));
-    let missing = kept.iter().filter(|name| !files.iter().any(|(path, _)| matches(name, path)));
+    let (all, mut files, mut found) = (files.regular_files(), Vec::new(), vec![false; kept.len()]);
+    for (path, bytes) in all {
+        if !is_contained_path(&path) || concealed.iter().any(|name| name == root_of(&path)) {
+            continue;
+        }
+        let mut is_kept = false;
+        for (name, found) in kept.iter().zip(&mut found) {
+            // Matching costs no fuel, and a buyer can make it slow.
+            if !proceed() {
+                return Err(Interrupted::Cancelled);
+            }
+            if name.len() <= PATH_BYTES_MAX && (*name == path || matches_pattern(name, &path)) {
+                (is_kept, *found) = (true, true);
+            }
+        }
+        files.extend(is_kept.then_some((path, bytes)));
+    }
+    let missing = kept.iter().zip(found).filter(|(_, found)| !found).map(|(name, _)| name);
     let mut entries: Vec<_> = missing.map(|name| unsaved(name, "there is no such file")).collect();
     entries.extend(
         files.get(FILES_MAX).map(|(path, _)| unsaved(path, "a task keeps at most 4,096 files")),
@@ -244,7 +257,7 @@ fn kept_files(
             OutputFile { path, ..entry(bytes, is_inline, large) }
         });
     }
-    entries
+    Ok(entries)
 }
 
 fn entry(bytes: &[u8], is_inline: bool, large: &mut LargeOutputs) -> OutputFile {

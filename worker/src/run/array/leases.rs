@@ -149,7 +149,12 @@ impl Leases {
         let before = at.and_then(|at| entries.remove(at)).map(|lease| lease.state);
         entries.push_back(LeaseEntry { job, attempt, state, stop_requested: false });
         if entries.len() > LEASES_MAX {
-            entries.pop_front();
+            // Many short reruns can start beside one long lease, which must remain stoppable.
+            let is_inactive = |lease: &LeaseEntry| match &lease.state {
+                LeaseProgress::Started(_, pending, _) => pending.strong_count() == 0,
+                LeaseProgress::Truncated(_) => true,
+            };
+            entries.remove(entries.iter().position(is_inactive).unwrap_or(0));
         }
         (before, registry.stopping)
     }
@@ -210,6 +215,15 @@ mod tests {
 
     fn pending(next: u64) -> Arc<Mutex<PendingTasks>> {
         Arc::new(Mutex::new(PendingTasks::new(next, 40)))
+    }
+
+    #[test]
+    fn a_running_lease_outlasts_many_short_ones() {
+        let (leases, running) = (Leases::default(), pending(20));
+        leases.begin(&lease(1), &running);
+        (0..LEASES_MAX as u32).for_each(|check| leases.begin(&lease(!check), &pending(20)));
+        leases.stop_all(Duration::ZERO, false);
+        assert!(running.lock().unwrap().stop.is_set());
     }
 
     #[test]
