@@ -80,7 +80,7 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
     assert!(plan["sync"] == "step" && plan["batch"] == 16 && plan["steps"] == 30, "{plan}");
     for (options, status, reason) in [
         ("--rounds 2", 2, "--rounds applies only to --sync rounds"),
-        ("--machines 4", 1, "has 3 measured machines of 3 owners"),
+        ("--machines 4", 1, "needs 4 machines, but only 3 offered machines"),
         ("--where cores>4096", 1, "none of the 3 offered machines qualifies"),
     ] {
         let (code, message) = buyer(&cluster, &format!("{step} {options}")).unwrap_err();
