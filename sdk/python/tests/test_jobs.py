@@ -119,7 +119,10 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
         "prefer": "-cores",
     }
     either: list[dict[str, Any]] = [{"budget": "2", "uv": True}, {"total": "2", "requirements": junk}]
-    assert {*options, *either[0], *either[1]} == set(matrixai.JobOptions.__annotations__)
+    verified: dict[str, Any] = {"wasm": junk, "seed": 1, "fuel": 9, "verify": 0.5, "tolerance": 1e-6}
+    assert {*options, *either[0], *either[1], *verified} == set(matrixai.JobOptions.__annotations__)
+    with pytest.raises(matrixai.UsageError, match="--wasm cannot be combined with --tolerance"):
+        cluster.submit(**verified)
     for more in either:
         with pytest.raises(matrixai.MatrixAIError) as caught:
             cluster.submit(["true"], gang=True, **options, **more)
