@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares the ledger's and the scheduler's speed in two builds: python3 bench/compare.py OLD NEW [RUNS]
+"""Compares the ledger's and the scheduler's speed in two builds: python3 bench/compare.py OLD NEW [RUNS [BENCHMARK...]]
 
 OLD and NEW are directories with the release builds of `matrixai`, `apply`, `market`, `jobs` and `tasks`. The builds take turns, so that a drifting machine
 affects both. For each rate, the script prints the range and the median in each build, and the ratio of the medians.
@@ -30,11 +30,13 @@ def rates(figures: dict[str, Any], prefix: str) -> Iterator[tuple[str, float]]:
 
 
 def main() -> None:
-    if len(sys.argv) not in (3, 4):
+    if len(sys.argv) < 3 or not set(sys.argv[4:]) <= {line.split()[0] for line in BENCHMARKS}:
         sys.exit(__doc__)
     builds = [pathlib.Path(directory).resolve() for directory in sys.argv[1:3]]
     for benchmark in BENCHMARKS:
         name, *options = benchmark.split()
+        if sys.argv[4:] and name not in sys.argv[4:]:
+            continue
         samples: dict[str, tuple[list[float], list[float]]] = {}
         for run in range(int(sys.argv[3]) if sys.argv[3:] else 3):
             for side in (run % 2, 1 - run % 2):
