@@ -95,7 +95,15 @@ impl<'a> Fields<'a> {
         }
     }
 
+    #[inline]
     fn number(&mut self) -> Result<u64, NotCanonical> {
+        // Nearly all tags and lengths have one byte.
+        let [byte @ ..0x80, rest @ ..] = self.0 else { return self.long_number() };
+        self.0 = rest;
+        Ok((*byte).into())
+    }
+
+    fn long_number(&mut self) -> Result<u64, NotCanonical> {
         let mut value = 0u64;
         for (shift, at) in (0..64u32).step_by(7).zip(0usize..) {
             let byte = *self.0.get(at).ok_or(NotCanonical)?;

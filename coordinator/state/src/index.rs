@@ -58,7 +58,8 @@ impl HashKey {
     }
 
     /// Computes SipHash-1-3 of a key. Keys have at most 64 bytes, and all keys of one table have
-    /// the same length.
+    /// the same length, which inlining turns into a constant.
+    #[inline(always)]
     pub(crate) fn hash(self, bytes: &[u8]) -> u64 {
         let mut v = [
             self.0 ^ 0x736f_6d65_7073_6575,

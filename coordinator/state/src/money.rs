@@ -29,10 +29,12 @@ impl Money {
     /// Parses the wire form: decimal digits of minor units, without sign or leading zeros, and at
     /// most [`Money::MAX`].
     pub fn parse(text: &str) -> Option<Money> {
-        let canonical = !text.is_empty()
-            && text.bytes().all(|byte| byte.is_ascii_digit())
-            && (text == "0" || !text.starts_with('0'));
-        if canonical { text.parse().ok().and_then(Money::minor) } else { None }
+        // The integer parsers refuse everything else except a leading plus sign or zero.
+        if !matches!(text.as_bytes(), [b'0'] | [b'1'..=b'9', ..]) {
+            return None;
+        }
+        // Nearly all amounts fit into 64 bits, which are much faster to parse.
+        text.parse::<u64>().map(u128::from).or_else(|_| text.parse()).ok().and_then(Money::minor)
     }
 
     /// Returns the amount in minor units.

@@ -28,10 +28,10 @@ pub(super) struct SlotHandle {
 
 #[derive(Debug, Default)]
 pub(super) struct Ladder {
-    /// Lower bounds on the ranks of the sorted entries (this field) and of the buffered entries
+    /// Lower bounds on the prices of the sorted entries (this field) and of the buffered entries
     /// (the next). Most searches only need to learn that no entry is good enough.
-    sorted_bound: Option<Rank>,
-    best: Option<Rank>,
+    sorted_bound: Option<Money>,
+    best: Option<Money>,
     sorted: BTreeMap<Rank, SlotHandle>,
     buffered: Vec<(Rank, SlotHandle)>,
 }
@@ -41,7 +41,7 @@ impl Ladder {
     pub(super) fn of(entries: impl Iterator<Item = (Rank, SlotHandle)>) -> Self {
         let sorted: BTreeMap<Rank, SlotHandle> = entries.collect();
         Self {
-            sorted_bound: sorted.keys().next().copied(),
+            sorted_bound: sorted.keys().next().map(|rank| rank.price),
             best: None,
             sorted,
             buffered: Vec::new(),
@@ -57,7 +57,7 @@ impl Ladder {
         is_current: impl Fn(Rank, SlotHandle) -> bool,
     ) {
         self.buffered.push((rank, handle));
-        self.best = better(self.best, Some(rank));
+        self.best = better(self.best, Some(rank.price));
         if self.buffered.len() >= BUFFERED_MAX {
             self.sort(live_max, is_current);
         }
@@ -70,7 +70,7 @@ impl Ladder {
         live_max: usize,
         is_current: impl Fn(Rank, SlotHandle) -> bool,
     ) {
-        if self.best.is_some_and(|best| best.price <= price) {
+        if self.best.is_some_and(|best| best <= price) {
             self.sort(live_max, is_current);
         }
     }
@@ -92,7 +92,15 @@ impl Ladder {
     /// Removes the entries with the given ranks.
     pub(super) fn remove_all(&mut self, ranks: &mut Vec<Rank>) {
         for rank in ranks.drain(..) {
-            self.sorted.remove(&rank);
+            self.remove(rank);
+        }
+    }
+
+    fn remove(&mut self, rank: Rank) {
+        // Searches start at the best entry, so that is where they find most stale ones.
+        match self.sorted.first_entry() {
+            Some(first) if *first.key() == rank => drop(first.remove()),
+            _ => drop(self.sorted.remove(&rank)),
         }
     }
 
@@ -105,20 +113,20 @@ impl Ladder {
         is_current: impl Fn(Rank, SlotHandle) -> bool,
     ) -> Option<(Rank, Slot)> {
         self.merge_up_to(price, live_max, &is_current);
-        while self.sorted_bound.is_some_and(|first| first.price <= price) {
+        while self.sorted_bound.is_some_and(|first| first <= price) {
             let next = self
                 .sorted
                 .range((from, Bound::Unbounded))
                 .next()
                 .map(|(rank, handle)| (*rank, *handle));
             if matches!(from, Bound::Unbounded) {
-                self.sorted_bound = next.map(|(rank, _)| rank);
+                self.sorted_bound = next.map(|(rank, _)| rank.price);
             }
             let (rank, handle) = next.filter(|(rank, _)| rank.price <= price)?;
             if is_current(rank, handle) {
                 return Some((rank, handle.slot));
             }
-            self.sorted.remove(&rank);
+            self.remove(rank);
         }
         None
     }
@@ -140,7 +148,11 @@ impl Ladder {
     }
 }
 
-/// Returns whichever of two optional ranks comes first in price-time priority.
-fn better(one: Option<Rank>, other: Option<Rank>) -> Option<Rank> {
-    one.into_iter().chain(other).min()
+/// Returns the lower of two optional prices.
+#[inline]
+fn better(one: Option<Money>, other: Option<Money>) -> Option<Money> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
 }
