@@ -13,6 +13,8 @@ the Hugging Face cache. Each case prints one JSON object, and the exit status is
               from a machine to the buyer.
     layers    The same for a random model of 24 layers with a small vocabulary, whose output head is negligible, as that of a large model is.
               Each machine's stream has 50 Mbit/s of its own.
+    metered   The median time to the first token and the throughput of SmolLM2-135M on one rented machine, as the buyer's own model and as a
+              listing that is sold by use. The billed tokens must equal those of the responses.
     memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights.
 """
 
@@ -87,7 +89,7 @@ class Market(SlowCluster):
                 os.rmdir(directory)
 
     @contextlib.contextmanager
-    def serve(self, options: str, model: pathlib.Path | None = None) -> Iterator[str]:
+    def serve(self, options: str, model: pathlib.Path | str | None = None) -> Iterator[str]:
         """Runs `serve`, by default for SmolLM2-135M, and yields its base URL."""
         line = f"serve --model {model or snapshot('135M')} --name m --listen 127.0.0.1:0 --context 128 {options} --output json --cluster {self.address}"
         with subprocess.Popen([self.binary, *line.split()], cwd=self.home, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as server:
@@ -226,6 +228,32 @@ def layers(binary: str, home: pathlib.Path) -> dict[str, Any]:
     return stages(binary, home, home / "model", SeparateLinks)
 
 
+def metered(binary: str, home: pathlib.Path) -> dict[str, Any]:
+    figures: dict[str, Any] = {"hashes": []}
+    with contextlib.ExitStack() as stack:
+        market = Market(binary, str(home), [1.0])
+        stack.callback(market.stop)
+        sale = f'--by-use --allow-unsandboxed --hosts machine=="{next(iter(market.workers))}"'
+        listing = market.run(f"catalog publish model {snapshot('135M')} --name m --price 1 --licence Apache-2.0 {sale}")["reference"]
+        for name, model in [("own", None), ("listed", listing)] * 2:
+            with market.serve("--budget 5", model) as url:
+                times = [time.monotonic()]
+                responses = []
+                for number in range(LATENCY_REQUESTS):
+                    responses.append(json.load(post(url, completion(number, 1))))
+                    times.append(time.monotonic())
+                with concurrent.futures.ThreadPoolExecutor(STAGE_REQUESTS) as pool:
+                    responses += map(json.load, pool.map(post, itertools.repeat(url), (completion(number, 32) for number in range(STAGE_REQUESTS))))
+                seconds = time.monotonic() - times[-1]
+            tokens = [response["usage"]["total_tokens"] for response in responses]
+            waits = [1e3 * (end - start) for start, end in itertools.pairwise(times)]
+            rate = sum(tokens[LATENCY_REQUESTS:]) / seconds
+            figures.setdefault(name, []).append({"first_ms": round(waits[0]), "median_ms": round(statistics.median(waits)), "tokens_per_s": round(rate)})
+            billed = market.run(f"job status {market.run('job list')[0]['job']}")["royalties"]["units"] if model else sum(tokens)
+            figures["hashes"].append(digest([billed, *(response["choices"] for response in responses)]))
+    return figures
+
+
 def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
     model = snapshot("360M")
     limit = (model / "model.safetensors").stat().st_size // 3
@@ -245,7 +273,7 @@ def memory(binary: str, home: pathlib.Path) -> dict[str, Any]:
 
 
 def main() -> None:
-    all_cases: list[Callable[[str, pathlib.Path], dict[str, Any]]] = [batch, latency, stages, layers, memory]
+    all_cases: list[Callable[[str, pathlib.Path], dict[str, Any]]] = [batch, latency, stages, layers, metered, memory]
     cases = {case.__name__: case for case in all_cases}
     if len(sys.argv) < 3 or not set(sys.argv[2:]) <= set(cases):
         sys.exit(__doc__)

@@ -12,7 +12,9 @@ pub(crate) mod merge;
 mod progress;
 pub(crate) mod resources;
 pub(crate) mod served;
-pub(crate) mod staged;
+mod staged;
+
+use matrixai_client::training::language::Pretrained;
 
 pub(crate) use generator::generate_sample;
 
@@ -23,6 +25,9 @@ pub(crate) fn line(label: &str, text: &str) -> String {
 
 /// Formats the lines of a report that suggest how to use the model in `directory`.
 fn next_steps(directory: &str) -> String {
+    if Pretrained::base_listing(Some(directory), None, &crate::inputs::reader()).is_some() {
+        return line("Next", &format!("matrixai serve --model {directory:?} --budget 5"));
+    }
     let generate = line("Next", &format!("matrixai generate {directory:?} \"PROMPT\""));
     let serve = line("", &format!("matrixai serve --here --model {directory:?}"));
     format!("{generate}\n{serve}")

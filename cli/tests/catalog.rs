@@ -1,6 +1,8 @@
 //! Models, data sets and applications are sold on a running cluster, for download and by use.
 #![allow(clippy::unwrap_used)]
 
+mod metered;
+
 use crate::{
     harness::{Cluster, minor, person::Person},
     inference::{choices, market},
@@ -161,7 +163,11 @@ fn a_fine_tune_is_sold_by_use_and_its_weights_stay_private() {
         assert!(seller.can_read(&weights) && !buyer.can_read(&weights), "{file}");
     }
     let (staged, here) = (infer(&model) + " --out x --stages 2", infer(&model) + " --out x --here");
-    let others = ["catalog download", "serve --model", "train --data ../counting.jsonl --model"];
+    let others = [
+        "catalog download",
+        "serve --own-machines --listen 127.0.0.1:0 --model",
+        "train --data ../counting.jsonl --model",
+    ];
     for words in others.map(|words| format!("{words} {model}")).into_iter().chain([staged, here]) {
         assert_fails(&customer, &words, "sold by use");
     }
@@ -338,6 +344,13 @@ fn all_three_kinds_are_sold_for_download_and_used_by_reference() {
     customer.write("prompts.txt", "one two\n");
     let infer = "infer --input prompts.txt --max-tokens 4 --own-machines --out answers --model";
     assert_eq!(customer.json(infer, &model)["answered"], 1);
+    let tuned = customer
+        .json("train --data ../counting.jsonl --steps 2 --sync step --out tuned --model", &model);
+    assert!(customer.directory.join("tuned/adapter_model.safetensors").exists(), "{tuned}");
+    let server = metered::serve(&customer, &format!("{model} --own-machines"));
+    let request = json!({ "model": "counter", "prompt": "one", "max_tokens": 2 });
+    assert_eq!(server.request("completions", None, &request).0, 200);
+    server.stop("-INT");
     assert_eq!([&author, &customer].map(royalties), [5_000_000_000, -5_000_000_000]);
     cluster.assert_conserved();
 }

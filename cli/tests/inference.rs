@@ -31,7 +31,7 @@ fn random_model(seed: u32) -> Vec<u8> {
 }
 
 /// Returns a chat request. Some have stop sequences, a grammar, scores or several choices.
-fn chat(number: usize) -> Value {
+pub(crate) fn chat(number: usize) -> Value {
     let messages = json!([{ "role": "user", "content": format!("Count to {number}.") }]);
     let mut body = json!({ "model": "m", "messages": messages, "max_tokens": 24, "seed": number });
     match number % 8 {
@@ -83,7 +83,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Overwrites the model that a worker has loaded, so that it answers with another one.
-fn swap_model(cluster: &Cluster, worker: usize) {
+pub(crate) fn swap_model(cluster: &Cluster, worker: usize) {
     let (genuine, data) = (random_model(1), format!("worker-{}/data", worker + 1));
     let files = files_below(&cluster.home.path().join(data));
     let is_model = |path: &&PathBuf| path.is_file() && fs::read(path).is_ok_and(|of| of == genuine);
@@ -93,7 +93,7 @@ fn swap_model(cluster: &Cluster, worker: usize) {
 }
 
 /// Returns the position of the worker that runs this machine.
-fn worker_of(cluster: &Cluster, machine: &str) -> usize {
+pub(crate) fn worker_of(cluster: &Cluster, machine: &str) -> usize {
     cluster.workers.iter().position(|worker| worker.text("machine") == machine).unwrap()
 }
 
@@ -163,7 +163,7 @@ fn a_batch_has_the_right_answers_although_one_machine_lies_and_another_dies() {
 }
 
 /// Streams a long answer, calls `interrupt` after its first chunks, and returns its text.
-fn streamed(server: &Server, interrupt: impl FnOnce()) -> String {
+pub(crate) fn streamed(server: &Server, interrupt: impl FnOnce()) -> String {
     let mut body = chat(0);
     // The bias keeps the answer from ending early.
     let letters: serde_json::Map<_, _> = (97..123).map(|id| (id.to_string(), json!(30))).collect();
@@ -188,7 +188,7 @@ fn streamed(server: &Server, interrupt: impl FnOnce()) -> String {
 }
 
 /// Sends a request, and returns its choices and the machines of its stages.
-fn ask(server: &Server, number: usize) -> (Value, Vec<String>) {
+pub(crate) fn ask(server: &Server, number: usize) -> (Value, Vec<String>) {
     let (status, response) = server.request("chat/completions", None, &chat(number));
     assert_eq!(status, 200, "{response}");
     let route = format!("receipts/{}", response["id"].as_str().unwrap());

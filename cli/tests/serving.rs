@@ -154,12 +154,17 @@ impl Server {
     }
 
     /// Sends a signal, asserts that the server exits successfully, and returns its standard error.
-    pub(crate) fn stop(mut self, signal: &str) -> String {
+    pub(crate) fn stop(self, signal: &str) -> String {
         let sent = Command::new("kill").args([signal, &self.child.id().to_string()]).status();
         assert!(sent.unwrap().success());
+        self.exits_with(0)
+    }
+
+    /// Waits for the server to exit with this status, and returns its standard error.
+    pub(crate) fn exits_with(mut self, status: i32) -> String {
         let mut stderr = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
-        assert_eq!(self.child.wait().unwrap().code(), Some(0), "{stderr}");
+        assert_eq!(self.child.wait().unwrap().code(), Some(status), "{stderr}");
         stderr
     }
 }

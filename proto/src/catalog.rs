@@ -17,6 +17,9 @@ pub const REFERENCE_PREFIX: &str = "catalog:";
 /// The maximum length of a listing's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
+/// The random id under which one run of a serving task counts tokens.
+pub type MeterId = [u8; 16];
+
 /// A machine's permission to read a listing for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GrantedListing {
@@ -27,6 +30,8 @@ pub struct GrantedListing {
     pub checkpoint: Option<Hash>,
     /// The number of tokens or tasks for which the job has reserved royalties.
     pub units_max: u64,
+    /// Whether the buyer may train and run adapters of its own on the model.
+    pub allows_training: bool,
 }
 
 /// Returns the id of an account's listing with this name.
@@ -86,6 +91,16 @@ impl v1::ListingManifest {
             v1::InferenceModel { arithmetic_version, text_version, context, ..listed } == *model
         })
     }
+
+    /// Returns whether a job's model is the listed one under an adapter or a training of the buyer.
+    /// The model's own `adapter` and `texts` are then the buyer's files.
+    pub fn is_base_of(&self, model: &v1::InferenceModel) -> bool {
+        let mut base = model.clone();
+        let is_extended = base.training.take().is_some() != base.adapter.is_some();
+        base.adapter = base.merged_adapter.take();
+        base.texts = self.model.as_ref().and_then(|listed| listed.texts.clone());
+        is_extended && self.describes(&base)
+    }
 }
 
 impl v1::InferenceRequest {
@@ -96,9 +111,16 @@ impl v1::InferenceRequest {
 }
 
 impl From<GrantedListing> for v1::ListingGrant {
-    fn from(GrantedListing { listing, manifest, checkpoint, units_max }: GrantedListing) -> Self {
+    fn from(granted: GrantedListing) -> Self {
+        let GrantedListing { listing, manifest, checkpoint, units_max, allows_training } = granted;
         let checkpoint = checkpoint.map(Vec::from).unwrap_or_default();
-        Self { listing: listing.into(), manifest: manifest.into(), checkpoint, units_max }
+        Self {
+            listing: listing.into(),
+            manifest: manifest.into(),
+            checkpoint,
+            units_max,
+            allows_training,
+        }
     }
 }
 
@@ -111,6 +133,7 @@ impl TryFrom<&v1::ListingGrant> for GrantedListing {
             manifest: bytes("manifest", &wire.manifest)?,
             checkpoint: optional("checkpoint", &wire.checkpoint)?,
             units_max: wire.units_max,
+            allows_training: wire.allows_training,
         })
     }
 }
@@ -118,6 +141,28 @@ impl TryFrom<&v1::ListingGrant> for GrantedListing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_buyer_can_add_an_adapter_but_cannot_remove_or_split_anything() {
+        let lora = |rank| Some(v1::Lora { rank, ..Default::default() });
+        let listed = v1::InferenceModel { adapter: lora(1), ..Default::default() };
+        let manifest = v1::ListingManifest { files: None, model: Some(listed.clone()) };
+        let extended =
+            v1::InferenceModel { merged_adapter: lora(1), adapter: lora(2), ..listed.clone() };
+        assert!(manifest.describes(&listed) && !manifest.is_base_of(&listed));
+        assert!(!manifest.describes(&extended) && manifest.is_base_of(&extended));
+        let changes: [fn(&mut v1::InferenceModel); 4] = [
+            |model| model.merged_adapter = None,
+            |model| model.adapter = None,
+            |model| model.pieces.push(Default::default()),
+            |model| model.weights = Some(Default::default()),
+        ];
+        for change in changes {
+            let mut model = extended.clone();
+            change(&mut model);
+            assert!(!manifest.describes(&model) && !manifest.is_base_of(&model), "{model:?}");
+        }
+    }
 
     #[test]
     fn listed_files_stay_under_one_name_and_match_their_parts() {

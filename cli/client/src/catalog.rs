@@ -9,10 +9,12 @@
 
 mod download;
 pub(crate) mod lookup;
+pub(crate) mod model;
 mod publish;
 mod verdict;
 
 pub use lookup::{is_reference, royalty_limit};
 pub use matrixai_state::catalog::ListingKind;
 pub use matrixai_views::{CatalogListing, royalty_cost};
+pub use model::ListedModel;
 pub use publish::Publication;

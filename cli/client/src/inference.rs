@@ -7,6 +7,7 @@ pub use job_file::{InferenceFile, InferenceOptions, InferenceOrder};
 
 use crate::{
     Client, Error, Result, Signer,
+    catalog::{lookup::is_reference, model::ListedModel},
     embedding::PretrainedEncoder,
     format,
     training::{
@@ -22,15 +23,15 @@ use crate::{
     transfer::{Readers, Uploader},
     v1,
 };
-use matrixai_answers::{ModelShape, PinnedModel, TEXT_RULES_VERSION, TEXTS_BYTES_MAX};
-use matrixai_inference::ARITHMETIC_VERSION;
+use matrixai_answers::{ModelShape, PinnedModel, TEXTS_BYTES_MAX};
 use matrixai_model::{WeightFile, pieces, plan::Plan};
 use matrixai_protocol::{
     Hash, MODEL_BYTES_MAX,
-    language::{BaseModel, Lora, ModelFile},
+    language::{BaseModel, LanguageSpec, Lora, ModelFile},
     sha256,
 };
 use matrixai_texts::tokenizer::ModelTextFiles;
+use std::sync::Arc;
 
 /// A language model or an embedding model whose files are on this machine and have been hashed.
 #[derive(Debug)]
@@ -41,17 +42,21 @@ pub struct InferenceSource {
     adapter: Option<(Lora, LocalFile)>,
     /// The tokenizer, the chat template and the configuration, as one JSON object.
     texts: Vec<u8>,
-    /// The description of a model that is sold by use, whose weights are not on this machine.
-    listed: Option<v1::InferenceModel>,
+    /// The base model if it is sold by use, in which case its weights are not on this machine.
+    listed: Option<Arc<ListedModel>>,
 }
 
 impl InferenceSource {
-    /// Opens a model's or an adapter's directory, a GGUF file or a model on the Hugging Face Hub.
-    /// The call blocks while it downloads and hashes the weights.
+    /// Opens a model's or an adapter's directory, a GGUF file, a model on the Hugging Face Hub or the
+    /// reader's listed model. The call blocks while it downloads and hashes the weights.
     ///
     /// # Errors
     /// Fails if the model cannot be found or is not supported.
     pub fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
+        if let Some(listed) = reader.listed.as_ref().filter(|_| is_reference(name)) {
+            ModelSource::open(name, None, reader)?.check_revision(revision)?;
+            return Ok(Self::listed(listed));
+        }
         if let Some(encoder) = PretrainedEncoder::open(name, revision, reader)? {
             let shape = ModelShape::Encoder(encoder.config().clone());
             return Self::new(shape, &encoder.source, None, &encoder.texts);
@@ -75,6 +80,9 @@ impl InferenceSource {
             let limit = format::bytes(TEXTS_BYTES_MAX);
             return Err(Error::usage(format!("{source}: its tokenizer has more than {limit}")));
         }
+        if let ModelSource::Listing(listed) = source {
+            return Ok(Self { adapter, texts, ..Self::listed(listed) });
+        }
         let weights = source.weights()?;
         let hub = weights.first().and_then(|local| source.public(&local.file));
         let base =
@@ -82,24 +90,19 @@ impl InferenceSource {
         Ok(Self { shape, base, weights, adapter, texts, listed: None })
     }
 
-    /// Returns a model that is sold by use, from the description in its manifest.
-    pub(crate) fn listed(model: v1::InferenceModel, texts: Vec<u8>) -> Result<Self> {
-        // A listing outlives the engine version with which it was published.
-        let listed = Some(v1::InferenceModel {
-            arithmetic_version: ARITHMETIC_VERSION,
-            text_version: TEXT_RULES_VERSION,
-            ..model
-        });
-        let bundle = v1::InferenceBundle { model: listed.clone(), ..Default::default() };
-        let PinnedModel { shape, weights: base, .. } = PinnedModel::of(&bundle)
-            .map_err(|error| Error::refused(error.to_string()).named("bad_listing"))?;
-        Ok(Self { shape, base, weights: Vec::new(), adapter: None, texts, listed })
+    fn listed(listed: &Arc<ListedModel>) -> Self {
+        let PinnedModel { shape, weights: base, .. } = listed.pinned.clone();
+        let (texts, listed) = (listed.artifact.clone(), Some(Arc::clone(listed)));
+        Self { shape, base, weights: Vec::new(), adapter: None, texts, listed }
     }
 
     /// Returns the base model alone.
     #[must_use]
     pub fn without_adapter(self) -> Self {
-        Self { adapter: None, ..self }
+        match &self.listed {
+            Some(listed) => Self::listed(listed),
+            None => Self { adapter: None, ..self },
+        }
     }
 
     /// Returns the model's architecture.
@@ -109,7 +112,7 @@ impl InferenceSource {
 
     /// Returns the commit of a public model on the Hub.
     pub fn revision(&self) -> Option<&str> {
-        self.base.hub.as_ref().map(|hub| hub.revision.as_str())
+        self.base.hub.as_ref().filter(|_| self.listed.is_none()).map(|hub| hub.revision.as_str())
     }
 
     /// Returns the model's text files, as a JSON object of their names and contents.
@@ -119,15 +122,28 @@ impl InferenceSource {
 
     /// Returns the description of the model, for prompts and answers of at most `context` tokens.
     pub fn describe(&self, context: usize) -> v1::InferenceModel {
-        if let Some(listed) = self.listed.clone() {
-            return v1::InferenceModel { context: context as u32, ..listed };
+        match &self.listed {
+            Some(listed) if self.adapter.is_none() => {
+                v1::InferenceModel { context: context as u32, ..listed.described.clone() }
+            }
+            _ => self.describe_files(context),
         }
+    }
+
+    /// Returns the description for machines that train an adapter on this model, which must have
+    /// no adapter of the buyer.
+    pub fn describe_training(&self, training: &LanguageSpec) -> v1::InferenceModel {
+        v1::InferenceModel { training: Some(training.into()), ..self.describe_files(1) }
+    }
+
+    fn describe_files(&self, context: usize) -> v1::InferenceModel {
         let (sha256, bytes) = (sha256(&[&self.texts]), self.texts.len() as u64);
         let adapter = self.adapter.as_ref().map(|(lora, local)| {
             (&Lora { start: Some(local.file.clone()), ..lora.clone() }).into()
         });
         v1::InferenceModel {
             weights: Some((&self.base).into()),
+            merged_adapter: self.listed.as_ref().and_then(|of| of.described.adapter.clone()),
             adapter,
             texts: Some((&ModelFile { name: "texts.json".to_owned(), sha256, bytes }).into()),
             context: context as u32,
@@ -138,9 +154,11 @@ impl InferenceSource {
     /// Returns whether these are the files of a pinned model.
     pub fn is(&self, model: &PinnedModel) -> bool {
         let hashes = |files: &[ModelFile]| files.iter().map(|file| file.sha256).collect::<Vec<_>>();
-        let adapter = self.adapter.as_ref().map(|(_, local)| local.file.sha256);
+        let listed = self.listed.iter().flat_map(|of| &of.pinned.adapter).map(|(_, file)| file);
+        let adapters = listed.chain(self.adapter.iter().map(|(_, local)| &local.file));
+        let pinned = model.merged_adapter.iter().chain(&model.adapter);
         hashes(&self.base.files) == hashes(&model.weights.files)
-            && adapter == model.adapter.as_ref().map(|(_, file)| file.sha256)
+            && adapters.map(|file| file.sha256).eq(pinned.map(|(_, file)| file.sha256))
     }
 
     /// Maps the weight files and the adapter's file into memory.
@@ -148,10 +166,8 @@ impl InferenceSource {
     /// # Errors
     /// Fails if a file cannot be opened.
     pub fn map(&self) -> Result<(Vec<WeightFile>, Option<WeightFile>)> {
-        if self.listed.is_some() {
-            return Err(Error::usage(
-                "the model is sold by use, so only its hosts have its weights",
-            ));
+        if let Some(listed) = &self.listed {
+            return Err(listed.no_weights());
         }
         let weights = self.weights.iter().map(|local| map_weights(&local.path));
         let adapter = self.adapter.as_ref().map(|(_, local)| map_weights(&local.path));
@@ -180,7 +196,7 @@ impl InferenceSource {
 
     /// Returns the number of bytes that [`Self::upload`] sends.
     pub fn upload_bytes(&self) -> u64 {
-        if self.listed.is_some() {
+        if self.listed.is_some() && self.adapter.is_none() {
             return 0;
         }
         let weights = self.weights.iter().filter(|_| self.base.hub.is_none());
@@ -199,7 +215,7 @@ impl InferenceSource {
         readers: Readers,
         pieces: &[v1::ModelPiece],
     ) -> Result<()> {
-        if self.listed.is_some() {
+        if self.listed.is_some() && self.adapter.is_none() {
             return Ok(());
         }
         let uploader = Uploader { client, signer, readers };
@@ -212,7 +228,7 @@ impl InferenceSource {
             }
             uploader.put_model_file(&local.path, &local.file).await?;
         }
-        let (files, _) = self.map()?;
+        let files = if pieces.is_empty() { Vec::new() } else { self.map()?.0 };
         for piece in pieces.iter().filter(|_| self.base.hub.is_none()) {
             let range = piece.offset as usize..(piece.offset + piece.bytes) as usize;
             let bytes = files.get(piece.file as usize).and_then(|file| file.bytes().get(range));
@@ -228,6 +244,7 @@ impl InferenceSource {
 /// [`Pretrained::fingerprint`] computes from their contents.
 pub fn files_hash(model: &PinnedModel, mut texts: ModelTextFiles) -> Hash {
     let mut hashes: Vec<Hash> = model.weights.files.iter().map(|file| file.sha256).collect();
+    hashes.extend(model.merged_adapter.iter().map(|(_, file)| file.sha256));
     if let Some((lora, file)) = &model.adapter {
         hashes.push(file.sha256);
         texts.insert(ADAPTER_CONFIG.to_owned(), lora.alpha_e12.to_string());

@@ -54,12 +54,7 @@ pub(crate) async fn submit(
             bytes = 0;
         }
     }
-    let tokens_max = parts.iter().map(|part| part.tokens_max).sum();
     let (mut job, model) = (batch.pinned.job(buyer, terms, parts).await?, &batch.pinned.model);
-    job.listings = terms
-        .listing
-        .as_ref()
-        .map(|of| v1::ListingUse { listings: vec![of.entry.id.clone()], tokens_max });
     job.memory_bytes = model.memory_bytes(&model.all_layers());
     let (machines, checks) = (&plan.placement.machines, job.verification.get_or_insert_default());
     checks.at_once = checks.at_once.min(job.tasks.div_ceil(machines.len() as u64) as u32);
@@ -94,7 +89,7 @@ fn order_for(machines: &[Candidate], budget: u128, fee_bp: u32) -> Result<v1::Pl
         duration_s -= 1;
     }
     if duration_s < least {
-        return Err(Error::refused("the budget is spent").named("total_too_low"));
+        return Err(crate::budget::spent());
     }
     Ok(v1::PlaceOrder {
         machines: machines.len() as u32,

@@ -5,24 +5,28 @@
 //! renewed, so that little money is reserved at a time.
 
 use crate::{
+    allowance::Allowance,
+    budget::{self, Budget},
     link,
     market::{Buyer, Candidate, MarketTerms, PinnedBundle, checks_of},
     pipeline::{Sample, StageMachine},
     plan::{BILLED_S_MIN, Plan},
 };
-use matrixai_client::{Error, JobState, Result, format::short_id};
+use matrixai_client::{Error, JobState, Result, catalog::royalty_cost, format::short_id};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::money::{rent_within_budget, reserved_amount};
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    rc::Rc,
     time::Duration,
 };
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
     task::LocalSet,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
 /// The longest time for which a machine is rented at once, in seconds.
@@ -37,8 +41,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// shortest rental is billed for a minute.
 const HELD_MAX: usize = 64;
 const HELD_FOR: Duration = Duration::from_secs(300);
-/// The name of the error that says that the budget pays for no further rental.
-pub(crate) const BUDGET_SPENT: &str = "total_too_low";
+/// The time for which the last reports of tokens are awaited when the fleet closes.
+const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A replica's number and the number of one of its stages.
 pub(crate) type SlotId = (u64, usize);
@@ -86,6 +90,9 @@ pub(crate) struct Fleet {
     events: mpsc::UnboundedSender<FleetEvent>,
     open: BTreeMap<[u8; 20], Rental>,
     jobs: Vec<Vec<u8>>,
+    budget: Rc<RefCell<Budget>>,
+    /// The released jobs whose royalties may not be settled yet.
+    unsettled: BTreeSet<[u8; 20]>,
     /// The machines that have failed, which are rented again only if there is no other, and those
     /// whose answers were rejected or disputed, which never are.
     failed: BTreeSet<Vec<u8>>,
@@ -107,12 +114,19 @@ impl Fleet {
     ) -> Result<(mpsc::UnboundedSender<FleetCommand>, mpsc::UnboundedReceiver<FleetEvent>)> {
         let (commands, inbox) = mpsc::unbounded_channel();
         let (events, from_fleet) = mpsc::unbounded_channel();
-        let fleet = Self {
-            template: pinned.job(buyer, terms, Vec::new()).await?,
-            buyer: buyer.clone(),
-            terms: terms.clone(),
-            plan: plan.clone(),
-            pinned: pinned.clone(),
+        let template = pinned.job(buyer, terms, Vec::new()).await?;
+        let budget =
+            Budget { total: plan.budget, set_aside: plan.royalty_limit, ..Budget::default() };
+        let (buyer, terms, plan, pinned) =
+            (buyer.clone(), terms.clone(), plan.clone(), pinned.clone());
+        let fleet = move || Self {
+            template,
+            buyer,
+            terms,
+            plan,
+            pinned,
+            budget: Rc::new(budget.into()),
+            unsettled: BTreeSet::new(),
             batch,
             events,
             open: BTreeMap::new(),
@@ -126,7 +140,7 @@ impl Fleet {
         };
         // The client's futures are not `Send`, so the fleet and its links have their own thread.
         let runtime = Handle::current();
-        let run = move || runtime.block_on(LocalSet::new().run_until(fleet.run(inbox)));
+        let run = move || runtime.block_on(LocalSet::new().run_until(fleet().run(inbox)));
         let thread = std::thread::Builder::new().name("fleet".to_owned()).spawn(run);
         thread
             .map(|_| (commands, from_fleet))
@@ -146,7 +160,7 @@ impl Fleet {
                     Some(command) => self.handle(command).await,
                     None => return drop(self.close().await),
                 },
-                _ = ticks.tick() => self.advance_checks().await,
+                _ = ticks.tick() => self.count_refunds().await.and(self.advance_checks().await),
             };
             if let Err(error) = handled {
                 (self.buyer.notify)(&format!("A request to the cluster has failed: {error}."));
@@ -178,16 +192,46 @@ impl Fleet {
             // A job that cannot be cancelled ends by itself once its stream has been silent.
             self.release(job, false).await.ok();
         }
+        let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
+        while self.count_refunds().await.is_ok()
+            && !self.unsettled.is_empty()
+            && Instant::now() < deadline
+        {
+            sleep(TICK).await;
+        }
         self.jobs
+    }
+
+    /// Returns to the budget what released jobs with a listed model have left unused.
+    async fn count_refunds(&mut self) -> Result<()> {
+        for id in self.unsettled.clone() {
+            let job = self.buyer.client.job(&id).await?;
+            if job.array.iter().flat_map(|array| &array.royalties).all(|of| of.settled) {
+                self.count_rent().await?;
+                self.budget.borrow_mut().royalties.insert(id, royalty_cost(&job));
+                self.unsettled.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    async fn count_rent(&self) -> Result<()> {
+        let rent = self.buyer.committed(&self.jobs).await?;
+        self.budget.borrow_mut().rent = rent;
+        Ok(())
     }
 
     async fn release(&mut self, job: [u8; 20], has_failed: bool) -> Result<()> {
         let Some(rental) = self.open.remove(&job) else { return Ok(()) };
         self.failed.extend(has_failed.then_some(rental.machine.id));
+        self.unsettled.extend(self.terms.listing.as_ref().map(|_| job));
         self.buyer.cancel(&job).await
     }
 
     async fn provide(&mut self, slot: SlotId, layers: Range<u32>) -> Result<()> {
+        if let Some(error) = self.budget.borrow().end.clone() {
+            return Err(error);
+        }
         let planned = self.plan.placement.machines.get(slot.1).map(|machine| machine.id.clone());
         let memory_bytes = self.pinned.model.memory_bytes(&layers);
         // A machine that is rented for checks is paid already, and can do them while it serves.
@@ -268,7 +312,7 @@ impl Fleet {
         if let Some(offer) = &machine.offer {
             let (price, least) =
                 (machine.price(), offer.duration_min_s.max(BILLED_S_MIN).min(offer.duration_max_s));
-            let duration_s = self.affordable_s(price, least).await?.min(offer.duration_max_s);
+            let duration_s = self.claim_rent(price, least, offer.duration_max_s).await?;
             job.rent = Some(v1::PlaceOrder {
                 machines: 1,
                 offer: offer.id.clone(),
@@ -287,19 +331,21 @@ impl Fleet {
         id[..].try_into().map_err(|_| Error::refused("the cluster has returned a malformed id"))
     }
 
-    /// Returns the number of seconds for which to rent a machine, which is at least `least_s`. One
-    /// rental takes only a part of the remaining budget, so that the others can be paid too.
-    async fn affordable_s(&self, price: u128, least_s: u64) -> Result<u64> {
-        let left = self.plan.budget.saturating_sub(self.buyer.committed(&self.jobs).await?);
-        if left < reserved_amount(price, least_s, self.plan.fee_bp) {
-            return Err(Error::refused("the budget is spent").named(BUDGET_SPENT));
+    /// Takes the price of a rental from the budget, and returns its duration in seconds. One rental
+    /// takes only a part of the remaining budget, so that the others can be paid too.
+    async fn claim_rent(&self, price: u128, least_s: u64, most_s: u64) -> Result<u64> {
+        self.count_rent().await?;
+        let (mut budget, fee_bp) = (self.budget.borrow_mut(), self.plan.fee_bp);
+        let left = budget.left_for_rent();
+        if left < reserved_amount(price, least_s, fee_bp) {
+            return Err(budget::spent());
         }
-        let part = rent_within_budget(left, self.plan.fee_bp)
-            / (2 * self.plan.placement.stages.len() as u128 + 2);
-        Ok(u64::try_from(part.saturating_mul(3_600) / price.max(1))
-            .unwrap_or(TERM_S)
-            .min(TERM_S)
-            .max(least_s))
+        let part =
+            rent_within_budget(left, fee_bp) / (2 * self.plan.placement.stages.len() as u128 + 2);
+        let seconds = u64::try_from(part.saturating_mul(3_600) / price.max(1)).unwrap_or(TERM_S);
+        let seconds = seconds.min(TERM_S).min(most_s).max(least_s);
+        budget.rent += reserved_amount(price, seconds, fee_bp);
+        Ok(seconds)
     }
 
     fn connect(
@@ -310,9 +356,14 @@ impl Fleet {
         self.open.insert(job, Rental { machine, for_checks: None });
         let ((sender, requests), buyer, events) =
             (mpsc::unbounded_channel(), self.buyer.clone(), self.events.clone());
+        let allowance = self.terms.listing.clone().map(|listing| {
+            Allowance::new(job, (listing, self.plan.fee_bp), Rc::clone(&self.budget))
+        });
         tokio::task::spawn_local(async move {
             let take = |reply| drop(events.send(FleetEvent::Reply(job, reply)));
-            if let Err(reason) = link::run(&buyer, job.into(), requests, take).await {
+            if let Err(reason) =
+                link::run(&buyer, job.into(), allowance.as_ref(), requests, take).await
+            {
                 events.send(FleetEvent::Lost(job, reason)).ok();
             }
         });
@@ -334,8 +385,9 @@ impl Fleet {
             }
             let Some(rental) = self.open.get(agreement.order.as_slice()) else { continue };
             // A rental that cannot be renewed ends, and its machine is then replaced if possible.
-            if let Ok(duration_s) =
-                self.affordable_s(rental.machine.price(), 2 * RENEWAL_INTERVAL.as_secs()).await
+            if let Ok(duration_s) = self
+                .claim_rent(rental.machine.price(), 2 * RENEWAL_INTERVAL.as_secs(), TERM_S)
+                .await
             {
                 let renewal = v1::RenewAgreement {
                     agreement: agreement.id.clone(),

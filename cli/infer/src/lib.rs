@@ -11,11 +11,14 @@
 //!
 //! The router also serves a model online. It rents machines through `fleet`, keeps a stream to each
 //! (`link`), and carries every sequence through a `pipeline` of stages. `training` uses the same
-//! fleet to fine-tune a model in stages, one `pass` at a time. The crate never prints or prompts.
+//! fleet to fine-tune a model in stages, one `pass` at a time. With a model that is sold by use, each
+//! stream also keeps up an `allowance` of tokens. The crate never prints or prompts.
 #![forbid(unsafe_code)]
 
+mod allowance;
 mod array_job;
 mod batch;
+mod budget;
 mod fleet;
 mod input;
 mod journal;

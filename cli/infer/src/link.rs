@@ -1,6 +1,7 @@
 //! The stream to one machine that serves a model.
 
-use crate::market::Buyer;
+use crate::{allowance::Allowance, market::Buyer};
+use futures::future::OptionFuture;
 use matrixai_answers::frames;
 use matrixai_proto::v1;
 use std::{convert::Infallible, time::Duration};
@@ -18,13 +19,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// Carries requests to a job's machine and passes its replies to `take`, until the sender of the
-/// requests is dropped.
+/// requests is dropped. A job with a listed model has an `allowance`.
 ///
 /// # Errors
 /// Returns the reason why the machine is lost.
 pub(crate) async fn run(
     buyer: &Buyer,
     job: Vec<u8>,
+    allowance: Option<&Allowance>,
     mut requests: mpsc::UnboundedReceiver<v1::ServingRequest>,
     take: impl Fn(v1::ServingReply),
 ) -> Result<(), String> {
@@ -34,12 +36,12 @@ pub(crate) async fn run(
     let (from, mut to) = split(stream);
     let send = async {
         loop {
-            match timeout(HEARTBEAT, requests.recv()).await {
+            let request = match timeout(HEARTBEAT, requests.recv()).await {
                 Ok(None) => return Ok(()),
-                next => frames::write(&mut to, &next.ok().flatten().unwrap_or_default())
-                    .await
-                    .map_err(|error| error.to_string())?,
-            }
+                next => next.ok().flatten().unwrap_or_default(),
+            };
+            allowance.inspect(|allowance| allowance.on_sent(&request));
+            frames::write(&mut to, &request).await.map_err(|error| error.to_string())?;
         }
     };
     let receive = async {
@@ -53,12 +55,15 @@ pub(crate) async fn run(
                 return Err::<Infallible, String>(reply.failure.chars().take(300).collect());
             }
             if reply != v1::ServingReply::default() {
+                allowance.inspect(|allowance| allowance.on_received(&reply));
                 take(reply);
             }
         }
     };
+    let pay = OptionFuture::from(allowance.map(|allowance| allowance.maintain(buyer)));
     tokio::select! {
         sent = send => sent,
         Err(reason) = receive => Err(reason),
+        Some(Err(error)) = pay => Err(error.message().to_owned()),
     }
 }

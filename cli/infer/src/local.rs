@@ -29,7 +29,7 @@ pub(crate) fn load(
         }
         ModelShape::Encoder(_) => None,
     };
-    let files = ModelFiles { weights, adapter, text: text.map(Arc::from) };
+    let files = ModelFiles { weights, merged_adapter: None, adapter, text: text.map(Arc::from) };
     Processor::load(model, files, model.all_layers(), resources, BATCH)
         .map_err(|error| Error::usage(error.to_string()))
 }

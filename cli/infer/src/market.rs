@@ -5,19 +5,22 @@ use futures::future::LocalBoxFuture;
 use matrixai_answers::PinnedModel;
 use matrixai_client::{
     Client, Error, Result, Signer, ask,
-    catalog::CatalogListing,
+    catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
     money::units,
+    training::{InputReader, language::Pretrained},
     transfer::{self, Readers},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, array::Work, money::fee_paid};
 use matrixai_streams::ResumableStream;
 use prost::Message as _;
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
 
 /// The time for which a check waits for an eligible machine, in seconds. Renting one takes less.
 const VERIFIER_WAIT_S: u32 = 20;
+/// The time in which a machine that serves a listed model reports its tokens when it is stopped.
+const REPORT_GRACE_S: u32 = 2;
 /// The number of sequences in the smallest lease of a batch.
 const AT_ONCE_MAX: u64 = 16;
 /// The speed in operations per second that is assumed for a machine that has not been benchmarked.
@@ -68,17 +71,28 @@ pub struct MarketTerms {
 }
 
 impl MarketTerms {
-    /// Restricts the terms to the hosts of a model that is sold by use.
+    /// Prepares for a model that is sold by use, or for an adapter on one. The terms are restricted
+    /// to its hosts, and the returned reader can open it. Any other model changes nothing.
     ///
     /// # Errors
-    /// Fails if the terms ask for stages, whose hidden states would reveal the weights.
-    pub fn with_listing(self, listing: CatalogListing) -> Result<Self> {
-        if self.stages.is_some_and(|stages| stages > 1) {
+    /// Fails if the listing is unknown or is no such model, or if the terms ask for stages, whose
+    /// hidden states would reveal the weights.
+    pub async fn admit_listing(
+        &mut self,
+        client: &Client,
+        (model, adapter): (Option<&str>, Option<&Path>),
+        reader: InputReader,
+    ) -> Result<InputReader> {
+        let Some(name) = Pretrained::base_listing(model, adapter, &reader) else {
+            return Ok(reader);
+        };
+        if self.stages.replace(1).is_some_and(|stages| stages > 1) {
             return Err(Error::usage("a model that is sold by use cannot be split into stages"));
         }
-        let wanted = self.query.map(|query| format!(" && ({query})")).unwrap_or_default();
-        let query = Some(format!("({}){wanted}", listing.terms.hosts));
-        Ok(Self { query, stages: Some(1), listing: Some(listing), ..self })
+        let listing = self.listing.insert(client.find_listing(&name, &[]).await?);
+        let wanted = self.query.take().map(|query| format!(" && ({query})")).unwrap_or_default();
+        self.query = Some(format!("({}){wanted}", listing.terms.hosts));
+        Ok(reader.with_listed_model(client.open_listed_model(listing).await?))
     }
 }
 
@@ -140,8 +154,17 @@ impl PinnedBundle {
         parts: Vec<v1::RequestPart>,
     ) -> Result<v1::SubmitArray> {
         let tasks = parts.iter().map(|part| part.positions.len() as u64).sum();
+        let tokens_max = parts.iter().map(|part| part.tokens_max).sum();
         let bundle = v1::InferenceBundle { parts, ..self.bundle.clone() }.encode_to_vec();
-        Ok(job_of(terms, self.vault, self.store(buyer, &bundle).await?, tasks))
+        let mut job = job_of(terms, self.vault, self.store(buyer, &bundle).await?, tasks);
+        if let Some(listing) = &terms.listing {
+            job.listings =
+                Some(v1::ListingUse { listings: vec![listing.entry.id.clone()], tokens_max });
+            if tasks == 0 {
+                (job.no_notice, job.grace_s) = (false, REPORT_GRACE_S);
+            }
+        }
+        Ok(job)
     }
 }
 
@@ -298,7 +321,22 @@ impl Buyer {
         Ok(by_job)
     }
 
-    /// Returns what these jobs have cost or still reserve, in minor units, including fees.
+    /// Returns what these jobs' royalties have cost or still reserve, in minor units including fees,
+    /// and the number of tokens that are billed.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn royalties(&self, jobs: &[Vec<u8>]) -> Result<(u128, u64)> {
+        let (mut cost, mut tokens) = (0, 0);
+        for id in jobs {
+            let job = self.client.job(id).await?;
+            cost += royalty_cost(&job);
+            tokens += job.array.and_then(|array| array.royalties).map_or(0, |of| of.units);
+        }
+        Ok((cost, tokens))
+    }
+
+    /// Returns what these jobs' rentals have cost or still reserve, in minor units, including fees.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable.

@@ -5,7 +5,7 @@ use crate::market::{Buyer, Candidate, MarketTerms};
 use matrixai_answers::{ModelShape, PinnedModel};
 use matrixai_client::{
     Error, Result,
-    catalog::royalty_limit,
+    catalog::{CatalogListing, royalty_limit},
     duration,
     format::{self, count, short_id},
 };
@@ -41,6 +41,8 @@ const CHECKS_MIN: u64 = 8;
 /// seconds.
 const BUDGET_FACTOR: u64 = 3;
 const BUDGET_S_MIN: u64 = 600;
+/// A training's default budget pays the royalty for this many further tokens, and for a tenth more.
+const REPEATED_TOKENS: u64 = 2_048;
 
 /// The size of a batch.
 #[derive(Debug, Clone, Copy, Default)]
@@ -97,6 +99,10 @@ pub struct Plan {
     /// The cost of a million tokens while all machines are busy, in minor units.
     pub price_per_million: u128,
     pub(crate) fee_bp: u32,
+    /// The price of a listed model, with its unit.
+    listed_price: Option<String>,
+    /// The number of owners whose machines can answer or check.
+    checking_owners: usize,
 }
 
 impl Placement {
@@ -215,6 +221,11 @@ impl Plan {
         model: &PinnedModel,
         workload: Workload,
     ) -> Result<Self> {
+        if terms.listing.as_ref().is_some_and(|listing| listing.entry.withdrawn_ms > 0) {
+            return Err(
+                Error::refused("the seller has withdrawn this model").named("listing_withdrawn")
+            );
+        }
         let is_staged = !model.pieces.is_empty() && terms.stages != Some(1);
         let needed = model.memory_bytes(&model.all_layers());
         let all = buyer
@@ -235,8 +246,21 @@ impl Plan {
         let least_s = offers.map(|offer| offer.duration_min_s).fold(BILLED_S_MIN, u64::max);
         let royalty = |tokens| royalty_limit(terms.listing.as_slice(), tokens, fee_bp);
         let royalty_limit = royalty(workload.tokens_max);
+        let is_batch = workload.sequences > 0 && model.training.is_none();
+        // A batch is checked by its own machines, whereas a fleet rents verifiers when it needs them.
+        let fitting = all.into_iter().filter(|of| is_staged || of.ram_bytes >= needed);
+        let checking_owners = if is_batch && !is_staged {
+            owners(&placement.machines)
+        } else {
+            owners(&fitting.collect::<Vec<_>>())
+        };
+        // A training repeats the step in which it loses a machine, and pays its royalty again.
+        let repeats =
+            if is_batch { 0 } else { royalty(REPEATED_TOKENS + workload.tokens_max / 10) };
         let budget = terms.budget.unwrap_or_else(|| {
-            royalty_limit + cost((BUDGET_FACTOR * expected_s).max(BUDGET_S_MIN).max(least_s))
+            royalty_limit
+                + repeats
+                + cost((BUDGET_FACTOR * expected_s).max(BUDGET_S_MIN).max(least_s))
         });
         // Each machine's share is rounded up separately.
         let least = cost(least_s + 1) + royalty_limit;
@@ -250,7 +274,8 @@ impl Plan {
             return Err(Error::refused(text).named("total_too_low"));
         }
         let price_per_million = (cost(3_600) as f64 / 3_600.0 * 1e6 / tokens_per_s) as u128;
-        let expected_cost = cost(expected_s.max(BILLED_S_MIN)) + royalty(workload.tokens);
+        let expected_cost =
+            cost(expected_s.max(BILLED_S_MIN)) + royalty(workload.tokens.min(workload.tokens_max));
         Ok(Self {
             placement,
             workload,
@@ -261,7 +286,15 @@ impl Plan {
             royalty_limit,
             price_per_million,
             fee_bp,
+            listed_price: terms.listing.as_ref().map(CatalogListing::price_text),
+            checking_owners,
         })
+    }
+
+    /// Returns whether the model is sold by use.
+    #[must_use]
+    pub const fn has_royalty(&self) -> bool {
+        self.listed_price.is_some()
     }
 
     /// Returns the lines that describe the machines, the price and the checks, as labels and texts.
@@ -289,10 +322,19 @@ impl Plan {
         }
         if self.royalty_limit > 0 {
             let (limit, tokens) = (at_most(self.royalty_limit), self.workload.tokens_max);
-            lines.push(("Royalty", format!("at most {limit} MAI, for up to {tokens} tokens")));
+            let text = match answers {
+                true => format!("at most {limit} MAI, for up to {tokens} tokens"),
+                false => format!("{limit} MAI for {tokens} tokens"),
+            };
+            lines.push(("Royalty", text));
+        } else if let Some(price) = &self.listed_price {
+            lines.push((
+                "Royalty",
+                format!("{price}, within the budget of {} MAI", at_most(self.budget)),
+            ));
         }
         if !is_rented {
-            let cost = if self.royalty_limit > 0 { "only the royalty" } else { "nothing" };
+            let cost = if self.listed_price.is_some() { "only the royalty" } else { "nothing" };
             lines.push((
                 "Cost",
                 format!("{cost}, and answers are not checked, since no machine is rented"),
@@ -319,8 +361,7 @@ impl Plan {
         );
         lines.push((
             "Checks",
-            match owners {
-                _ if self.workload.sequences == 0 || stages.len() > 1 => share,
+            match self.checking_owners {
                 1 => "none, because all machines have one owner".to_owned(),
                 2 => format!("{share}; no third owner can decide a dispute"),
                 _ => share,

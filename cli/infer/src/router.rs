@@ -2,7 +2,8 @@
 //! replicas under load, and releases them when they are idle.
 
 use crate::{
-    fleet::{BUDGET_SPENT, Fleet, FleetCommand, FleetEvent, SlotId},
+    budget::is_final,
+    fleet::{Fleet, FleetCommand, FleetEvent, SlotId},
     market::{Buyer, MarketTerms, Notifier, PinnedBundle},
     pipeline::{Pipeline, Sequence, StageMachine},
     plan::Plan,
@@ -133,10 +134,9 @@ impl Router {
         self.until(|status| status.failure.is_some()).await.unwrap_or_else(closed)
     }
 
-    /// Waits until the budget pays for no further machine and none is left.
+    /// Waits until no machine is left, and either the money is spent or the model is withdrawn.
     pub async fn exhausted(&self) -> Error {
-        let is_spent =
-            |status: &Status| status.failure.as_ref().is_some_and(|of| of.name() == BUDGET_SPENT);
+        let is_spent = |status: &Status| status.failure.as_ref().is_some_and(is_final);
         self.until(is_spent).await.unwrap_or_else(closed)
     }
 
@@ -280,7 +280,7 @@ impl Routing {
             FleetEvent::Unavailable((number, stage), error) => {
                 let Some(replica) = self.replicas.get_mut(&number) else { return };
                 replica.slots[stage] = Slot::Vacant(Instant::now() + RETRY_AFTER);
-                if error.name() == BUDGET_SPENT || replica.active_at.elapsed() > UNAVAILABLE_MAX {
+                if is_final(&error) || replica.active_at.elapsed() > UNAVAILABLE_MAX {
                     self.give_up(number, error);
                 }
             }

@@ -4,7 +4,8 @@
 //! next, so a lost machine costs only the current pass.
 
 use crate::{
-    fleet::{BUDGET_SPENT, Fleet, FleetCommand, FleetEvent},
+    budget::is_final,
+    fleet::{Fleet, FleetCommand, FleetEvent},
     market::{Buyer, MarketTerms, Notifier, PinnedBundle},
     pass::{PassResults, TrainingPass},
     pipeline::StageMachine,
@@ -257,7 +258,7 @@ impl TrainingStages {
                 let (is_loaded, is_proven) = (false, false);
                 self.stages[stage] = Some(LoadedStage { machine, requests, is_loaded, is_proven });
             }
-            FleetEvent::Unavailable(_, error) if error.name() == BUDGET_SPENT => return Err(error),
+            FleetEvent::Unavailable(_, error) if is_final(&error) => return Err(error),
             FleetEvent::Unavailable((_, stage), _) => {
                 sleep(RETRY_AFTER).await;
                 self.request(stage);

@@ -15,11 +15,11 @@ use matrixai_answers::{
 };
 use matrixai_client::{
     Error, Result,
-    catalog::is_reference,
     format::{count, short_id},
     inference::InferenceSource,
     proof::{CheckFinding, RecordKind, SignedRecord, TrustAnchor, Verification},
     text,
+    training::{InputReader, language::Pretrained},
 };
 use matrixai_kernels::{exact::ThreadPool, gpu::exact::ComputeDevice};
 use matrixai_proto::{bounded, v1};
@@ -69,7 +69,8 @@ pub fn verify(
         check_commitments(&batch, &records, &mut found)?;
         let mut receipts = batch.journal.answers.values().flat_map(|proven| &proven.stages);
         if *recomputation == Recomputation::Sample
-            && is_reference(&batch.settings().source)
+            && Pretrained::base_listing(Some(&batch.settings().source), None, &InputReader::new(""))
+                .is_some()
             && receipts.all(|stage| records.contains_key(&stage.job))
         {
             let text = "no answer was recomputed here, because the model is sold by use";

@@ -87,6 +87,10 @@ pub(crate) struct PublishListingArgs {
     /// able to read the worker's files.
     #[arg(long, requires = "by_use")]
     pub(crate) allow_unsandboxed: bool,
+    /// Let buyers train and run their own LoRA adapters on this model. Gradients reveal much more
+    /// about its weights than answers do.
+    #[arg(long, requires = "by_use")]
+    pub(crate) allow_training: bool,
     /// Listed application that may read this data set, as OWNER/NAME. May be repeated.
     #[arg(long = "application", value_name = "LISTING", requires = "by_use")]
     pub(crate) applications: Vec<String>,

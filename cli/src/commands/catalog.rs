@@ -67,6 +67,7 @@ async fn publish(context: &CliContext, args: PublishListingArgs) -> Result<()> {
         hosts,
         applications,
         training,
+        allows_training: args.allow_training,
         ..Default::default()
     };
     let draft = CatalogListing { entry: Default::default(), terms: terms.clone() };
@@ -78,6 +79,9 @@ async fn publish(context: &CliContext, args: PublishListingArgs) -> Result<()> {
         text += "\nThe owner of a machine that runs it can copy it, and so can the coordinators' \
                  operators.\nChecking its results takes hosts of three owners, and a pool counts as \
                  one.";
+    }
+    if args.allow_training {
+        text += "\nA buyer who trains on it can work out weights from the gradients.";
     }
     confirm::announce(&text, args.yes)?;
     let listing = publication.submit(&client, &signer).await?;
@@ -120,6 +124,9 @@ async fn show(context: &CliContext, reference: &str) -> Result<()> {
         ("hash", hex::encode(&terms.manifest)),
         ("hosts", terms.hosts.clone()),
     ];
+    if terms.allows_training {
+        lines.push(("adapters", "buyers may train and run their own".to_owned()));
+    }
     for id in &terms.applications {
         lines.push(("application", client.listing(id, &[]).await?.reference()));
     }

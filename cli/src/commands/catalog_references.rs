@@ -34,10 +34,10 @@ pub(crate) async fn resolve_options(
             resolve_names(context, &mut args.model, true).await?;
             resolve_paths(context, &mut args.input, false).await
         }
-        Subcommands::Serve(args) => resolve_names(context, [&mut args.model], false).await,
+        Subcommands::Serve(args) => resolve_names(context, [&mut args.model], true).await,
         Subcommands::Train(args) => {
             let options = &mut args.options;
-            resolve_names(context, &mut options.model, false).await?;
+            resolve_names(context, &mut options.model, true).await?;
             let paths = [&mut options.data, &mut options.tokens, &mut options.adapter];
             resolve_paths(context, paths.into_iter().flatten(), false).await
         }
@@ -49,7 +49,6 @@ pub(crate) async fn resolve_options(
 pub(super) async fn job_file_text(context: &CliContext, path: &Path) -> Result<String> {
     let text = training::job_file_text(path)?;
     let Ok(mut table) = text.parse::<toml::Table>() else { return Ok(text) };
-    let is_batch = table.contains_key("inference");
     let mut pending: Vec<_> = table.iter_mut().map(|(key, value)| (key.as_str(), value)).collect();
     let mut is_changed = false;
     while let Some((key, value)) = pending.pop() {
@@ -59,8 +58,7 @@ pub(super) async fn job_file_text(context: &CliContext, path: &Path) -> Result<S
             ),
             Value::Array(items) => pending.extend(items.iter_mut().map(|item| (key, item))),
             Value::String(name) if PATH_KEYS.contains(&key) && is_reference(&*name) => {
-                let accepts_use =
-                    matches!((key, is_batch), ("wasm" | "inputs", _) | ("model", true));
+                let accepts_use = matches!(key, "wasm" | "inputs" | "model");
                 resolve_names(context, [name], accepts_use).await?;
                 is_changed = true;
             }

@@ -10,15 +10,14 @@ use crate::{
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_client::{
     Error, Result,
-    catalog::{CatalogListing, is_reference},
     format::count,
     inference::InferenceSource,
     money,
-    training::InputReader,
+    training::{InputReader, language::Pretrained},
 };
 use matrixai_infer::{
-    Batch, BatchRun, BatchSettings, BatchTotals, MarketTotals, Placement, Plan, PromptOptions,
-    Workload, answer_here, is_batch_directory, load_here, read_input,
+    Batch, BatchRun, BatchSettings, BatchTotals, MarketTerms, MarketTotals, Placement, Plan,
+    PromptOptions, Workload, answer_here, is_batch_directory, load_here, read_input,
 };
 use matrixai_protocol::money::rounded;
 use serde_json::json;
@@ -28,11 +27,13 @@ use std::path::Path;
 pub(crate) const JOB_NAME: &str = "infer";
 
 pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
+    let mut terms = args.market.terms(JOB_NAME, args.machines)?;
     let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
-    let (mut listing, listed) = open_listed(context, given).await?.unzip();
-    let (mut batch, mut source) = open_with(args, &inputs::reader(), listed)?;
+    let mut reader = reader_for(context, &mut terms, given).await?;
+    let (mut batch, source) = open(args, &reader)?;
     if source.is_none() && !args.here && !batch.missing().is_empty() {
-        (listing, source) = open_listed(context, Some(&batch.settings().source)).await?.unzip();
+        let model = args.model.as_ref().unwrap_or(&batch.settings().source);
+        reader = reader_for(context, &mut terms, Some(model)).await?;
     }
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} answers, {eta} left");
     let bar = ProgressBar::no_length()
@@ -44,7 +45,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         bar.set_position(done as u64);
     };
     let (verdict, on_market) = if args.here {
-        let source = source.map_or_else(|| reopen(&batch, args), Ok)?;
+        let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
         let free = Some(matrixai_worker::free_bytes()).filter(|free| *free > 0);
         let processor = resources::on_device(args.device, |device| {
             load_here(
@@ -55,12 +56,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         })?;
         (until_interrupted(answer_here(&mut batch, processor, &progress)).await, None)
     } else {
-        let (buyer, terms) =
-            (market::buyer(context).await?, args.market.terms(JOB_NAME, args.machines)?);
-        let terms = match listing {
-            Some(listing) => terms.with_listing(listing)?,
-            None => terms,
-        };
+        let buyer = market::buyer(context).await?;
         let mut run = BatchRun::new(&buyer, &terms);
         let work = async {
             if is_batch_directory(&args.out) && !args.market.plan {
@@ -78,7 +74,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
                     batch.save().map(|()| true)
                 };
             }
-            let source = source.map_or_else(|| reopen(&batch, args), Ok)?;
+            let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
             if Placement::needs_stages(&buyer, &terms, &batch.pinned().model).await? {
                 batch.divide_model(&source)?;
             }
@@ -118,30 +114,23 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     report(context, &args.out, (totals, on_market), verdict)
 }
 
+/// Returns the reader that can open a model. Only a listing needs the cluster for that.
+async fn reader_for(
+    context: &CliContext,
+    terms: &mut MarketTerms,
+    model: Option<&str>,
+) -> Result<InputReader> {
+    let reader = inputs::reader();
+    if Pretrained::base_listing(model, None, &reader).is_none() {
+        return Ok(reader);
+    }
+    terms.admit_listing(&context.client().await?, (model, None), reader).await
+}
+
 /// Returns the batch that the options describe, and its model if that had to be opened.
 pub(crate) fn open(
     args: &InferArgs,
     reader: &InputReader,
-) -> Result<(Batch, Option<InferenceSource>)> {
-    open_with(args, reader, None)
-}
-
-/// Opens a model if it is a listing that is sold by use.
-async fn open_listed(
-    context: &CliContext,
-    model: Option<&str>,
-) -> Result<Option<(CatalogListing, InferenceSource)>> {
-    let Some(reference) = model.filter(|model| is_reference(model)) else { return Ok(None) };
-    let client = context.client().await?;
-    let listing = client.find_listing(reference, &[]).await?;
-    client.open_listed_model(&listing).await.map(|source| Some((listing, source)))
-}
-
-/// Works like [`open`], and takes the `listed` model in place of local files if there is one.
-fn open_with(
-    args: &InferArgs,
-    reader: &InputReader,
-    listed: Option<InferenceSource>,
 ) -> Result<(Batch, Option<InferenceSource>)> {
     let exists = is_batch_directory(&args.out);
     let Some((model, input)) = args.model.as_ref().zip(args.input.as_ref()) else {
@@ -157,8 +146,7 @@ fn open_with(
     // A mistyped file is reported before gigabytes of weights are downloaded.
     std::fs::metadata(input)
         .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
-    let source = listed
-        .map_or_else(|| InferenceSource::open(model, args.revision.as_deref(), reader), Ok)?;
+    let source = InferenceSource::open(model, args.revision.as_deref(), reader)?;
     let absolute = Path::new(model).canonicalize().map(|path| path.display().to_string());
     let settings = BatchSettings {
         name: default_name(Path::new(model)),
@@ -187,8 +175,8 @@ fn open_with(
 }
 
 /// Opens the model of a batch that is being continued.
-fn reopen(batch: &Batch, args: &InferArgs) -> Result<InferenceSource> {
-    let source = open_source(batch.settings(), args.model.as_deref())?;
+fn reopen(batch: &Batch, args: &InferArgs, reader: &InputReader) -> Result<InferenceSource> {
+    let source = open_source(batch.settings(), args.model.as_deref(), reader)?;
     if source.is(&batch.pinned().model) {
         return Ok(source);
     }
@@ -200,10 +188,11 @@ fn reopen(batch: &Batch, args: &InferArgs) -> Result<InferenceSource> {
 pub(super) fn open_source(
     settings: &BatchSettings,
     other: Option<&str>,
+    reader: &InputReader,
 ) -> Result<InferenceSource> {
     let revision =
         settings.revision.as_deref().filter(|_| other.is_none_or(|other| other == settings.source));
-    InferenceSource::open(other.unwrap_or(&settings.source), revision, &inputs::reader())
+    InferenceSource::open(other.unwrap_or(&settings.source), revision, reader)
 }
 
 async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {

@@ -41,7 +41,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
             let anchor = TrustAnchor { cluster_id, coordinators };
             let work = (&recomputation, resources::thread_pool(None));
             let (found, verdict) = matrixai_infer::verify(&folder, &anchor, work, |settings| {
-                open_source(settings, model.as_deref()).map_err(|error| {
+                open_source(settings, model.as_deref(), &crate::inputs::reader()).map_err(|error| {
                     error.with_hint("; --model names the model's files, and --quick needs none")
                 })
             });

@@ -12,6 +12,7 @@ use crate::{
 };
 use matrixai_client::{
     Error, Result,
+    catalog::is_reference,
     inference::{InferenceSource, files_hash},
     transfer,
 };
@@ -53,8 +54,12 @@ pub(crate) fn run(runtime: &Runtime, context: &CliContext, args: &ServeArgs) -> 
     runtime.block_on(async {
         output::hint("Waiting for the last checks. Ctrl-C skips them.");
         unless_interrupted(timeout(SETTLE_TIMEOUT, router.settle())).await?;
-        let cost = buyer.committed(&router.close().await).await?;
+        let jobs = router.close().await;
+        let cost = buyer.committed(&jobs).await?;
         output::note(&format!("The machines are released. They have cost {} MAI.", rounded(cost)));
+        if let (royalty, tokens @ 1..) = buyer.royalties(&jobs).await? {
+            output::note(&format!("The royalty is {} MAI, for {tokens} tokens.", rounded(royalty)));
+        }
         served
     })
 }
@@ -72,8 +77,15 @@ async fn start(
     context: &CliContext,
     args: &ServeArgs,
 ) -> Result<Option<(Buyer, Router, ServedModels)>> {
-    let (buyer, terms) = (market::buyer(context).await?, args.market.terms(JOB_NAME, Some(1))?);
-    let source = InferenceSource::open(&args.model, args.revision.as_deref(), &inputs::reader())?;
+    let (buyer, mut terms) = (market::buyer(context).await?, args.market.terms(JOB_NAME, Some(1))?);
+    let reader =
+        terms.admit_listing(&buyer.client, (Some(&args.model), None), inputs::reader()).await?;
+    if terms.listing.is_some() && terms.budget.is_none() {
+        return Err(Error::usage(
+            "the model is sold by use, so its server needs --budget instead of --own-machines",
+        ));
+    }
+    let source = InferenceSource::open(&args.model, args.revision.as_deref(), &reader)?;
     let length = market::context_length(source.shape(), args.context)?;
     let length = if args.context.is_some() { length } else { length.min(CONTEXT_DEFAULT) };
     let frontend = frontend_of(&source, length)?;
@@ -82,7 +94,9 @@ async fn start(
         pinned.divide(&source)?;
     }
     let plan = Plan::of(&buyer, &terms, &pinned.model, Workload::default()).await?;
-    let name = args.name.clone().unwrap_or_else(|| default_name(Path::new(&args.model)));
+    let listed = terms.listing.as_ref().filter(|_| is_reference(&args.model));
+    let name = args.name.clone().or_else(|| listed.map(|listing| listing.terms.name.clone()));
+    let name = name.unwrap_or_else(|| default_name(Path::new(&args.model)));
     let replicas = format!("up to {} under load, each like the following", args.replicas);
     let lines = vec![line("Model", &name), line("Replicas", &replicas)];
     if !args.market.approve(context, lines, (&plan, &pinned, &source))? {

@@ -7,17 +7,13 @@ pub(super) use table::plan_job;
 use super::CliContext;
 use crate::{
     args::TrainArgs,
-    language::{cluster, local, merge, staged},
+    language::{cluster, local, merge},
 };
 use matrixai_client::Result;
 
 pub(crate) async fn run(context: &CliContext, args: TrainArgs) -> Result<()> {
     if let Some(label) = &args.label {
         return table::train(context, &args, label).await;
-    }
-    if args.market.stages.is_some() {
-        let Some(outcome) = staged::train(context, &args).await? else { return Ok(()) };
-        return context.print_result(outcome.value, outcome.verdict, || outcome.page);
     }
     let only_merges = merge::is_requested(&args);
     if !args.here && !only_merges {

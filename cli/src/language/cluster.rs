@@ -1,8 +1,8 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
-use super::{line, next_steps};
+use super::{line, next_steps, staged};
 use crate::{
-    args::TrainArgs,
+    args::{ModelMarketArgs, TrainArgs},
     commands::{CliContext, progress},
     confirm, inputs, output, proof, result,
 };
@@ -10,7 +10,7 @@ use matrixai_client::{
     Client, Error, JobState, Result,
     format::short_id,
     money::mai,
-    training::language::{LanguageFile, output_directory},
+    training::language::{LanguageFile, Pretrained, output_directory},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
@@ -46,7 +46,10 @@ pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
         yes: market.yes,
         out: out.as_deref(),
     };
-    run(context, &file, submission).await
+    match market.stages {
+        None => run(context, &file, submission).await,
+        stages => run_attached(context, &file, stages, submission).await,
+    }
 }
 
 /// Prints the plan and its cost, asks for confirmation, runs the training job and writes the output
@@ -56,6 +59,10 @@ pub(crate) async fn run(
     file: &LanguageFile,
     submission: Submission<'_>,
 ) -> Result<()> {
+    let (model, adapter) = (file.language.model.as_deref(), file.language.adapter.as_deref());
+    if Pretrained::base_listing(model, adapter, &inputs::reader()).is_some() {
+        return run_attached(context, file, None, submission).await;
+    }
     // Connect first, so that a connection error appears before a download that may take minutes.
     let (client, signer) = (context.client().await?, context.signer()?);
     let job = tokio::task::block_in_place(|| file.prepare(&inputs::reader()))?;
@@ -94,6 +101,28 @@ pub(crate) async fn run(
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
     follow_job(context, &client, &id, directory.as_deref(), job.uploads()).await
+}
+
+/// Runs a training whose adapter stays in this process: in stages, or on a listed model's host.
+async fn run_attached(
+    context: &CliContext,
+    file: &LanguageFile,
+    stages: Option<u32>,
+    submission: Submission<'_>,
+) -> Result<()> {
+    if submission.detach && !submission.plan_only {
+        return Err(Error::usage("training a model that is sold by use needs this process")
+            .with_hint(": remove --detach, or add --wait to `matrixai job submit`"));
+    }
+    let market = ModelMarketArgs {
+        budget: file.order.total_limit.clone(),
+        stages,
+        query: file.order.query.clone(),
+        own_machines: false,
+        plan: submission.plan_only,
+        yes: submission.yes,
+    };
+    Box::pin(staged::run(context, file, market, submission.out)).await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only

@@ -8,6 +8,7 @@ use super::{
     resources::{self, device_error},
 };
 use crate::{args::TrainArgs, inputs, output};
+use matrixai_answers::merge::merge_bytes;
 use matrixai_client::{
     Error, Result,
     training::language::{LanguageJob, LanguageOptions, SyncMode, local_output_directory},
@@ -160,7 +161,7 @@ fn check_memory(language: &LanguageSpec, options: &LanguageOptions) -> Result<()
     let unused_copies = if options.sync == Some(SyncMode::Step) { 1 } else { 3 };
     let merges = options.merge && language.lora.is_some();
     let bytes = language.local_memory_bytes() - unused_copies * 4 * language.trainable_parameters()
-        + if merges { memory::merge_bytes(&language.decoder) } else { 0 };
+        + if merges { merge_bytes(&language.decoder) } else { 0 };
     memory::check_memory(
         bytes,
         "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",

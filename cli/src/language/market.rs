@@ -73,7 +73,7 @@ impl ModelMarketArgs {
         if !self.plan {
             return confirm::announce(
                 &lines.join("\n"),
-                self.yes || self.own_machines && plan.royalty_limit == 0,
+                self.yes || self.own_machines && !plan.has_royalty(),
             )
             .map(|()| true);
         }

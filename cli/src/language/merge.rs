@@ -2,6 +2,7 @@
 
 use super::{line, local::LocalOutcome, memory, next_steps};
 use crate::{args::TrainArgs, inputs, output};
+use matrixai_answers::merge::merge_bytes;
 use matrixai_client::{
     Error, Result,
     training::language::{LanguageOptions, Pretrained, local_output_directory},
@@ -53,10 +54,7 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
     }
     output::note(&page.join("\n"));
     let metadata = saved.merged_metadata()?;
-    memory::check_memory(
-        memory::merge_bytes(saved.decoder()),
-        "merge on a machine with more memory",
-    )?;
+    memory::check_memory(merge_bytes(saved.decoder()), "merge on a machine with more memory")?;
     metadata.write(&saved.load(args.threads)?, &directory)?;
     let directory = directory.display().to_string();
     value["model_path"] = json!(directory);

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 /// The number of progress lines that a training job prints. With early stopping, the validation
 /// loss is evaluated for each line.
 const PROGRESS_LINES: u32 = 20;
+/// The maximum number of steps whose tokens are counted for a plan.
+const COUNTED_STEPS_MAX: u64 = 100_000;
 
 /// The place where a training's steps are computed.
 pub(super) trait StepSource {
@@ -72,7 +74,7 @@ impl TrainingProgress {
             let started = Instant::now();
             let Some(outcome) = steps.unless_failed(source.step(step - 1, &batch)) else { break };
             steps.time += started.elapsed();
-            steps.tokens += batch.iter().map(|example| example.ids.len() as u64 - 1).sum::<u64>();
+            steps.tokens += input_tokens(&batch);
             steps.diverged = !outcome.finite || !outcome.loss.is_finite();
             if steps.diverged {
                 break;
@@ -118,6 +120,21 @@ impl TrainingProgress {
             (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
         }
         steps
+    }
+
+    /// Returns the number of input tokens of all steps and evaluations, unless it stops early.
+    pub(super) fn tokens_max(training_run: TrainingRun<'_>) -> u64 {
+        let (steps, mut sampler) = (training_run.spec.steps(), training_run.sampler());
+        let [_, validation] = training_run.eval_examples();
+        let evaluations = match training_run.language.patience {
+            0 => 1,
+            _ => steps.div_ceil(steps.div_ceil(PROGRESS_LINES)),
+        };
+        // A training that is too long to enumerate is extrapolated.
+        let counted = u64::from(steps).min(COUNTED_STEPS_MAX);
+        let tokens: u64 = (0..counted).map(|step| input_tokens(&sampler.batch(step, 0))).sum();
+        let all = u128::from(tokens) * u128::from(steps) / u128::from(counted);
+        all as u64 + u64::from(evaluations) * input_tokens(&validation)
     }
 
     fn unless_failed<T>(&mut self, result: Result<T>) -> Option<T> {
@@ -183,4 +200,8 @@ impl TrainingProgress {
         ));
         lines
     }
+}
+
+fn input_tokens(examples: &[Example<'_>]) -> u64 {
+    examples.iter().map(|example| example.ids.len() as u64 - 1).sum()
 }

@@ -1,5 +1,6 @@
-//! `train --stages`: fine-tunes a model that is split over rented machines. This process holds the
-//! adapter, and gets the same weights as `--here --sync step`.
+//! Fine-tunes a model that is split over rented machines (`train --stages`), or one that is sold by
+//! use, which is a single stage on one of its hosts. This process holds the adapter, and gets the
+//! same weights as `--here --sync step`.
 
 use super::{
     interrupt::Interrupt,
@@ -8,30 +9,29 @@ use super::{
     market,
     progress::{StepSource, TrainingProgress},
 };
-use crate::{
-    args::{ModelMarketArgs, TrainArgs},
-    commands::CliContext,
-    inputs, output,
-};
+use crate::{args::ModelMarketArgs, commands::CliContext, inputs, output};
 use matrixai_answers::training::PASS_BYTES_MAX;
 use matrixai_client::{
     Error, Result, format,
     inference::InferenceSource,
     money,
-    training::language::{LanguageJob, LanguageOptions, SyncMode, local_output_directory},
+    training::{
+        InputReader,
+        language::{LanguageFile, LanguageJob, LanguageOptions, SyncMode, local_output_directory},
+    },
     transfer,
 };
-use matrixai_infer::{CONTRADICTED, PinnedBundle, Plan, TrainingStages, Workload};
+use matrixai_infer::{Buyer, CONTRADICTED, PinnedBundle, Plan, TrainingStages, Workload};
 use matrixai_language::{
     rounds::run::TrainingRun,
     steps::pipeline::PipelineTrainer,
     tokens::Example,
     transformer::{StepOutcome, Transformer},
 };
-use matrixai_proto::v1;
 use matrixai_protocol::{language::LanguageSpec, money::rounded};
 use matrixai_training::Context;
 use serde_json::json;
+use std::path::Path;
 use tokio::{runtime::Handle, task::block_in_place};
 
 /// The operations of a training token over those of a forward pass. A stage runs the forward pass
@@ -59,105 +59,144 @@ impl StepSource for StagedSteps<'_, '_> {
     }
 }
 
-/// Plans the machines and trains on them. Returns `None` if only the plan is wanted.
-pub(crate) async fn train(context: &CliContext, args: &TrainArgs) -> Result<Option<LocalOutcome>> {
-    let mut options = LanguageOptions::from(args.options.clone());
-    if options.sync.replace(SyncMode::Step) == Some(SyncMode::Rounds) {
-        return Err(Error::usage("--stages trains with --sync step"));
-    }
+/// Plans the machines, trains on them and prints the result. Without stages, the base model is a
+/// listing.
+pub(super) async fn run(
+    context: &CliContext,
+    file: &LanguageFile,
+    market: ModelMarketArgs,
+    out: Option<&Path>,
+) -> Result<()> {
+    let subject = if market.stages.is_some() { "--stages" } else { "a model that is sold by use" };
+    check_options(subject, file)?;
+    let options = LanguageOptions { sync: Some(SyncMode::Step), ..file.language.clone() };
     let buyer = market::buyer(context).await?;
-    let directory = local_output_directory(args.out.as_deref(), &options.job_name()?)?;
+    let mut terms = market.terms(file.name.as_deref().unwrap_or("train"), Some(1))?;
+    let base = (options.model.as_deref(), options.adapter.as_deref());
+    let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
+    let directory = local_output_directory(out, &options.job_name()?)?;
     let admit = |language: &LanguageSpec| match language.lora {
         Some(_) => Ok(()),
-        None => Err(Error::usage("--stages trains only LoRA adapters: remove --method full")),
+        None => {
+            Err(Error::usage(format!("{subject} trains only LoRA adapters: remove --method full")))
+        }
     };
-    let prepared = block_in_place(|| LanguageJob::prepare_if(&options, &inputs::reader(), &admit))?;
+    let prepared = block_in_place(|| LanguageJob::prepare_if(&options, &reader, &admit))?;
     prepared.metadata().check(&directory)?;
     let job = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
     let run = TrainingRun::new(&job, prepared.tokens());
-    let (source, pinned) = block_in_place(|| pin(&options, run.language))?;
+    let listing = terms.listing.as_ref().map(|listing| listing.reference());
+    let (source, pinned) =
+        block_in_place(|| pin(&options, listing.as_deref(), run.language, &reader))?;
 
-    let market = ModelMarketArgs {
-        budget: args.market.total_limit.clone(),
-        stages: args.market.stages,
-        query: args.market.query.clone(),
-        own_machines: false,
-        plan: args.market.plan,
-        yes: args.market.yes,
-    };
-    let terms = market.terms(args.market.name.as_deref().unwrap_or("train"), None)?;
-    let (steps, batch) = (u64::from(run.spec.steps()), u64::from(run.spec.batch));
-    let tokens = PASSES_PER_TOKEN * steps * batch * u64::from(run.language.mean_tokens);
-    let plan = Plan::of(
-        &buyer,
-        &terms,
-        &pinned.model,
-        Workload { sequences: steps, tokens, tokens_max: tokens },
-    )
-    .await?;
+    let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
+    let workload = Workload { sequences, tokens: PASSES_PER_TOKEN * tokens_max, tokens_max };
+    let plan = Plan::of(&buyer, &terms, &pinned.model, workload).await?;
     check_pass_size(run, &plan)?;
     if !market.approve(context, vec![prepared.summary()], (&plan, &pinned, &source))? {
-        return Ok(None);
+        return Ok(());
     }
     pinned.upload(&buyer, &source).await?;
 
-    let (interrupt, adapter) = (Interrupt::catch()?, prepared.initial_adapter()?);
+    let interrupt = Interrupt::catch()?;
     let mut stages = TrainingStages::start((&buyer, &terms, &plan), &pinned).await?;
-    let outcome = block_in_place(|| {
-        for _ in 0..=RESTARTS_MAX {
-            let trainer = PipelineTrainer::new(run, adapter.as_ref(), 1)
-                .map_err(|error| Error::usage(format!("the adapter cannot be used: {error}")))?;
-            let mut source = StagedSteps { trainer, stages: &mut stages };
-            let steps = TrainingProgress::run(run, &mut source, &interrupt);
-            output::hint("Waiting for the last checks.");
-            let is_confirmed = Handle::current().block_on(source.stages.settle()).is_ok();
-            if is_confirmed && steps.failure().is_none_or(|error| error.name() != CONTRADICTED) {
-                return local::conclude(
-                    (&prepared, &options),
-                    run,
-                    &steps,
-                    source.model(),
-                    &directory,
-                );
-            }
-            if interrupt.is_requested() {
-                break;
-            }
-            output::note("The adapter may hold false gradients, so the training starts again.");
-        }
-        Err(Error::refused("checks have contradicted the machines, so no adapter is saved")
-            .named("machines_failed"))
-    });
+    let outcome =
+        block_in_place(|| train((&prepared, &options), run, &mut stages, &interrupt, &directory));
     let jobs = stages.close().await;
     let mut outcome = outcome?;
-    // The adapter is saved, so an unreachable cluster only keeps the cost unknown.
-    if let Ok(cost) = buyer.committed(&jobs).await {
-        outcome.page =
-            format!("{}\n{}", line("Cost", &format!("{} MAI", rounded(cost))), outcome.page);
-        outcome.value["cost"] = json!(money::mai(cost));
-    }
     outcome.value["jobs"] = json!(jobs.iter().map(hex::encode).collect::<Vec<_>>());
-    Ok(Some(outcome))
+    // The adapter is saved, so an unreachable cluster only keeps the cost unknown.
+    add_cost(&mut outcome, &buyer, &jobs).await.ok();
+    context.print_result(outcome.value, outcome.verdict, || outcome.page)
 }
 
-/// Opens the base model, and pins it in pieces together with the training's specification.
+/// Refuses the options that only a training job of the ledger has.
+fn check_options(subject: &str, file: &LanguageFile) -> Result<()> {
+    let LanguageFile { language, order, .. } = file;
+    let has_rounds = order.rounds.is_some() || order.outer_rate.or(order.outer_momentum).is_some();
+    let reason = if language.merge {
+        "cannot be merged with an adapter: remove --merge"
+    } else if has_rounds || language.sync == Some(SyncMode::Rounds) {
+        "trains with --sync step"
+    } else if order.machines.is_some_and(|machines| machines != 1) {
+        "trains on one machine: remove --machines"
+    } else if order.price_limit.is_some() || order.duration_s.is_some() {
+        "takes --budget and --where instead of --price and --for"
+    } else if file.public {
+        "is trained privately: remove --public"
+    } else {
+        return Ok(());
+    };
+    Err(Error::usage(format!("{subject} {reason}")))
+}
+
+/// Trains until no check contradicts the machines, and saves the adapter. The call blocks.
+fn train(
+    (prepared, options): (&LanguageJob, &LanguageOptions),
+    run: TrainingRun<'_>,
+    stages: &mut TrainingStages,
+    interrupt: &Interrupt,
+    directory: &Path,
+) -> Result<LocalOutcome> {
+    let adapter = prepared.initial_adapter()?;
+    for _ in 0..=RESTARTS_MAX {
+        let trainer = PipelineTrainer::new(run, adapter.as_ref(), 1)
+            .map_err(|error| Error::usage(format!("the adapter cannot be used: {error}")))?;
+        let mut source = StagedSteps { trainer, stages: &mut *stages };
+        let steps = TrainingProgress::run(run, &mut source, interrupt);
+        output::hint("Waiting for the last checks.");
+        let is_confirmed = Handle::current().block_on(source.stages.settle()).is_ok();
+        if is_confirmed && steps.failure().is_none_or(|error| error.name() != CONTRADICTED) {
+            return local::conclude((prepared, options), run, &steps, source.model(), directory);
+        }
+        if interrupt.is_requested() {
+            break;
+        }
+        output::note("The adapter may hold false gradients, so the training starts again.");
+    }
+    Err(Error::refused("checks have contradicted the machines, so no adapter is saved")
+        .named("machines_failed"))
+}
+
+async fn add_cost(outcome: &mut LocalOutcome, buyer: &Buyer, jobs: &[Vec<u8>]) -> Result<()> {
+    let (rent, (royalty, tokens)) = (buyer.committed(jobs).await?, buyer.royalties(jobs).await?);
+    let mut lines = vec![line("Cost", &format!("{} MAI", rounded(rent + royalty)))];
+    outcome.value["cost"] = json!(money::mai(rent + royalty));
+    if tokens > 0 {
+        lines.push(line(
+            "Royalty",
+            &format!("{} MAI of that, for {tokens} tokens", rounded(royalty)),
+        ));
+        outcome.value["royalty"] = json!(money::mai(royalty));
+        outcome.value["billed_tokens"] = json!(tokens);
+    }
+    outcome.page = format!("{}\n{}", lines.join("\n"), outcome.page);
+    Ok(())
+}
+
+/// Opens the base model, and pins it together with the training's specification. It is divided into
+/// pieces unless it is a listing.
 fn pin(
     options: &LanguageOptions,
+    listing: Option<&str>,
     language: &LanguageSpec,
+    reader: &InputReader,
 ) -> Result<(InferenceSource, PinnedBundle)> {
-    let name = options.model.as_deref().unwrap_or_default();
-    let source = InferenceSource::open(name, options.revision.as_deref(), &inputs::reader())?;
-    let source = source.without_adapter();
-    let described = v1::InferenceModel { training: Some(language.into()), ..source.describe(1) };
-    let mut pinned = PinnedBundle::new(described, transfer::random()?)?;
-    pinned.divide(&source)?;
+    let name = listing.or(options.model.as_deref()).unwrap_or_default();
+    let source =
+        InferenceSource::open(name, options.revision.as_deref(), reader)?.without_adapter();
+    let mut pinned = PinnedBundle::new(source.describe_training(language), transfer::random()?)?;
+    if listing.is_none() {
+        pinned.divide(&source)?;
+    }
     Ok((source, pinned))
 }
 
 /// Refuses a training whose steps could not be checked, because their evidence is too large.
 fn check_pass_size(run: TrainingRun<'_>, plan: &Plan) -> Result<()> {
     let LanguageSpec { decoder, sequence, watched, .. } = run.language;
-    let row_bytes = 4 * u64::from(*sequence) * u64::from(decoder.width + 4);
+    let width = if plan.placement.is_staged() { decoder.width } else { 0 };
+    let row_bytes = 4 * u64::from(*sequence) * u64::from(width + 4);
     // A stage receives each micro-batch's input twice, and its gradient once.
     let rows = u64::from((3 * run.spec.batch).max(*watched));
     let per_layer = run.language.trainable_parameters() / u64::from(decoder.layers);

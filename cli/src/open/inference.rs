@@ -77,9 +77,11 @@ async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> 
     }
     // This reader never prompts, and keeps a damaged table from crashing the server.
     let reader = InputReader::new("").with_decoder(ChildDecoder);
+    let mut terms = args.market.terms(JOB_NAME, args.machines)?;
+    let reader = terms.admit_listing(&buyer.client, (args.model.as_deref(), None), reader).await?;
     let (batch, source) = infer::open(&args, &reader)?;
     let source = source.ok_or_else(|| Error::usage("the batch needs a model and an input"))?;
-    let (terms, model) = (args.market.terms(JOB_NAME, args.machines)?, &batch.pinned().model);
+    let model = &batch.pinned().model;
     if Placement::needs_stages(buyer, &terms, model).await? {
         return Err(Error::usage(
             "the model must be split into stages, which only `matrixai infer` can do",

@@ -16,10 +16,10 @@ pub use crate::rows::catalog::{
 use crate::{
     ids::{AccountId, JobId, ListingId},
     market::attributes::MachineRows,
-    rows::machines::MachineRow,
+    rows::{machines::MachineRow, verification::CheckVerdict},
     state::State,
 };
-use matrixai_proto::catalog::GrantedListing;
+use matrixai_proto::catalog::{GrantedListing, MeterId};
 use matrixai_protocol::array::Vault;
 use std::ops::Bound;
 
@@ -49,6 +49,20 @@ impl State {
         self.catalog.purchases.contains(&(seller, vault, buyer))
     }
 
+    /// Returns whether buyers may train and run adapters of their own on a listed model.
+    pub fn allows_training(&self, listing: ListingId) -> bool {
+        self.catalog.trainable.contains(&listing)
+    }
+
+    /// Returns the meter that may spend a serving job's allowance, once it has one.
+    pub fn meter(&self, job: JobId) -> Option<MeterId> {
+        self.catalog.meters.get(&job).copied()
+    }
+
+    fn is_serving(&self, job: JobId) -> bool {
+        self.verification(job).is_some_and(|row| row.is_serving)
+    }
+
     /// Returns a job's use of listings, or `None` if it uses none.
     pub fn royalties(&self, job: JobId) -> Option<&RoyaltyRow> {
         self.catalog.royalties.get(&job)
@@ -64,6 +78,17 @@ impl State {
     /// count, because a buyer can make a task fail after it has printed its result.
     pub fn billed_units(&self, job: JobId) -> u64 {
         let Some((row, array)) = self.royalties(job).zip(self.arrays.get(&job)) else { return 0 };
+        if self.is_serving(job) {
+            let is_open = self.hold(job).is_some_and(|hold| hold.open);
+            let mut verdicts = self.answer_checks(job).filter_map(|check| check.verdict);
+            if is_open && verdicts.any(|verdict| verdict == CheckVerdict::Rejected) {
+                return 0;
+            }
+            // A buyer can prevent the machine's report, so its absence must not lower the bill.
+            if row.tokens == 0 {
+                return row.units_max;
+            }
+        }
         let is_model = self.listings_of(job).any(|of| of.terms.kind == ListingKind::Model);
         let units = if is_model { row.tokens.try_into().unwrap_or(u64::MAX) } else { array.done };
         units.min(row.units_max)
@@ -86,6 +111,7 @@ impl State {
                 manifest: row.terms.manifest,
                 checkpoint,
                 units_max,
+                allows_training: self.allows_training(row.id),
             }
         };
         self.listings_of(job).map(granted).collect()

@@ -76,7 +76,7 @@ impl RandomMarket {
             format!("array vault=v bundle=b alone=1 within=60 tasks={} {options}", 1 + tokens % 5);
         let publish =
             |name, kind| format!("publish name={name}{version} kind={kind} price={price}");
-        let line = match self.draw.below(40) {
+        let line = match self.draw.below(44) {
             0 => publish("file", "data"),
             1 => format!("{} {hosts}", publish("model", "model")),
             2 => format!("{} {hosts}", publish("app", "application")),
@@ -96,6 +96,15 @@ impl RandomMarket {
                 let recent = self.world.state.newest_job_ids().nth(version as usize);
                 self.world.names.extend(recent.map(|job| ("j".to_owned(), job.0)));
                 "cancel job=j".to_owned()
+            }
+            17 => format!(
+                "array vault=v bundle=b alone=1 within=60 tasks=1 {options} model=serving listings={seller}/model{version}"
+            ),
+            18..21 => {
+                let (state, account) = (&self.world.state, self.world.account(owner));
+                let own = state.newest_job_ids().find(|job| state.owner_of(*job) == Some(account));
+                self.world.names.extend(own.map(|job| ("j".to_owned(), job.0)));
+                format!("allow job=j tokens={tokens} meter=m{}", version / 2)
             }
             15..17 => return ("n1", BEAT.to_owned()),
             _ => return self.report(machine, tokens / 3),
@@ -190,7 +199,7 @@ impl RandomMarket {
 
 #[test]
 fn royalties_conserve_money_over_100_000_random_commands() {
-    let (mut purchases, mut paid, mut shared, mut rejected) = (0, 0, 0, 0);
+    let (mut purchases, mut paid, mut shared, mut rejected, mut served) = (0, 0, 0, 0, 0);
     for seed in 0..SEEDS {
         let mut market = RandomMarket::new(seed);
         for number in 1..=COMMANDS_PER_SEED {
@@ -217,12 +226,16 @@ fn royalties_conserve_money_over_100_000_random_commands() {
             state.newest_job_ids().filter(|job| state.billed_units(*job) > 0).collect();
         purchases += market.bought.len();
         paid += billed.len();
+        served += billed.iter().filter(|job| state.meter(**job).is_some()).count();
         shared += billed.iter().filter(|job| state.listings_of(**job).count() > 1).count();
         rejected += state.machines().filter(|row| row.proven_wrong()).count();
     }
     // The commands must reach every kind of payment, or the test would prove nothing.
-    let reached = [purchases, paid, shared, rejected];
-    assert!(purchases > 500 && paid > 500 && shared > 50 && rejected > 0, "{reached:?}");
+    let reached = [purchases, paid, shared, rejected, served];
+    assert!(
+        purchases > 500 && paid > 500 && shared > 50 && rejected > 0 && served > 50,
+        "{reached:?}"
+    );
 }
 
 #[test]

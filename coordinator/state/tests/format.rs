@@ -97,6 +97,7 @@ const COMMANDS: &[&str] = &[
     "publish hosts=m1 applications=a",
     "unlist name=a",
     "buy listing=a",
+    "allow job=a tokens=7",
 ];
 
 /// One example of each administrative action, in order of field number.

@@ -51,6 +51,7 @@ scenarios![
     catalog,
     catalog_applications,
     catalog_models,
+    catalog_serving,
     checkpoints,
     gang_networks,
     gangs,

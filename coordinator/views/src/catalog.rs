@@ -73,6 +73,7 @@ impl CatalogListing {
             "sha256": hex::encode(&terms.manifest),
             "bytes": terms.bytes,
             "hosts": terms.hosts,
+            "allows_training": terms.allows_training,
             "applications": terms.applications.iter().map(hex::encode).collect::<Vec<_>>(),
             "training": (!terms.training.is_empty()).then(|| hex::encode(&terms.training)),
             "published_ms": entry.published_ms,

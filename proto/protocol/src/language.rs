@@ -116,6 +116,31 @@ impl Default for AdamW {
 }
 
 impl LanguageSpec {
+    /// Builds the spec of a model that will not be trained. Its training settings are the smallest
+    /// valid values.
+    #[must_use]
+    pub fn untrained(decoder: Decoder, lora: Option<Lora>) -> Self {
+        Self {
+            sequence: decoder.positions.min(SEQUENCE_MAX),
+            decoder,
+            base: None,
+            lora,
+            optimiser: AdamW::default(),
+            schedule: RateSchedule {
+                peak_e12: 1,
+                floor_e12: 0,
+                decline: RateDecay::Constant,
+                steps: 1,
+                warmup_steps: 0,
+                round_warmup_steps: 0,
+            },
+            mean_tokens: 1,
+            watched: 1,
+            patience: 0,
+            papers: None,
+        }
+    }
+
     /// Validates the specification. The other methods assume that validation has succeeded.
     ///
     /// # Errors

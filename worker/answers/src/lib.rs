@@ -8,12 +8,15 @@
 //! - [`text`] applies grammars and stop sequences in a separate process.
 //! - [`training`] runs one stage of the training of a LoRA adapter under the same commitments.
 //! - [`frames`] carries messages between a buyer and a machine that serves a model.
+//! - [`metering`] counts the tokens in those messages, for a model that is sold by use.
 #![forbid(unsafe_code)]
 
 pub mod convert;
 pub mod evidence;
 pub mod frames;
 pub mod hashes;
+pub mod merge;
+pub mod metering;
 mod model;
 mod processor;
 #[cfg(test)]

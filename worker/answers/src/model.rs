@@ -1,6 +1,6 @@
 //! A job's model, validated: its shape, its files, and the memory that a range of its layers needs.
 
-use crate::TEXT_RULES_VERSION;
+use crate::{TEXT_RULES_VERSION, merge::merge_bytes};
 use matrixai_inference::{ARITHMETIC_VERSION, InferenceError, kv_cache_bytes};
 use matrixai_kernels::gpu::exact::DeviceError;
 use matrixai_model::{
@@ -71,6 +71,8 @@ pub enum ModelShape {
 pub struct PinnedModel {
     pub shape: ModelShape,
     pub weights: BaseModel,
+    /// The LoRA adapter that is merged into the weights before anything else, and its file.
+    pub merged_adapter: Option<(Lora, ModelFile)>,
     /// The LoRA adapter and its file.
     pub adapter: Option<(Lora, ModelFile)>,
     /// The artifact with the tokenizer, the chat template and the configuration.
@@ -104,17 +106,18 @@ impl PinnedModel {
             (None, Some(of)) => ModelShape::Encoder(encoder_config(&of)),
             _ => return Err(missing("single architecture")),
         };
-        let adapter = wire.adapter.map(Lora::try_from).transpose().map_err(ModelError::invalid)?;
-        let adapter = adapter.map(|lora| {
+        let with_file = |wire: v1::Lora| {
+            let lora = Lora::try_from(wire).map_err(ModelError::invalid)?;
             lora.start.clone().map(|file| (lora, file)).ok_or_else(|| missing("adapter file"))
-        });
+        };
         let (weights, texts) = wire.weights.zip(wire.texts).ok_or_else(|| missing("files"))?;
         let training = wire.training.map(LanguageSpec::try_from).transpose();
         let model = Self {
             training: training.map_err(ModelError::invalid)?,
             shape,
             weights: weights.try_into().map_err(ModelError::invalid)?,
-            adapter: adapter.transpose()?,
+            merged_adapter: wire.merged_adapter.map(with_file).transpose()?,
+            adapter: wire.adapter.map(with_file).transpose()?,
             texts: texts.try_into().map_err(ModelError::invalid)?,
             context: wire.context as usize,
             pieces: wire.pieces,
@@ -142,6 +145,13 @@ impl PinnedModel {
             if self.shape != ModelShape::Decoder(training.decoder.clone()) {
                 return Err(ModelError::invalid("its training is that of another architecture"));
             }
+        }
+        if self.merged_adapter.is_some()
+            && (!self.pieces.is_empty() || self.weights.files.iter().any(ModelFile::is_gguf))
+        {
+            return Err(ModelError::invalid(
+                "an adapter can be merged only into whole safetensors files",
+            ));
         }
         // Pieces that follow each other cannot overlap, so their order of arrival does not matter.
         let mut end = (0, 0);
@@ -179,9 +189,12 @@ impl PinnedModel {
     /// always loaded whole.
     #[must_use]
     pub fn weight_bytes(&self, layers: &Range<u32>) -> u64 {
-        let base: u64 = match self.pieces.is_empty() {
-            true => self.weights.files.iter().map(|file| file.bytes).sum(),
-            false => self.pieces_of(layers).map(|piece| piece.bytes).sum(),
+        let base: u64 = match (&self.shape, &self.merged_adapter) {
+            (ModelShape::Decoder(decoder), Some((_, file))) => {
+                merge_bytes(decoder).saturating_add(file.bytes)
+            }
+            _ if self.pieces.is_empty() => self.weights.files.iter().map(|file| file.bytes).sum(),
+            _ => self.pieces_of(layers).map(|piece| piece.bytes).sum(),
         };
         base.saturating_add(self.adapter.as_ref().map_or(0, |(_, file)| file.bytes))
     }

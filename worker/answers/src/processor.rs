@@ -9,6 +9,7 @@ use crate::{
     convert::{self, engine_request, wire_token},
     evidence::EvidenceWriter,
     hashes::{result_hash, witness_hash},
+    merge::merged,
     model::{ModelError, ModelShape, PinnedModel},
     text::{PROCESS_FAILED, TextConstraints},
     training::TrainingStage,
@@ -46,6 +47,7 @@ const KV_CACHE_BYTES: u64 = 2 << 30;
 #[derive(Debug, Clone)]
 pub struct ModelFiles {
     pub weights: Vec<WeightFile>,
+    pub merged_adapter: Option<WeightFile>,
     pub adapter: Option<WeightFile>,
     /// The grammars and stop sequences, which an encoder does not need.
     pub text: Option<Arc<dyn TextConstraints>>,
@@ -123,7 +125,7 @@ impl Processor {
     /// memory does not suffice.
     pub fn load(
         model: &PinnedModel,
-        files: ModelFiles,
+        mut files: ModelFiles,
         layers: Range<u32>,
         (device, thread_pool, ram_bytes): (&ComputeDevice, ThreadPool, u64),
         batch: usize,
@@ -147,9 +149,18 @@ impl Processor {
             },
             reuses_prefixes: true,
         };
+        let mut training = model.training.clone();
+        if let (ModelShape::Decoder(decoder), Some((lora, _))) =
+            (&model.shape, &model.merged_adapter)
+        {
+            let adapter = (lora, files.merged_adapter.as_ref());
+            files.weights = vec![merged(decoder, (&model.weights, &files.weights), adapter)?];
+            // The merged model is one file, even if its base has several.
+            training.iter_mut().flat_map(|spec| &mut spec.base).for_each(|of| of.files.truncate(1));
+        }
         let (mut adapter, mut capacity) = (None, u64::MAX);
         let range = layers.start as usize..layers.end as usize;
-        let computation = match (&model.shape, &model.training) {
+        let computation = match (&model.shape, &training) {
             (_, Some(spec)) => {
                 let stage = Stage::load(spec, &files.weights, range, thread_pool);
                 Computation::Training(Box::new(TrainingStage::new(stage?.on_device(device)?)))

@@ -53,7 +53,12 @@ fn model() -> PinnedModel {
 
 fn load(layers: Range<u32>, (format, seed): (WeightFormat, u32)) -> Processor {
     let bytes = gguf::random_model("llama", &decoder(), format, seed).unwrap().finish();
-    let files = ModelFiles { weights: vec![WeightFile::from(bytes)], adapter: None, text: None };
+    let files = ModelFiles {
+        weights: vec![WeightFile::from(bytes)],
+        merged_adapter: None,
+        adapter: None,
+        text: None,
+    };
     let resources = (&ComputeDevice::Cpu, ThreadPool::new(InstructionSet::fastest(), 1), 64 << 20);
     Processor::load(&model(), files, layers, resources, 4).unwrap()
 }

@@ -5,6 +5,7 @@
 
 pub(super) mod check;
 mod files;
+pub(super) mod meter;
 pub(super) mod runner;
 
 use super::{failure::Failure, job::Job, listings::OpenListing};
@@ -49,6 +50,8 @@ pub(super) struct JobModel {
     parts: Vec<v1::RequestPart>,
     /// The listing that holds the weights, if the model is sold by use.
     pub(super) listing: Option<OpenListing>,
+    /// Whether the buyer has added an adapter or a training to the listed model.
+    extends_listing: bool,
 }
 
 impl JobModel {
@@ -68,14 +71,12 @@ impl JobModel {
             bounded::decode(&job.fetch(bundle, BUNDLE_BYTES_MAX).await?)
                 .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
         let model = Arc::new(PinnedModel::of(&bundle).map_err(failure)?);
-        let mut listing = None;
+        let (mut listing, mut extends_listing) = (None, false);
         if let Some(granted) = granted {
-            check_listed(
-                &bundle,
-                listing.insert(OpenListing::fetch(job, granted, agreement).await?),
-            )?;
+            let opened = listing.insert(OpenListing::fetch(job, granted, agreement).await?);
+            extends_listing = check_listed(&bundle, opened)?;
         }
-        Ok(Self { model, parts: bundle.parts, listing })
+        Ok(Self { model, parts: bundle.parts, listing, extends_listing })
     }
 
     /// Returns the requests of a range of tasks.
@@ -112,27 +113,30 @@ impl LoadedModels {
     pub(super) async fn session(
         &self,
         job: &Job,
-        (model, listing): (&Arc<PinnedModel>, Option<&OpenListing>),
+        fetched: &JobModel,
         layers: Range<u32>,
         purpose: ModelUse,
     ) -> Result<ModelSession, Failure> {
+        let JobModel { model, listing, .. } = fetched;
+        // Hidden states would show the buyer each layer's input and output, and so its weights.
+        if listing.is_some() && layers != model.all_layers() {
+            return Err(Failure::bad_data("a model that is sold by use cannot be split"));
+        }
         // A listed model belongs to its own tenant, so a job without the listing cannot find it here.
-        let job = listing.map_or(job, |listing| &listing.reader);
-        let checkpoint = listing.and_then(|listing| listing.granted.checkpoint);
-        let tenant = job.tenant.as_ref().map(|tenant| tenant.id);
+        let reader = listing.as_ref().map_or(job, |listing| &listing.reader);
+        let readers = (reader, if fetched.extends_listing { job } else { reader });
+        let tenant = reader.tenant.as_ref().map(|tenant| tenant.id);
         let entry = self.0.get((tenant, model.key, (layers.start, layers.end), purpose));
         let mut loaded = entry.lock().await;
         loaded.take_if(|runner| runner.has_stopped());
         let runner = match &mut *loaded {
             Some(runner) => runner,
-            vacant => {
-                vacant.insert(load(job, Arc::clone(model), checkpoint, layers, purpose).await?)
-            }
+            vacant => vacant.insert(load(readers, fetched, layers, purpose).await?),
         };
         let (session, ended) = runner.open_session();
         drop(loaded);
         // The tenant's files must outlive the mappings, so that a later lease finds them again.
-        let kept = (entry, job.tenant.clone());
+        let kept = (entry, reader.tenant.clone());
         tokio::spawn(async move {
             ended.await;
             tokio::time::sleep(RETENTION).await;
@@ -143,13 +147,14 @@ impl LoadedModels {
 }
 
 async fn load(
-    job: &Job,
-    model: Arc<PinnedModel>,
-    checkpoint: Option<Hash>,
+    readers @ (job, _): (&Job, &Job),
+    fetched: &JobModel,
     layers: Range<u32>,
     purpose: ModelUse,
 ) -> Result<ModelRunner, Failure> {
     const CHECKED_AT_ONCE: u32 = 16;
+    let (model, extends_listing) = (Arc::clone(&fetched.model), fetched.extends_listing);
+    let checkpoint = fetched.listing.as_ref().and_then(|listing| listing.granted.checkpoint);
     let needed = model.memory_bytes(&layers);
     if needed > job.env.ram_bytes {
         return Err(failure(ModelError::TooLarge));
@@ -158,10 +163,10 @@ async fn load(
         ModelUse::Answering(batch) => (batch, job.env.ram_bytes),
         ModelUse::Checking => (CHECKED_AT_ONCE, needed),
     };
-    let files = files::fetch(job, &model, &layers).await?;
+    let files = files::fetch(readers, &model, &layers).await?;
     let (threads, device) = (job.env.compute.concurrency() as usize, job.env.devices.for_models());
     let loaded = blocking(move || {
-        if checkpoint.is_some() && trained_hash(&files) != checkpoint {
+        if checkpoint.is_some() && trained_hash(&files, extends_listing) != checkpoint {
             return Err(ModelError::Invalid(
                 "its weights are not those of its training job".to_owned(),
             ));
@@ -172,22 +177,27 @@ async fn load(
     Ok(ModelRunner::start(loaded.await.map_err(failure)?, job.env.compute.clone()))
 }
 
-/// Checks that a buyer's bundle has exactly the listed model, and declares no unpaid tokens.
-fn check_listed(bundle: &v1::InferenceBundle, listing: &OpenListing) -> Result<(), Failure> {
-    if !bundle.model.as_ref().is_some_and(|model| listing.manifest.describes(model)) {
-        return Err(Failure::bad_data("the job's model differs from its listing"));
-    }
+/// Checks that a buyer's bundle has the listed model, and declares no unpaid tokens. Returns whether
+/// it adds an adapter or a training.
+fn check_listed(bundle: &v1::InferenceBundle, listing: &OpenListing) -> Result<bool, Failure> {
+    let OpenListing { manifest, granted, .. } = listing;
+    let is_extended = match &bundle.model {
+        Some(model) if manifest.describes(model) => false,
+        Some(model) if granted.allows_training && manifest.is_base_of(model) => true,
+        _ => return Err(Failure::bad_data("the job's model differs from its listing")),
+    };
     let tokens = bundle.parts.iter().map(|part| u128::from(part.tokens_max)).sum::<u128>();
-    if tokens > listing.granted.units_max.into() {
+    if tokens > granted.units_max.into() {
         Err(Failure::bad_data(UNPAID_TOKENS))
     } else {
-        Ok(())
+        Ok(is_extended)
     }
 }
 
-/// Returns the hash of the checkpoint in a model's adapter, or in its only weight file.
-fn trained_hash(files: &ModelFiles) -> Option<Hash> {
-    match (&files.adapter, &files.weights[..]) {
+/// Returns the hash of the checkpoint in a listed model's adapter, or in its only weight file.
+fn trained_hash(files: &ModelFiles, extends_listing: bool) -> Option<Hash> {
+    let listed_adapter = if extends_listing { &files.merged_adapter } else { &files.adapter };
+    match (listed_adapter, &files.weights[..]) {
         (Some(file), _) | (None, [file]) => checkpoint_hash(file.bytes()),
         (None, _) => None,
     }

@@ -98,6 +98,9 @@ impl Publication {
                 Contents::Files(files(client, &terms.name, &path, is_visible)?)
             }
         };
+        if let (Contents::Model(source), true) = (&contents, terms.allows_training) {
+            check_trainable(&source.describe(1))?;
+        }
         if !terms.training.is_empty() {
             let job = client.job(&terms.training).await?;
             verdict::check_weights(&job, &path)?;
@@ -189,6 +192,19 @@ fn is_model_file(path: &str) -> bool {
     let has_weights =
         !path.contains('/') && [".safetensors", ".gguf"].iter().any(|of| path.ends_with(of));
     has_weights || metadata_file_names().chain(MODEL_EXTRAS).any(|name| name == path)
+}
+
+/// Refuses a model on which hosts could not train a buyer's adapter.
+fn check_trainable(model: &v1::InferenceModel) -> Result<()> {
+    let mut files = model.weights.iter().flat_map(|base| &base.files);
+    let reason = if model.decoder.is_none() {
+        "an embedding model cannot be trained"
+    } else if model.adapter.is_some() && files.any(|file| file.name.ends_with(".gguf")) {
+        "hosts must merge this adapter before they train on it, which a GGUF base does not permit"
+    } else {
+        return Ok(());
+    };
+    Err(Error::usage(reason).with_hint(": publish it without --allow-training"))
 }
 
 /// Refuses an adapter whose base model is a local path, which no buyer would have.

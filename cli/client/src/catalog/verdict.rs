@@ -4,10 +4,9 @@
 //! architecture and base model with the manifest. The trained weights are compared with its last
 //! checkpoint by those who can read them: the buyer of a download, or else the hosts.
 
-use super::lookup::defective;
+use super::{lookup::defective, model::ListedModel};
 use crate::{
     Client, Error, Result,
-    inference::InferenceSource,
     proof::{RecordKind, SignedRecord, TrustAnchor},
     training::language::source::{ADAPTER_WEIGHTS, WEIGHTS, map_weights},
 };
@@ -39,10 +38,12 @@ impl Client {
     }
 
     /// Opens a model that is sold by use. Only its description and its tokenizer are downloaded.
+    /// [`InputReader::with_listed_model`](crate::training::InputReader::with_listed_model) takes the
+    /// result.
     ///
     /// # Errors
     /// Fails if the listing is not such a model, or contradicts the training job that it names.
-    pub async fn open_listed_model(&self, listing: &CatalogListing) -> Result<InferenceSource> {
+    pub async fn open_listed_model(&self, listing: &CatalogListing) -> Result<ListedModel> {
         let model = self.manifest_of(listing).await?.model.ok_or_else(|| {
             Error::usage(format!("{} is not a model that is sold by use", listing.reference()))
         })?;
@@ -52,7 +53,7 @@ impl Client {
         let texts =
             model.texts.as_ref().ok_or_else(|| defective(listing, "it has no tokenizer"))?;
         let texts = self.download_at_most(&texts.sha256, TEXTS_BYTES_MAX).await?;
-        InferenceSource::listed(model, texts)
+        ListedModel::new(listing.clone(), model, texts)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads the local inputs of training jobs and predictions, with the caller's hooks.
 
-use crate::{Error, Observer, Result, Silent, text};
+use crate::{Error, Observer, Result, Silent, catalog::model::ListedModel, text};
 use matrixai_tables::{JsonRows, Setting, SettingStyle, TableError, TableText};
 use std::{
     fmt,
@@ -54,6 +54,7 @@ pub struct InputReader {
     pub(super) observer: Arc<dyn Observer>,
     pub(super) decoder: Arc<dyn TableDecoder>,
     pub(super) resolver: AmbiguityResolver,
+    pub(crate) listed: Option<Arc<ListedModel>>,
 }
 
 impl InputReader {
@@ -65,7 +66,14 @@ impl InputReader {
             observer: Arc::new(Silent),
             decoder: Arc::new(InProcess),
             resolver: |_, _| Ok(None),
+            listed: None,
         }
+    }
+
+    /// Sets the model for which a `catalog:` reference stands, as a model's name or an adapter's base.
+    #[must_use]
+    pub fn with_listed_model(self, model: ListedModel) -> Self {
+        Self { listed: Some(Arc::new(model)), ..self }
     }
 
     /// Sets the observer of downloads from the Hugging Face Hub.

@@ -127,13 +127,14 @@ fn remote(
         training: None,
         shape,
         weights: BaseModel { hub: None, files: Vec::new() },
+        merged_adapter: None,
         adapter: None,
         texts: ModelFile { name: "texts".to_owned(), sha256: [0; 32], bytes: 0 },
         context,
         pieces: Vec::new(),
         key: [0; 32],
     };
-    let files = ModelFiles { weights: vec![weights], adapter: None, text };
+    let files = ModelFiles { weights: vec![weights], merged_adapter: None, adapter: None, text };
     let resources = (&ComputeDevice::Cpu, ThreadPool::new(InstructionSet::fastest(), 1), 256 << 20);
     let processor = Processor::load(&model, files, model.all_layers(), resources, 8).unwrap();
     let machine =

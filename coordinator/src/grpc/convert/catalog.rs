@@ -21,7 +21,7 @@ pub(crate) fn catalog_page(
     };
     let rows =
         state.on_sale_after(after).take_while(|row| owner.is_none_or(|of| of == row.owner.0));
-    let mut entries: Vec<_> = rows.take(LIST_DEFAULT + 1).map(entry).collect();
+    let mut entries: Vec<_> = rows.take(LIST_DEFAULT + 1).map(|row| entry(state, row)).collect();
     let more = entries.len() > LIST_DEFAULT;
     entries.truncate(LIST_DEFAULT);
     Ok(v1::ListCatalogReply { entries, more })
@@ -35,7 +35,7 @@ pub(crate) fn catalog_entry(
     let row = find(state, id("listing", &request.listing)?)?;
     let account = optional_id("account", &request.account)?;
     let readable = account.is_some_and(|account| state.may_download(AccountId(account), row));
-    Ok(v1::CatalogEntry { readable, ..entry(row) })
+    Ok(v1::CatalogEntry { readable, ..entry(state, row) })
 }
 
 pub(super) fn royalties(state: &State, job: JobId) -> Option<v1::Royalties> {
@@ -46,6 +46,9 @@ pub(super) fn royalties(state: &State, job: JobId) -> Option<v1::Royalties> {
         reserved: hold.remaining().to_string(),
         paid: hold.paid.to_string(),
         fees: hold.fees.to_string(),
+        settled: !hold.open,
+        meter: state.meter(job).map(Vec::from).unwrap_or_default(),
+        allowance: state.meter(job).map_or(0, |_| row.units_max),
     })
 }
 
@@ -55,7 +58,7 @@ fn find(state: &State, id: [u8; 20]) -> Result<&ListingRow, Status> {
         .ok_or_else(|| Status::not_found("the catalog has no such listing"))
 }
 
-fn entry(row: &ListingRow) -> v1::CatalogEntry {
+fn entry(state: &State, row: &ListingRow) -> v1::CatalogEntry {
     let terms = row.terms.clone();
     v1::CatalogEntry {
         id: row.id.0.into(),
@@ -73,6 +76,7 @@ fn entry(row: &ListingRow) -> v1::CatalogEntry {
             hosts: terms.hosts.unwrap_or_default().to_string(),
             applications: terms.applications.iter().map(|id| id.0.into()).collect(),
             training: terms.training.map(|job| job.0.into()).unwrap_or_default(),
+            allows_training: state.allows_training(row.id),
         }),
         published_ms: row.published_ms,
         withdrawn_ms: row.withdrawn_ms.unwrap_or(0),

@@ -1,5 +1,6 @@
 //! Publishing, withdrawing and buying listings.
 
+use super::royalties::{self, on_sale};
 use crate::{
     command::catalog::CatalogCommand,
     context::Context,
@@ -21,16 +22,15 @@ pub(crate) fn apply(
     command: CatalogCommand,
 ) -> Result<Outcome, Refusal> {
     match command {
-        CatalogCommand::Publish(terms) => publish(state, ctx, signer, *terms),
+        CatalogCommand::Publish(terms, allows_training) => {
+            publish(state, ctx, signer, *terms, allows_training)
+        }
         CatalogCommand::Withdraw(name) => withdraw(state, ctx, signer, name),
         CatalogCommand::Buy(id) => buy(state, ctx, signer, id),
+        CatalogCommand::ReserveTokens(job, meter, allowance) => {
+            royalties::raise_allowance(state, ctx, signer, (job, meter), allowance)
+        }
     }
-}
-
-/// Returns a listing, and refuses one that is unknown or withdrawn.
-pub(super) fn on_sale(state: &State, id: ListingId) -> Result<&ListingRow, Refusal> {
-    let row = state.catalog_entry(id).ok_or(Refusal::UnknownListing)?;
-    if row.withdrawn_ms.is_some() { Err(Refusal::ListingWithdrawn) } else { Ok(row) }
 }
 
 /// Publishes a listing. The checks are, in order: its name is unused, the account's limit, its
@@ -40,6 +40,7 @@ fn publish(
     ctx: &mut Context,
     owner: AccountId,
     terms: ListingTerms,
+    allows_training: bool,
 ) -> Result<Outcome, Refusal> {
     let bad = |reason| Err(Refusal::BadListing(Detail::new(reason)));
     let id = ListingId(listing_id(&owner.0, &terms.name));
@@ -74,6 +75,9 @@ fn publish(
     state.catalog.on_sale.insert((owner, terms.name.clone()), id);
     let row = ListingRow { id, owner, terms, published_ms: ctx.now_ms, withdrawn_ms: None };
     state.catalog.listings.insert(id, row);
+    if allows_training {
+        state.catalog.trainable.insert(id, ());
+    }
     Ok(Outcome::created(id))
 }
 

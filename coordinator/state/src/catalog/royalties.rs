@@ -3,20 +3,23 @@
 //! The command that submits a job reserves its rent and its largest possible royalties together, or
 //! is refused. The royalties are paid once no report can be added or rejected any more, for exactly
 //! the reports that remain.
+//!
+//! A job that serves a model cannot know its tokens in advance. It starts with an allowance of zero,
+//! which its owner raises as it goes.
 
-use super::commands::on_sale;
 use crate::{
     command::arrays::{BlocksDone, SubmitArray},
     context::Context,
     effect::Cause,
-    ids::{AccountId, JobId},
+    ids::{AccountId, JobId, ListingId},
     ledger::job_holds,
     limits,
     money::Money,
-    outcome::{Detail, Refusal},
+    outcome::{Detail, Outcome, Refusal},
     rows::catalog::{ListingKind, ListingRow, RoyaltyRow},
     state::State,
 };
+use matrixai_proto::catalog::MeterId;
 use matrixai_protocol::array::Work;
 
 /// A use of listings that their terms allow, and the amount to reserve for it.
@@ -24,6 +27,12 @@ use matrixai_protocol::array::Work;
 pub(crate) struct RoyaltyQuote {
     row: RoyaltyRow,
     amount: Money,
+}
+
+/// Returns a listing, and refuses one that is unknown or withdrawn.
+pub(super) fn on_sale(state: &State, id: ListingId) -> Result<&ListingRow, Refusal> {
+    let row = state.catalog_entry(id).ok_or(Refusal::UnknownListing)?;
+    if row.withdrawn_ms.is_some() { Err(Refusal::ListingWithdrawn) } else { Ok(row) }
 }
 
 /// Prices the listings of a submitted job, if it has any. The checks are, in order: they are on
@@ -40,8 +49,7 @@ pub(crate) fn quote(
         .map_err(|reason| Refusal::ListingTerms(Detail::new(reason)))?;
     let fee_bp = state.administration.policy().fee_bp;
     let rent = cmd.rent.as_ref().map_or(Money::ZERO, |order| order.total_limit);
-    let amount = total(listings.into_iter(), units_max)
-        .and_then(|total| total.checked_add(total.fee_held(fee_bp)?))
+    let amount = total_with_fee(listings.into_iter(), units_max, fee_bp)
         .filter(|amount| *amount <= limits::spendable(state, buyer).saturating_sub(rent))
         .ok_or(Refusal::InsufficientFunds)?;
     let row = RoyaltyRow { listings: requested.listings.clone(), units_max, tokens: 0, fee_bp };
@@ -59,6 +67,42 @@ pub(crate) fn reserve(
     job_holds::hold_for_job(state, ctx, buyer, job, quote.amount)
         .expect("only the job's order has reserved money since the quote");
     state.catalog.royalties.insert(job, quote.row);
+}
+
+/// Raises a serving job's allowance and its hold. The refusals are, in order: the job is unknown,
+/// belongs to another account, is closed, serves no listed model or has another meter; the listing
+/// is withdrawn; the account cannot pay.
+pub(super) fn raise_allowance(
+    state: &mut State,
+    ctx: &mut Context,
+    signer: AccountId,
+    (job, meter): (JobId, MeterId),
+    allowance: u64,
+) -> Result<Outcome, Refusal> {
+    let forbidden = |reason| Err(Refusal::ListingTerms(Detail::new(reason)));
+    let array = state.arrays.get(&job).ok_or(Refusal::UnknownJob)?;
+    if array.owner != signer {
+        return Err(Refusal::NotYourJob);
+    }
+    if array.state.closed() {
+        return Err(Refusal::JobClosed);
+    }
+    let Some(row) = state.royalties(job).filter(|_| state.is_serving(job)).cloned() else {
+        return forbidden("the job does not serve a model that is sold by use");
+    };
+    if state.meter(job).is_some_and(|first| first != meter) {
+        return forbidden("the job's allowance belongs to an earlier run of its task");
+    }
+    if allowance <= row.units_max {
+        return Ok(Outcome::DONE);
+    }
+    // A server has no end, so it would otherwise outlast a withdrawal forever.
+    row.listings.iter().try_for_each(|id| on_sale(state, *id).map(drop))?;
+    let held = total_with_fee(state.listings_of(job), allowance, row.fee_bp);
+    job_holds::raise(state, ctx, job, held.ok_or(Refusal::InsufficientFunds)?)?;
+    state.catalog.meters.insert(job, meter);
+    state.catalog.royalties.insert(job, RoyaltyRow { units_max: allowance, ..row });
+    Ok(Outcome::DONE)
 }
 
 /// Bills the tokens of a new report.
@@ -89,6 +133,12 @@ pub(crate) fn are_reserved(state: &State, job: JobId) -> bool {
 pub(crate) fn settle(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(&RoyaltyRow { fee_bp, .. }) = state.royalties(job) else { return };
     let units = state.billed_units(job);
+    // A streamed answer can still be sampled later, and its verdict must not change the bill.
+    if state.is_serving(job)
+        && let Some(row) = state.catalog.royalties.get_mut(&job)
+    {
+        row.units_max = units;
+    }
     let fee = total(state.listings_of(job), units).and_then(|total| total.fee_paid(fee_bp));
     let owed: Vec<_> = state.listings_of(job).map(|row| (row.owner, royalty(row, units))).collect();
     for (seller, amount) in owed {
@@ -113,6 +163,14 @@ pub(super) fn total<'a>(
     listings.try_fold(Money::ZERO, |sum, row| sum.checked_add(royalty(row, units)?))
 }
 
+fn total_with_fee<'a>(
+    listings: impl Iterator<Item = &'a ListingRow>,
+    units: u64,
+    fee_bp: u32,
+) -> Option<Money> {
+    total(listings, units).and_then(|total| total.checked_add(total.fee_held(fee_bp)?))
+}
+
 fn royalty(row: &ListingRow, units: u64) -> Option<Money> {
     row.terms.kind.royalty(row.terms.price, units)
 }
@@ -135,7 +193,11 @@ fn check_terms(
         ListingKind::Model if cmd.program.work == Work::Inference && tokens_max > 0 => {
             Ok(tokens_max)
         }
-        ListingKind::Model => Err("a model can be used only by a batch with a limit on its tokens"),
+        ListingKind::Model if cmd.program.work == Work::Serving && tokens_max == 0 => Ok(0),
+        ListingKind::Model => Err(
+            "a model can be used only by a batch with a limit on its tokens, or by a serving job \
+             that starts without an allowance",
+        ),
         ListingKind::Application if cmd.program.work == Work::Wasm => Ok(cmd.spec.tasks),
         ListingKind::Application => Err("an application runs only in the virtual machine"),
         ListingKind::Data => Err("a data set can be given only to the applications that it names"),

@@ -6,6 +6,7 @@ use crate::{
     rows::catalog::{ListingRow, RoyaltyRow},
     table::Table,
 };
+use matrixai_proto::catalog::MeterId;
 use matrixai_protocol::array::Vault;
 
 subsystem! {
@@ -22,5 +23,9 @@ subsystem! {
         pub(super) royalties: Table<JobId, RoyaltyRow, 16> = "royalties",
         /// The billed tokens of each report, by job and first task.
         pub(super) tokens: Table<(JobId, u32), u64, 64> = "billed_tokens",
+        /// The listed models on which buyers may train and run their own adapters.
+        pub(super) trainable: Table<ListingId, (), 64> = "trainable_listings",
+        /// The meter that may spend each serving job's allowance.
+        pub(super) meters: Table<JobId, MeterId, 64> = "token_meters",
     }
 }

@@ -1,25 +1,32 @@
 //! The commands for the catalog.
 
-use crate::{ids::ListingId, rows::catalog::ListingTerms};
+use crate::{
+    ids::{JobId, ListingId},
+    rows::catalog::ListingTerms,
+};
+use matrixai_proto::catalog::MeterId;
 
 /// A command about a listing, signed by an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CatalogCommand {
-    /// Publishes a listing that the signer owns.
-    Publish(Box<ListingTerms>),
+    /// Publishes a listing that the signer owns. The flag says whether it allows training.
+    Publish(Box<ListingTerms>, bool),
     /// Ends the sale of the signer's listing with this name.
     Withdraw(String),
     /// Pays for a listing that is sold for download.
     Buy(ListingId),
+    /// Raises the number of tokens that a meter of the signer's serving job may deliver.
+    ReserveTokens(JobId, MeterId, u64),
 }
 
 impl CatalogCommand {
     /// Returns the command's field number on the wire.
     pub(crate) const fn number(&self) -> u32 {
         match self {
-            Self::Publish(_) => 170,
+            Self::Publish(..) => 170,
             Self::Withdraw(_) => 171,
             Self::Buy(_) => 172,
+            Self::ReserveTokens(..) => 173,
         }
     }
 }

@@ -33,19 +33,22 @@ pub(super) fn publish(c: v1::PublishListing) -> Result<CatalogCommand, Refusal> 
     let kind = ListingKind::named(&c.kind)
         .ok_or_else(|| bad("its kind must be model, data or application"))?;
     check_terms(&c, kind).map_err(bad)?;
-    Ok(CatalogCommand::Publish(Box::new(ListingTerms {
-        kind,
-        price: Money::parse(&c.price).ok_or_else(|| bad("its price is not an amount"))?,
-        manifest: bytes("manifest", &c.manifest)?,
-        bytes: c.bytes,
-        vault: bytes("vault", &c.vault)?,
-        hosts: c.by_use.then(|| hosts(&c.hosts)).transpose()?,
-        applications: ids(&c.applications)?,
-        training: optional("training", &c.training)?.map(JobId),
-        name: c.name,
-        description: c.description,
-        licence: c.licence,
-    })))
+    Ok(CatalogCommand::Publish(
+        Box::new(ListingTerms {
+            kind,
+            price: Money::parse(&c.price).ok_or_else(|| bad("its price is not an amount"))?,
+            manifest: bytes("manifest", &c.manifest)?,
+            bytes: c.bytes,
+            vault: bytes("vault", &c.vault)?,
+            hosts: c.by_use.then(|| hosts(&c.hosts)).transpose()?,
+            applications: ids(&c.applications)?,
+            training: optional("training", &c.training)?.map(JobId),
+            name: c.name,
+            description: c.description,
+            licence: c.licence,
+        }),
+        c.allows_training,
+    ))
 }
 
 pub(super) fn withdraw(c: v1::WithdrawListing) -> Result<CatalogCommand, Refusal> {
@@ -56,6 +59,11 @@ pub(super) fn withdraw(c: v1::WithdrawListing) -> Result<CatalogCommand, Refusal
 
 pub(super) fn buy(c: &v1::BuyListing) -> Result<CatalogCommand, Refusal> {
     Ok(CatalogCommand::Buy(ListingId(bytes("listing", &c.listing)?)))
+}
+
+pub(super) fn reserve_tokens(c: &v1::ReserveTokens) -> Result<CatalogCommand, Refusal> {
+    let (job, meter) = (JobId(bytes("job", &c.job)?), bytes("meter", &c.meter)?);
+    Ok(CatalogCommand::ReserveTokens(job, meter, c.allowance))
 }
 
 pub(super) fn requested(wire: &v1::ListingUse) -> Result<RequestedListings, Refusal> {
@@ -89,6 +97,8 @@ fn check_terms(c: &v1::PublishListing, kind: ListingKind) -> Result<(), &'static
          name any"
     } else if kind != ListingKind::Model && !c.training.is_empty() {
         "only a model can name a training job"
+    } else if c.allows_training && !(c.by_use && kind == ListingKind::Model) {
+        "only a model that is sold by use can allow training"
     } else {
         return Ok(());
     })

@@ -248,6 +248,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::PublishListing(c) => Command::Catalog(super::catalog::publish(*c)?),
         Kind::WithdrawListing(c) => Command::Catalog(super::catalog::withdraw(c)?),
         Kind::BuyListing(c) => Command::Catalog(super::catalog::buy(&c)?),
+        Kind::ReserveTokens(c) => Command::Catalog(super::catalog::reserve_tokens(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => {
             Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })

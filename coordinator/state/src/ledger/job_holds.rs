@@ -25,16 +25,7 @@ pub(crate) fn hold_for_job(
     amount: Money,
 ) -> Result<(), Refusal> {
     assert!(!state.ledger.job_holds.contains(&job), "a job's money is held once");
-    if limits::spendable(state, payer) < amount {
-        return Err(Refusal::InsufficientFunds);
-    }
-    let details = MovementDetails {
-        cause: Cause::Hold,
-        counterparty: None,
-        reference: Some(Reference::Job(job)),
-        memo: None,
-    };
-    ledger::change(state, ctx, payer, Change::Hold(amount), details);
+    reserve(state, ctx, payer, job, amount)?;
     let row = HoldRow {
         job,
         payer,
@@ -45,6 +36,43 @@ pub(crate) fn hold_for_job(
         open: true,
     };
     state.ledger.job_holds.insert(job, row);
+    Ok(())
+}
+
+/// Raises a job's open hold to `held`, unless it is that high already. The payer must be able to
+/// spend the difference.
+pub(crate) fn raise(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    held: Money,
+) -> Result<(), Refusal> {
+    let row = state.ledger.job_holds.get(&job).filter(|row| row.open).cloned();
+    let row = row.ok_or(Refusal::JobClosed)?;
+    if held > row.held {
+        reserve(state, ctx, row.payer, job, held.saturating_sub(row.held))?;
+        state.ledger.job_holds.insert(job, HoldRow { held, ..row });
+    }
+    Ok(())
+}
+
+fn reserve(
+    state: &mut State,
+    ctx: &mut Context,
+    payer: AccountId,
+    job: JobId,
+    amount: Money,
+) -> Result<(), Refusal> {
+    if limits::spendable(state, payer) < amount {
+        return Err(Refusal::InsufficientFunds);
+    }
+    let details = MovementDetails {
+        cause: Cause::Hold,
+        counterparty: None,
+        reference: Some(Reference::Job(job)),
+        memo: None,
+    };
+    ledger::change(state, ctx, payer, Change::Hold(amount), details);
     Ok(())
 }
 

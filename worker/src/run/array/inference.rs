@@ -33,10 +33,7 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
     let fetched = JobModel::of_lease(job, array).await?;
     let (model, chunks) = (&fetched.model, array.spec.chunks());
     let purpose = ModelUse::Answering(BATCH);
-    let session = env
-        .models
-        .session(job, (model, fetched.listing.as_ref()), model.all_layers(), purpose)
-        .await?;
+    let session = env.models.session(job, &fetched, model.all_layers(), purpose).await?;
     let leased = chunks.start(array.first)..chunks.start(array.end);
     let requests = leased.clone().zip(fetched.requests(job, leased).await?).collect();
     let pending = Arc::new(Mutex::new(PendingTasks::for_lease(array, &[])));

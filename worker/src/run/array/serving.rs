@@ -2,6 +2,8 @@
 //!
 //! The owner says which layers to load, and sends the sequences. Each sequence ends with a signed
 //! receipt, which the owner may submit to the ledger to have it checked.
+//!
+//! With a model that is sold by use, the stream pauses while its tokens exceed the job's allowance.
 
 use super::{
     env::ArrayEnv, pending::PendingTasks, reporter::Reporter, task_start::TaskStart,
@@ -13,13 +15,18 @@ use crate::{
         failure::Failure,
         job::Job,
         models::{
-            JobModel, ModelUse, own_id,
+            JobModel, ModelUse,
+            meter::TokenMeter,
+            own_id,
             runner::{ModelSession, StepOutput},
         },
     },
 };
 use futures::{FutureExt as _, StreamExt as _, future::OptionFuture, stream};
-use matrixai_answers::{PinnedModel, Progress, frames};
+use matrixai_answers::{
+    Progress, frames,
+    metering::{input_tokens, output_tokens},
+};
 use matrixai_proto::v1;
 use matrixai_protocol::verification::{AT_ONCE_MAX, AnswerCommitment};
 use matrixai_streams::ResumableStream;
@@ -42,7 +49,8 @@ const HEARTBEAT: Duration = Duration::from_millis(500);
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), Failure> {
-    let model = JobModel::of_lease(job, array).await?.model;
+    let fetched = JobModel::of_lease(job, array).await?;
+    let mut meter = fetched.listing.as_ref().map(|_| TokenMeter::new(array.job)).transpose()?;
     let pending = Arc::new(Mutex::new(PendingTasks::for_lease(array, &[])));
     job.env.leases.begin(array, &pending);
     let (task, mut stop) = {
@@ -50,12 +58,12 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         (pending.take(), pending.stop.listen())
     };
     let (Some(task), started) = (task, TaskStart::now()) else { return Ok(()) };
-    let (_listing, mut streams) = job.env.workspace.running_tasks().accept((array.job, task));
+    let (_registration, mut streams) = job.env.workspace.running_tasks().accept((array.job, task));
     let serve_all = async {
         let mut next = timeout(ABANDONED_AFTER, streams.recv()).await.ok().flatten();
         while let Some(stream) = next {
             next = tokio::select! {
-                served = serve(job, env, array, &model, stream) => match served {
+                served = serve(job, env, array, &fetched, &mut meter, stream) => match served {
                     Err(error) if error.kind() == io::ErrorKind::TimedOut => None,
                     _ => timeout(ABANDONED_AFTER, streams.recv()).await.ok().flatten(),
                 },
@@ -70,9 +78,10 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
     // The task is reported even if it was stopped, because its owner replaces it with a new job.
     let (done, records) = mpsc::channel(1);
     let record = started.into_record(&TaskParameters::default().request(task, 1), Vec::new());
-    done.send(record.into()).await.ok();
+    let tokens = meter.map_or(0, |meter| meter.reading());
+    done.send(v1::TaskRecord { tokens, ..record }.into()).await.ok();
     drop(done);
-    Reporter::new(job, array, array.spec.chunks(), &model.key).run(records).await.map(drop)
+    Reporter::new(job, array, array.spec.chunks(), &fetched.model.key).run(records).await.map(drop)
 }
 
 /// Serves one stream until it fails or ends, or the owner has been silent for too long.
@@ -80,7 +89,8 @@ async fn serve(
     job: &Job,
     env: &ArrayEnv,
     array: &Array,
-    model: &Arc<PinnedModel>,
+    fetched: &JobModel,
+    meter: &mut Option<TokenMeter>,
     stream: ResumableStream,
 ) -> io::Result<()> {
     let (from, mut to) = split(stream);
@@ -91,11 +101,22 @@ async fn serve(
     let (mut heartbeats, mut heard_at) = (interval(HEARTBEAT), Instant::now());
     heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let failed = |failure| v1::ServingReply { failure: describe(failure), ..Default::default() };
+    let mut replenishing = None;
     loop {
+        if replenishing.is_none()
+            && let Some(overdrawn) = meter.filter(TokenMeter::is_overdrawn)
+        {
+            replenishing = Some(overdrawn.replenished(&job.env.coordinators).boxed());
+        }
+        let is_paid = replenishing.is_none();
         // Outputs come first, so that an owner that does not read cannot pile them up.
         let reply = tokio::select! {
             biased;
-            Some(output) = OptionFuture::from(session.as_mut().map(ModelSession::next)) => {
+            Some(replenished) = OptionFuture::from(replenishing.as_mut()) => {
+                (*meter, replenishing) = (Some(replenished), None);
+                continue;
+            }
+            Some(output) = OptionFuture::from(session.as_mut().map(ModelSession::next)), if is_paid => {
                 output.map_or_else(failed, |output| sign_all(job, array, output))
             }
             Some(loaded) = OptionFuture::from(loading.as_mut()) => {
@@ -103,28 +124,32 @@ async fn serve(
                 match loaded {
                     Ok(loaded) => {
                         let loaded_tokens = session.insert(loaded).capacity;
-                        v1::ServingReply { loaded_tokens, ..Default::default() }
+                        let meter = meter.map(|of| of.id.into()).unwrap_or_default();
+                        v1::ServingReply { loaded_tokens, meter, ..Default::default() }
                     }
                     Err(failure) => failed(failure),
                 }
             }
             _ = heartbeats.tick() => v1::ServingReply::default(),
-            Some(request) = requests.next() => {
+            Some(request) = requests.next(), if is_paid => {
                 let v1::ServingRequest { load, inputs } = request?;
                 heard_at = Instant::now();
                 if let Some(v1::LoadLayers { layers, batch }) = load {
-                    let layers = layers.map_or_else(|| model.all_layers(), |of| of.first..of.end);
+                    let layers = layers.map_or(fetched.model.all_layers(), |of| of.first..of.end);
                     let purpose = ModelUse::Answering(batch.clamp(1, AT_ONCE_MAX));
-                    loading = Some(env.models.session(job, (model, None), layers, purpose).boxed());
+                    loading = Some(env.models.session(job, fetched, layers, purpose).boxed());
                     session = None;
                 }
                 if let Some(session) = session.as_ref().filter(|_| !inputs.is_empty()) {
+                    meter.iter_mut().for_each(|of| of.add(inputs.iter().map(input_tokens).sum()));
                     session.send(inputs).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
                 continue;
             }
             () = sleep_until(heard_at + ABANDONED_AFTER) => return Err(io::ErrorKind::TimedOut.into()),
         };
+        // A reply is counted as it leaves, because the buyer reserves only for tokens that it has seen.
+        meter.iter_mut().for_each(|of| of.add(reply.outputs.iter().map(output_tokens).sum()));
         timeout(ABANDONED_AFTER, frames::write(&mut to, &reply)).await??;
     }
 }

@@ -80,8 +80,7 @@ async fn recompute(
         let start = fetched.requests(job, task.into()..u64::from(task) + 1).await?.pop();
         (model.all_layers(), v1::SequenceInput { start, tokens, ..Default::default() }, path)
     };
-    let session =
-        models.session(job, (model, fetched.listing.as_ref()), layers, ModelUse::Checking).await?;
+    let session = models.session(job, &fetched, layers, ModelUse::Checking).await?;
     let (completed, cpu_us) = session.complete(input).await?;
     Ok(Some((completed.opening, path, cpu_us)))
 }

@@ -27,8 +27,10 @@ const LAYERS: &str = "layers";
 /// The path under which a process finds its own executable, even after an upgrade has replaced it.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
+/// Fetches the weights and any merged adapter as `job`, and the adapter and the texts as
+/// `adapter_reader`. The two differ if a buyer has its own adapter on a listed model.
 pub(super) async fn fetch(
-    job: &Job,
+    (job, adapter_reader): (&Job, &Job),
     model: &PinnedModel,
     layers: &Range<u32>,
 ) -> Result<ModelFiles, Failure> {
@@ -41,17 +43,21 @@ pub(super) async fn fetch(
             weights.push(sparse_file(job, model, file, &pieces).await?);
         }
     }
-    let adapter = match &model.adapter {
+    let merged_adapter = match &model.merged_adapter {
         Some((_, file)) => Some(job.fetch_mapped(file).await?),
         None => None,
     };
+    let adapter = match &model.adapter {
+        Some((_, file)) => Some(adapter_reader.fetch_mapped(file).await?),
+        None => None,
+    };
+    let texts = adapter_reader.fetch_mapped(&model.texts).await?;
     let vocabulary = match &model.shape {
         ModelShape::Decoder(decoder) => decoder.vocabulary,
         ModelShape::Encoder(config) => config.vocabulary,
     };
-    let text =
-        TextProcess::new(OWN_PROGRAM.into(), job.fetch_mapped(&model.texts).await?, vocabulary);
-    Ok(ModelFiles { weights, adapter, text: Some(Arc::new(text)) })
+    let text = TextProcess::new(OWN_PROGRAM.into(), texts, vocabulary);
+    Ok(ModelFiles { weights, merged_adapter, adapter, text: Some(Arc::new(text)) })
 }
 
 async fn sparse_file(

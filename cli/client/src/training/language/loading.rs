@@ -7,10 +7,7 @@ use super::{
 use crate::{Error, Result};
 use matrixai_language::transformer::Transformer;
 use matrixai_model::WeightFile;
-use matrixai_protocol::{
-    Hash,
-    language::{AdamW, Decoder, LanguageSpec, Lora, RateDecay, RateSchedule, SEQUENCE_MAX},
-};
+use matrixai_protocol::{Hash, language::LanguageSpec};
 use std::path::PathBuf;
 
 impl LanguageJob {
@@ -39,7 +36,7 @@ impl Pretrained {
     /// # Errors
     /// Fails if a weight file cannot be fetched or does not match the model's config.
     pub fn load(&self, threads: Option<u16>) -> Result<Transformer> {
-        let mut spec = untrained_spec(
+        let mut spec = LanguageSpec::untrained(
             self.decoder.clone(),
             self.adapter.as_ref().map(|(_, lora)| lora.clone()),
         );
@@ -64,28 +61,4 @@ fn load(
         .map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
     Transformer::from_files(spec, &base, adapter.as_ref(), seed, threads)
         .map_err(|error| Error::usage(format!("the model's weights cannot be used: {error}")))
-}
-
-/// Builds the spec of a model that will not be trained. Its training settings are the smallest
-/// valid values.
-pub(super) fn untrained_spec(decoder: Decoder, lora: Option<Lora>) -> LanguageSpec {
-    LanguageSpec {
-        sequence: decoder.positions.min(SEQUENCE_MAX),
-        decoder,
-        base: None,
-        lora,
-        optimiser: AdamW::default(),
-        schedule: RateSchedule {
-            peak_e12: 1,
-            floor_e12: 0,
-            decline: RateDecay::Constant,
-            steps: 1,
-            warmup_steps: 0,
-            round_warmup_steps: 0,
-        },
-        mean_tokens: 1,
-        watched: 1,
-        patience: 0,
-        papers: None,
-    }
 }

@@ -8,7 +8,12 @@ use super::{
     options::LanguageOptions,
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource, deferred_fingerprint, map_weights},
 };
-use crate::{Error, Result, training::InputReader};
+use crate::{
+    Error, Result,
+    catalog::{lookup::is_reference, model::ListedModel},
+    training::InputReader,
+};
+use matrixai_answers::ModelShape;
 use matrixai_inference::{AdapterId, Model};
 use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_model::{
@@ -92,7 +97,8 @@ impl Pretrained {
             }
         };
         base.check_revision(revision)?;
-        let (ModelConfig { decoder, mut dropout }, mut texts) = match base {
+        let (ModelConfig { decoder, mut dropout }, mut texts) = match &base {
+            ModelSource::Listing(listed) => listed_config(listed)?,
             ModelSource::Gguf(..) => gguf_config(&base)?,
             _ => saved_config(&base)?,
         };
@@ -125,6 +131,20 @@ impl Pretrained {
             lora_of(&source, &config, &decoder).map(|lora| (source, lora))
         });
         Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
+    }
+
+    /// Returns the `catalog:` reference of the base model that [`open`](Self::open) would use for
+    /// these arguments, if that is a listing.
+    pub fn base_listing(
+        model: Option<&str>,
+        adapter: Option<&Path>,
+        reader: &InputReader,
+    ) -> Option<String> {
+        let named = model.filter(|name| is_reference(name)).map(str::to_owned);
+        named.or_else(|| {
+            let (_, config) = saved_adapter(model.map(Path::new).or(adapter)?, reader).ok()?;
+            config.base.filter(|name| is_reference(name))
+        })
     }
 
     /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of
@@ -236,10 +256,14 @@ impl Pretrained {
             let start = source.tensors(ADAPTER_WEIGHTS)?;
             (lora.start, adapter) = (Some(start.file), Some(start.path));
         }
-        let (files, base): (Vec<_>, _) =
-            self.base.weights()?.into_iter().map(|local| (local.file, local.path)).unzip();
-        spec.base =
-            Some(BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files });
+        let mut base = Vec::new();
+        spec.base = Some(if let ModelSource::Listing(listed) = &self.base {
+            listed.pinned.weights.clone()
+        } else {
+            let files: Vec<_>;
+            (files, base) = self.base.weights()?.into_iter().map(|of| (of.file, of.path)).unzip();
+            BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files }
+        });
         spec.validate().map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(InitialWeightFiles { base, adapter })
     }
@@ -255,6 +279,17 @@ fn saved_config(base: &ModelSource) -> Result<(ModelConfig, ModelTextFiles)> {
     };
     let config = ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
     Ok((config, ModelTextFiles::from([(CONFIG.to_owned(), json)])))
+}
+
+/// Returns the architecture and the tokenizer of a listed model that is to carry an adapter.
+fn listed_config(listed: &ListedModel) -> Result<(ModelConfig, ModelTextFiles)> {
+    listed.check_allows_training()?;
+    let ModelShape::Decoder(decoder) = listed.pinned.shape.clone() else {
+        return Err(Error::usage("an embedding model cannot have an adapter"));
+    };
+    // These files are saved with the adapter, so the seller must not choose their names.
+    let config = listed.texts.get(CONFIG).map(|json| (CONFIG.to_owned(), json.clone()));
+    Ok((ModelConfig { decoder, dropout: false }, config.into_iter().collect()))
 }
 
 /// Reads the architecture and the tokenizer from the header of a GGUF file.

@@ -1,8 +1,12 @@
-//! Locates a model's files in a local directory, in a GGUF file or on the Hugging Face Hub.
+//! Locates a model's files in a local directory, in a GGUF file, on the Hugging Face Hub or in the
+//! catalog.
 
 use crate::{
-    Error, ErrorKind, Notice, Observer, Result, catalog::lookup::is_reference, text,
-    training::InputReader, transfer::saving::hash_file,
+    Error, ErrorKind, Notice, Observer, Result,
+    catalog::{lookup::is_reference, model::ListedModel},
+    text,
+    training::InputReader,
+    transfer::saving::hash_file,
 };
 use matrixai_hub::{Hub, HubError, HubRevision};
 use matrixai_model::{WeightFile, gguf::is_gguf};
@@ -41,6 +45,8 @@ pub(crate) enum ModelSource {
     Hub(HubRevision, Arc<dyn Observer>),
     /// The model is the GGUF file of this name, in a directory or in a repository on the Hub.
     Gguf(Box<Self>, String),
+    /// The model is sold by use, so only its text files can be read.
+    Listing(Arc<ListedModel>),
 }
 
 /// A weight file and its local path.
@@ -55,10 +61,16 @@ impl ModelSource {
     /// that name. A GGUF file on the Hub is named `owner/repository/FILE.gguf`.
     pub(crate) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
         if is_reference(name) {
+            if let Some(listed) = &reader.listed {
+                return Ok(Self::Listing(Arc::clone(listed)));
+            }
             return Err(Error::usage(format!(
                 "{name} is a listing, but this needs the model's files"
             ))
-            .with_hint(": `matrixai catalog download` saves them, unless it is sold by use"));
+            .with_hint(
+                ": `matrixai catalog download` saves them, but a model that is sold by use runs only \
+                 on its hosts, with `infer`, `serve` or `train`",
+            ));
         }
         if Self::names_gguf(name, reader) {
             return Self::gguf(name, revision, reader);
@@ -146,7 +158,7 @@ impl ModelSource {
     /// Returns the revision of a Hub model, which is a commit hash if the Hub reports one.
     pub(super) fn revision(&self) -> Option<&str> {
         match self {
-            Self::Directory(_) => None,
+            Self::Directory(_) | Self::Listing(_) => None,
             Self::Hub(revision, _) => Some(&revision.model().revision),
             Self::Gguf(location, _) => location.revision(),
         }
@@ -157,10 +169,13 @@ impl ModelSource {
         if requested.is_none() || self.revision().is_some() {
             return Ok(());
         }
-        let kind = if matches!(self, Self::Gguf(..)) { "file" } else { "directory" };
+        let kind = match self {
+            Self::Gguf(..) => "local file",
+            Self::Listing(_) => "listing",
+            Self::Directory(_) | Self::Hub(..) => "local directory",
+        };
         Err(Error::usage(format!(
-            "--revision applies only to models on the Hugging Face Hub, but {self} is a local \
-             {kind}"
+            "--revision applies only to models on the Hugging Face Hub, but {self} is a {kind}"
         )))
     }
 
@@ -173,7 +188,7 @@ impl ModelSource {
                 entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
             }
             Self::Hub(revision, _) => hub_files(revision.model()),
-            Self::Gguf(..) => Vec::new(),
+            Self::Gguf(..) | Self::Listing(_) => Vec::new(),
         };
         refuse_only_gguf(self, files)
     }
@@ -191,6 +206,9 @@ impl ModelSource {
     }
 
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>> {
+        if let Self::Listing(listed) = self {
+            return Ok(listed.texts.get(name).cloned());
+        }
         self.path(name, text::TEXT_FILE_BYTES_MAX)?
             .map(|path| text::read(&path, text::TEXT_FILE_BYTES_MAX))
             .transpose()
@@ -300,6 +318,7 @@ impl ModelSource {
             Self::Hub(revision, observer) => (revision, observer),
             // The files beside a GGUF file do not belong to its model.
             Self::Gguf(..) => return Ok(None),
+            Self::Listing(listed) => return Err(listed.no_weights()),
         };
         let mut download = None;
         let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
@@ -321,6 +340,7 @@ impl fmt::Display for ModelSource {
             Self::Directory(directory) => directory.display().fmt(f),
             Self::Hub(revision, _) => revision.model().name.fmt(f),
             Self::Gguf(location, name) => write!(f, "{location}/{name}"),
+            Self::Listing(listed) => listed.listing.reference().fmt(f),
         }
     }
 }

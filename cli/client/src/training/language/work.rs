@@ -158,7 +158,7 @@ pub(super) fn measure_gain() -> Option<f64> {
     };
     let decoder = scratch::decoder(size, 0, TIMED_WIDTH, TIMED_TOKENS).ok()?;
     let language =
-        LanguageSpec { mean_tokens: TIMED_TOKENS, ..super::loading::untrained_spec(decoder, None) };
+        LanguageSpec { mean_tokens: TIMED_TOKENS, ..LanguageSpec::untrained(decoder, None) };
     let mut model = Transformer::new(&language, &[], None, &[0; 32], 1).ok()?;
     let (ids, loss_tokens): (Vec<u32>, Vec<bool>) =
         (0..=TIMED_TOKENS).map(|index| (index, index > 0)).unzip();
@@ -190,7 +190,6 @@ fn cpu_s<T>(run: impl FnOnce() -> Option<T>) -> Option<f64> {
 #[allow(clippy::unwrap_used)]
 pub(super) mod tests {
     use super::*;
-    use crate::training::language::loading::untrained_spec;
     use matrixai_protocol::language::{E12, Family, Lora};
     use matrixai_texts::config::ModelConfig;
 
@@ -210,7 +209,10 @@ pub(super) mod tests {
         let lora = lora.then_some(Lora { rank: 16, alpha_e12: 32 * E12, targets, start: None });
         LanguageSpec {
             mean_tokens,
-            ..untrained_spec(ModelConfig::parse(&config.to_string()).unwrap().decoder, lora)
+            ..LanguageSpec::untrained(
+                ModelConfig::parse(&config.to_string()).unwrap().decoder,
+                lora,
+            )
         }
     }
 

@@ -6,6 +6,7 @@
 //! bob: buy listing=alice/a
 //! alice: unlist name=a
 //! bob: array model=inference vault=v bundle=b listings=x tokens=1000
+//! bob: allow job=j meter=first tokens=100         # raises a serving job's allowance
 //! m1: blocks job=j tokens=10
 //! see listing x bob=none m1=host alice=any        # who can read the contents, and in whose name
 //! ```
@@ -48,9 +49,15 @@ pub(super) fn command(world: &World, verb: &str, args: &Args<'_>) -> Option<Kind
                     .get("training")
                     .map(|job| world.named(job).into())
                     .unwrap_or_default(),
+                allows_training: args.number("trainable", 0) == 1,
                 name,
             }))
         }
+        "allow" => Kind::ReserveTokens(v1::ReserveTokens {
+            job: world.named(args.required("job")).into(),
+            meter: vault(args.get("meter").unwrap_or("first")),
+            allowance: args.number("tokens", 0),
+        }),
         "unlist" => Kind::WithdrawListing(v1::WithdrawListing { name }),
         "buy" => {
             Kind::BuyListing(v1::BuyListing { listing: id(world, args.required("listing")).into() })
