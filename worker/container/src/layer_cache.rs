@@ -78,6 +78,7 @@ impl LayerCache {
                         Arc::new(Mutex::new(Some(usage))),
                     );
                 }
+                None if !entry.file_type()?.is_dir() => fs::remove_file(entry.path())?,
                 None => remove(&entry.path())?,
             }
         }
@@ -269,4 +270,18 @@ fn boot_id() -> String {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stray_file_does_not_keep_the_cache_from_opening() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        fs::write(directory.path().join("stray"), "weights")?;
+        LayerCache::open(directory.path(), 1)?;
+        assert_eq!(fs::read_dir(directory.path())?.count(), 0);
+        Ok(())
+    }
 }

@@ -22,8 +22,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The name of the directories with sparse files.
-const LAYERS: &str = "layers";
+/// The name of the directories with sparse files. `layers` beside them holds those of images.
+const STAGES: &str = "model-stages";
 /// The path under which a process finds its own executable, even after an upgrade has replaced it.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
@@ -68,8 +68,8 @@ async fn sparse_file(
 ) -> Result<WeightFile, Failure> {
     // A public model serves later buyers too, and a private one must leave with its tenant.
     let directory = match (&model.weights.hub, &job.tenant) {
-        (None, Some(tenant)) => tenant.dir.join(LAYERS),
-        _ => job.env.trainings.data_directory().join(LAYERS),
+        (None, Some(tenant)) => tenant.dir.join(STAGES),
+        _ => job.env.trainings.data_directory().join(STAGES),
     };
     let mut name = Sha256::with_prefix(&file.bytes.to_le_bytes());
     pieces.iter().for_each(|piece| name.update(&piece.encode_length_delimited_to_vec()));
