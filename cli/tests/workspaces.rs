@@ -32,6 +32,8 @@ fn a_workspace_keeps_its_directory_and_ends_when_it_is_idle_or_its_rental_is_ove
     cluster.measure_workers();
     seller.stdout_of("offer make --price 0.5", &cluster.workers[0].text("machine"));
     buyer.stdout_of("faucet 10", "");
+    // The workspace must run on the machine that it pays for, although the buyer has one.
+    buyer.add_worker(&mut cluster, "");
     // The image's own program must not run.
     let config = json!({ "Env": ["PATH=/bin"], "Entrypoint": ["missing"] });
     images::save(&buyer.directory.join("box.tar"), &config);
@@ -43,6 +45,11 @@ fn a_workspace_keeps_its_directory_and_ends_when_it_is_idle_or_its_rental_is_ove
     assert_eq!(type_into(&buyer, first, &script), (Some(5), "/work\n".to_owned()));
     cluster.until("the workspace is idle", |_| state(&buyer, "first") == "completed");
     assert!(buyer.stdout_of("job output --stderr first", "").contains("idle for 4 s"));
+    let status = buyer.json("job status first", "").to_string();
+    assert_eq!(
+        [0, 1].map(|worker| status.contains(&cluster.workers[worker].text("machine"))),
+        [true, false]
+    );
     cluster
         .until("the machine is free", |_| buyer.json("order list", "")["agreements"] == json!([]));
 

@@ -67,6 +67,13 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
     };
     let kept = args.keep.clone().or_else(|| earlier.as_ref().map(|kept| kept.name.clone()));
     let rents = parse_mai(&args.budget)? > 0;
+    let mut query = args.query.clone().unwrap_or_default();
+    if rents {
+        // One of the account's own machines would take the only task, and leave the paid one idle.
+        let account = hex::encode(client.own_account(&context.signer()?).await?);
+        let wanted = if query.trim().is_empty() { String::new() } else { format!("({query}) && ") };
+        query = format!("{wanted}owner != \"{account}\"");
+    }
     // A workspace runs no command, but a job needs one.
     let defaults = ArraySpec::new(["sh"]);
     let spec = ArraySpec {
@@ -85,7 +92,7 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
         gpu_memory: args.gpu_memory.clone(),
         memory_mib: args.memory_mib,
         disk_gib: args.disk_gib,
-        query: args.query.clone().unwrap_or_default(),
+        query,
         rent: rents
             .then(|| RentalSpec { for_s: args.for_s, ..RentalSpec::with_budget(&args.budget) }),
         ..defaults
