@@ -124,6 +124,7 @@ fn one_or_five_machines_and_stages_give_the_same_answers_with_a_proof() {
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
     for out in ["five", "split"] {
         assert_eq!(cluster.run(&["proof", "verify", out, "--all"])["holds"], true);
+        assert_eq!(cluster.run(&["proof", "show", out])["holds"], true);
         cluster.run(&["proof", "verify", out, "--answer", "r7"]);
         for name in ["output.jsonl", "proof/answers.pb", "proof/input.jsonl"] {
             let path = home.join(out).join(name);

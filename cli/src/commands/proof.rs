@@ -28,6 +28,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
                 WasmReceipt(&folder).verify(&TrustAnchor::default(), ReplayDepth::Nothing);
             context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
         }
+        ProofCommand::Show { folder } if is_batch_directory(&folder) => {
+            verify_batch(context, &folder, &TrustAnchor::default(), &Recomputation::Nothing, None)
+        }
         ProofCommand::Show { folder } => proof::show(existing(&folder)?, context.format),
         ProofCommand::Verify { folder, quick, all, answers, model, cluster_id, coordinators }
             if is_batch_directory(&folder) =>
@@ -39,13 +42,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
                 _ => Recomputation::Requests(answers),
             };
             let anchor = TrustAnchor { cluster_id, coordinators };
-            let work = (&recomputation, resources::thread_pool(None));
-            let (found, verdict) = matrixai_infer::verify(&folder, &anchor, work, |settings| {
-                open_source(settings, model.as_deref(), &crate::inputs::reader()).map_err(|error| {
-                    error.with_hint("; --model names the model's files, and --quick needs none")
-                })
-            });
-            context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
+            verify_batch(context, &folder, &anchor, &recomputation, model.as_deref())
         }
         ProofCommand::Verify { folder, answers, model, .. }
             if !answers.is_empty() || model.is_some() =>
@@ -69,6 +66,22 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
             context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
         }
     }
+}
+
+fn verify_batch(
+    context: &CliContext,
+    folder: &Path,
+    anchor: &TrustAnchor,
+    recomputation: &Recomputation,
+    model: Option<&str>,
+) -> Result<()> {
+    let work = (recomputation, resources::thread_pool(None));
+    let (found, verdict) = matrixai_infer::verify(folder, anchor, work, |settings| {
+        open_source(settings, model, &crate::inputs::reader()).map_err(|error| {
+            error.with_hint("; --model names the model's files, and --quick needs none")
+        })
+    });
+    context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
 }
 
 async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<()> {
