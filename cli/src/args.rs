@@ -226,7 +226,7 @@ pub(crate) enum Subcommands {
     Job(JobCommand),
     /// Predict a label for each row of a table with a trained model.
     Predict(PredictArgs),
-    /// Download, inspect and verify a proof of training.
+    /// Download, inspect and verify the proof of a training, a batch or a WASI program.
     #[command(subcommand)]
     Proof(ProofCommand),
     /// Verify a training job's receipt or an auditor's proof, offline.
@@ -444,8 +444,8 @@ pub(crate) struct WorkerArgs {
     /// Detach from the terminal session and limit the size of the log file.
     #[arg(long, hide = true)]
     pub(crate) detached: bool,
-    /// CPU cores that drilling (verified benchmarking) and training jobs may use, e.g. 0.5; all by
-    /// default. For programs, see --cores.
+    /// CPU cores that drilling (verified benchmarking), training and inference may use, e.g. 0.5;
+    /// all by default. For programs, see --cores.
     #[arg(long)]
     pub(crate) cpu_limit: Option<f64>,
     /// Fraction of each GPU's time that drilling (benchmarks) and language models may use, from
@@ -483,7 +483,7 @@ pub(crate) struct WorkerArgs {
     /// enrolment.
     #[arg(long)]
     pub(crate) region: Option<String>,
-    /// Serve Prometheus metrics at /metrics on this address, e.g. 127.0.0.1:7690.
+    /// Serve Prometheus metrics at /metrics on this address, e.g. 127.0.0.1:7691.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
     /// Exit when standard input closes.
@@ -495,7 +495,7 @@ pub(crate) struct WorkerArgs {
 pub(crate) enum WorkerCommand {
     /// Print every setting with its default value, in configuration file format.
     Settings,
-    /// Change how many CPU cores a running worker may use for drilling and training jobs.
+    /// Change how many CPU cores a running worker may use for drilling, training and inference.
     Limit {
         /// Data directory of the worker.
         #[arg(long)]

@@ -143,11 +143,9 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     );
     assert_eq!(buyer.stdout_of(&run("--budget 2 --yes"), ""), "one\n");
 
-    assert!(
-        me.stdout_of("share", "").contains(
-            "Renters can run training jobs and containers, and see nothing of your files."
-        )
-    );
+    assert!(me.stdout_of("share", "").contains(
+        "Renters can run models, WASI modules and containers, and see nothing of your files."
+    ));
     assert_eq!(process(), before);
     let settings = Path::new(first["settings"].as_str().unwrap());
     let cautious = fs::read_to_string(settings).unwrap();

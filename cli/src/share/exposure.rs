@@ -16,8 +16,11 @@ pub(super) fn sentences(config: &Config, ready: &Value, as_root: bool) -> Vec<St
     let internet = ready["internet"]
         .as_str()
         .map_or(config.containers.internet == Programs::Renters, |policy| policy == "renters");
-    let isolated =
-        if containers { "training jobs and containers" } else { "training jobs but no containers" };
+    let isolated = if containers {
+        "models, WASI modules and containers"
+    } else {
+        "models and WASI modules but no containers"
+    };
     let rights = if as_root {
         "as the user `nobody`, so they can read every file that all users can read"
     } else {
@@ -75,7 +78,7 @@ mod tests {
         let ready = json!({ "containers": "renters", "internet": "owner" });
         assert_eq!(
             summary(&[], &ready, false),
-            "Renters can run training jobs and containers, and see nothing of your files."
+            "Renters can run models, WASI modules and containers, and see nothing of your files."
         );
         for (as_root, rights) in [(false, "read and change your files"), (true, "`nobody`")] {
             let open = summary(&[("programs", "renters")], &ready, as_root);

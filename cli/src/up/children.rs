@@ -65,8 +65,8 @@ impl ReadyLine {
             format!("The workers' machines can be rented for containers.{missing}")
         } else {
             format!(
-                "The workers' machines can only train, and cannot be rented.{missing} Then start \
-                 `matrixai up` again."
+                "The workers' machines run only training, inference and WASI modules.{missing} Then \
+                 start `matrixai up` again."
             )
         }
     }
