@@ -20,6 +20,9 @@ fn three_owners_earn_through_one_pool() {
     run(&cluster, BUYER, "faucet 100");
     run(&cluster, OPERATOR, "pool create lab --price 3.6 --fee 10 --admit defined(speed.fgemm)");
     for (owner, worker) in OWNERS.iter().zip(&cluster.workers) {
+        if *owner == OWNERS[2] {
+            the_market_lists_two_members_as_one_seller(&cluster);
+        }
         run(&cluster, owner, &format!("pool join lab {} --max-fee 20", worker.text("machine")));
     }
     let pool = &run(&cluster, BUYER, "pool list")[0];
@@ -34,6 +37,26 @@ fn three_owners_earn_through_one_pool() {
     assert_eq!(pool["members"].as_array().unwrap().len(), 2, "{pool}");
     assert_eq!(pool["reliability"]["failed"], 1, "{pool}");
     cluster.assert_conserved();
+}
+
+fn the_market_lists_two_members_as_one_seller(cluster: &Cluster) {
+    let list = |options: &str| {
+        let line = format!("market list --sort price --per-page 1 {options}");
+        cluster.text(&line.split(' ').collect::<Vec<_>>())
+    };
+    let one_member = format!("--where machine==\"{}\"", cluster.workers[1].text("machine"));
+    for (options, pooled, footer) in [
+        ("--page 1", None, "3 machines, page 1 of 2"),
+        ("--page 2", Some("2 machines"), "3 machines, page 2 of 2"),
+        ("--page 3 --expand-pools", None, "3 machines, page 3 of 3"),
+        (&one_member, Some("1 machine,"), "1 machine, page 1 of 1"),
+    ] {
+        let table = list(options);
+        let row = table.lines().find(|line| line.starts_with("pool lab"));
+        assert!(table.contains(footer) && row.is_some() == pooled.is_some(), "{table}");
+        assert!(row.zip(pooled).is_none_or(|(row, count)| row.contains(count)), "{table}");
+    }
+    assert_eq!(run(cluster, BUYER, "market list").as_array().unwrap().len(), 3);
 }
 
 fn each_owner_is_paid_less_the_fee(cluster: &Cluster) {

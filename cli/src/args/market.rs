@@ -156,9 +156,12 @@ pub(crate) struct ListArgs {
     /// Page number, starting at 1.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) page: u32,
-    /// Number of machines per page, at most 100.
+    /// Number of rows per page, at most 100.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub(crate) per_page: u32,
+    /// List the machines of a pool separately, instead of in one row. JSON output always does.
+    #[arg(long)]
+    pub(crate) expand_pools: bool,
     /// List every machine of the cluster, whether offered or not, sorted by id.
     #[arg(long, conflicts_with_all = ["query", "gpus", "model", "region", "sort", "page", "per_page"])]
     pub(crate) all: bool,

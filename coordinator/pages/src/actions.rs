@@ -2,7 +2,7 @@
 //! would sign.
 
 use crate::{
-    capability::Capabilities,
+    capability::{self, Capabilities},
     form::Form,
     problem::{PageError, Result},
     request_context::RequestContext,
@@ -155,13 +155,18 @@ pub(crate) fn faucet_draw(genesis: &v1::Genesis) -> u128 {
 /// Builds an order within the limits that the page showed, either for one offer now or for the
 /// first matching machine within a day.
 fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
+    let runs = Capabilities::query(form.text("runs"));
+    let query = match capability::pool_condition(form)? {
+        Some(pool) => format!("{pool} && ({runs})"),
+        None => runs,
+    };
     let order = v1::PlaceOrder {
         machines: 1,
         price_limit: form.amount("price")?.to_string(),
         total_limit: form.amount("total")?.to_string(),
         duration_s: seconds(form, "for")?,
         interruptible: !form.text("interruptible").is_empty(),
-        query: Capabilities::query(form.text("runs")),
+        query,
         ..Default::default()
     };
     Ok(match form.text("offer") {

@@ -32,6 +32,20 @@ pub(crate) fn condition(runs: &str) -> Option<&'static str> {
     REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
 }
 
+/// Returns the query condition for the form field `pool`, unless that is empty.
+///
+/// # Errors
+/// Fails if the field has a character that no pool's name has, so it cannot inject query syntax.
+pub(crate) fn pool_condition(form: &Form) -> Result<Option<String>> {
+    let name = form.text("pool");
+    if !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+        return Err(PageError::bad_request(
+            "A pool's name has only lowercase letters, digits and hyphens.",
+        ));
+    }
+    Ok((!name.is_empty()).then(|| format!("pool == \"{name}\"")))
+}
+
 /// The capabilities that a machine's worker advertises for one account. Every machine can also
 /// train.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -39,10 +39,10 @@ impl Market for MarketService {
     ) -> Result<Response<SearchOffersReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
-        let (search, pages) = (search(&request)?, (request.page, request.per_page));
+        let search = search(&request)?;
         // The search runs on a blocking thread, because a long query over 100,000 offers takes a
         // while.
-        query_blocking(state, move |state| page(state, &search, pages)).await.map(Response::new)
+        query_blocking(state, move |state| page(state, &search, &request)).await.map(Response::new)
     }
 
     async fn suggest_price(
@@ -239,8 +239,14 @@ fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
     })
 }
 
-fn page(state: &State, search: &MarketSearch, (page, per_page): (u32, u32)) -> SearchOffersReply {
-    let found = state.search(search);
+fn page(state: &State, search: &MarketSearch, request: &SearchOffersRequest) -> SearchOffersReply {
+    let SearchOffersRequest { page, per_page, group_pools, .. } = *request;
+    let machines = state.search(search);
+    let total = machines.len();
+    let found = match group_pools {
+        true => state.group_pools(machines, search.ranking),
+        false => machines.into_iter().map(Into::into).collect(),
+    };
     let rows = convert::limit(per_page, PAGE_DEFAULT).min(PAGE_MAX);
     let skipped =
         usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);
@@ -258,5 +264,11 @@ fn page(state: &State, search: &MarketSearch, (page, per_page): (u32, u32)) -> S
     let ends: Vec<u64> = rentals.map(|rental| rental.end_ms).collect();
     let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
     let free_ms = ends.iter().copied().min().unwrap_or(0);
-    SearchOffersReply { listings, total: count(found.len()), rented: count(ends.len()), free_ms }
+    SearchOffersReply {
+        listings,
+        total: count(total),
+        total_listings: Some(count(found.len())),
+        rented: count(ends.len()),
+        free_ms,
+    }
 }

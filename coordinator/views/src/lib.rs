@@ -30,7 +30,7 @@ pub use job::{
 };
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
-pub use pool::{fee_percent, pool, pool_member};
+pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use verified::VerifiedJob;
 

@@ -42,6 +42,22 @@ pub fn pool_member(member: &v1::PoolMember) -> Value {
     })
 }
 
+/// Lists the kinds of work that a pool's machines run for renters, such as
+/// `containers (2 of 3), training`.
+pub fn pool_workloads(pool: &v1::PoolCapacity) -> String {
+    let kinds = [
+        ("containers", pool.container_machines),
+        ("programs", pool.program_machines),
+        ("training", pool.machines),
+    ];
+    let describe = |(kind, machines): (&str, u32)| match machines {
+        0 => None,
+        all if all == pool.machines => Some(kind.to_owned()),
+        some => Some(format!("{kind} ({some} of {})", pool.machines)),
+    };
+    kinds.into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
+}
+
 /// Formats a fee in basis points as an exact percentage, such as `2.5 %`.
 pub fn fee_percent(fee_bp: u32) -> String {
     format!("{} %", f64::from(fee_bp) / 100.0)

@@ -4,7 +4,11 @@ use super::{
     capabilities::Capabilities,
     display::{optional_amount, reliability_text, rent_text, terms_text},
 };
-use crate::{args::ListArgs, commands::CliContext, output};
+use crate::{
+    args::ListArgs,
+    commands::CliContext,
+    output::{self, Format},
+};
 use matrixai_client::{
     Result, ask,
     format::{self, count, short_id},
@@ -83,23 +87,15 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
         sort: args.sort.clone(),
         page: args.page,
         per_page: args.per_page,
+        group_pools: !args.expand_pools && context.format != Format::Json,
     };
     let reply = ask!(client, market_client::MarketClient.search_offers, request.clone())?;
-    let listings: Vec<(v1::Machine, v1::Offer, Option<String>)> = reply
-        .listings
-        .into_iter()
-        .map(|of| {
-            (
-                of.machine.unwrap_or_default(),
-                of.offer.unwrap_or_default(),
-                optional_amount(&of.price_of_speed),
-            )
-        })
-        .collect();
-    let values = listings.iter().map(|(machine, offer, price_of_speed)| {
+    let values = reply.listings.iter().map(|listing| {
+        let machine = &listing.machine.clone().unwrap_or_default();
+        let offer = listing.offer.clone().unwrap_or_default();
         let mut value = machine_value(machine, Some(&offer.price_per_hour));
         value["offer"] = hex::encode(&offer.id).into();
-        value["price_of_speed"] = price_of_speed.clone().into();
+        value["price_of_speed"] = optional_amount(&listing.price_of_speed).into();
         value["reserve_price"] = optional_amount(&offer.reserve_price).into();
         value["renters_run"] = Capabilities::of(machine).names().into();
         value["grace_min"] = offer.grace_min.into();
@@ -107,22 +103,19 @@ pub(super) async fn search(context: &CliContext, args: &ListArgs) -> Result<()> 
         value
     });
     output::show(context.format, &Value::Array(values.collect()), || {
-        let rows: Vec<Vec<String>> = listings
-            .iter()
-            .map(|(machine, offer, price_of_speed)| {
-                listing_row(machine, offer, price_of_speed.as_deref())
-            })
-            .collect();
-        let pages = reply.total.div_ceil(args.per_page).max(1);
+        let rows: Vec<Vec<String>> = reply.listings.iter().map(listing_row).collect();
+        let pages = reply.total_listings.unwrap_or(reply.total).div_ceil(args.per_page).max(1);
         let table = output::table_by(&OFFER_COLUMNS, &rows, &OFFER_COLUMNS_FIRST);
-        let empty_hint = if reply.total == 0 && !args.query.is_empty() {
+        let hint = if reply.total == 0 && !args.query.is_empty() {
             "\nAn unknown value, such as the reliability of a machine that was never rented, meets \
              no condition."
+        } else if reply.listings.iter().any(|listing| listing.pool.is_some()) {
+            "\nA pool's price is for each machine. --expand-pools lists its machines."
         } else {
             ""
         };
         format!(
-            "{table}\n{}, page {} of {pages}{empty_hint}",
+            "{table}\n{}, page {} of {pages}{hint}",
             count(reply.total.into(), "machine"),
             args.page
         )
@@ -160,17 +153,18 @@ pub(in crate::commands) fn show(
 }
 
 /// Returns the table row of an offer: its id and the properties that a buyer chooses by.
-fn listing_row(
-    machine: &v1::Machine,
-    offer: &v1::Offer,
-    price_of_speed: Option<&str>,
-) -> Vec<String> {
+fn listing_row(listing: &v1::Listing) -> Vec<String> {
+    let machine = &listing.machine.clone().unwrap_or_default();
+    let offer = &listing.offer.clone().unwrap_or_default();
+    if let Some(pool) = &listing.pool {
+        return pool_row(&machine.pool, pool, offer);
+    }
     let region =
         machine.inventory.as_ref().map(|inventory| inventory.region.clone()).unwrap_or_default();
     vec![
         hex::encode(&offer.id),
         wire_mai(&offer.price_per_hour),
-        or_dash(price_of_speed.unwrap_or_default()),
+        or_dash(&optional_amount(&listing.price_of_speed).unwrap_or_default()),
         speed(machine),
         or_dash(&machine.class),
         reliability_text(machine.reliability),
@@ -182,6 +176,31 @@ fn listing_row(
         or_dash(&region),
         short_id(&machine.id),
         short_id(&machine.owner),
+    ]
+}
+
+/// Returns the table row of a pool. All members have the same terms, so any `offer` gives them.
+fn pool_row(name: &str, pool: &v1::PoolCapacity, offer: &v1::Offer) -> Vec<String> {
+    let gpus = if pool.gpus > 0 { format!(", {}", count(pool.gpus, "GPU")) } else { String::new() };
+    let speed = match pool.ops_per_s {
+        0 => "unmeasured".to_owned(),
+        total => format!("{} total", format::speed(total)),
+    };
+    vec![
+        format!("pool {name}"),
+        wire_mai(&offer.price_per_hour),
+        or_dash(&optional_amount(&pool.min_price_of_speed).unwrap_or_default()),
+        speed,
+        "–".to_owned(),
+        reliability_text(pool.reliability),
+        rent_text(offer),
+        terms_text(offer),
+        views::pool_workloads(pool),
+        format!("{}, {}{gpus}", count(pool.machines.into(), "machine"), count(pool.cores, "core")),
+        format!("{:.1} GiB, claimed", pool.ram_bytes as f64 / f64::from(1 << 30)),
+        "–".to_owned(),
+        "–".to_owned(),
+        short_id(offer.party()),
     ]
 }
 

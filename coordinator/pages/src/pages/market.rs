@@ -1,6 +1,6 @@
 //! The market page, which lists each offer's hardware, verified speed, reliability and price.
 
-use super::{hardware, share_command};
+use super::{hardware, pools, share_command};
 use crate::{
     capability::{self, Capabilities, RENTABLE, REQUIREMENTS},
     chart,
@@ -47,8 +47,13 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
                 .filter(|part| !part.is_empty())
                 .collect::<Vec<_>>()
                 .join(" && ");
-            let counted =
-                v1::SearchOffersRequest { query, page: 1, per_page: 1, ..request.clone() };
+            let counted = v1::SearchOffersRequest {
+                query,
+                page: 1,
+                per_page: 1,
+                group_pools: false,
+                ..request.clone()
+            };
             let rentable = ask!(site, MarketClient.search_offers, counted)?.total;
             (ask!(site, MarketClient.search_offers, request)?, rentable, None)
         }
@@ -79,20 +84,25 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         if filtered { " with these filters" } else { "" },
     );
     let rows: Html = found.listings.iter().map(|listing| row(listing, context)).collect();
+    let pool = Some(query.text("pool")).filter(|name| !name.is_empty() && !rows.is_empty());
+    let title =
+        pool.map_or_else(|| "Rent computers".to_owned(), |of| format!("Machines of the pool {of}"));
+    let total = found.total_listings.unwrap_or(found.total);
     let list = match error {
         Some(error) => html("<p class=\"error\">{}</p>", &[&error]),
         None if rows.is_empty() => empty_state(&found, filtered, status.now_ms),
         None => html("<ul class=\"offers\">{}</ul>", &[&rows]),
     };
     let content = stack([
-        heading("Rent computers", &lead),
+        heading(&title, &lead),
+        pool.map(pools::rent_button).unwrap_or_default(),
         filters(query),
         html(
             "<section class=\"card\" id=\"offers\"><h2 class=\"unseen\">Machines for \
              rent</h2>{}</section>",
             &[&list],
         ),
-        components::pager(query, (found.listings.len(), PER_PAGE), Some(found.total), false),
+        components::pager(query, (found.listings.len(), PER_PAGE), Some(total), false),
         components::two_columns(
             &card("prices", "Recent prices", &chart::prices(&trades)),
             &card("how", "How renting works", &html(HOW_RENTING_WORKS, &[])),
@@ -101,8 +111,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Market, "Market", content))
 }
 
-/// Builds the search request from the filters. Only numbers and fixed conditions enter the query,
-/// so user input cannot inject query syntax.
+/// Builds the search request from the filters. Only numbers, fixed conditions and a validated name
+/// enter the query, so user input cannot inject query syntax.
 fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
     let at_least =
         [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
@@ -111,6 +121,7 @@ fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
     });
     let mut conditions: Vec<String> = at_least.collect();
     conditions.extend(capability::condition(query.text("runs")).map(str::to_owned));
+    conditions.extend(capability::pool_condition(query)?);
     if !query.text("price").is_empty() {
         conditions.push(format!(
             "price <= {}",
@@ -127,6 +138,7 @@ fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
         per_page: PER_PAGE,
         region: share_command::region(query.text("region")),
         buyer,
+        group_pools: query.text("pool").is_empty(),
     })
 }
 
@@ -155,6 +167,10 @@ fn filters(query: &Form) -> Html {
             "size=\"6\" inputmode=\"decimal\" placeholder=\"any\"",
         ),
         select("Sort by", current_value(query, "sort"), &SORTS),
+        match query.text("pool") {
+            "" => Html::default(),
+            name => input("Pool", ("pool", name), "size=\"9\""),
+        },
     ]);
     // The page's script collapses the filters on a phone, where they would fill half of the first
     // screen.
@@ -172,10 +188,10 @@ fn any(options: impl IntoIterator<Item = (String, String)>) -> Vec<(String, Stri
 fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
     let (machine, offer) =
         (listing.machine.clone().unwrap_or_default(), listing.offer.clone().unwrap_or_default());
+    if let Some(pool) = &listing.pool {
+        return pool_row(&machine.pool, pool, &offer, &context.query);
+    }
     let id = hex::encode(&machine.id);
-    // The API gives the price of 10^15 operations. One TFLOPS-hour is 3.6 times as many.
-    let value =
-        listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
     let action = match context.is_own(&machine.owner) {
         true => html("<a class=\"button second\" href=\"/machines/{}\">Yours</a>", &[&id]),
         false if !Capabilities::for_renters(&machine).is_rentable() => html(
@@ -200,16 +216,60 @@ fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
             &hardware::capabilities(&machine),
             &units::seconds(offer.duration_max_s),
             &(!offer.reserve_price.is_empty()).then_some(", interruptible"),
-            &(!machine.pool.is_empty())
-                .then(|| html(" · pool {}", &[&super::pools::link(&machine.pool)])),
+            &(!machine.pool.is_empty()).then(|| html(" · pool {}", &[&pools::link(&machine.pool)])),
             &hardware::speed(&machine, context.status.now_ms),
             &hardware::reliability(machine.reliability),
             &hardware::location(&machine),
             &units::mai(&offer.price_per_hour),
-            &value.map(|value| format!("{} MAI per TFLOPS-hour", money::rounded(value))),
+            &price_of_speed(&listing.price_of_speed),
             &action,
         ],
     )
+}
+
+/// Renders a pool as one seller. Its button lists the machines that match the current filters.
+fn pool_row(name: &str, pool: &v1::PoolCapacity, offer: &v1::Offer, query: &Form) -> Html {
+    let capacity = format!(
+        "{} · {} · {} memory · {}",
+        units::count(pool.machines, "machine"),
+        units::count(pool.cores, "core"),
+        units::bytes(pool.ram_bytes),
+        if pool.gpus == 0 { "no GPU".to_owned() } else { units::count(pool.gpus, "GPU") }
+    );
+    let speed = match pool.ops_per_s {
+        0 => html("<span class=\"quiet\">not benchmarked yet</span>", &[]),
+        total => html(
+            "<span class=\"tick\">✓ {} in total</span><div class=\"quiet small\">up to {} per \
+             machine</div>",
+            &[&units::speed(total), &units::speed(pool.max_ops_per_s)],
+        ),
+    };
+    html(
+        "<li id=\"pool-{}\"><div class=\"kind\"><div class=\"what\">Pool {}</div><div class=\"quiet \
+         small\">{}<br>Runs {} · up to {}</div></div><div>{}</div><div class=\"record\">{}</div><div \
+         class=\"cost\"><div class=\"price\">{}/h</div><div class=\"quiet small\">per \
+         machine<br>{}</div></div><div class=\"do\"><a class=\"button\" href=\"{}\">View<span \
+         class=\"unseen\"> the machines of {}</span></a></div></li>",
+        &[
+            &name,
+            &pools::link(name),
+            &capacity,
+            &matrixai_views::pool_workloads(pool),
+            &units::seconds(offer.duration_max_s),
+            &speed,
+            &hardware::reliability(pool.reliability),
+            &units::mai(&offer.price_per_hour),
+            &price_of_speed(&pool.min_price_of_speed).map(|price| format!("from {price}")),
+            &query.with("pool", name),
+            &name,
+        ],
+    )
+}
+
+/// Converts the API's price of 10^15 operations to that of a TFLOPS-hour, which is 3.6 times as many.
+fn price_of_speed(price: &str) -> Option<String> {
+    let price = price.parse::<u128>().ok()?.saturating_mul(36) / 10;
+    Some(format!("{} MAI per TFLOPS-hour", money::rounded(price)))
 }
 
 /// Renders the message that the market page shows when it lists no offers.
@@ -247,5 +307,6 @@ mod tests {
         let request = asked("runs=containers&region=US+East").unwrap();
         assert_eq!((&*request.query, &*request.region), (capability::CONTAINERS, "us-east"));
         assert!(asked("price=cheap").is_err());
+        assert!(asked("pool=a\"||true||\"").is_err());
     }
 }

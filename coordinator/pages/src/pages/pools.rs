@@ -70,6 +70,7 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     ]);
     let content = stack([
         heading(&title, &lead),
+        rent_button(name),
         two_columns(
             &card("terms", "Terms", &terms(&pool)),
             &card("capacity", "Capacity and record", &capacity(&pool)),
@@ -83,6 +84,15 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
 /// Renders a link to a pool's page.
 pub(super) fn link(name: &str) -> Html {
     html("<a href=\"/pools/{}\">{}</a>", &[&name, &name])
+}
+
+/// Renders the button that orders any machine of a pool. Only such an order gets a replacement.
+pub(super) fn rent_button(name: &str) -> Html {
+    html(
+        "<p class=\"actions\"><a class=\"button\" href=\"/rent?pool={}\">Rent any machine of this \
+         pool</a><span class=\"quiet small\">The pool then replaces it if it is lost.</span></p>",
+        &[&name],
+    )
 }
 
 /// Renders the note that a member's owner sees in place of the controls for an offer.

@@ -124,18 +124,28 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Market, title, content).without_refresh())
 }
 
-/// Renders `/rent`, which places an order for the first matching machine.
+/// Renders `/rent`, which places an order for the first matching machine, or for the first one of
+/// the pool that the parameter `pool` names.
 pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
-    let price = if context.query.text("price").is_empty() {
-        money::CORE_PRICE * 4
-    } else {
-        context.query.amount("price")?
+    let pool = match context.query.text("pool").to_owned() {
+        name if name.is_empty() => None,
+        name => ask!(context.site, MarketClient.get_pool, v1::GetPoolRequest { name })?.pool,
+    };
+    let price = match (context.query.text("price"), &pool) {
+        ("", Some(pool)) => money::units(&pool.price_per_hour),
+        ("", None) => money::CORE_PRICE * 4,
+        _ => context.query.amount("price")?,
     };
     let any = v1::Offer {
         price_per_hour: price.to_string(),
         duration_min_s: 1,
-        duration_max_s: u64::MAX,
+        duration_max_s: pool.as_ref().map_or(u64::MAX, |pool| pool.duration_max_s),
+        by_second: pool.is_some(),
         ..Default::default()
+    };
+    let title = match pool {
+        Some(pool) => format!("Rent a machine of the pool {}", pool.name),
+        None => "Rent the next free machine".to_owned(),
     };
     let lead = "Your order stays open for a day, and rents the first machine that is within your \
                 price and supports what you choose here.";
@@ -143,10 +153,10 @@ pub(crate) async fn next_free(context: &RequestContext) -> Result<Page> {
         .filter(|runs| capability::condition(runs).is_some())
         .unwrap_or("containers");
     let content = stack([
-        heading("Rent the next free machine", &lead),
+        heading(&title, &lead),
         card("terms", "Your order", &terms(context, &any, runs).await?),
     ]);
-    Ok(Page::new(Section::Market, "Rent the next free machine", content).without_refresh())
+    Ok(Page::new(Section::Market, title, content).without_refresh())
 }
 
 /// Renders the choice of duration, the maximum cost and the rent button. An offer without an id
@@ -164,10 +174,12 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
     let (price, fee_bp) = (money::units(&offer.price_per_hour), context.fee_bp().await?);
     let total = money::reserved_amount(price, seconds, fee_bp);
     let (exact_price, at_most) = (money::exact(price), money::at_most(total));
+    let pool = context.query.text("pool");
     let choice = html(
-        "<form class=\"filters\" data-at-once>{}{}{}<button \
+        "<form class=\"filters\" data-at-once>{}{}{}{}<button \
          class=\"second\">Calculate</button></form>",
         &[
+            &(!pool.is_empty()).then(|| widgets::hidden_input("pool", pool)),
             &widgets::select(
                 "Duration",
                 ("for", &seconds.to_string()),
@@ -238,6 +250,7 @@ async fn terms(context: &RequestContext, offer: &v1::Offer, runs: &str) -> Resul
         ("total", &money::exact(total)),
         ("for", &seconds.to_string()),
         ("runs", runs),
+        ("pool", pool),
         ("interruptible", if notice.is_some() { "yes" } else { "" }),
     ];
     let button = widgets::form(

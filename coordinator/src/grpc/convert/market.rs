@@ -13,7 +13,7 @@ use matrixai_state::{
     market::{
         OfferRow, OfferStatus, OrderRow, TradeRow,
         explain::{ConditionFailures, Explanation, OrderChange},
-        listing::{ListedMachine, PAGE_MAX, PriceSuggestion, quantile},
+        listing::{ListedSeller, PAGE_MAX, PriceSuggestion, quantile},
         outlook::{MissedOrder, OfferOutlook, UndercutTrade},
     },
     money::Money,
@@ -119,13 +119,38 @@ pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1:
     }
 }
 
-/// Converts a rentable machine and its offer to a listing.
-pub(crate) fn listing(state: &State, listed: &ListedMachine<'_>) -> v1::Listing {
+/// Converts a rentable machine or pool to a listing.
+pub(crate) fn listing(state: &State, seller: &ListedSeller<'_>) -> v1::Listing {
+    let listed = seller.best;
     v1::Listing {
         offer: Some(offer(state, listed.offer)),
         machine: Some(machine(state, listed.machine)),
         price_of_speed: listed.price_of_speed.map(|price| price.to_string()).unwrap_or_default(),
+        pool: pool_capacity(state, seller),
     }
+}
+
+fn pool_capacity(state: &State, seller: &ListedSeller<'_>) -> Option<v1::PoolCapacity> {
+    let members = || seller.others.iter().chain([&seller.best]);
+    let best_value = members().filter_map(|listed| listed.price_of_speed).min();
+    let mut pool = v1::PoolCapacity {
+        reliability: Some(reliability(seller.pool?.reliability)),
+        min_price_of_speed: best_value.map(|price| price.to_string()).unwrap_or_default(),
+        ..Default::default()
+    };
+    for listed in members() {
+        let v1::Machine { programs, features, .. } = machine(state, listed.machine);
+        let (features, ops_per_s) = (features.unwrap_or_default(), listed.speed.unwrap_or(0));
+        pool.machines += 1;
+        pool.container_machines += u32::from(features.containers == "renters");
+        pool.program_machines += u32::from(programs == "renters");
+        pool.cores += u64::from(listed.machine.inventory.cores);
+        pool.ram_bytes = pool.ram_bytes.saturating_add(listed.machine.inventory.ram_bytes);
+        pool.gpus += u64::from(features.gpus);
+        pool.ops_per_s = pool.ops_per_s.saturating_add(ops_per_s);
+        pool.max_ops_per_s = pool.max_ops_per_s.max(ops_per_s);
+    }
+    Some(pool)
 }
 
 /// Converts a price suggestion, which is based on comparable machines, to its protobuf form.

@@ -14,11 +14,15 @@ use crate::{
     rows::{
         machines::{Inventory, MachineRow},
         market::OfferRow,
+        pools::PoolRow,
         reliability::BuyerProfile,
     },
     state::State,
 };
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// The maximum number of machines on one page of a listing.
 pub const PAGE_MAX: usize = 100;
@@ -100,6 +104,23 @@ pub struct ListedMachine<'a> {
     pub price_of_speed: Option<Money>,
 }
 
+/// One row of a search's results: a single machine, or the matching machines of one pool.
+#[derive(Debug, Clone)]
+pub struct ListedSeller<'a> {
+    /// The pool, if the row stands for one.
+    pub pool: Option<&'a PoolRow>,
+    /// The best-ranked machine.
+    pub best: ListedMachine<'a>,
+    /// The pool's other matching machines.
+    pub others: Vec<ListedMachine<'a>>,
+}
+
+impl<'a> From<ListedMachine<'a>> for ListedSeller<'a> {
+    fn from(best: ListedMachine<'a>) -> Self {
+        Self { pool: None, best, others: Vec::new() }
+    }
+}
+
 /// A price suggestion for a machine. The prices of similar machines are scaled to its speed, in
 /// minor units per hour.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,6 +188,30 @@ impl State {
             }
         }
         listed
+    }
+
+    /// Merges the results of a search into one row for each pool. A pool has the rank of its best
+    /// machine, because a buyer rents single machines, but its reliability is its shared record.
+    pub fn group_pools<'a>(
+        &'a self,
+        ranked: Vec<ListedMachine<'a>>,
+        ranking: Ranking,
+    ) -> Vec<ListedSeller<'a>> {
+        let (mut sellers, mut positions) = (Vec::<ListedSeller<'_>>::new(), BTreeMap::new());
+        for listed in ranked {
+            let pool = self.pool_of(listed.machine.id);
+            let position = pool.map(|of| *positions.entry(of.operator).or_insert(sellers.len()));
+            match position.and_then(|position| sellers.get_mut(position)) {
+                Some(seller) => seller.others.push(listed),
+                None => sellers.push(ListedSeller { pool, ..listed.into() }),
+            }
+        }
+        if ranking == Ranking::Reliability {
+            sellers.sort_by_key(|ListedSeller { pool, best, .. }| {
+                Reverse(pool.map_or(best.machine.reliability, |of| of.reliability).share())
+            });
+        }
+        sellers
     }
 
     /// Returns the open offers whose machines are available now, cheapest first.
