@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! lease       array  tasks  bundle  env  gang  reporter  lines  range  noop
-//!             inference  serving  wasm  rerun
+//!             inference  serving  program  wasm  rerun
 //!               |    Runs one lease from its bundle to its reports.
 //! containers  container  container/{planning, environment, probe}
 //!               |    Probes the runtime and builds a job's container, both by running launchers.
@@ -52,6 +52,7 @@ mod pending;
 mod prepare_error;
 mod prepared;
 mod process;
+mod program;
 mod range;
 pub(super) mod records;
 mod reporter;
@@ -79,14 +80,12 @@ use crate::{
     convert,
 };
 use env::ArrayEnv;
-use gang::LeaseNetwork;
-use inputs::Inputs;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::array::Work;
 use outputs::RECORDS_WAITING_MAX;
+use program::ProgramLease;
 use reporter::Reporter;
-use tasks::{Remainder, TaskDispatcher};
-use texts::TaskParameters;
+use tasks::Remainder;
 use tokio::sync::mpsc;
 
 pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), Failure> {
@@ -112,17 +111,12 @@ pub(super) async fn run(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(), 
         }
         Work::Command(_) | Work::Bundle => {}
     }
-    let held = bundle::acquire(job, env, array).await?;
-    let (mut array, prepared) = (held.prepared.apply_to(array), &held.prepared);
-    let job = &Job { as_nobody: job.as_nobody && prepared.container.is_none(), ..job.clone() };
-    let texts = TaskParameters::fetch(job, &array).await?;
-    let inputs = Inputs::fetch(job, &array, &texts, prepared.files.clone(), &env.inputs).await?;
-    let network = LeaseNetwork::establish(job, env, &mut array, prepared).await?;
-    let (array, (done, records)) = (&array, mpsc::channel(RECORDS_WAITING_MAX));
+    let (lease, data) = ProgramLease::prepare(job, env, array).await?;
+    let ProgramLease { job, array, .. } = &lease;
+    let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
     let known = parts::fetch(job, array).await;
-    let machine = (job, &env.launchers, &network);
-    let tasks = TaskDispatcher::new(machine, array, prepared, texts, inputs, &known, done);
-    let mut reporter = Reporter::new(job, array, chunks, &prepared.salt);
+    let tasks = lease.dispatcher(env, data, &known, done);
+    let mut reporter = Reporter::new(job, array, chunks, lease.salt());
     known.into_iter().for_each(|record| reporter.add_reported(record));
     // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.
     let (remainder, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;

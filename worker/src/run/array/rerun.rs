@@ -1,9 +1,6 @@
 //! Runs one task of a verified program again, and stores its record for a coordinator to compare.
 
-use super::{
-    bundle, env::ArrayEnv, gang::LeaseNetwork, inputs::Inputs, outputs::FinishedTask,
-    tasks::TaskDispatcher, texts::TaskParameters, wasm,
-};
+use super::{env::ArrayEnv, program::ProgramLease, wasm};
 use crate::{
     agent::{Array, Rerun},
     launcher::NOT_STARTED,
@@ -39,14 +36,15 @@ async fn store_result(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(Hash,
     if array.spec.chunks().tasks_of(array.first, array.end - array.first) != 1 {
         return Err(Failure::bad_data("a rerun must have exactly one task"));
     }
-    let in_container = array.custody.as_ref().is_some_and(|custody| custody.container);
-    let job = &Job { as_nobody: job.as_nobody && !in_container, ..job.clone() };
     let (done, mut finished) = mpsc::channel(1);
-    if array.program.work == Work::Wasm {
+    let job = &if array.program.work == Work::Wasm {
         wasm::run(job, array, done).await?;
+        job.clone()
     } else {
-        launch(job, env, array, done).await?;
-    }
+        let (lease, data) = ProgramLease::prepare(job, env, array).await?;
+        lease.dispatcher(env, data, &[], done).run().await?;
+        lease.job
+    };
     let mut record = finished.recv().await.ok_or(Failure::Stopped)?.store(job).await?;
     // A machine that lacks the program has no result with which to contradict another machine.
     if record.end == NOT_STARTED && array.program.work != Work::Wasm {
@@ -55,19 +53,4 @@ async fn store_result(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(Hash,
     job.blind(&array.job, &mut record)?;
     let ran_us = record.ran_us;
     Ok((job.env.recorder.store(&job.artifacts, array, vec![record]).await?, ran_us))
-}
-
-async fn launch(
-    job: &Job,
-    env: &ArrayEnv,
-    array: &Array,
-    done: mpsc::Sender<FinishedTask>,
-) -> Result<(), Failure> {
-    let held = bundle::acquire(job, env, array).await?;
-    let (mut array, prepared) = (held.prepared.apply_to(array), &held.prepared);
-    let texts = TaskParameters::fetch(job, &array).await?;
-    let inputs = Inputs::fetch(job, &array, &texts, prepared.files.clone(), &env.inputs).await?;
-    let network = LeaseNetwork::establish(job, env, &mut array, prepared).await?;
-    let machine = (job, &env.launchers, &network);
-    TaskDispatcher::new(machine, &array, prepared, texts, inputs, &[], done).run().await.map(drop)
 }
