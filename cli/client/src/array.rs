@@ -26,6 +26,7 @@ mod job_file;
 mod lines;
 mod listings;
 mod model_jobs;
+mod offers;
 mod omitted;
 mod output;
 mod owners;

@@ -1,11 +1,8 @@
 //! Derives an order's price limit and duration from an amount of money and the current
 //! offers.
 
-use super::spec::MARKET_PRICE;
-use crate::{
-    Client, Error, Result, ask,
-    money::{mai, units},
-};
+use super::offers::{self, IMAGE_HINT};
+use crate::{Client, Error, Result, ask, money::units};
 use matrixai_proto::v1;
 use matrixai_protocol::money::rent_within_budget;
 
@@ -16,14 +13,14 @@ const HOUR_S: u128 = 3_600;
 /// seconds.
 const RENTAL_S_MIN: u64 = 60;
 const RENTAL_S_MAX: u64 = 30 * 86_400;
-/// The number of market offers that are examined to fit an order to a budget, best value first.
-const OFFERS_MAX: u32 = 100;
 
 /// The reason why a budget rents no machine. As an [`Error`], it has the name `no_machines`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MarketShortage {
     /// Matching machines are offered, but the budget does not cover the shortest rental of any.
     BudgetTooLow,
+    /// The job has no container image, and the machines that fit it run only containers.
+    ContainersOnly,
     /// No offered machine meets this condition of the order's query and all conditions before it.
     UnmetCondition {
         /// The condition that the machines must satisfy, such as `cores >= 8`.
@@ -38,6 +35,7 @@ impl MarketShortage {
     pub fn attribute(&self) -> Option<&str> {
         match self {
             Self::BudgetTooLow => None,
+            Self::ContainersOnly => Some("programs"),
             Self::UnmetCondition { condition, .. } => condition.split(' ').next(),
         }
     }
@@ -50,6 +48,10 @@ impl From<MarketShortage> for Error {
                 "the budget does not cover the shortest rental of any matching machine",
             )
             .with_hint(": `market list` shows their prices"),
+            MarketShortage::ContainersOnly => {
+                Self::refused("the offered machines that fit run programs only in containers")
+                    .with_hint(IMAGE_HINT)
+            }
             MarketShortage::UnmetCondition { condition, is_first } => {
                 let others =
                     if is_first { "on the market" } else { "that meets the other conditions" };
@@ -73,26 +75,10 @@ pub(super) async fn fit_order_to_budget(
     let fee_bp =
         ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
     let per_machine = budget_per_machine(units(&order.total_limit), order.machines, fee_bp);
-    let mut max_price = per_machine.saturating_mul(HOUR_S) / u128::from(RENTAL_S_MIN);
-    if order.price_limit != MARKET_PRICE {
-        max_price = max_price.min(units(&order.price_limit));
-    }
-    let search = |query: String| async {
-        let (buyer, sort) = (buyer.to_vec(), "price-per-speed".to_owned());
-        let request = v1::SearchOffersRequest {
-            buyer,
-            query,
-            sort,
-            per_page: OFFERS_MAX,
-            ..Default::default()
-        };
-        ask!(client, market_client::MarketClient.search_offers, request.clone())
-    };
-    // The price is clamped because queries cannot express larger amounts, which no machine costs
-    // anyway.
-    let query = format!("{} && price <= {}", order.query, mai(max_price.min(u64::MAX.into())));
-    let offers: Vec<v1::Offer> =
-        search(query).await?.listings.into_iter().filter_map(|row| row.offer).collect();
+    let max_price = per_machine.saturating_mul(HOUR_S) / u128::from(RENTAL_S_MIN);
+    let query = offers::query_up_to(order, max_price.min(offers::price_limit(order)));
+    let listings = offers::search(client, buyer, order, &query).await?.listings;
+    let offers: Vec<v1::Offer> = listings.into_iter().filter_map(|row| row.offer).collect();
     if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s)
     {
         (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
@@ -100,7 +86,10 @@ pub(super) async fn fit_order_to_budget(
     }
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {
-        if search(prefix.to_owned()).await?.total == 0 {
+        if offers::search(client, buyer, order, prefix).await?.total == 0 {
+            if offers::needs_image(client, buyer, order).await? {
+                return Ok(Err(MarketShortage::ContainersOnly));
+            }
             return Ok(Err(MarketShortage::UnmetCondition {
                 condition: last.to_owned(),
                 is_first: prefix == last,

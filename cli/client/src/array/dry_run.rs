@@ -47,7 +47,7 @@ impl Client {
         let placement: Result<v1::ExplainArrayReply> = async {
             listings::apply_terms(self, &mut array).await?;
             if let Some(order) = &mut array.command.rent {
-                complete_order(self, &account, order)
+                complete_order(self, &account, order, array.command.reruns.is_some())
                     .await?
                     .inspect_err(|reason| shortage = Some(reason.clone()))?;
                 offers = Some(matching_offers(self, &account, order).await?);

@@ -61,14 +61,14 @@ impl Client {
         }
         let mut trial_commands = Vec::new();
         for command in arrays.iter_mut().map(|array| &mut array.command) {
-            let mut rent = command.rent.clone();
+            let (mut rent, is_verified) = (command.rent.clone(), command.reruns.is_some());
             if let Some(order) = &mut rent
-                && !matches!(complete_order(self, &account, order).await, Ok(Ok(())))
+                && !matches!(complete_order(self, &account, order, is_verified).await, Ok(Ok(())))
             {
                 // No matching machine is offered, which the rental forecast shows.
                 rent = None;
             }
-            if rent.as_ref().is_some_and(is_budget) {
+            if rent.as_ref().is_some_and(|order| is_verified || is_budget(order)) {
                 command.rent.clone_from(&rent);
             }
             trial_commands.push(v1::SubmitArray { rent, ..command.clone() });

@@ -1,15 +1,10 @@
 //! Makes the order of a verified program rent from several owners, so that they can check each other.
 
-use super::{
-    spec::{MARKET_PRICE, is_budget},
-    verified::OWNERS_WANTED,
-};
-use crate::{Client, Result, ask, money::units};
+use super::{offers, verified::OWNERS_WANTED};
+use crate::{Client, Result};
 use matrixai_proto::v1;
 use std::collections::BTreeSet;
 
-/// The number of offers that are examined.
-const OFFERS_MAX: u32 = 100;
 /// The maximum number of machines that fit into a query.
 const NAMED_MAX: u32 = 16;
 
@@ -23,22 +18,8 @@ pub(super) async fn diversify(
     if order.machines > NAMED_MAX {
         return Ok(());
     }
-    let request = v1::SearchOffersRequest {
-        buyer: buyer.to_vec(),
-        query: order.query.clone(),
-        sort: if is_budget(order) { "price-per-speed" } else { "price" }.to_owned(),
-        per_page: OFFERS_MAX,
-        ..Default::default()
-    };
-    let listings =
-        ask!(client, market_client::MarketClient.search_offers, request.clone())?.listings;
-    let is_eligible = |offer: &v1::Offer| {
-        let is_affordable = order.price_limit == MARKET_PRICE
-            || units(&offer.price_per_hour) <= units(&order.price_limit);
-        is_affordable && offer.reserve_price.is_empty() && offer.owner != buyer
-    };
-    let offers: Vec<v1::Offer> =
-        listings.into_iter().filter_map(|of| of.offer).filter(is_eligible).collect();
+    let eligible = offers::eligible(client, buyer, order).await?;
+    let offers: Vec<v1::Offer> = eligible.into_iter().map(|(_, offer)| offer).collect();
     let chosen = choose(offers.iter().map(v1::Offer::party), order.machines as usize);
     if chosen.iter().any(|position| *position >= chosen.len()) {
         let names: Vec<String> =

@@ -1,6 +1,6 @@
 //! Submits array jobs in two steps, so that the caller can confirm their cost in between.
 
-use super::{bundle, listings, owners, prepare::PreparedArray, pricing::complete_order};
+use super::{bundle, listings, prepare::PreparedArray, pricing::complete_order};
 use crate::{
     Client, Error, Result, ask,
     rpc::{LINKED_REFUSED, refusal},
@@ -48,10 +48,7 @@ impl Client {
         for command in arrays.iter_mut().map(|array| &mut array.command) {
             let Some(order) = &mut command.rent else { continue };
             let buyer = self.own_account(signer).await?;
-            if command.reruns.is_some() {
-                owners::diversify(self, &buyer, order).await?;
-            }
-            complete_order(self, &buyer, order).await??;
+            complete_order(self, &buyer, order, command.reruns.is_some()).await??;
         }
         Ok(ArrayPlan { arrays })
     }

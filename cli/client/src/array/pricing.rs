@@ -2,20 +2,16 @@
 
 use super::{
     budget::{MarketShortage, fit_order_to_budget},
+    offers::{self, IMAGE_HINT},
+    owners,
     spec::{MARKET_PRICE, is_budget},
 };
-use crate::{
-    Client, Error, Result, ask,
-    format::count,
-    money::{mai, units},
-};
+use crate::{Client, Error, Result, ask, format::count, money::units};
 use matrixai_proto::v1;
 use matrixai_protocol::money::reserved_amount;
 
 /// How long the order of an array job waits for machines, in milliseconds.
 const ORDER_WAIT_MS: u64 = 24 * 3_600_000;
-/// The maximum number of market offers that are examined to price an order.
-const OFFERS_MAX: u32 = 100;
 
 /// The machines that would be rented for an array job on the current market.
 #[derive(Debug, Clone)]
@@ -30,15 +26,7 @@ pub struct RentalForecast {
 
 impl RentalForecast {
     pub(super) async fn of(client: &Client, buyer: &[u8], order: &v1::PlaceOrder) -> Result<Self> {
-        let request = v1::SearchOffersRequest {
-            buyer: buyer.to_vec(),
-            query: order.query.clone(),
-            sort: if is_budget(order) { "price-per-speed" } else { "price" }.to_owned(),
-            page: 1,
-            per_page: order.machines.clamp(1, OFFERS_MAX),
-            ..v1::SearchOffersRequest::default()
-        };
-        let reply = ask!(client, market_client::MarketClient.search_offers, request.clone())?;
+        let reply = offers::search(client, buyer, order, &order.query).await?;
         let row = |listing: v1::Listing| {
             let cores = listing
                 .machine
@@ -46,10 +34,8 @@ impl RentalForecast {
                 .map_or(0, |inventory| inventory.cores);
             (cores, units(&listing.offer.unwrap_or_default().price_per_hour))
         };
-        let limit =
-            if order.price_limit == MARKET_PRICE { u128::MAX } else { units(&order.price_limit) };
-        let offered =
-            reply.listings.into_iter().map(row).filter(|(_, price)| *price <= limit).collect();
+        let best = reply.listings.into_iter().take(order.machines.max(1) as usize).map(row);
+        let offered = best.filter(|(_, price)| *price <= offers::price_limit(order)).collect();
         Ok(Self { order: order.clone(), offered, all: reply.total })
     }
 
@@ -85,14 +71,7 @@ impl Client {
             order.price_limit = highest_price.to_string();
             return Ok(());
         }
-        let reason = match RentalForecast::of(
-            self,
-            buyer,
-            &v1::PlaceOrder { query: String::new(), ..order.clone() },
-        )
-        .await?
-        .all
-        {
+        let reason = match offers::search(self, buyer, order, "").await?.total {
             0 => "no machine is offered now".to_owned(),
             all => format!(
                 "none of the {} on the market matches `{}`",
@@ -100,18 +79,25 @@ impl Client {
                 order.query
             ),
         };
-        Err(Error::refused(reason)
-            .with_hint(": give a --price and wait for one, or use a machine of yours"))
+        let hint = match offers::needs_image(self, buyer, order).await? {
+            true => IMAGE_HINT,
+            false => ": give a --price and wait for one, or use a machine of yours",
+        };
+        Err(Error::refused(reason).with_hint(hint))
     }
 }
 
-/// Sets the expiry of an array job's order, and fills in the price and duration that depend on the
-/// market. The inner error is returned if a budget rents no machine.
+/// Sets the expiry of an array job's order, and fills in the owners, price and duration that depend
+/// on the market. The inner error is returned if a budget rents no machine.
 pub(super) async fn complete_order(
     client: &Client,
     buyer: &[u8],
     order: &mut v1::PlaceOrder,
+    is_verified: bool,
 ) -> Result<Result<(), MarketShortage>> {
+    if is_verified {
+        owners::diversify(client, buyer, order).await?;
+    }
     order.expires_ms = client.ledger_ms().await?.saturating_add(ORDER_WAIT_MS);
     if is_budget(order) {
         fit_order_to_budget(client, buyer, order).await
@@ -129,34 +115,17 @@ pub(super) async fn matching_offers(
 ) -> Result<Vec<(v1::Machine, u128)>> {
     let fee_bp =
         ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
-    let request = v1::SearchOffersRequest {
-        buyer: buyer.to_vec(),
-        // The price is clamped because queries cannot express larger amounts, which no machine
-        // costs anyway.
-        query: format!(
-            "{} && price <= {}",
-            order.query,
-            mai(units(&order.price_limit).min(u64::MAX.into()))
-        ),
-        sort: if is_budget(order) { "price-per-speed" } else { "price" }.to_owned(),
-        per_page: OFFERS_MAX,
-        ..Default::default()
-    };
-    let listings =
-        ask!(client, market_client::MarketClient.search_offers, request.clone())?.listings;
-    let is_eligible = |offer: &v1::Offer| {
-        let lasts = (offer.duration_min_s..=offer.duration_max_s).contains(&order.duration_s);
-        lasts && offer.reserve_price.is_empty() && offer.owner != buyer
-    };
     let mut remaining = units(&order.total_limit);
     let is_covered = |(_, price): &(v1::Machine, u128)| {
         let held = reserved_amount(*price, order.duration_s, fee_bp);
         remaining.checked_sub(held).map(|rest| remaining = rest).is_some()
     };
-    let priced = |listing: v1::Listing| {
-        Some((listing.machine?, units(&listing.offer.filter(is_eligible)?.price_per_hour)))
+    let priced = |(machine, offer): (v1::Machine, v1::Offer)| {
+        let lasts = (offer.duration_min_s..=offer.duration_max_s).contains(&order.duration_s);
+        lasts.then(|| (machine, units(&offer.price_per_hour)))
     };
-    Ok(listings
+    Ok(offers::eligible(client, buyer, order)
+        .await?
         .into_iter()
         .filter_map(priced)
         .take_while(is_covered)
