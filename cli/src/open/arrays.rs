@@ -4,7 +4,7 @@
 use crate::commands::dry_run::DryRunReport;
 use matrixai_client::{
     Client, Result, Signer,
-    array::{ArraySpec, PreparedArray, RentalSpec},
+    array::{ArraySpec, PreparedArray, RentalSpec, Verify},
     money::mai,
 };
 use matrixai_pages::{ArrayRequest, JobPlan};
@@ -53,10 +53,16 @@ async fn submit(client: &Client, signer: &Signer, array: PreparedArray) -> Resul
 
 fn prepare(client: &Client, request: ArrayRequest) -> Result<PreparedArray> {
     let inputs = Vec::from_iter(request.needs_directory_as_input().then(|| ".".into()));
+    let module_name =
+        request.wasm.as_ref().map(|of| ArraySpec::new([of.display().to_string()]).name);
     let defaults = ArraySpec::new(request.command);
     let spec = ArraySpec {
-        name: request.name.unwrap_or(defaults.name),
+        name: request.name.or(module_name).unwrap_or(defaults.name),
         image: request.image,
+        wasm: request.wasm,
+        seed: request.seed,
+        verify: request.verify.map(Verify::Share),
+        tolerance: request.tolerance,
         requirements: request.requirements,
         no_folder: !request.uploads_directory,
         inputs,

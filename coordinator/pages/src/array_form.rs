@@ -5,6 +5,7 @@ use crate::{
     form::Form,
     host::ArrayRequest,
     problem::{PageError, Result},
+    verification_form,
 };
 use matrixai_protocol::money;
 use std::{path::PathBuf, str::FromStr};
@@ -18,8 +19,8 @@ const INTERPRETERS: [&str; 14] = [
 /// The maximum length of a job's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Reads the form of a job that runs an image or, with `uploads_directory`, the contents of
-/// `directory`.
+/// Reads the form of a job that runs an image, the module `wasm` or, with `uploads_directory`, the
+/// contents of `directory`.
 ///
 /// # Errors
 /// Fails if a field is missing or invalid.
@@ -27,6 +28,7 @@ pub(crate) fn request(
     form: &Form,
     directory: PathBuf,
     uploads_directory: bool,
+    wasm: Option<PathBuf>,
 ) -> Result<ArrayRequest> {
     let text = |name| Some(form.text(name)).filter(|text| !text.is_empty());
     let budget = text("budget").map(|_| form.amount("budget")).transpose()?;
@@ -36,15 +38,18 @@ pub(crate) fn request(
     if uploads_directory && command.is_empty() {
         return Err(PageError::bad_request("Enter the command to run."));
     }
-    if !uploads_directory && text("image").is_none() {
+    if !uploads_directory && wasm.is_none() && text("image").is_none() {
         return Err(PageError::bad_request("Enter an image, such as python:3.12."));
     }
-    if command.first().is_some_and(String::is_empty) {
+    if wasm.is_none() && command.first().is_some_and(String::is_empty) {
         return Err(PageError::bad_request("The program's name is empty."));
     }
+    let (verify, tolerance) = verification_form::terms(form)?;
     let outputs = form.text("keep").split(',').map(str::trim).filter(|path| !path.is_empty());
     Ok(ArrayRequest {
-        name: text("name").or_else(|| script(&command)).map(str::to_owned),
+        name: text("name")
+            .or_else(|| script(&command).filter(|_| wasm.is_none()))
+            .map(str::to_owned),
         command,
         image: text("image").map(str::to_owned),
         requirements: text("requirements").map(PathBuf::from),
@@ -54,6 +59,10 @@ pub(crate) fn request(
         tasks: number(form, "tasks")?,
         cores: number(form, "cores")?,
         gpus: number(form, "gpus")?,
+        wasm,
+        seed: verification_form::seed(form)?,
+        verify,
+        tolerance,
         budget,
         query,
     })
@@ -64,10 +73,14 @@ pub(crate) fn request(
 pub(crate) fn arguments(request: ArrayRequest) -> (Vec<String>, Vec<String>) {
     let directory_option = match request.uploads_directory {
         true => request.needs_directory_as_input().then_some("--input=."),
-        false => Some("--no-folder"),
+        false => request.wasm.is_none().then_some("--no-folder"),
     };
     let options = [
         ("image", request.image),
+        ("wasm", request.wasm.map(|path| path.display().to_string())),
+        ("seed", request.seed.map(|seed| seed.to_string())),
+        ("verify", request.verify.map(|share| share.to_string())),
+        ("tolerance", request.tolerance.map(|tolerance| format!("{tolerance:e}"))),
         ("requirements", request.requirements.map(|path| path.display().to_string())),
         ("name", request.name),
         ("tasks", request.tasks.map(|tasks| tasks.to_string())),
@@ -141,7 +154,7 @@ mod tests {
 
     #[test]
     fn every_field_reaches_the_equivalent_command() {
-        let read = |query: &str| request(&Form::parse(query), PathBuf::new(), true);
+        let read = |query: &str| request(&Form::parse(query), PathBuf::new(), true, None);
         let (first, last) = arguments(
             read("command=./a+1&tasks=3&cores=2&gpus=0.5&budget=2&keep=out,+*.png").unwrap(),
         );

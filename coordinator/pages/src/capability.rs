@@ -59,6 +59,8 @@ pub(crate) struct Capabilities {
     pub(crate) container_gpus: u32,
     /// Whether the worker's version answers requests to language models.
     inference: bool,
+    /// Whether the worker's version has the virtual machine.
+    wasm: bool,
 }
 
 impl Capabilities {
@@ -79,6 +81,7 @@ impl Capabilities {
             programs: allows(&machine.programs),
             container_gpus: if containers { features.gpus } else { 0 },
             inference: features.inference,
+            wasm: features.verified_programs,
         }
     }
 
@@ -127,6 +130,7 @@ impl Capabilities {
             JobFormKind::Folder => self.is_rentable(),
             JobFormKind::Table | JobFormKind::Language => true,
             JobFormKind::Inference => self.inference,
+            JobFormKind::Wasm => self.wasm,
         }
     }
 
@@ -142,6 +146,10 @@ impl Capabilities {
             JobFormKind::Inference if self.inference => return Ok(()),
             JobFormKind::Inference => {
                 "This machine's worker is too old for inference. Choose another machine."
+            }
+            JobFormKind::Wasm if self.wasm => return Ok(()),
+            JobFormKind::Wasm => {
+                "This machine's worker is too old for WebAssembly modules. Choose another machine."
             }
             _ if !self.is_rentable() => {
                 "This machine only trains models. Choose another machine for a program."

@@ -73,7 +73,7 @@ pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<Http
     } else if kind.trains() {
         agent.plan_training(kind.training_request(&form, work_dir, &data)?).await?
     } else {
-        agent.plan_array(kind.array_request(&form, work_dir)?).await?
+        agent.plan_array(kind.array_request(&form, work_dir, &data)?).await?
     };
     Ok(response::page(context, &new_job::plan(&form, &planned, &kind.command_line(&form, &data)?)))
 }
@@ -94,7 +94,7 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
         return submit_once(context, &form, async move |agent| agent.start_training(request).await)
             .await;
     }
-    let request = kind.array_request(&form, work_dir)?;
+    let request = kind.array_request(&form, work_dir, &data)?;
     submit_once(context, &form, async move |agent| agent.start_array(request).await).await
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn draft_dir(agent: &dyn LocalAgent, draft: &str) -> Result<PathBuf> 
     })?)))
 }
 
-/// Returns the working directory of a job and, for a training job, the path of its
-/// data file. A path entered in the form takes precedence over uploaded files.
+/// Returns the working directory of a job and the path of its training data or module, if it has
+/// one. A path entered in the form takes precedence over uploaded files.
 pub(crate) async fn sources(
     agent: &dyn LocalAgent,
     form: &Form,
@@ -184,7 +184,7 @@ pub(crate) async fn sources(
             "{} is not a directory on this computer.",
             named.display()
         ))),
-        (JobFormKind::Table | JobFormKind::Language, false) => {
+        (JobFormKind::Table | JobFormKind::Language | JobFormKind::Wasm, false) => {
             Ok((here()?, named.display().to_string()))
         }
         (_, true) => {

@@ -132,6 +132,15 @@ pub struct ArrayRequest {
     pub cores: Option<NonZeroU32>,
     /// The number of GPUs per task.
     pub gpus: Option<f64>,
+    /// The WASI module to run in the virtual machine, relative to `directory`. With a module,
+    /// `command` has only its arguments.
+    pub wasm: Option<PathBuf>,
+    /// The seed of the virtual machine's random numbers.
+    pub seed: Option<u64>,
+    /// The lowest share of the tasks that other machines rerun, from 0.01 to 1.
+    pub verify: Option<f64>,
+    /// The difference up to which two decimal numbers in the results of a rerun are equal.
+    pub tolerance: Option<f64>,
     /// The spending limit for a rented machine, in minor units. Without one, nothing is rented.
     pub budget: Option<u128>,
     /// The query that each machine must match to run the job, or an empty string.

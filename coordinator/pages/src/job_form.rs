@@ -18,6 +18,7 @@ pub(crate) const NOTHING_SAVED: &str = "No files will be saved";
 pub(crate) enum JobFormKind {
     Image,
     Folder,
+    Wasm,
     Table,
     Language,
     Inference,
@@ -25,9 +26,10 @@ pub(crate) enum JobFormKind {
 
 impl JobFormKind {
     /// Every kind of job, with its value in the new-job form and its title.
-    pub(crate) const ALL: [(Self, &'static str, &'static str); 5] = [
+    pub(crate) const ALL: [(Self, &'static str, &'static str); 6] = [
         (Self::Image, "image", "An image and a command"),
         (Self::Folder, "folder", "A folder"),
+        (Self::Wasm, "wasm", "A WebAssembly module"),
         (Self::Table, "table", "A table"),
         (Self::Language, "language", "A language model"),
         (Self::Inference, "inference", "A batch of prompts"),
@@ -42,7 +44,7 @@ impl JobFormKind {
     }
 
     /// Returns the subcommand with its options and, separately, the trailing arguments. `data` is
-    /// the data file of a training job. Values are joined to their options with `=`, so that a
+    /// the training data or the module. Values are joined to their options with `=`, so that a
     /// value cannot be mistaken for an option.
     ///
     /// # Errors
@@ -52,7 +54,7 @@ impl JobFormKind {
             return Ok((inference_form::arguments(form)?, Vec::new()));
         }
         if !self.trains() {
-            return self.array_request(form, PathBuf::new()).map(array_form::arguments);
+            return self.array_request(form, PathBuf::new(), data).map(array_form::arguments);
         }
         let request = self.training_request(form, PathBuf::new(), data)?;
         Ok((training_form::arguments(request), Vec::new()))
@@ -63,12 +65,22 @@ impl JobFormKind {
         matches!(self, Self::Table | Self::Language)
     }
 
-    /// Reads the form of an array job whose paths are relative to `directory`.
+    /// Reads the form of an array job whose paths are relative to `directory`. Only a job in the
+    /// virtual machine uses the path `module`.
     ///
     /// # Errors
     /// Fails if a form field is missing or invalid.
-    pub(crate) fn array_request(self, form: &Form, directory: PathBuf) -> Result<ArrayRequest> {
-        array_form::request(form, directory, self == Self::Folder)
+    pub(crate) fn array_request(
+        self,
+        form: &Form,
+        directory: PathBuf,
+        module: &str,
+    ) -> Result<ArrayRequest> {
+        if self == Self::Wasm && module.is_empty() {
+            return Err(PageError::bad_request("Enter the file name of the module."));
+        }
+        let wasm = (self == Self::Wasm).then(|| module.into());
+        array_form::request(form, directory, self == Self::Folder, wasm)
     }
 
     /// Reads the form of a training job whose data is at `data`, relative to `directory`.
@@ -159,6 +171,18 @@ mod tests {
     }
 
     #[test]
+    fn verification_reaches_the_command_line() {
+        assert_eq!(
+            command_line("image=a&verify=200000&tolerance=0.001").unwrap(),
+            "matrixai run --image=a --verify=0.2 --tolerance=1e-3 --no-folder"
+        );
+        assert_eq!(
+            JobFormKind::Wasm.command_line(&Form::parse("seed=7&command=sh+x"), "p.wasm").unwrap(),
+            "matrixai run --wasm=p.wasm --seed=7 -- sh x"
+        );
+    }
+
+    #[test]
     fn missing_fields_are_reported() {
         for wrong in [
             "kind=image",
@@ -170,6 +194,11 @@ mod tests {
             "image=a&command='",
             "image=a%0Ab",
             "image=a&machine=x",
+            "image=a&verify=5",
+            "image=a&tolerance=1e-6",
+            "image=a&verify=50000&tolerance=nan",
+            "image=a&verify=50000&requirements=r.txt",
+            "kind=wasm&seed=-1",
         ] {
             assert!(command_line(wrong).is_err(), "{wrong}");
         }

@@ -40,6 +40,7 @@ pub mod termination;
 mod trained_model;
 mod training_form;
 mod units;
+mod verification_form;
 mod widgets;
 
 pub use host::{

@@ -6,6 +6,7 @@ mod reading;
 
 use crate::form::Form;
 use matrixai_proto::v1;
+use matrixai_protocol::reruns::TOLERANCE_ONE;
 
 /// The parts of a bundle that pages show. Environment variables are left out, since they may hold
 /// tokens.
@@ -51,6 +52,9 @@ impl Submitted {
             if value == default { String::new() } else { value.to_string() }
         };
         let kind = if self.has_files || self.image.is_empty() { "folder" } else { "image" };
+        let terms = array.reruns.and_then(|reruns| reruns.terms).unwrap_or_default();
+        let tolerance = (terms.tolerance_e15 > 0)
+            .then(|| format!("{:e}", terms.tolerance_e15 as f64 / TOLERANCE_ONE as f64));
         Form::from_fields([
             ("kind", kind.to_owned()),
             ("command", self.command.clone()),
@@ -61,6 +65,8 @@ impl Submitted {
             ("tasks", unless(array.tasks, 1)),
             ("cores", unless(array.cores.into(), 1)),
             ("gpus", unless(array.gpus_e2.div_ceil(100).into(), 0)),
+            ("verify", unless(terms.share_e6.into(), 0)),
+            ("tolerance", tolerance.unwrap_or_default()),
         ])
     }
 }

@@ -27,6 +27,7 @@ use crate::{
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
+use matrixai_views::VerifiedJob;
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let job = ask!(
@@ -209,8 +210,9 @@ fn actions(
             ),
         ]),
     };
-    // The form cannot describe a verified program, and would submit it unverified.
-    let edit = (can_edit && program.is_none_or(|array| array.reruns.is_none())).then(|| {
+    // The form for a module has no inputs or limits, so it cannot describe every such job.
+    let is_wasm = program.and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm);
+    let edit = (can_edit && !is_wasm).then(|| {
         html(
             "<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>",
             &[&id],

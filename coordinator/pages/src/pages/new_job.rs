@@ -14,6 +14,7 @@ use crate::{
     request_context::RequestContext,
     site::ask,
     submitted::Submitted,
+    verification_form,
     widgets::{self, ButtonStyle, current_value, input},
 };
 use matrixai_proto::v1::{
@@ -50,7 +51,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         components::tab(&query.with("kind", name), title, *of == job_kind)
     };
     let fields = match job_kind {
-        JobFormKind::Image | JobFormKind::Folder => {
+        JobFormKind::Image | JobFormKind::Folder | JobFormKind::Wasm => {
             let has_machine = has_machine(context, &machine, job_kind).await?;
             program_fields(job_kind, (agent, has_machine), can, earlier_job.as_ref())
         }
@@ -240,8 +241,12 @@ fn program_fields(
         "image",
         if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned(),
     )]);
-    let field = |name| current_value(earlier_job.unwrap_or(&defaults), name);
+    let values = earlier_job.unwrap_or(&defaults);
+    let field = |name| current_value(values, name);
+    // A job that is restricted to one machine has no other machine to verify it.
+    let (is_wasm, can_verify) = (kind == JobFormKind::Wasm, capabilities.is_none());
     let main_fields = match kind {
+        JobFormKind::Wasm => module_fields(agent),
         JobFormKind::Image => stack([
             input("Image", field("image"), "required placeholder=\"python:3.12\""),
             input(
@@ -291,20 +296,6 @@ fn program_fields(
             ])
         }
     };
-    let more = stack([
-        input(
-            "Name (public; defaults to the name of the script or program)",
-            field("name"),
-            "maxlength=\"64\"",
-        ),
-        input(
-            "Number of tasks ({index} in the command becomes each task's number)",
-            field("tasks"),
-            "type=\"number\" min=\"1\" placeholder=\"1\"",
-        ),
-        input("Cores per task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
-        input("GPUs per task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
-    ]);
     let if_empty = match kind {
         JobFormKind::Folder if capabilities.is_none_or(|capabilities| capabilities.containers) => {
             "If this is empty, a job with an image saves all new files, and a job without one \
@@ -325,16 +316,57 @@ fn program_fields(
         note(&format!(
             "Name files, folders or patterns, separated by commas, such as: out, *.png. {if_empty}"
         )),
+        if can_verify { verification_form::share_field(values, is_wasm) } else { Html::default() },
         input(
             "Spending limit in MAI (leave empty to use machines that you own or already rent)",
             ("budget", if has_machine { "" } else { DEFAULT_BUDGET }),
             "inputmode=\"decimal\"",
         ),
-        collapsible(
-            "more",
-            "Name, number of tasks, cores and GPUs",
-            &html("<div class=\"fields\">{}</div>", &[&more]),
+        further_fields(values, is_wasm, can_verify),
+    ])
+}
+
+/// Renders the collapsed fields of a program job, which all have defaults.
+fn further_fields(values: &Form, is_wasm: bool, can_verify: bool) -> Html {
+    let field = |name| current_value(values, name);
+    let mut fields = stack([
+        input(
+            "Name (public; defaults to the name of the script or program)",
+            field("name"),
+            "maxlength=\"64\"",
         ),
+        input(
+            "Number of tasks ({index} in the command becomes each task's number)",
+            field("tasks"),
+            "type=\"number\" min=\"1\" placeholder=\"1\"",
+        ),
+    ]);
+    let title = if is_wasm {
+        fields.push(input("Seed", field("seed"), "inputmode=\"numeric\" placeholder=\"0\""));
+        "Name, number of tasks and random seed"
+    } else {
+        fields.push(stack([
+            input("Cores per task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
+            input("GPUs per task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
+            if can_verify { verification_form::tolerance_field(values) } else { Html::default() },
+        ]));
+        "Name, number of tasks and other settings"
+    };
+    collapsible("more", title, &html("<div class=\"fields\">{}</div>", &[&fields]))
+}
+
+fn module_fields(agent: bool) -> Html {
+    const LABEL: &str = "Module (a WASI preview 1 program)";
+    stack([
+        match agent {
+            true => file_input(LABEL, "accept=\".wasm\""),
+            false => input(LABEL, ("path", ""), "required placeholder=\"program.wasm\""),
+        },
+        note(&components::prose(
+            "The module runs in the virtual machine, with the same result on every machine. To give \
+             it input files, use `matrixai run --wasm` with `--input`.",
+        )),
+        input("Arguments", ("command", ""), "class=\"id\""),
     ])
 }
 
