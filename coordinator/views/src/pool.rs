@@ -49,6 +49,7 @@ pub fn pool_workloads(pool: &v1::PoolCapacity) -> String {
         ("containers", pool.container_machines),
         ("programs", pool.program_machines),
         ("training", pool.machines),
+        ("inference", pool.inference_machines),
     ];
     let describe = |(kind, machines): (&str, u32)| match machines {
         0 => None,

@@ -144,6 +144,7 @@ fn pool_capacity(state: &State, seller: &ListedSeller<'_>) -> Option<v1::PoolCap
         pool.machines += 1;
         pool.container_machines += u32::from(features.containers == "renters");
         pool.program_machines += u32::from(programs == "renters");
+        pool.inference_machines += u32::from(features.inference);
         pool.cores += u64::from(listed.machine.inventory.cores);
         pool.ram_bytes = pool.ram_bytes.saturating_add(listed.machine.inventory.ram_bytes);
         pool.gpus += u64::from(features.gpus);
