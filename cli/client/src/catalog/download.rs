@@ -1,6 +1,8 @@
 //! Buys and downloads listings. The seller wrote the manifest, so it is validated before anything
 //! is paid or written.
 
+mod staging;
+
 use super::{lookup::defective, verdict};
 use crate::{
     Client, Error, Result, Signer, TransferDirection,
@@ -9,9 +11,10 @@ use crate::{
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_views::CatalogListing;
+use staging::StagingDir;
 use std::{
     fs::{self, File},
-    io::Write as _,
+    io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -59,22 +62,15 @@ impl Client {
     /// weights are not those of the training job that it names.
     pub async fn download_listing(&self, listing: &CatalogListing, path: &Path) -> Result<()> {
         let (root, pack) = self.listed_files(listing).await?;
-        let partial =
-            path.with_file_name(format!(".matrixai-{}.part", hex::encode(transfer::random()?)));
-        let saved = async {
-            self.unpack(listing, &pack, &partial).await?;
-            if !listing.terms.training.is_empty() {
-                verdict::check_weights(
-                    &self.job(&listing.terms.training).await?,
-                    &partial.join(&root),
-                )?;
-            }
-            fs::rename(partial.join(&root), path)
-                .map_err(|error| Error::local(&format!("write {}", path.display()), error))
-        };
-        let saved = saved.await;
-        fs::remove_dir_all(&partial).ok();
-        saved
+        let failed = |error| Error::local(&format!("write {}", path.display()), error);
+        let staging =
+            StagingDir::beside(path, &hex::encode(transfer::random()?)).map_err(failed)?;
+        self.unpack(listing, &pack, &staging.path, &failed).await?;
+        let complete = staging.path.join(&root);
+        if !listing.terms.training.is_empty() {
+            verdict::check_weights(&self.job(&listing.terms.training).await?, &complete)?;
+        }
+        fs::rename(complete, path).map_err(failed)
     }
 
     /// Returns the path that stands for a listing in a job's options. For a purchased listing, this
@@ -127,13 +123,13 @@ impl Client {
         listing: &CatalogListing,
         pack: &v1::Pack,
         directory: &Path,
+        failed: &impl Fn(io::Error) -> Error,
     ) -> Result<()> {
         let progress =
             TransferProgress::start(self, TransferDirection::Download, listing.terms.bytes);
         let (mut parts, mut part, mut offset) = (pack.parts.iter(), Vec::new(), 0);
         for file in &pack.files {
             let path = directory.join(&file.path);
-            let failed = |error| Error::local(&format!("write {}", path.display()), error);
             fs::create_dir_all(path.parent().unwrap_or(directory)).map_err(failed)?;
             let mode = if file.executable { 0o777 } else { 0o666 };
             let mut written = File::options()
