@@ -58,7 +58,7 @@ pub use pricing::RentalForecast;
 pub use records::{TaskPages, succeeded, task_index};
 pub use spec::{
     ArraySpec, DEFAULT_CRASH_LIMIT, Entrypoint, Layers, MARKET_PRICE, Network, RENTERS, RentalSpec,
-    ResourceVariant, Verify, is_budget,
+    ResourceVariant, Verify, is_budget, parse_fuel,
 };
 pub use streaming::{OutputEvent, StreamOptions};
 

@@ -5,7 +5,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use matrixai_client::{
-    array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant, Verify},
+    array::{DEFAULT_CRASH_LIMIT, Layers, Network, ResourceVariant, Verify, parse_fuel},
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
@@ -213,8 +213,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", help_heading = VERIFICATION_HEADING)]
     pub(crate) seed: Option<u64>,
     /// Fuel that each task may use in the virtual machine, about one unit for each instruction; the
-    /// default is 10^13.
-    #[arg(long, value_name = "UNITS", help_heading = VERIFICATION_HEADING)]
+    /// default is 1e13.
+    #[arg(long, value_name = "UNITS", value_parser = parse_fuel, help_heading = VERIFICATION_HEADING)]
     pub(crate) fuel: Option<u64>,
     /// Have other machines rerun at least this share of the tasks, such as 0.2 or 20%; the default is
     /// 5%. A machine that is outvoted is not paid. The results appear when the job has ended.

@@ -45,6 +45,7 @@ pub struct ArraySpec {
     /// The seed of the virtual machine's random numbers; the default is 0.
     pub seed: Option<u64>,
     /// The fuel that each task may use in the virtual machine; the default is 10^13.
+    #[serde(default, deserialize_with = "fuel")]
     pub fuel: Option<u64>,
     /// Whether other machines rerun a sample of the tasks before results and pay are released.
     pub verify: Option<Verify>,
@@ -307,12 +308,12 @@ impl FromStr for ResourceVariant {
 
 /// The request to verify a program by reruns.
 #[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
-#[serde(untagged, expecting = "true, false, or a share of the tasks such as 0.05")]
+#[serde(untagged, expecting = "expected true, false, or a share such as 0.05 or \"5%\"")]
 pub enum Verify {
     /// Whether the default share of the tasks is rerun.
     Enabled(bool),
     /// The lowest share of the tasks that is rerun, from 0.01 to 1.
-    Share(f64),
+    Share(#[serde(deserialize_with = "share")] f64),
 }
 
 impl FromStr for Verify {
@@ -320,11 +321,40 @@ impl FromStr for Verify {
 
     /// Parses a share such as `0.05` or `5%`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
-        let number: f64 =
-            number.trim().parse().map_err(|_| "expected a share such as 0.05 or 5%")?;
-        Ok(Self::Share(number / unit))
+        parse_share(text).map(Self::Share)
     }
+}
+
+fn parse_share(text: &str) -> Result<f64, &'static str> {
+    let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
+    let number: f64 = number.trim().parse().map_err(|_| "expected a share such as 0.05 or 5%")?;
+    Ok(number / unit)
+}
+
+/// Parses an amount of fuel, such as `5000000` or `2.5e12`.
+///
+/// # Errors
+/// Fails unless the text is a whole number that fits into 64 bits.
+pub fn parse_fuel(text: &str) -> Result<u64, &'static str> {
+    let is_whole = |number: &f64| number.fract() == 0.0 && (0.0..u64::MAX as f64).contains(number);
+    let scientific = || text.parse().ok().filter(is_whole).map(|number: f64| number as u64);
+    text.parse().ok().or_else(scientific).ok_or("expected a whole number such as 5000000 or 1e12")
+}
+
+fn share<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
+    parse_share(&option_text(from)?).map_err(serde::de::Error::custom)
+}
+
+fn fuel<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    parse_fuel(&option_text(from)?).map(Some).map_err(serde::de::Error::custom)
+}
+
+/// Reads a number or a string of a job file as it would be written on the command line.
+fn option_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Ok(match toml::Value::deserialize(from)? {
+        toml::Value::String(text) => text,
+        other => other.to_string(),
+    })
 }
 
 const fn one() -> u32 {

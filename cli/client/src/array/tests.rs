@@ -206,3 +206,18 @@ fn a_rental_query_includes_the_jobs_requirements() {
     let files = array.unsent.unwrap().files;
     assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), ["needs.txt", "train.py"]);
 }
+
+#[test]
+fn a_job_file_takes_shares_and_fuel_as_the_command_line_does() {
+    let read = |line: &str| toml::from_str::<ArraySpec>(&format!("name = 'a'\n{line}")).ok();
+    for line in ["verify = 0.25", "verify = '25%'"] {
+        assert_eq!(read(line).unwrap().verify, Some(Verify::Share(0.25)), "{line}");
+    }
+    assert_eq!(read("verify = true").unwrap().verify, Some(Verify::Enabled(true)));
+    for line in ["fuel = 2_500_000", "fuel = 2.5e6", "fuel = '2.5e6'"] {
+        assert_eq!(read(line).unwrap().fuel, Some(2_500_000), "{line}");
+    }
+    for line in ["verify = 'yes'", "fuel = 0.5", "fuel = -1", "fuel = 1e20", "fuel = nan"] {
+        assert!(read(line).is_none(), "{line}");
+    }
+}
