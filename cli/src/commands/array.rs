@@ -202,6 +202,22 @@ fn describe_rental(job: &v1::SubmitArray) -> Option<String> {
     ))
 }
 
+/// Returns the sentences of a plan on a job's reruns and royalties, if it has any.
+pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
+    let command = &array.command;
+    let reruns = command.reruns.filter(|terms| terms.checks_unrented || command.rent.is_some());
+    let reruns = reruns.map(|terms| {
+        let percent = f64::from(terms.share_e6) / 1e4;
+        format!(
+            "Other machines rerun at least {percent} % of the tasks before results are released."
+        )
+    });
+    let royalties = (array.royalty_limit() > 0).then(|| {
+        format!("The royalties add at most {} MAI, fees included.", mai(array.royalty_limit()))
+    });
+    reruns.into_iter().chain(royalties).collect()
+}
+
 /// Describes how machines are billed when a rental ends early.
 pub(super) fn billing(job: &v1::SubmitArray) -> &'static str {
     match job.rent.as_ref().is_some_and(is_budget) {
@@ -277,7 +293,8 @@ fn status_text(job: &v1::Job) -> String {
     let head = ["machine", "tasks", "busy", "tasks/s", "assigned", "leases lost"];
     let took =
         if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
-    let details = checkpoint::line(job, &array) + &distrusted_machines(&array);
+    let mut details = checkpoint::line(job, &array) + &distrusted_machines(&array);
+    details.extend(views::royalty_text(job).map(|text| format!("\n{text}")));
     format!("{}{took}{details}\n\n{}", array_progress(job), output::table(&head, &rows))
 }
 

@@ -14,6 +14,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The maximum number of machines that a job's dry run lists by name.
 const NAMED_MAX: usize = 8;
@@ -47,6 +48,8 @@ impl DryRunReport {
             Ok(reply) => report.machines(command, reply),
             Err(error) => report.lines.push(refusal_sentence(error, dry_run)),
         }
+        report.lines.extend(array::describe_terms(&dry_run.array));
+        report.value["royalty_limit"] = mai(dry_run.array.royalty_limit()).into();
         report.uploads(dry_run);
         report
     }
@@ -134,6 +137,11 @@ impl DryRunReport {
                 describe_machine(machine),
                 mai(*price)
             ));
+        }
+        let owners = BTreeSet::from_iter(matching_offers.iter().map(|(of, _)| of.party()));
+        if command.reruns.is_some() && owners.len() == 1 {
+            let warning = "The rented machines belong to one owner or pool, so they cannot verify each other.";
+            self.lines.push(warning.to_owned());
         }
         if matching_offers.len() > NAMED_MAX {
             self.lines.push(format!(

@@ -43,12 +43,14 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             .await
             .map(|()| ExitCode::SUCCESS);
     }
-    if run.every.is_some() && !detach {
+    let is_verified = run.verify.is_some() || run.wasm.is_some();
+    // A verified program cannot recur even with --detach, which its own error explains.
+    if run.every.is_some() && !detach && !is_verified {
         return Err(Error::usage(
             "--every submits the job repeatedly and never ends: add --detach",
         ));
     }
-    if !ports.is_empty() && (run.verify.is_some() || run.wasm.is_some()) {
+    if !ports.is_empty() && is_verified {
         return Err(Error::usage(
             "a verified program has no network, so it has no port to forward",
         ));
@@ -76,7 +78,6 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         .is_some_and(|container| container.image.is_some() || container.environment.is_some());
     let downloads_outputs = container.is_some() && prepared.bundle().is_some_and(has_outputs);
     let (client, signer) = (context.client().await?, context.signer()?);
-    let is_verified = prepared.command.reruns.is_some();
     let mut is_streamed = false;
     if let Some((spool, input)) = spool.as_mut().zip(prepared.stdin_mut()) {
         *input = if is_verified { spool.whole().await? } else { spool.for_bundle().await? };
@@ -146,9 +147,10 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     if rent.is_some() {
         array::print_rental_cost(&client, &signer, id).await?;
     }
+    let royalties = matrixai_views::royalty_text(&job).inspect(|text| output::note(text));
     if let Some(verified) = job.array.as_ref().and_then(VerifiedJob::of) {
         verified.findings().iter().for_each(|finding| output::note(finding));
-        if verified.is_wasm {
+        if verified.is_wasm && royalties.is_none() {
             output::hint(&format!(
                 "`matrixai proof make DIRECTORY --job {}` saves its receipt.",
                 short_id(id)

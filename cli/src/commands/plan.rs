@@ -13,7 +13,7 @@ use matrixai_client::{
     },
     format::short_id,
     ids::IdKind,
-    money::wire_mai,
+    money::{mai, wire_mai},
     training::table::TableJob,
 };
 use matrixai_proto::v1;
@@ -154,6 +154,7 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
         values.push(json!({
             "name": command.name, "tasks": command.tasks, "after": after, "uploads_bytes": bytes, "machines": machines(&reply),
             "places": places(&reply), "reason": reply.reason, "rent": rent.as_ref().map(rental_json), "lasts_s": estimate.as_ref().map(|estimate| estimate.seconds),
+            "royalty_limit": mai(array.royalty_limit()),
         }));
         let places = reply.places.iter().take(PLACES_SHOWN).map(|place| {
             format!(
@@ -171,7 +172,8 @@ pub(crate) async fn plan(context: &CliContext, file: &Path, text: &str) -> Resul
         };
         let rent = rent.as_ref().map(|rental| rental_text(command, rental)).unwrap_or_default();
         let estimate = estimate.map_or_else(|| NOT_KNOWN.to_owned(), duration_text);
-        notes.push(format!("{}: {places}.{rent} {estimate}", command.name));
+        let terms = [array::describe_terms(&array), vec![estimate]].concat().join(" ");
+        notes.push(format!("{}: {places}.{rent} {terms}", command.name));
         rows.push(
             [vec![command.name.clone(), command.tasks.to_string(), after.to_string()], row(&reply)]
                 .concat(),

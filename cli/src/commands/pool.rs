@@ -58,7 +58,7 @@ async fn join(
 ) -> Result<()> {
     let pool = context.client().await?.pool(&name).await?.pool.unwrap_or_default();
     let text = format!(
-        "the machine is offered through {name} at {} MAI an hour, with a fee of {}",
+        "the machine is offered through {name} at {} MAI an hour, with a fee of {}\noffer",
         wire_mai(&pool.price_per_hour),
         fee_percent(pool.fee_bp)
     );

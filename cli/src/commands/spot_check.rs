@@ -1,7 +1,7 @@
 //! `job verify` for array jobs: reruns a random sample of tasks on other machines and compares the
 //! results.
 
-use super::{CliContext, progress::watch_progress};
+use super::{CliContext, array::confirm_and_submit, progress::watch_progress};
 use crate::output;
 use matrixai_client::{
     Client, Error, ErrorKind, JobState, Result, array::task_index, ask, format::short_id,
@@ -85,11 +85,12 @@ pub(super) async fn verify(context: &CliContext, job: &v1::Job, sample: u32) -> 
         }
         arrays.push(part);
     }
-    let checks = client.plan_arrays(&signer, arrays).await?.submit(&client, &signer).await?;
+    // The checks rent nothing, but those of a listed application cost royalties.
+    let (_, checks) = confirm_and_submit(&client, &signer, arrays, false).await?;
     output::hint("Other machines are rerunning a sample of the tasks. Ctrl-C only stops waiting.");
     for (check, sampled) in checks.iter().zip(by_machine.values_mut()) {
-        watch_progress(&client, &check.id).await?;
-        let mut pages = client.task_records(&check.id);
+        watch_progress(&client, check).await?;
+        let mut pages = client.task_records(check);
         while let Some(records) = pages.next_page().await? {
             for record in records {
                 let same = |sampled: &&mut SampledTask| {

@@ -2,7 +2,7 @@
 
 use super::common::mai;
 use matrixai_proto::{catalog::REFERENCE_PREFIX, v1};
-use matrixai_protocol::money::units;
+use matrixai_protocol::money::{exact, units};
 use serde_json::{Value, json};
 
 /// A listing with its terms at hand.
@@ -86,6 +86,13 @@ impl CatalogListing {
 pub fn royalty_cost(job: &v1::Job) -> u128 {
     let royalties = job.array.iter().flat_map(|array| &array.royalties);
     royalties.flat_map(|of| [&of.reserved, &of.paid, &of.fees]).map(|amount| units(amount)).sum()
+}
+
+/// Returns a sentence on a job's royalties, or `None` if it uses no listing that is sold by use.
+pub fn royalty_text(job: &v1::Job) -> Option<String> {
+    let royalties = job.array.as_ref()?.royalties.as_ref()?;
+    let bound = if units(&royalties.reserved) > 0 { "at most " } else { "" };
+    Some(format!("The royalties cost {bound}{} MAI, fees included.", exact(royalty_cost(job))))
 }
 
 /// Returns the field that only a job with listings has.

@@ -22,7 +22,7 @@ mod progress;
 mod verified;
 
 pub use account::account;
-pub use catalog::{CatalogListing, royalty_cost};
+pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{list, mai, sorted, ut};
 pub use inference::ModelJob;
 pub use job::{

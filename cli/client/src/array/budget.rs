@@ -19,6 +19,8 @@ const RENTAL_S_MAX: u64 = 30 * 86_400;
 pub enum MarketShortage {
     /// Matching machines are offered, but the budget does not cover the shortest rental of any.
     BudgetTooLow,
+    /// No machine at all is offered to the buyer.
+    NoOffers,
     /// The job has no container image, and the machines that fit it run only containers.
     ContainersOnly,
     /// No offered machine meets this condition of the order's query and all conditions before it.
@@ -34,7 +36,7 @@ impl MarketShortage {
     /// Returns the machine attribute that the unmet condition compares, such as `cores`.
     pub fn attribute(&self) -> Option<&str> {
         match self {
-            Self::BudgetTooLow => None,
+            Self::BudgetTooLow | Self::NoOffers => None,
             Self::ContainersOnly => Some("programs"),
             Self::UnmetCondition { condition, .. } => condition.split(' ').next(),
         }
@@ -48,6 +50,10 @@ impl From<MarketShortage> for Error {
                 "the budget does not cover the shortest rental of any matching machine",
             )
             .with_hint(": `market list` shows their prices"),
+            MarketShortage::NoOffers => Self::refused("no machine on the market is free now")
+                .with_hint(
+                    ": try again later, or give --rent, --price and --total to wait for one",
+                ),
             MarketShortage::ContainersOnly => {
                 Self::refused("the offered machines that fit run programs only in containers")
                     .with_hint(IMAGE_HINT)
@@ -83,6 +89,9 @@ pub(super) async fn fit_order_to_budget(
     {
         (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
         return Ok(Ok(()));
+    }
+    if offers::search(client, buyer, order, "").await?.total == 0 {
+        return Ok(Err(MarketShortage::NoOffers));
     }
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {

@@ -88,6 +88,12 @@ impl PreparedArray {
         self.unsent.iter().flat_map(|pending| &pending.files).any(|file| !file.is_file())
     }
 
+    /// Returns the most that the job's listings can cost, in minor units, including the fee. This is
+    /// 0 until the job has been planned.
+    pub const fn royalty_limit(&self) -> u128 {
+        self.royalty_limit
+    }
+
     /// Returns an upper bound on the number of bytes to upload.
     pub fn upload_bytes(&self) -> u64 {
         self.artifacts

@@ -4,6 +4,7 @@ use super::spec::{ArraySpec, Verify};
 use crate::{
     Error, Result,
     catalog::lookup::{id_of, is_reference},
+    format::count,
     transfer::packing::{Source, UploadEntry},
 };
 use matrixai_proto::v1;
@@ -145,11 +146,14 @@ pub(super) fn add_module(
         0 => input_bytes.saturating_add(MEMORY_BYTES_DEFAULT).min(MEMORY_BYTES_MAX),
         mib => mib.saturating_mul(1 << 20),
     };
-    if memory_bytes > MEMORY_BYTES_MAX || input_bytes > memory_bytes || files.len() > ENTRIES_MAX {
+    if memory_bytes > MEMORY_BYTES_MAX {
+        return Err(Error::usage("--memory can be at most 4GiB in the virtual machine"));
+    }
+    if input_bytes > memory_bytes || files.len() > ENTRIES_MAX {
         return Err(Error::usage(format!(
             "the virtual machine holds up to {ENTRIES_MAX} files in its memory of at most 4096 MiB, \
-             and this job has {} files of {} MiB with --memory {} MiB",
-            files.len(),
+             and this job has {} of {} MiB with --memory {} MiB",
+            count(files.len() as u64, "file"),
             input_bytes.div_ceil(1 << 20),
             memory_bytes >> 20
         )));

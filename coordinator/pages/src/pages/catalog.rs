@@ -14,6 +14,8 @@ use matrixai_views::CatalogListing;
 
 const LEAD: &str = "Authors sell models, data sets and applications here, either for download or \
                     by use on machines that they choose.";
+/// The number of characters of a description that the list shows.
+const SUMMARY_CHARS: usize = 120;
 const PUBLISH: &str = "matrixai catalog publish data PATH --name NAME --licence MIT --price 1";
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
@@ -47,26 +49,39 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
         ("Size", &units::bytes(terms.bytes)),
         ("Content hash", &html("<code>{}</code>", &[&hex::encode(&terms.manifest)])),
     ]);
+    let readers = links(context, &terms.applications).await?;
     let usage = match entry.withdrawn_ms {
         0 => widgets::command(&listing.usage()),
         _ => components::paragraph(&"The seller has withdrawn this listing."),
     };
     let content = stack([
         heading(&terms.name, &terms.description),
-        card("terms", "Terms", &stack([details, notes(terms)])),
+        card("terms", "Terms", &stack([details, notes(terms, &readers)])),
         card("usage", "Use this listing", &usage),
     ]);
     Ok(Page::new(Section::Network, terms.name.clone(), content))
 }
 
+/// Renders the names of listings as links, separated by commas.
+pub(super) async fn links(context: &RequestContext, ids: &[Vec<u8>]) -> Result<Html> {
+    let mut links = Html::default();
+    for id in ids {
+        let request = v1::GetCatalogEntryRequest { listing: id.clone(), account: Vec::new() };
+        let terms = ask!(context.site, MarketClient.get_catalog_entry, request)?.terms;
+        let (comma, name) = ((!links.is_empty()).then_some(", "), terms.unwrap_or_default().name);
+        links.push(html("{}<a href=\"/catalog/{}\">{}</a>", &[&comma, &hex::encode(id), &name]));
+    }
+    Ok(links)
+}
+
 /// Renders the hosts, the applications and the training job of a listing that has them.
-fn notes(terms: &v1::PublishListing) -> Html {
+fn notes(terms: &v1::PublishListing, readers: &Html) -> Html {
     let hosts = "<p>It runs only on machines that match <code>{}</code>.</p>";
-    let reader = "<p>It can be read by <a href=\"/catalog/{}\">this application</a>.</p>";
     let trained = "<p>The seller names a <a href=\"/jobs/{}\">verified training job</a>. \
                    <code>matrixai catalog show</code> checks its verdict against the model.</p>";
     let hosts = terms.by_use.then(|| html(hosts, &[&terms.hosts]));
-    let readers = terms.applications.iter().map(|id| html(reader, &[&hex::encode(id)]));
+    let readers = (!readers.is_empty())
+        .then(|| html("<p>Only these applications can read it: {}.</p>", &[readers]));
     let trained =
         (!terms.training.is_empty()).then(|| html(trained, &[&hex::encode(&terms.training)]));
     hosts.into_iter().chain(readers).chain(trained).collect()
@@ -74,12 +89,15 @@ fn notes(terms: &v1::PublishListing) -> Html {
 
 fn row(listing: &CatalogListing) -> Html {
     let CatalogListing { entry, terms } = listing;
+    let mut summary: String = terms.description.chars().take(SUMMARY_CHARS).collect();
+    summary.extend((summary.len() < terms.description.len()).then_some('…'));
     html(
-        "<tr><th scope=\"row\"><a href=\"/catalog/{}\">{}</a></th><td>{}</td><td>{}</td><td>{}</td>\
-         <td>{}</td></tr>",
+        "<tr><th scope=\"row\"><a href=\"/catalog/{}\">{}</a><div class=\"quiet small \
+         untrusted\">{}</div></th><td>{}</td><td>{}</td><td>{}</td><td class=\"untrusted\">{}</td></tr>",
         &[
             &hex::encode(&entry.id),
             &terms.name,
+            &summary,
             &components::account_link(&entry.owner),
             &terms.kind,
             &listing.price_text(),

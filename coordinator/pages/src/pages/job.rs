@@ -2,6 +2,7 @@
 //! behind the receipt.
 
 mod array;
+mod cost;
 mod curves;
 mod inference;
 mod language;

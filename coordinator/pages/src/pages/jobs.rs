@@ -187,12 +187,14 @@ fn progress_text(job: &v1::Job) -> String {
 fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
     if job.array.is_some() {
         let rentals = rentals_of(job, rentals);
-        let total =
-            money::rounded(rentals.iter().copied().map(rental_cost).fold(0, u128::saturating_add));
+        let royalties = matrixai_views::royalty_cost(job);
+        let is_free = rentals.is_empty() && royalties == 0;
+        let rents = rentals.iter().copied().map(rental_cost);
+        let total = money::rounded(rents.fold(royalties, u128::saturating_add));
         return match rentals.iter().any(|rental| rental.closed_ms == 0) {
             // The job ran on machines that its owner owns, borrows or rents separately.
-            _ if rentals.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
-            _ if rentals.is_empty() => String::new(),
+            _ if is_free && job.matched_ms > 0 => "no extra cost".to_owned(),
+            _ if is_free => String::new(),
             true => format!("{total} MAI so far"),
             false => format!("{total} MAI"),
         };

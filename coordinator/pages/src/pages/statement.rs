@@ -90,6 +90,10 @@ enum Subject<'a> {
     Rental(&'a [u8]),
     Deposit(&'a [u8]),
     Drilling,
+    /// The statement line covers the fees that a pool's member has paid or its operator has earned.
+    PoolFees,
+    /// The statement line covers a seller's royalties from one job.
+    Royalties(&'a [u8]),
     /// The statement line covers a single money movement that belongs to no group.
     Single(u64),
 }
@@ -116,6 +120,10 @@ pub(super) fn lines<'a>(
         let agreement =
             by_id.get(&movement.agreement).or_else(|| by_id.get(&movement.order)).copied();
         let subject = match (movement.cause.as_str(), agreement) {
+            ("pool_fee", _) => Subject::PoolFees,
+            ("royalty", _) if !movement.job.is_empty() && Flow::of(movement) == Flow::Earned => {
+                Subject::Royalties(&movement.job)
+            }
             _ if !movement.job.is_empty() => Subject::Job(&movement.job),
             ("stake" | "slash", _) => Subject::Deposit(&movement.machine),
             (_, Some(agreement)) => Subject::Rental(&agreement.order),
@@ -153,7 +161,10 @@ pub(super) async fn list(context: &RequestContext, lines: &[StatementEntry<'_>])
 
 /// Describes a rental's billed time and price.
 pub(super) fn terms(of: &v1::Agreement) -> String {
-    let minimum_note = if of.by_second && of.closed == "buyer" && of.online_ms < 60_000 {
+    // A rental that is paid by fuel, or whose results were rejected, has no minimum.
+    let has_minimum =
+        of.by_second && money::units(&of.earned) >= money::units(&of.price_per_hour) / 60;
+    let minimum_note = if has_minimum && of.closed == "buyer" && of.online_ms < 60_000 {
         ", billed as one minute"
     } else {
         ""
@@ -178,7 +189,7 @@ async fn subject(
         reason.map(|reason| html("<div class=\"small\">{}</div>", &[&reason])).unwrap_or_default()
     };
     Ok(match (&line.subject, line.agreement) {
-        (Subject::Job(id), _) => {
+        (Subject::Job(id) | Subject::Royalties(id), _) => {
             let job = optional(ask!(
                 context.site,
                 JobsClient.get_job,
@@ -198,8 +209,15 @@ async fn subject(
                     units::mai(&share.price_per_hour)
                 )
             });
+            let has_royalties = line.movements.iter().any(|movement| movement.cause == "royalty");
+            let title = match line.subject {
+                Subject::Royalties(_) => "Royalties from the job",
+                _ if own && has_royalties => "Royalties for your job",
+                _ if own => "Your job",
+                _ => "Work for the job",
+            };
             with_detail(
-                html("{} {}", &[&if own { "Your job" } else { "Work for the job" }, &link]),
+                html("{} {}", &[&title, &link]),
                 shares.take(4).collect::<Vec<_>>().join("; "),
             )
         }
@@ -238,6 +256,7 @@ async fn subject(
             html("Deposit of machine {}", &[&components::machine_link(machine)]),
             deposits(context, machine).await?,
         ),
+        (Subject::PoolFees, _) => html("Pool fees", &[]),
         (Subject::Drilling, _) => html("Rewards for benchmarks and blocks", &[]),
         (Subject::Single(_), _) => match newest.cause.as_str() {
             "faucet" => html("Test money", &[]),

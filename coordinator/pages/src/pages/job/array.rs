@@ -2,6 +2,7 @@
 //! and the machines that run it.
 
 use super::{
+    cost::cost_card,
     inference,
     stop::{self, StoppedTasks},
 };
@@ -12,7 +13,7 @@ use crate::{
     },
     html::{Html, Render, html},
     output::{OutputReader, succeeded},
-    pages::{jobs, orders, statement},
+    pages::{jobs, orders},
     problem::{Result, sentence},
     request_context::RequestContext,
     site::ask,
@@ -21,7 +22,7 @@ use crate::{
 };
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
-use matrixai_protocol::{array::Work, money};
+use matrixai_protocol::array::Work;
 use matrixai_views::{ModelJob, VerifiedJob};
 
 /// The maximum numbers of failed, running and finished tasks on one page.
@@ -57,6 +58,7 @@ pub(super) async fn content(
     let (rentals, stopped) =
         (jobs::rentals_of(job, agreements), StoppedTasks::of(context, job, array).await?);
     let (model_job, is_own) = (ModelJob::of(array), context.is_own(&job.owner));
+    let verified = VerifiedJob::of(array);
     let read = match model_job {
         Some(of) => Some(Ok((inference::cards(of, is_own), false))),
         None if can_read => Some(tasks(context, job, array, (&outlook, &stopped)).await),
@@ -67,6 +69,7 @@ pub(super) async fn content(
         Some(Err(problem)) if problem.status != StatusCode::FORBIDDEN => {
             (card("output", "Output", &paragraph(&problem.message)), false)
         }
+        Some(Err(_)) if verified.is_some_and(|of| of.reruns.withheld) => Default::default(),
         // The browser has not yet signed its read claim, which proves the right to read a private
         // job.
         Some(Err(_)) => (
@@ -155,16 +158,16 @@ pub(super) async fn content(
                 ),
             ])
         },
+        verified.map(|of| super::verified::checks_card(job, of)).unwrap_or_default(),
         tasks,
-        cost_card(&rentals),
+        cost_card(context, job, array, &rentals).await?,
         card("members", "Machines", &members(array)),
         components::two_columns(
             &card("terms", "Task settings", &task_settings(array, job.private, submitted)),
             &card("times", "Timeline", &timeline),
         ),
-        match (model_job, VerifiedJob::of(array)) {
-            (Some(_), _) => Html::default(),
-            (None, Some(verified)) => super::verified::checks_card(job, verified),
+        match (model_job, verified) {
+            (Some(_), _) | (_, Some(_)) => Html::default(),
             (None, None) => collapsible("checked", "Verification", &checked),
         },
     ]);
@@ -206,27 +209,6 @@ fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Htm
     }
 }
 
-fn cost_card(rentals: &[&v1::Agreement]) -> Html {
-    let line = |rental: &&v1::Agreement| {
-        let cost = jobs::rental_cost(rental);
-        paragraph(&html(
-            "<b>{} MAI</b>{} for machine {}: {}. {}",
-            &[
-                &money::rounded(cost),
-                &if rental.closed_ms == 0 { " so far" } else { ", fees included," },
-                &components::machine_link(&rental.machine),
-                &statement::terms(rental),
-                &orders::early_end_notice(rental, true),
-            ],
-        ))
-    };
-    if rentals.is_empty() {
-        Html::default()
-    } else {
-        card("cost", "Cost", &rentals.iter().take(MEMBERS).map(line).collect())
-    }
-}
-
 /// Explains why tasks are waiting, in the words of `job explain`. `may_rent` says whether a newly
 /// rented machine could run them.
 fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
@@ -253,6 +235,7 @@ fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) 
     {
         Some(custody) if custody.internet => "internet",
         Some(_) => "containers",
+        None if job.array.as_ref().and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm) => "",
         None => "programs",
     };
     let market = (may_rent && outlook.fit == 0).then(|| {

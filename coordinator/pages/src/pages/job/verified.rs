@@ -6,6 +6,7 @@ use crate::{
     units, widgets,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::reruns::TOLERANCE_ONE;
 use matrixai_views::VerifiedJob;
 
 /// Renders the terms and findings of the checks and, once there is one, the way to the receipt.
@@ -16,12 +17,18 @@ pub(super) fn checks_card(job: &v1::Job, verified: VerifiedJob<'_>) -> Html {
     let share =
         format!("at least {} of the tasks of {machines}", units::percent_e6(terms.share_e6));
     let results = if withheld { "withheld until the last check" } else { "released" };
+    let tolerance = format!("{:e}", terms.tolerance_e15 as f64 / TOLERANCE_ONE as f64);
     let mut rows: Vec<(&str, &dyn Render)> =
         vec![("Reruns", &share), ("Results and pay", &results)];
+    if terms.tolerance_e15 > 0 {
+        rows.push(("Tolerance", &tolerance));
+    }
     if verified.is_wasm {
         rows.push(("Fuel", &fuel));
     }
-    let receipt = (verified.is_wasm && !withheld).then(|| {
+    // A replay needs the module, which the buyer of a listed application does not get.
+    let is_listed = job.array.as_ref().is_some_and(|array| array.royalties.is_some());
+    let receipt = (verified.is_wasm && !withheld && !is_listed).then(|| {
         stack([
             note(&"These commands save the job's receipt, and replay it without the cluster:"),
             widgets::command(&format!(
