@@ -24,3 +24,8 @@ def test_a_verified_job_reports_its_checks(cluster: Cluster) -> None:
     assert reruns and (reruns.sampled, reruns.rejected, reruns.fuel) == (1, (), None)
     with pytest.raises(UsageError, match="share"):
         cluster.submit(["true"], verify=5)
+
+
+def test_map_refuses_a_module(cluster: Cluster) -> None:
+    with pytest.raises(UsageError, match="takes no module"):
+        cluster.map(abs, [-1], wasm="pi.wasm")

@@ -56,6 +56,8 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
     """See `Cluster.map`."""
     if call.chunk_size is not None and call.chunk_size < 1:
         raise UsageError("chunk_size must be at least 1")
+    if options.get("wasm") is not None:
+        raise UsageError("map runs a Python function, so it takes no module: use submit(arguments, wasm=...)")
     if not call.items:
         return []
     size = call.chunk_size or math.ceil(len(call.items) / _TASKS_BY_DEFAULT_MAX)
