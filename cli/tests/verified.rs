@@ -1,9 +1,16 @@
 //! Verified programs and the virtual machine on real workers of three owners.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, needs, person::Person};
+mod liar;
+
+use crate::{
+    cheating::status,
+    harness::{Cluster, machine::Machine, minor, needs, person::Person},
+};
+use matrixai_proto::v1::TaskRecord;
 use serde_json::{Value, json};
-use std::fs;
+use std::{fs, path::Path};
+use tokio::runtime::Builder;
 
 const RENT: &str = "--rent 3 --price 1 --total 4 --yes";
 const PROGRAM: &str = r#"
@@ -28,6 +35,14 @@ fn market() -> (Cluster, Person) {
     let buyer = Person::new(&cluster, "buyer");
     buyer.stdout_of("faucet 100", "");
     (cluster, buyer)
+}
+
+/// Compiles a C program into the buyer's `p.wasm`, and returns the module.
+fn compile(clang: impl AsRef<Path>, buyer: &Person, source: &str) -> Vec<u8> {
+    buyer.write("p.c", source);
+    let arguments = ["--target=wasm32-wasi", "-O2", "p.c", "-o", "p.wasm"];
+    assert!(buyer.command(clang).args(arguments).status().unwrap().success());
+    fs::read(buyer.directory.join("p.wasm")).unwrap()
 }
 
 fn printed(job: &Value) -> Vec<&str> {
@@ -85,11 +100,9 @@ fn a_lying_machine_is_unpaid_and_an_irreproducible_program_is_paid() {
 fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offline() {
     let Some(clang) = needs::program("clang") else { return };
     let (mut cluster, buyer) = market();
-    buyer.write("p.c", PROGRAM);
+    compile(clang, &buyer, PROGRAM);
     buyer.write("in.txt", "file");
     buyer.write("lines.txt", "a\nb\nc\nd\n");
-    let compile = ["--target=wasm32-wasi", "-O2", "p.c", "-o", "p.wasm"];
-    assert!(buyer.command(clang).args(compile).status().unwrap().success());
     let run = "run --wasm p.wasm --input in.txt --each-line lines.txt --keep large.txt";
     let rented = buyer.json(&format!("{run} {RENT} --seed 7 --"), "{line}");
     let checks = &rented["verification"];
@@ -106,7 +119,7 @@ fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offlin
     assert_ne!(buyer.stdout_of(&format!("{run} --seed 8 --"), "{line}"), printed(&own).concat());
     for (options, status, message) in [
         ("p.wasm", 134, "trapped"),
-        ("p.wasm --fuel 100 -- x", 124, "out of fuel"),
+        ("p.wasm --fuel 1e2 -- x", 124, "out of fuel"),
         ("p.wasm --input in.txt --keep absent -- x", 1, "did not produce absent"),
         ("p.c", 2, "WebAssembly"),
         ("p.wasm --internet", 2, "cannot be combined"),
@@ -133,4 +146,58 @@ fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offlin
     }
     buyer.write("receipt/results/4/stdout", "invented");
     assert_eq!(buyer.run("proof verify receipt --quick", "").status, 1);
+}
+
+#[test]
+fn a_false_output_in_the_virtual_machine_costs_the_deposit() {
+    check_conviction(|record| record.stdout[0] ^= 1);
+}
+
+#[test]
+fn overstated_fuel_costs_the_deposit() {
+    check_conviction(|record| record.fuel += 1);
+}
+
+/// Runs a job twice. A scripted worker is honest in the first run, which shows that it is convicted
+/// in the second only because of `falsify`.
+fn check_conviction(falsify: fn(&mut TaskRecord)) {
+    const ECHO: &str = "#include <stdio.h>\nint main(int count, char **words) { puts(words[1]); }";
+    let Some(clang) = needs::program("clang") else { return };
+    let (mut cluster, buyer) = market();
+    cluster.run(&["admin", "stake", "2", "--key", "operator.key"]);
+    for (number, worker) in (1..).zip(&cluster.workers) {
+        let key = format!("--key=trainer-{number}.key");
+        cluster.run(&["faucet", "10", &key]);
+        cluster.run(&["offer", "make", &worker.text("machine"), "--price", "0.4", &key]);
+    }
+    let liar = cluster.workers[0].text("machine");
+    let behaviour = liar::FalseResults::new(&liar, &compile(clang, &buyer, ECHO), 12, falsify);
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    Machine::take_over(&mut cluster, 0).serve(&runtime, behaviour);
+
+    let run = || {
+        cluster.until("all machines are for rent", |cluster| {
+            cluster.run(&["market", "list"]).as_array().unwrap().len() == 3
+        });
+        buyer.json(&format!("run {RENT} --wasm p.wasm --tasks 12 --verify 1 --"), "{index}")
+    };
+    let honest = run();
+    assert_eq!(honest["verification"]["rejected"], json!([]), "{honest}");
+    let job = run();
+    assert_eq!(job["verification"]["rejected"], json!([liar]), "{job}");
+    assert_eq!(printed(&job), (0..12).map(|index| format!("{index}\n")).collect::<Vec<_>>());
+    assert_eq!(job["verification"]["fuel"], honest["verification"]["fuel"]);
+    let earners = paid(&buyer, &job);
+    assert!(earners.len() == 2 && !earners.contains(&json!(liar)), "{earners:?}");
+    assert_eq!(status(&cluster, &liar), "suspended");
+    let slashed = [1, 2, 3].map(|number| -> i128 {
+        let key = format!("--key=trainer-{number}.key");
+        let statement = cluster.run(&["account", "statement", "--all", &key]);
+        let lines = statement.as_array().unwrap().iter().filter(|line| line["cause"] == "slash");
+        lines.map(|line| minor(&line["held_change"])).sum()
+    });
+    assert_eq!(slashed, [-minor(&json!("2")), 0, 0]);
+    buyer.stdout_of("proof make receipt --job", job["job"].as_str().unwrap());
+    assert_eq!(buyer.json("proof verify receipt --all", "")["holds"], true);
+    cluster.assert_conserved();
 }

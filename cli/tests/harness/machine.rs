@@ -112,6 +112,11 @@ impl Machine {
 
     /// Uploads an artifact and returns its hash.
     pub async fn store(&self, bytes: Vec<u8>) -> Vec<u8> {
+        self.store_for(Vec::new(), bytes).await
+    }
+
+    /// Uploads an artifact that is as private as this job, and returns its hash.
+    pub async fn store_for(&self, job: Vec<u8>, bytes: Vec<u8>) -> Vec<u8> {
         let (sha256, size) = (sha256(&[&bytes]).to_vec(), bytes.len() as u64);
         let claim =
             PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
@@ -122,7 +127,13 @@ impl Machine {
             expires_ms(),
             claim,
         ));
-        let header = PutHeader { sha256: sha256.clone(), size, claim, ..PutHeader::default() };
+        let header = PutHeader {
+            sha256: sha256.clone(),
+            size,
+            claim,
+            made_for: job,
+            ..PutHeader::default()
+        };
         let parts =
             [Part::Header(header), Part::Data(bytes)].map(|part| PutRequest { part: Some(part) });
         let mut client =
