@@ -26,8 +26,8 @@ def market(network: Network) -> Iterator[Network]:
         yield Network(network.program, network.computer("sellers").folder, children)
 
 
-def test_the_form_starts_verified_programs(network: Network, visit: Callable[..., Visitor]) -> None:
-    desk = network.computer("verifier")
+def test_the_form_starts_verified_programs(market: Network, visit: Callable[..., Visitor]) -> None:
+    desk = market.computer("verifier")
     (desk.folder / "empty.wasm").write_bytes(MODULE)
     buyer = visit(desk.open())
     for link in ["Open my account", "Jobs", "New job", "A WebAssembly module"]:
@@ -65,8 +65,8 @@ def test_the_form_starts_verified_programs(network: Network, visit: Callable[...
     expect(buyer.page.locator("[name=tolerance]")).to_have_value("1e-3")
 
 
-def test_a_listing_shows_its_text_and_its_royalties(network: Network, visit: Callable[..., Visitor]) -> None:
-    author = network.computer("author")
+def test_a_listing_shows_its_text_and_its_royalties(market: Network, visit: Callable[..., Visitor]) -> None:
+    author = market.computer("author")
     author.run("account", "new")
     (author.folder / "empty.wasm").write_bytes(MODULE)
     owners = json.dumps([machine["owner"] for machine in author.run("market", "list")])
@@ -75,7 +75,7 @@ def test_a_listing_shows_its_text_and_its_royalties(network: Network, visit: Cal
     application = author.run("catalog", "publish", "application", "empty.wasm", "--name=reader", *terms)["reference"]
     terms += [f"--name={LONGEST_NAME}", f"--application={application}"]
     data = author.run("catalog", "publish", "data", "empty.wasm", *terms)["reference"]
-    network.buyer.run("run", "--name=survey", "--budget=2", "--yes", f"--wasm={application}", f"--input={data}")
+    market.buyer.run("run", "--name=survey", "--budget=2", "--yes", f"--wasm={application}", f"--input={data}")
 
     seller = visit(author.open())
     seller.press("Network")

@@ -41,11 +41,12 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     let listing =
         CatalogListing::from(ask!(context.site, MarketClient.get_catalog_entry, request)?);
     let CatalogListing { entry, terms } = &listing;
+    let untrusted = |text: &str| html("<span class=\"untrusted\">{}</span>", &[&text]);
     let details = definition_list(&[
         ("Seller", &components::account_link(&entry.owner)),
         ("Kind", &format!("{}, sold {}", terms.kind, listing.sale_text())),
         ("Price", &listing.price_text()),
-        ("Licence", &terms.licence),
+        ("Licence", &untrusted(&terms.licence)),
         ("Size", &units::bytes(terms.bytes)),
         ("Content hash", &html("<code>{}</code>", &[&hex::encode(&terms.manifest)])),
     ]);
@@ -55,7 +56,7 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
         _ => components::paragraph(&"The seller has withdrawn this listing."),
     };
     let content = stack([
-        heading(&terms.name, &terms.description),
+        heading(&terms.name, &untrusted(&terms.description)),
         card("terms", "Terms", &stack([details, notes(terms, &readers)])),
         card("usage", "Use this listing", &usage),
     ]);

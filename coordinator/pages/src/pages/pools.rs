@@ -90,7 +90,8 @@ pub(super) fn link(name: &str) -> Html {
 pub(super) fn rent_button(name: &str) -> Html {
     html(
         "<p class=\"actions\"><a class=\"button\" href=\"/rent?pool={}\">Rent any machine of this \
-         pool</a><span class=\"quiet small\">The pool then replaces it if it is lost.</span></p>",
+         pool</a><span class=\"quiet small\">You get any free member, and a replacement if \
+         that machine is lost.</span></p>",
         &[&name],
     )
 }
