@@ -32,6 +32,20 @@ pub(crate) fn condition(runs: &str) -> Option<&'static str> {
     REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
 }
 
+/// Returns the query condition for the form field `pool`, unless that is empty.
+///
+/// # Errors
+/// Fails if the field has a character that no pool's name has, so it cannot inject query syntax.
+pub(crate) fn pool_condition(form: &Form) -> Result<Option<String>> {
+    let name = form.text("pool");
+    if !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+        return Err(PageError::bad_request(
+            "A pool's name has only lowercase letters, digits and hyphens.",
+        ));
+    }
+    Ok((!name.is_empty()).then(|| format!("pool == \"{name}\"")))
+}
+
 /// The capabilities that a machine's worker advertises for one account. Every machine can also
 /// train.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +59,8 @@ pub(crate) struct Capabilities {
     pub(crate) container_gpus: u32,
     /// Whether the worker's version answers requests to language models.
     inference: bool,
+    /// Whether the worker's version has the virtual machine.
+    wasm: bool,
 }
 
 impl Capabilities {
@@ -65,6 +81,7 @@ impl Capabilities {
             programs: allows(&machine.programs),
             container_gpus: if containers { features.gpus } else { 0 },
             inference: features.inference,
+            wasm: features.verified_programs,
         }
     }
 
@@ -113,6 +130,7 @@ impl Capabilities {
             JobFormKind::Folder => self.is_rentable(),
             JobFormKind::Table | JobFormKind::Language => true,
             JobFormKind::Inference => self.inference,
+            JobFormKind::Wasm => self.wasm,
         }
     }
 
@@ -128,6 +146,10 @@ impl Capabilities {
             JobFormKind::Inference if self.inference => return Ok(()),
             JobFormKind::Inference => {
                 "This machine's worker is too old for inference. Choose another machine."
+            }
+            JobFormKind::Wasm if self.wasm => return Ok(()),
+            JobFormKind::Wasm => {
+                "This machine's worker is too old for WebAssembly modules. Choose another machine."
             }
             _ if !self.is_rentable() => {
                 "This machine only trains models. Choose another machine for a program."

@@ -22,7 +22,7 @@ mod progress;
 mod verified;
 
 pub use account::account;
-pub use catalog::{CatalogListing, royalty_cost};
+pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{list, mai, sorted, ut};
 pub use inference::ModelJob;
 pub use job::{
@@ -30,7 +30,7 @@ pub use job::{
 };
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
-pub use pool::{fee_percent, pool, pool_member};
+pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use verified::VerifiedJob;
 
