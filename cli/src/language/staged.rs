@@ -31,7 +31,7 @@ use matrixai_language::{
 use matrixai_protocol::{language::LanguageSpec, money::rounded};
 use matrixai_training::Context;
 use serde_json::json;
-use std::path::Path;
+use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path};
 use tokio::{runtime::Handle, task::block_in_place};
 
 /// The operations of a training token over those of a forward pass. A stage runs the forward pass
@@ -147,7 +147,10 @@ fn train(
         output::hint("Waiting for the last checks.");
         let is_confirmed = Handle::current().block_on(source.stages.settle()).is_ok();
         if is_confirmed && steps.failure().is_none_or(|error| error.name() != CONTRADICTED) {
-            return local::conclude((prepared, options), run, &steps, source.model(), directory);
+            let model = &*source.model();
+            return save_or_rescue(directory, |to| {
+                local::conclude((prepared, options), run, &steps, model, to)
+            });
         }
         if interrupt.is_requested() {
             break;
@@ -156,6 +159,22 @@ fn train(
     }
     Err(Error::refused("checks have contradicted the machines, so no adapter is saved")
         .named("machines_failed"))
+}
+
+/// Saves the adapter. It is paid for and exists nowhere else, so it goes to a private temporary
+/// directory if its own cannot be written.
+fn save_or_rescue(
+    directory: &Path,
+    save: impl Fn(&Path) -> Result<LocalOutcome>,
+) -> Result<LocalOutcome> {
+    save(directory).or_else(|error| {
+        let private = Permissions::from_mode(0o700);
+        let spare = tempfile::Builder::new().prefix("matrixai-").permissions(private).tempdir();
+        let rescued = spare.ok().and_then(|spare| Some((save(spare.path()).ok()?, spare.keep())));
+        let Some((outcome, path)) = rescued else { return Err(error) };
+        let hint = format!("; the adapter is saved in {} instead", path.display());
+        Ok(LocalOutcome { verdict: Err(error.with_hint(hint)), ..outcome })
+    })
 }
 
 async fn add_cost(outcome: &mut LocalOutcome, buyer: &Buyer, jobs: &[Vec<u8>]) -> Result<()> {
