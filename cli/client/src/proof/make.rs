@@ -61,7 +61,8 @@ pub async fn make_with_local_weights(
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
         let reason = format!(
-            "only a settled training job has a proof, and job {} is {state}",
+            "only a settled training job or a job in the virtual machine has such a proof, and job \
+             {} is {state}",
             short_id(&job.id)
         );
         return Err(Error::refused(reason).named("no_proof"));

@@ -85,7 +85,10 @@ fn notes(terms: &v1::PublishListing, readers: &Html) -> Html {
         .then(|| html("<p>Only these applications can read it: {}.</p>", &[readers]));
     let trained =
         (!terms.training.is_empty()).then(|| html(trained, &[&hex::encode(&terms.training)]));
-    hosts.into_iter().chain(readers).chain(trained).collect()
+    let adapters = terms
+        .allows_training
+        .then(|| html("<p>Buyers may train and run their own adapters on it.</p>", &[]));
+    hosts.into_iter().chain(adapters).chain(readers).chain(trained).collect()
 }
 
 fn row(listing: &CatalogListing) -> Html {

@@ -158,8 +158,8 @@ fn container_advice(machine: &v1::Machine, reported: Option<&str>) -> Html {
         (true, _) => return Html::default(),
         (false, true) => "Renters cannot run containers on this machine.",
         (false, false) => {
-            "Renters cannot run containers on this machine, so it earns only from training jobs \
-             and network rewards."
+            "Renters cannot run containers on this machine, so it earns only from training, \
+             inference, WASI modules and network rewards."
         }
     };
     let advice = match reported {

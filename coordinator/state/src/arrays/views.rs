@@ -5,6 +5,7 @@ use super::{
     unavailable, verification,
 };
 use crate::{
+    agreements::contingent,
     arrays,
     command::arrays::Abilities,
     context::Context,
@@ -374,6 +375,13 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
         return "private jobs or bundles: their workers are of an earlier version. Upgrade them, \
                 or submit with `--public`"
             .to_owned();
+    }
+    if usable_machines(state, row.owner).all(|(machine, _)| !state.may_host(machine, row.id)) {
+        return "this job's listings: only the seller's hosts may, and `--budget` rents them"
+            .to_owned();
+    }
+    if usable_machines(state, row.owner).all(|(of, _)| contingent::excludes(state, of, row.id)) {
+        return "this job: they are rented for another verified job".to_owned();
     }
     let is_barred = |machine: MachineId| {
         !state.abilities(machine).contains(Abilities::VERIFIED_PROGRAMS)

@@ -32,6 +32,7 @@ class Listing:
     sha256: str
     bytes: int
     hosts: str
+    allows_training: bool
     training: str | None
     withdrawn: bool
 
@@ -62,6 +63,7 @@ class Catalog:
         by_use: bool = False,
         hosts: str | None = None,
         allow_unsandboxed: bool = False,
+        allow_training: bool = False,
         applications: Sequence[str] = (),
         with_verdict: bool = False,
     ) -> Listing:
@@ -77,11 +79,17 @@ class Catalog:
             by_use: Whether to charge for each use, and let no buyer read the contents.
             hosts: A query that names the machines, owners or pools that may run it. Their owners can copy it.
             allow_unsandboxed: Whether to accept hosts that run renters' programs outside containers.
+            allow_training: Whether buyers may train adapters on a model, whose gradients can reveal its weights.
             applications: The references of the applications that may read a data set that is sold by use.
             with_verdict: Whether to attach the verdict on the training job that wrote the model's directory.
         """
         args = _given(name=name, price=_options.money(price), licence=licence, description=description, hosts=hosts)
-        flags = {"--by-use": by_use, "--allow-unsandboxed": allow_unsandboxed, "--with-verdict": with_verdict}
+        flags = {
+            "--by-use": by_use,
+            "--allow-unsandboxed": allow_unsandboxed,
+            "--allow-training": allow_training,
+            "--with-verdict": with_verdict,
+        }
         args += [flag for flag, is_set in flags.items() if is_set]
         args += [f"--application={reference}" for reference in _options.listed("applications", applications)]
         return _listing_of(self._program.ask("catalog", "publish", "--yes", *args, "--", kind, os.fspath(path)))
