@@ -240,6 +240,33 @@ fn verification_rows_keep_their_bytes() {
     check("verification_rows", include_str!("golden/verification_rows.txt"), &now);
 }
 
+/// Checks the hashes of the tables of verified programs and of their rentals, while one task in the
+/// virtual machine is confirmed and the rerun of another waits for its comparison.
+#[test]
+fn rerun_rows_keep_their_bytes() {
+    let mut world = crate::reruns::running("model=wasm verify=1000000 tasks=200");
+    language::run_lines(
+        &mut world,
+        "n1: lost machine=m3 => done
+         m1: blocks job=j records=r count=1 fuel=1000 => done
+         m2: blocks job=j records=r count=1 fuel=3000 => done
+         m1: blocks job=j records=r count=1 fuel=500 => done
+         beats 2
+         m2: rerun job=j => done
+         n1: compared job=j fuel=1000 => done
+         m1: rerun job=j => done",
+    );
+    let tables = "reruns rerun_provers comparisons withheld track_records contingent";
+    let mut now = String::new();
+    for (name, hash) in world.state.part_hashes() {
+        if tables.split(' ').any(|table| table == name) {
+            writeln!(now, "{name} {}", hex::encode(hash)).unwrap();
+        }
+    }
+    assert_eq!(now.lines().count(), 6, "a table is empty:\n{now}");
+    check("rerun_rows", include_str!("golden/rerun_rows.txt"), &now);
+}
+
 #[test]
 fn ids_keep_their_formulas() {
     let cluster = ids::cluster_id(b"genesis");
