@@ -6,13 +6,18 @@ use crate::common::{
     World,
     language::{self, command_of, run_lines},
 };
-use matrixai_state::{arrays::ArrayState, ids::MachineId};
+use matrixai_state::{arrays::ArrayState, closing::CloseReason, ids::MachineId};
 
 pub(crate) const MACHINES: [&str; 3] = ["m1", "m2", "m3"];
 
 /// Returns a world in which `bob` has submitted the job `j` with these options, and it rents all
 /// [`MACHINES`] under the agreements `rm1` to `rm3`.
 pub(crate) fn running(options: &str) -> World {
+    running_with_order(3, options)
+}
+
+/// Returns the world of [`running`], in which the job has ordered this number of machines.
+fn running_with_order(machines: u32, options: &str) -> World {
     let mut world = language::world_of(&format!(
         "genesis dispute=60 stake=5MAI
          alice: create_account ; faucet amount=5MAI ; enrol machine=m1 => done ; done ; done
@@ -21,7 +26,7 @@ pub(crate) fn running(options: &str) -> World {
          bob: create_account ; faucet amount=100MAI => done ; done
          n1: online machine=m1 ; online machine=m2 ; online machine=m3 => done ; done ; done
          measure m1 m2 m3
-         bob: array vault=v bundle=b alone=1 rent=3 least=1 {options} => done as j"
+         bob: array vault=v bundle=b alone=1 rent={machines} least=1 {options} => done as j"
     ));
     for (owner, machine) in ["alice", "carol", "dave"].into_iter().zip(MACHINES) {
         run_lines(
@@ -98,4 +103,58 @@ fn new_machines_are_checked_more_often_than_proven_ones() {
     let early = checks().filter(|check| check.task < 100).count();
     let late = checks().filter(|check| check.task >= 1_000).count();
     assert!(early >= 20 && (35..=65).contains(&late), "{early} of 100, {late} of 1,000");
+}
+
+/// A lease outlasts its rental by a grace period, and the machine's owner can end a rental at any time.
+#[test]
+fn a_report_after_the_end_of_its_rental_is_checked_and_backed_by_the_deposit() {
+    for terms in ["", "unrented=yes"] {
+        let mut world = running(&format!("model=wasm verify=50000 tasks=1 grace=30 {terms}"));
+        run_lines(
+            &mut world,
+            "alice: end agreement=rm1 => done
+             m1: blocks job=j records=r fuel=1000 => done
+             see checks j checks=1 read_by_buyer=none",
+        );
+        finish(&mut world, |_| true);
+        run_lines(
+            &mut world,
+            "see checks j rejected=m1
+             see agreement rm1 paid=0 locked=0
+             see machine m1 status=suspended stake=0",
+        );
+    }
+}
+
+/// Cancelling a job ends its rentals, so a later verdict would withhold results that the buyer pays for.
+#[test]
+fn a_comparison_that_arrives_after_a_cancellation_rejects_nobody() {
+    let mut world = running("verify=50000 tasks=1");
+    run_lines(
+        &mut world,
+        "n1: lost machine=m3 => done
+         m1: blocks job=j records=r => done
+         beats 2
+         m2: rerun job=j => done
+         bob: cancel job=j => done
+         n1: compared job=j finding=bad_original => done
+         see checks j verdicts=unchecked rejected=none read_by_buyer=m1",
+    );
+}
+
+#[test]
+fn an_open_order_does_not_pay_for_a_machine_that_its_job_has_rejected() {
+    let mut world = running_with_order(4, "verify=50000 tasks=1");
+    finish(&mut world, |_| true);
+    let rentals = world.state.agreements().filter(|row| row.machine == world.machine("m1"));
+    let ends: Vec<_> = rentals
+        .map(|row| (row.closed, row.earned(world.now_ms).units(), row.reorder.is_some()))
+        .collect();
+    assert_eq!(
+        ends,
+        [
+            (Some(CloseReason::ProofRejected), 0, false),
+            (Some(CloseReason::MachinesFailed), 0, true)
+        ]
+    );
 }

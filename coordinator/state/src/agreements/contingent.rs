@@ -10,7 +10,9 @@ use crate::{
     rows::{
         agreements::{AgreementRow, MS_PER_S},
         machines::MachineRow,
+        market::OrderRow,
         reruns::ContingentRental,
+        verification::ProverStanding,
     },
     state::State,
 };
@@ -29,6 +31,13 @@ pub(super) fn begin(state: &mut State, agreement: AgreementId) {
 pub(crate) fn excludes(state: &State, machine: &MachineRow, job: JobId) -> bool {
     let rental = machine.agreement.and_then(|id| state.agreements.contingent.get(&id));
     rental.is_some_and(|rental| rental.job != job)
+}
+
+/// Returns whether an order belongs to a job that has rejected this machine's results. Such an order
+/// can still match the machine's offer, but the rental could do no work and must not start.
+pub(super) fn is_barred(state: &State, order: &OrderRow, machine: MachineId) -> bool {
+    let rejected = (machine, ProverStanding::Rejected);
+    order.array.is_some_and(|job| state.provers(job).any(|prover| prover == rejected))
 }
 
 /// Returns whether a rental's pay still depends on checks.

@@ -82,7 +82,11 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementI
     if row.close_ms().is_some_and(|close_ms| close_ms > ctx.now_ms) {
         return pay::on_period(state, ctx, agreement);
     }
+    let is_barred = |order| contingent::is_barred(state, order, row.machine);
     let reason = match (row.started_ms, row.away_since_ms) {
+        (None, _) if row.original_order.as_deref().is_some_and(is_barred) => {
+            CloseReason::MachinesFailed
+        }
         (None, _) => CloseReason::NeverStarted,
         // A machine that is offline when the term expires also counts as lost, because it did not
         // last until the end.

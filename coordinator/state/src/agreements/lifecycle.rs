@@ -1,7 +1,7 @@
 //! The life cycle of an open agreement: creation, start, the machine going offline and online, and
 //! renewal.
 
-use super::{change, pay, preemption};
+use super::{change, contingent, pay, preemption};
 use crate::{
     arrays::returns,
     command::market::{AgreementStarted, RenewAgreement},
@@ -39,7 +39,9 @@ pub(crate) fn begin(
     let free_ms =
         if preempts { preemption::start_grace_period(state, ctx, current, id) } else { ctx.now_ms };
     ctx.notify_machine(matched.machine);
-    let start_by_ms = after(free_ms, order.start_s);
+    // The timer closes a barred rental before it starts, and orders a replacement.
+    let is_barred = contingent::is_barred(state, order, matched.machine);
+    let start_by_ms = if is_barred { ctx.now_ms } else { after(free_ms, order.start_s) };
     let offered = state.market.offers().get(&matched.offer).and_then(|row| row.interruption);
     let row = AgreementRow {
         id,

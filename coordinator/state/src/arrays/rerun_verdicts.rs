@@ -46,6 +46,11 @@ pub(super) fn judge(
     let is_current = state.arrays.checks.get(&key).is_some_and(|of| of.attempt == cmd.attempt);
     let rerun = state.arrays.comparisons.get(&key).copied().filter(|_| is_current);
     let rerun @ (verifier, _) = rerun.ok_or(Refusal::StaleAttempt)?;
+    // A cancelled job has given up its rentals, so a verdict could no longer refund their pay.
+    if reruns::is_abandoned(state, job) {
+        give_up(state, ctx, key);
+        return Ok(());
+    }
     let is_credible = !verification::is_rejected(state, job, verifier);
     let Some(check) = verification::vacate(state, ctx, key) else { return Ok(()) };
     let (prover, dissenter) = (check.prover(), check.dissent.map(|(machine, _)| machine));

@@ -9,7 +9,7 @@
 //! ```
 //! No machine can read another's results, and the buyer reads them only after the last verdict.
 
-use super::verification;
+use super::{lease, lending, verification};
 use crate::{
     agreements::contingent,
     beacon,
@@ -149,7 +149,7 @@ pub(super) fn on_reported(state: &mut State, now_ms: u64, machine: MachineId, re
     contingent::credit(state, job, machine, fuel.total);
     let mut prover = state.arrays.rerun_provers.get(&(job, machine)).copied().unwrap_or_default();
     prover.fuel = prover.fuel.saturating_add(fuel.total);
-    let is_rented = state.machines.get(&machine).is_some_and(|of| of.agreement.is_some());
+    let is_rented = counts_as_rented(state, job, machine);
     if (is_rented || row.terms.checks_unrented) && !is_abandoned(state, job) {
         prover.is_rented.get_or_insert(is_rented);
         let evidence = report.records.unwrap_or_default();
@@ -169,6 +169,18 @@ pub(super) fn on_reported(state: &mut State, now_ms: u64, machine: MachineId, re
         }
     }
     state.arrays.rerun_provers.insert((job, machine), prover);
+}
+
+/// Returns whether a machine that reports tasks of a job is checked like a rented one. A lease
+/// outlasts its rental by a grace period, so an owner must not escape the checks by ending the rental
+/// just before a report.
+fn counts_as_rented(state: &State, job: JobId, machine: MachineId) -> bool {
+    let Some((row, buyer)) = state.machines.get(&machine).zip(state.owner_of(job)) else {
+        return false;
+    };
+    let is_own_or_borrowed = row.owner == buyer || lending::is_lent(state, row.owner, buyer);
+    let mut rentals = lease::rentals(state, job).filter_map(|id| state.agreement(id));
+    row.agreement.is_some() || !is_own_or_borrowed || rentals.any(|of| of.machine == machine)
 }
 
 /// Draws the tasks of a report to rerun, or returns `None` unless the job is a verified program.
