@@ -12,6 +12,7 @@
 //!
 //! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25
 //! commands per second and a fault about every ten seconds, and then it has 30 seconds to recover.
+//! One seed in eight also runs the jobs of `verified`, and continues until they are settled.
 //! A pure optimisation must leave `trace_hash` unchanged.
 
 pub mod bootstrap;
@@ -29,5 +30,6 @@ pub mod people;
 pub mod process;
 pub mod queue;
 pub mod rng;
+pub mod verified;
 pub mod worker;
 pub mod world;

@@ -12,15 +12,17 @@ pub mod log;
 pub mod money;
 pub mod outages;
 pub mod pay;
+pub mod pools;
 pub mod reads;
 pub mod roots;
 pub mod time;
 pub mod twin;
 mod verdict;
+pub mod verified;
 
 pub use verdict::{AppliedEntry, CheckResult, FirstApplication, Violation, ensure};
 
-use super::entries::LoggedCommand;
+use super::{coverage::Coverage, entries::LoggedCommand};
 
 /// All invariant checkers of one simulation.
 #[derive(Debug, Default)]
@@ -37,6 +39,10 @@ pub struct Checks {
     pub money: money::ConservationChecker,
     /// Checks that nothing is paid twice.
     pub pay: pay::PaymentChecker,
+    /// Checks a pool's fees, and that its members count as one party.
+    pub pools: pools::PoolChecker,
+    /// Checks the verdicts, results and payments of verified jobs.
+    pub verified: verified::VerifiedJobChecker,
     /// Checks that an account's replaced key can no longer be used.
     pub keys: keys::KeyChecker,
     /// Checks that only the holder of a lease can report under it.
@@ -64,6 +70,7 @@ impl Checks {
         first: FirstApplication<'_>,
         true_ms: u64,
         commands: &[LoggedCommand],
+        coverage: &mut Coverage,
     ) -> CheckResult {
         self.log.applied(first.seen)?;
         self.roots.applied_first(first.seen.applied);
@@ -73,7 +80,17 @@ impl Checks {
         self.pay.applied(first)?;
         self.keys.applied(first, commands)?;
         outages::applied(first, commands)?;
-        self.lease.applied(first, commands)
+        self.lease.applied(first, commands)?;
+        // An envelope that is repeated, even within the entry, has its first outcomes but no effect.
+        let results = &first.seen.applied.results;
+        let id = |envelope: usize| (results[envelope].key, results[envelope].command_id);
+        let is_new = |of: &LoggedCommand| {
+            of.index == first.seen.entry.index
+                && (0..of.envelope).all(|earlier| id(earlier) != id(of.envelope))
+        };
+        let accepted: Vec<_> = commands.iter().filter(|of| of.done && is_new(of)).collect();
+        self.pools.applied(first, &accepted, coverage)?;
+        self.verified.applied(first, &accepted, &self.pools, coverage)
     }
 
     /// Checks an entry that some node has already applied before.

@@ -86,6 +86,8 @@ const COMMANDS: &[&str] = &[
     "PublishListing",
     "WithdrawListing",
     "BuyListing",
+    "AnswerChecked",
+    "RerunCompared",
 ];
 
 /// The names of all administrative actions, as the variants of [`Action`].
@@ -110,12 +112,60 @@ const ACTIONS: &[&str] = &[
     "SetBlocks",
 ];
 
+/// A situation that a campaign must reach, because a check of verified jobs or pools would otherwise
+/// pass without having tested anything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Case {
+    ProgramCompleted,
+    NoisyProgramCompleted,
+    WasmCompleted,
+    InferenceCompleted,
+    NotReproducible,
+    CompletedAfterRejection,
+    FalseCheckCaught,
+    MissingRecordsCaught,
+    InflatedFuelCaught,
+    ColludingPoolCaught,
+    DepositBurned,
+    PayForfeited,
+    PaidExactlyByFuel,
+    RoyaltyByTask,
+    RoyaltyByToken,
+    RoyaltyAfterRejection,
+    RentedMachineIsNoHost,
+    PoolFeeChangedDuringRental,
+}
+
+impl Case {
+    const ALL: [Self; 18] = [
+        Self::ProgramCompleted,
+        Self::NoisyProgramCompleted,
+        Self::WasmCompleted,
+        Self::InferenceCompleted,
+        Self::NotReproducible,
+        Self::CompletedAfterRejection,
+        Self::FalseCheckCaught,
+        Self::MissingRecordsCaught,
+        Self::InflatedFuelCaught,
+        Self::ColludingPoolCaught,
+        Self::DepositBurned,
+        Self::PayForfeited,
+        Self::PaidExactlyByFuel,
+        Self::RoyaltyByTask,
+        Self::RoyaltyByToken,
+        Self::RoyaltyAfterRejection,
+        Self::RentedMachineIsNoHost,
+        Self::PoolFeeChangedDuringRental,
+    ];
+}
+
 /// Counts of the commands, outcomes and events that occurred in simulations.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
     /// The counts by command and outcome.
     outcomes: BTreeMap<(&'static str, &'static str), u64>,
     points: BTreeMap<&'static str, u64>,
+    cases: BTreeMap<Case, u64>,
     crash_points: BTreeMap<(&'static str, &'static str), u64>,
     names: HashMap<Discriminant<Kind>, &'static str>,
     /// The number of proposals of each administrative action.
@@ -159,6 +209,18 @@ impl Coverage {
         *self.points.entry(name).or_default() += 1;
     }
 
+    /// Counts a required case if it has occurred.
+    pub fn case(&mut self, case: Case, has_occurred: bool) {
+        if has_occurred {
+            *self.cases.entry(case).or_default() += 1;
+        }
+    }
+
+    /// Returns the required cases that never occurred.
+    pub fn unreached(&self) -> Vec<Case> {
+        Case::ALL.into_iter().filter(|case| !self.cases.contains_key(case)).collect()
+    }
+
     /// Counts a crash of a node at one of its background tasks.
     pub fn crash_point(&mut self, task: &'static str, when: CrashPoint) {
         *self.crash_points.entry((task, when.name())).or_default() += 1;
@@ -174,6 +236,9 @@ impl Coverage {
         }
         for (key, count) in &other.crash_points {
             *self.crash_points.entry(*key).or_default() += count;
+        }
+        for (case, count) in &other.cases {
+            *self.cases.entry(*case).or_default() += count;
         }
         for (key, count) in &other.points {
             *self.points.entry(key).or_default() += count;
@@ -191,9 +256,13 @@ impl Coverage {
             .iter()
             .map(|((task, side), count)| (format!("{side} {task}"), *count))
             .collect();
+        let cases = BTreeMap::from(
+            Case::ALL.map(|case| (format!("{case:?}"), self.cases.get(&case).unwrap_or(&0))),
+        );
         let gaps = self.gaps();
         json!({
             "commands": commands, "proposed": self.actions, "points": self.points, "crash_points": crash_points, "never": gaps,
+            "cases": cases,
         })
     }
 

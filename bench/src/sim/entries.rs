@@ -16,6 +16,8 @@ pub struct LoggedCommand {
     pub kind: Kind,
     /// Whether the command succeeded.
     pub done: bool,
+    /// The ID of the object that the command created, if any.
+    pub created: Option<[u8; 20]>,
     /// The name of the command's outcome in the wire protocol.
     pub outcome: &'static str,
     /// The index of the entry that decided the command, which is an earlier entry for a duplicate
@@ -44,11 +46,13 @@ pub fn read(data: &[u8], applied: &Applied) -> (Vec<LoggedCommand>, Vec<&'static
         for (command, outcome) in commands.into_iter().zip(result.outcomes.iter()) {
             let Some(kind) = command.kind else { continue };
             let done = matches!(outcome, Outcome::Done { .. });
+            let created = if let Outcome::Done { id } = outcome { *id } else { None };
             let outcome = outcome_name(outcome);
             decoded.push(LoggedCommand {
                 key: result.key,
                 kind,
                 done,
+                created,
                 outcome,
                 index: result.index,
                 envelope: at,

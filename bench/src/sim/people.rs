@@ -6,6 +6,7 @@
 
 mod admins;
 mod catalog;
+mod customers;
 mod fuzz;
 mod keys;
 mod pools;
@@ -40,7 +41,7 @@ pub const TELLER_START: u128 = 100 * MAI;
 const TAG_BITS: u64 = 24;
 /// The time for which a signed envelope remains valid, in milliseconds of ledger time.
 const LIFE_MS: u64 = 60_000;
-/// The maximum number of machines, each of which has its own owner.
+/// The maximum number of machines without verified jobs. Each machine has its own owner.
 pub const MACHINES_MAX: u64 = 8;
 
 /// The generator of the simulated users' requests.
@@ -49,7 +50,13 @@ pub struct SimulatedUsers {
     rng: Rng,
     cluster_id: Hash,
     machines: u64,
+    /// The IDs of the machines and of one that does not exist. Deriving a machine's key is slow.
+    machine_ids: Vec<MachineId>,
     sequence: u64,
+    /// Whether the simulation has customers, who submit verified jobs.
+    has_customers: bool,
+    /// The ledger time at which a customer last submitted a job, in ms.
+    submitted_ms: u64,
     /// The public keys of the coordinators that were proposed as new members, with the numbers of
     /// their key seeds.
     newcomers: BTreeMap<Key, u64>,
@@ -58,7 +65,23 @@ pub struct SimulatedUsers {
 impl SimulatedUsers {
     /// Creates the users for a cluster with the given number of machines.
     pub fn new(rng: Rng, cluster_id: Hash, machines: u64) -> Self {
-        Self { rng, cluster_id, machines, sequence: 0, newcomers: BTreeMap::new() }
+        Self {
+            rng,
+            cluster_id,
+            machines,
+            machine_ids: (0..=machines)
+                .map(|number| MachineId::of_key(&cluster_id, &bootstrap::key("machine", number)))
+                .collect(),
+            sequence: 0,
+            has_customers: false,
+            submitted_ms: 0,
+            newcomers: BTreeMap::new(),
+        }
+    }
+
+    /// Makes other users rent machines only rarely, so that verified jobs find enough of them.
+    pub fn leave_machines_to_customers(&mut self) {
+        self.has_customers = true;
     }
 
     /// Returns the account ID for a key.
@@ -68,7 +91,7 @@ impl SimulatedUsers {
 
     /// Returns the ID of the machine with this number.
     pub fn machine(&self, number: u64) -> MachineId {
-        MachineId::of_key(&self.cluster_id, &bootstrap::key("machine", number))
+        self.machine_ids[number as usize]
     }
 
     /// Builds a well-formed request.
@@ -169,6 +192,7 @@ impl SimulatedUsers {
         match self.rng.below(100) {
             0..40 => self.transfer(now_ms),
             40..46 => self.two_phase(state),
+            46..61 if self.has_customers && !self.rng.one_in(24) => self.transfer(now_ms),
             46..50 => self.market(state),
             50..53 => self.renting(state),
             53..60 => self.training(state),

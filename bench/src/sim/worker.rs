@@ -4,8 +4,9 @@
 
 pub(crate) mod blocks;
 pub(crate) mod report;
+mod verified;
 
-use super::{bootstrap, clock::Micros, rng::Rng};
+use super::{bootstrap, clock::Micros, rng::Rng, verified::CORES};
 use blocks::SimBlockWriter;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
@@ -19,11 +20,15 @@ use matrixai_worker::{
 };
 use report::Secrets;
 use std::collections::BTreeMap;
+use verified::Participant;
 
 /// The simulated time that a worker needs to answer from its journal of saved results.
 const RECALL_US: Micros = 1_000;
 /// The number of operations in one chunk of an array job.
 const CHUNK_OPS: u64 = 1_000_000;
+/// The number of operations in one task of a verified job, which is large enough for faults to hit
+/// running leases and checks.
+const VERIFIED_TASK_OPS: u64 = 200_000_000;
 /// The simulated time that a worker needs to combine the weight updates of a training round.
 const REDUCE_US: Micros = 50_000;
 /// The time needed for a machine's own work unit. The time is long because these units are
@@ -47,9 +52,14 @@ pub struct Misbehaviour {
 }
 
 impl Misbehaviour {
+    /// Returns the behaviour of an honest and punctual machine.
+    pub fn none() -> Self {
+        Self { slow: 1, ..Self::default() }
+    }
+
     /// Samples a machine's behaviour. A little over half of the machines are well behaved.
     pub fn sample(rng: &mut Rng) -> Self {
-        let mut behaviour = Self { slow: 1, ..Self::default() };
+        let mut behaviour = Self::none();
         match rng.below(24) {
             0 => behaviour.lies_about_drills = true,
             1 => behaviour.lies_about_deltas = true,
@@ -118,6 +128,7 @@ pub struct SimWorker {
     pub cut_until: Micros,
     agent: Agent,
     behaviour: Misbehaviour,
+    has_misbehaved: bool,
     ops_per_s: u64,
     /// The factor by which the operation counts of training and array tasks are scaled. Simulated
     /// jobs are small compared with the work units that measure new machines.
@@ -165,8 +176,9 @@ impl SimWorker {
             call: 0,
             up: true,
             cut_until: 0,
-            agent: Agent::new(key, vec![capacity(0)]),
-            behaviour: Misbehaviour { slow: 1, ..Misbehaviour::default() },
+            agent: Agent::new(key, vec![capacity(0, false)]),
+            behaviour: Misbehaviour::none(),
+            has_misbehaved: false,
             ops_per_s,
             weight: 1,
             programs: None,
@@ -193,6 +205,21 @@ impl SimWorker {
         Self { programs: Some(programs), ..self }
     }
 
+    /// Makes a new machine accept verified jobs, whose scripts refer to it by this number.
+    pub fn accept_verified_jobs(&mut self, number: u64) {
+        self.secrets.participant = Some(Participant { number, id: self.machine });
+        self.agent = Agent::new(self.key, vec![capacity(0, true)]);
+    }
+
+    /// Sets the machine's behaviour in its future tasks, and returns whether an earlier call
+    /// has made it misbehave.
+    pub fn set_behaviour(&mut self, behaviour: Misbehaviour) -> bool {
+        let has_misbehaved = self.has_misbehaved;
+        self.has_misbehaved |= behaviour != Misbehaviour::none();
+        self.behaviour = behaviour;
+        has_misbehaved
+    }
+
     /// Returns the statistics of the machine's long-running programs.
     pub fn programs(&self) -> Option<&LongPrograms> {
         self.programs.as_ref()
@@ -210,7 +237,8 @@ impl SimWorker {
         self.up = true;
         self.starts += 1;
         let kept = self.journal.values().cloned();
-        self.agent = Agent::new(self.key, kept.chain([capacity(self.starts)]).collect());
+        let declared = capacity(self.starts, self.secrets.participant.is_some());
+        self.agent = Agent::new(self.key, kept.chain([declared]).collect());
     }
 
     /// Returns the keys of the assignments that the worker holds, which it announces to a new
@@ -414,6 +442,10 @@ impl SimWorker {
             Task::Drill(drill) => drill.workload.ops(),
             Task::Train(train) => self.weight * train.context.spec.task_ops(),
             Task::Replay(replay) => self.weight * replay.context.spec.task_ops(),
+            Task::Array(array) if verified::script_of(array).is_some() => {
+                u64::from(array.end - array.first) * VERIFIED_TASK_OPS
+            }
+            Task::CheckAnswer(_) | Task::Rerun(_) => VERIFIED_TASK_OPS,
             // Each chunk takes a few milliseconds, and each report adds a fixed delay.
             Task::Array(array) => self.weight * u64::from(array.end - array.first) * CHUNK_OPS,
             Task::Reduce(_)
@@ -423,8 +455,6 @@ impl SimWorker {
             | Task::PublishArtifacts(_)
             | Task::Steps(_)
             | Task::Check(_)
-            | Task::CheckAnswer(_)
-            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
@@ -449,11 +479,18 @@ impl SimWorker {
 }
 
 /// Builds the capacity declaration that a worker sends each time it starts.
-fn capacity(start: u64) -> Report {
+fn capacity(start: u64, verifies: bool) -> Report {
     let (containers, internet) = ("renters".to_owned(), "none".to_owned());
-    let features = Some(Box::new(v1::Features { containers, internet, ..v1::Features::default() }));
+    let features = Some(Box::new(v1::Features {
+        containers,
+        internet,
+        streams: verifies,
+        inference: verifies,
+        verified_programs: verifies,
+        ..v1::Features::default()
+    }));
     let declared = v1::DeclareCapacity {
-        cores: 4,
+        cores: CORES,
         programs: "renters".to_owned(),
         features,
         ..v1::DeclareCapacity::default()

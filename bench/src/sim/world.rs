@@ -9,6 +9,7 @@ mod joining;
 mod outputs;
 mod requests;
 mod sessions;
+mod verified;
 
 use super::{
     bootstrap,
@@ -23,6 +24,7 @@ use super::{
     process::{Identity, Process, Task},
     queue::Queue,
     rng::{Rng, Trace},
+    verified::{MACHINES, POOL_MACHINES, has_verified_jobs},
     worker::SimWorker,
 };
 use matrixai_coordinator::{
@@ -32,7 +34,7 @@ use matrixai_coordinator::{
     snapshots::SnapshotRef,
 };
 use matrixai_proto::v1::{Outcome, PeerStatus};
-use matrixai_state::State;
+use matrixai_state::{State, ids::JobId};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -44,6 +46,9 @@ use std::{
 pub const FAULT_PHASE_US: Micros = 200_000_000;
 /// The duration of the recovery phase that follows the faults, in microseconds.
 pub const RECOVERY_PHASE_US: Micros = 30_000_000;
+/// The time after the faults within which verified jobs must be settled. It covers a job that has
+/// just been submitted, its disputes, a grace period and the dispute window of its pay.
+const SETTLEMENT_US: Micros = 150_000_000;
 /// The interval of a node's timer, in milliseconds.
 const TICK_MS: u64 = 50;
 /// The interval between bursts of requests in microseconds, followed by the requests per burst.
@@ -76,6 +81,8 @@ pub(super) enum Event {
     Frame { to: u64, frame: Rc<Frame> },
     /// Clients generate a burst of requests.
     Burst,
+    /// Customers act on their verified jobs, and leaders compare reruns.
+    VerifiedJobs,
     /// A client starts to read a balance.
     Read,
     /// Clients send or resend these requests.
@@ -234,6 +241,9 @@ pub struct World {
     /// requests.
     newest: Arc<State>,
     healing: bool,
+    has_verified_jobs: bool,
+    /// The start of each recent comparison of a rerun, by node, job, check and attempt.
+    comparisons: BTreeMap<(u64, JobId, u32, u32), Micros>,
     /// Whether the cluster's policy required a minimum account balance at any time in the
     /// simulation.
     minimum: bool,
@@ -311,7 +321,8 @@ impl World {
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
-        let machines = rng.between(4, MACHINES_MAX);
+        let has_verified_jobs = has_verified_jobs(seed);
+        let machines = if has_verified_jobs { MACHINES } else { rng.between(4, MACHINES_MAX) };
         let mut draw = rng.fork(3);
         let workers =
             (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
@@ -335,6 +346,8 @@ impl World {
             sessions: BTreeMap::new(),
             newest,
             healing: false,
+            has_verified_jobs,
+            comparisons: BTreeMap::new(),
             minimum: false,
             readers: [1; READERS],
             canary: Vec::new(),
@@ -357,7 +370,9 @@ impl World {
         for request in self.users.initial_requests(START_MS) {
             self.schedule_request(request, 1_500_000);
         }
-        for request in self.users.offers(START_MS + 20_000) {
+        // A machine with an offer of its own would rarely be idle for long enough to join the pool.
+        let pooled = if self.has_verified_jobs { POOL_MACHINES as usize } else { 0 };
+        for request in self.users.offers(START_MS + 20_000).into_iter().skip(pooled) {
             self.schedule_request(request, 20_000_000);
         }
         for worker in 0..self.workers.len() {
@@ -377,6 +392,9 @@ impl World {
             self.after(FAULT_PHASE_US - before, Event::Leave);
         }
         self.after(FAULT_PHASE_US, Event::Heal);
+        if self.has_verified_jobs {
+            self.begin_verified_jobs();
+        }
     }
 
     /// Runs the simulation to its end.
@@ -385,12 +403,13 @@ impl World {
     /// Returns the first invariant violation.
     pub fn run(&mut self) -> Result<SimSummary, Violation> {
         while let Some((at, event)) = self.queue.pop() {
-            if at > FAULT_PHASE_US + RECOVERY_PHASE_US {
-                break;
-            }
             self.now = at;
             self.trace.add(at);
             self.handle_event(event)?;
+            let is_settled = self.checks.verified.is_settled();
+            if at > FAULT_PHASE_US + if is_settled { RECOVERY_PHASE_US } else { SETTLEMENT_US } {
+                break;
+            }
         }
         self.finish()
     }
@@ -424,6 +443,7 @@ impl World {
                 self.fetched(node, incarnation, from, &reference)
             }
             Event::Burst => self.burst(),
+            Event::VerifiedJobs => self.step_verified_jobs(),
             Event::Read => self.begin_read(),
             Event::Send { requests } => self.send(&requests),
             Event::Submit { node, envelopes } => self.submit(node, envelopes),

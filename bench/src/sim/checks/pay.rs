@@ -35,14 +35,20 @@ impl PaymentChecker {
     fn moved(&mut self, first: FirstApplication<'_>, movement: &Movement) -> CheckResult {
         let index = first.seen.entry.index;
         match (movement.cause, movement.job()) {
-            (Cause::PayTraining | Cause::PayVerification | Cause::Fee, Some(job)) => {
+            (
+                Cause::PayTraining | Cause::PayVerification | Cause::Royalty | Cause::Fee,
+                Some(job),
+            ) => {
                 let paid_at = *self.settled.entry(job).or_insert(index);
                 ensure(NAME, paid_at == index, || {
                     format!("job {job} is paid at {paid_at} and again at {index}")
                 })?;
                 let row = first.after.job(job).map(|row| row.state);
-                ensure(NAME, row == Some(JobState::Settled), || {
-                    format!("job {job} is paid at {index} while {row:?}")
+                // An array job pays its royalties and their fee however it has ended.
+                let is_closed_array = matches!(movement.cause, Cause::Royalty | Cause::Fee)
+                    && first.after.array(job).is_some_and(|row| row.closed.is_some());
+                ensure(NAME, row == Some(JobState::Settled) || is_closed_array, || {
+                    format!("job {job} is paid at {index}, before it has ended")
                 })?;
                 let hold_row = first.after.hold(job);
                 let covered = hold_row.is_some_and(|row| {

@@ -1,7 +1,7 @@
 //! The entries that checkers are shown, and the type in which they report a violation.
 
 use matrixai_consensus::Committed;
-use matrixai_state::{Applied, State};
+use matrixai_state::{Applied, State, agreements::AgreementRow, ids::AgreementId};
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,4 +47,12 @@ pub struct FirstApplication<'a> {
     pub before: &'a State,
     /// The state after the log entry was applied.
     pub after: &'a State,
+}
+
+impl<'a> FirstApplication<'a> {
+    /// Returns the rental agreements that the log entry has made.
+    pub(super) fn new_agreements(self) -> impl Iterator<Item = &'a AgreementRow> {
+        let made = self.seen.applied.events.iter().filter(|event| event.kind == "agreement.made");
+        made.filter_map(move |event| self.after.agreement(AgreementId(event.subject)))
+    }
 }

@@ -25,7 +25,7 @@ fn admin(rng: &mut Rng) -> Key {
     bootstrap::key("admin", rng.below(ADMINS))
 }
 
-fn propose(action: Action, now_ms: u64) -> Kind {
+pub(super) fn propose(action: Action, now_ms: u64) -> Kind {
     let action = Some(v1::AdminAction { kind: Some(action) });
     Kind::Propose(v1::Propose { action, expires_ms: now_ms + PROPOSAL_LIFE_MS })
 }

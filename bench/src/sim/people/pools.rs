@@ -2,16 +2,15 @@
 //! enough independent parties for verification.
 
 use super::SimulatedUsers;
-use crate::sim::{bootstrap, client::Request};
+use crate::sim::{bootstrap, client::Request, verified::POOL_MACHINES};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{State, money::MAI};
 
-const NAME: &str = "simulated";
-const OWNERS: u64 = 2;
+pub(super) const NAME: &str = "simulated";
 
 impl SimulatedUsers {
     pub(super) fn pooling(&mut self, state: &State) -> Request {
-        let number = self.rng.below(OWNERS.min(self.machines));
+        let number = self.rng.below(POOL_MACHINES.min(self.machines));
         let (operator, owner) = (bootstrap::key("buyer", 0), bootstrap::key("owner", number));
         let (name, machine) = (NAME.to_owned(), self.machine(number).0.to_vec());
         let price_per_hour = (u128::from(self.rng.between(1, 4)) * MAI / 2).to_string();
@@ -19,7 +18,9 @@ impl SimulatedUsers {
         let choice = if state.pool(NAME).is_some() { self.rng.below(8) } else { 0 };
         let (signer, command) = match choice {
             0 => {
-                let (admission, duration_max_s) = ("defined(speed.fgemm)".to_owned(), 86_400);
+                // Verified jobs need the pool to have members from the start.
+                let admission = if self.has_customers { "" } else { "defined(speed.fgemm)" };
+                let (admission, duration_max_s) = (admission.to_owned(), 86_400);
                 let pool =
                     v1::CreatePool { name, price_per_hour, fee_bp, admission, duration_max_s };
                 (operator, Kind::CreatePool(pool))

@@ -1,7 +1,7 @@
 //! Builds the reports of simulated machines. A correct result is a hash of the inputs, and
 //! dishonest machines report a different hash.
 
-use super::Misbehaviour;
+use super::{Misbehaviour, verified::Participant};
 use crate::sim::drills;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, drilling, sha256, training};
@@ -22,6 +22,8 @@ pub(crate) struct Secrets {
     digests: BTreeMap<[u8; 20], Hash>,
     /// The trace root of each segment, by job, round and virtual worker.
     traces: BTreeMap<([u8; 20], u32, u32), Hash>,
+    /// The machine's identity in verified jobs, if it accepts them.
+    pub(super) participant: Option<Participant>,
 }
 
 impl Secrets {
@@ -147,7 +149,7 @@ impl Secrets {
                     .filter(|_| !array.speculative)
                     .chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
-                    let done = v1::BlocksDone {
+                    let mut done = v1::BlocksDone {
                         fuel: None,
                         tokens: 0,
                         job: array.job.to_vec(),
@@ -160,6 +162,9 @@ impl Secrets {
                             .to_vec(),
                         records: Vec::new(),
                     };
+                    if let Some(participant) = self.participant {
+                        participant.complete(array, &mut done);
+                    }
                     report(end, Kind::BlocksDone(done))
                 };
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
@@ -185,6 +190,14 @@ impl Secrets {
                 });
                 part.into_iter().chain(halves.into_iter().map(done)).collect()
             }
+            Task::Rerun(rerun) => {
+                let finding = self.participant.map(|of| of.rerun(rerun, behaviour.fails));
+                finding.into_iter().map(|kind| report(0, kind)).collect()
+            }
+            Task::CheckAnswer(check) => {
+                let finding = self.participant.and_then(|of| of.check_answer(check));
+                finding.into_iter().map(|kind| report(0, kind)).collect()
+            }
             Task::RowChallenge(rows) => {
                 let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
                 vec![report(
@@ -197,8 +210,6 @@ impl Secrets {
             | Task::PublishArtifacts(_)
             | Task::Steps(_)
             | Task::Check(_)
-            | Task::CheckAnswer(_)
-            | Task::Rerun(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
@@ -226,6 +237,10 @@ impl Secrets {
                 trace_root: self.traces.get(&(open.job, open.round, open.virtual_worker))?.to_vec(),
                 salt: segment_salt(key, &open.job, open.round, open.virtual_worker).to_vec(),
             }),
+            // Half of the machines use a grace period to finish their tasks and report them.
+            Task::ReturnChunks(_) if self.participant.is_some_and(|of| of.number % 2 == 1) => {
+                return None;
+            }
             // All leased chunks of tasks have already started, so none can be returned to the
             // scheduler.
             Task::ReturnChunks(back) => Kind::BlocksReturned(v1::BlocksReturned {

@@ -5,6 +5,7 @@ use super::{Event, RECOVERY_PHASE_US, SimSummary, World};
 use crate::sim::{
     checks::{CheckResult, Violation, ensure},
     clock::Micros,
+    worker::Misbehaviour,
 };
 
 /// The time before the end of the simulation at which the canary requests are sent.
@@ -32,6 +33,10 @@ impl World {
         }
         for worker in 0..self.workers.len() {
             self.workers[worker].cut_until = 0;
+            // A verified job would keep waiting for the tasks of a slow or unresponsive machine.
+            if self.has_verified_jobs && self.workers[worker].set_behaviour(Misbehaviour::none()) {
+                self.crash_worker(worker);
+            }
             self.after(1_000, Event::WorkerRestart { worker });
         }
         self.after(INTRODUCED_US, Event::Introduce);
@@ -49,6 +54,7 @@ impl World {
         let members = self.members();
         self.checks.log.converged(&members)?;
         self.checks.durable.check_retained(self.checks.log.last())?;
+        self.checks.verified.check_settled(&self.newest)?;
         self.compare_states()?;
         self.compare_archives()?;
         self.checks.linear.check(&self.checks.roots)?;

@@ -166,7 +166,7 @@ impl World {
         self.trace.add(entry.index);
         self.coverage.record_commands(&commands, &unread);
         let true_ms = self.true_ms();
-        self.checks.applied_first(first, true_ms, &commands)
+        self.checks.applied_first(first, true_ms, &commands, &mut self.coverage)
     }
 
     /// Handles a process that stopped itself, which is allowed only if it was removed or its disk

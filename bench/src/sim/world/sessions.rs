@@ -147,6 +147,11 @@ impl World {
         if !self.workers[worker].up || self.workers[worker].session.is_some() {
             return Ok(());
         }
+        // A worker declares its capacity once, which is refused before its enrolment. Verified jobs
+        // would stall on such a machine.
+        if self.has_verified_jobs && self.newest.machine(self.workers[worker].machine).is_none() {
+            return Ok(());
+        }
         let Some(process) = &self.host(node).process else {
             let pause = self.rng.between(DIAL_US.0, DIAL_US.1);
             self.dial_after(pause, worker);
