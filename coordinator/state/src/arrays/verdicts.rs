@@ -6,7 +6,7 @@
 
 use super::{lease, remaining, returns, verification};
 use crate::{
-    agreements::ending,
+    agreements::{contingent, ending},
     command::verification::AnswerFinding,
     context::Context,
     ids::{AgreementId, Hash, JobId, MachineId},
@@ -91,7 +91,9 @@ pub(super) fn give_up(state: &mut State, ctx: &mut Context, key @ (job, _): (Job
 
 /// Ends the rentals under which a machine has worked for a job, and refunds their locked pay.
 fn forfeit_pay(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
-    let current = state.machines.get(&machine).and_then(|row| row.agreement);
+    // A rental for a verified program has done no work for this job.
+    let row = state.machines.get(&machine).filter(|row| !contingent::excludes(state, row, job));
+    let current = row.and_then(|row| row.agreement);
     let is_for_job = |id: &AgreementId| {
         let row = state.agreements.get(id);
         row.is_some_and(|row| row.machine == machine && Some(row.buyer) == state.owner_of(job))

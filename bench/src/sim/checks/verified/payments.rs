@@ -13,6 +13,7 @@ use matrixai_proto::v1::command::Kind;
 use matrixai_state::{
     State,
     agreements::AgreementRow,
+    arrays::ProverStanding,
     closing::CloseReason,
     effect::{Cause, Reference},
     ids::{AccountId, AgreementId, MachineId},
@@ -102,6 +103,17 @@ impl Payments {
             }
             // A conviction in any other job or in drilling also refunds all locked pay.
             if state.machine(row.machine).is_some_and(|machine| machine.proven_wrong()) {
+                continue;
+            }
+            // A batch's rental also works for the buyer's other batches, whose checks can forfeit it.
+            let is_rejected_by = |other| {
+                state.owner_of(other) == Some(job.buyer)
+                    && state.provers(other).any(|of| of == (row.machine, ProverStanding::Rejected))
+            };
+            if !job.is_program()
+                && row.closed == Some(CloseReason::ProofRejected)
+                && state.newest_job_ids().any(is_rejected_by)
+            {
                 continue;
             }
             let (online_ms, term_ms) = (row.online_ms, row.duration_s * 1_000);
