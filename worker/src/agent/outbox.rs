@@ -125,11 +125,12 @@ impl Outbox {
         }
         let unbatched = UnbatchedReport { report, generation, due_ms };
         if is_array {
-            // Resent reports go before unsent ones, because the ledger counts chunks in order.
+            // Resent reports go before all that came after them, because the ledger counts chunks in
+            // order. Those have been sent fewer times.
             let first = self
                 .arrays
                 .iter()
-                .position(|other| other.generation == 0)
+                .position(|other| other.generation < generation)
                 .filter(|_| generation > 0);
             self.arrays.insert(first.unwrap_or(self.arrays.len()), unbatched);
             let oldest =
@@ -165,7 +166,9 @@ impl Outbox {
         let ready = |unbatched: &&UnbatchedReport| {
             unbatched.due_ms <= now && unbatched.generation == generation
         };
-        let count = self.arrays.iter().take(ARRAY_BATCH_REPORTS_MAX).take_while(ready).count();
+        // A batch that is refused repeatedly may exceed the burst of its owner's rate limit.
+        let reports_max = if generation > 1 { 1 } else { ARRAY_BATCH_REPORTS_MAX };
+        let count = self.arrays.iter().take(reports_max).take_while(ready).count();
         if count > 0 {
             let reports: Vec<Report> =
                 self.arrays.drain(..count).map(|unbatched| unbatched.report).collect();
@@ -247,7 +250,10 @@ impl Outbox {
             let refused = own.find(|verdict| verdict.code != 0);
             let transient =
                 refused.is_some_and(|verdict| TRANSIENT_REFUSALS.contains(&verdict.name.as_str()));
-            if transient && batch.generation < GENERATIONS_MAX {
+            // An array lease may have no deadline, so dropping its report would stall the job.
+            let is_rate_limited = refused.is_some_and(|verdict| verdict.name == "rate_limited")
+                && !is_batchable(&report.key);
+            if is_rate_limited || transient && batch.generation < GENERATIONS_MAX {
                 // Use a new command ID, because the ledger would only repeat the refusal for the
                 // old one.
                 self.insert(report, batch.generation + 1, now + RETRY_MS_MIN);
@@ -481,5 +487,25 @@ mod tests {
             again.iter().any(|(other, report)| *other != id && report.key == "drill/2/1"),
             "{again:?}"
         );
+    }
+
+    #[test]
+    fn array_reports_outlast_a_rate_limit_that_admits_only_one_at_a_time() {
+        let (mut outbox, mut accepted) = (Outbox::new([0; 32]), Vec::new());
+        for part in 0..3 {
+            outbox.add(Report { key: "array/a/1".to_owned(), part, payload: vec![1] }, 0);
+        }
+        for round in 0..60 {
+            let now = round * RETRY_MS_MIN;
+            for (id, batch) in outbox.due(now, false) {
+                let is_limited = round < 40 || batch.payload.len() > 1;
+                let name = if is_limited { "rate_limited" } else { "done" }.to_owned();
+                let verdict = Verdict { code: is_limited.into(), name, detail: String::new() };
+                let settled = outbox.acked(&id, &[verdict], now);
+                accepted
+                    .extend(settled.into_iter().map(|(report, refusal)| (report.part, refusal)));
+            }
+        }
+        assert_eq!(accepted, [(0, None), (1, None), (2, None)]);
     }
 }
