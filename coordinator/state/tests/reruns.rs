@@ -158,3 +158,17 @@ fn an_open_order_does_not_pay_for_a_machine_that_its_job_has_rejected() {
         ]
     );
 }
+
+#[test]
+fn a_job_that_stays_open_withholds_the_pay_of_an_ended_rental_for_only_a_day() {
+    let mut world = running("verify=50000 tasks=100");
+    run_lines(&mut world, "alice: end agreement=rm1 => done");
+    let is_paid = [23, 2].map(|hours| {
+        world.now_ms += hours * 3_600_000;
+        world.beat();
+        let rental = world.state.agreements().find(|row| row.id.0 == world.named("rm1"));
+        !rental.unwrap().paid.is_zero()
+    });
+    assert_eq!(is_paid, [false, true]);
+    assert!(!world.state.array(world.job("j")).unwrap().state.closed());
+}

@@ -33,6 +33,9 @@ use crate::{
 
 /// The interval at which the pay of a closed rental is reconsidered while it depends on checks, in ms.
 const UNDECIDED_RECHECK_MS: u64 = 10_000;
+/// The time after the end of a rental at which its pay stops waiting for the job, in ms. A buyer could
+/// otherwise withhold it forever by leaving the job open.
+const UNDECIDED_MS_MAX: u64 = 86_400_000;
 
 impl AgreementRow {
     /// Returns the amount that the seller has earned by `now_ms` but not yet received. That amount
@@ -132,7 +135,10 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
 
 /// Pays out the locked amount when the dispute window of a closed agreement ends.
 pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
-    if contingent::is_undecided(state, agreement) {
+    let closed_ms = state.agreements.get(&agreement).map_or(0, |row| row.closed_ms);
+    if contingent::is_undecided(state, agreement)
+        && ctx.now_ms.saturating_sub(closed_ms) < UNDECIDED_MS_MAX
+    {
         let due_ms = ctx.now_ms.saturating_add(UNDECIDED_RECHECK_MS);
         return change(state, agreement, |row| row.pay_ms = Some(due_ms));
     }
