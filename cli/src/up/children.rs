@@ -243,7 +243,7 @@ mod tests {
             let line = serde_json::json!({ "containers": policy, "containers_missing": "Install a part." });
             serde_json::from_value::<ReadyLine>(line).unwrap().rental_note()
         };
-        assert!(message("none").contains("cannot be rented. Install a part."));
+        assert!(message("none").contains("WASI modules. Install a part."));
         assert!(message("renters").ends_with("can be rented for containers. Install a part."));
     }
 }
