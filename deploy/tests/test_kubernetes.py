@@ -25,7 +25,9 @@ def test_a_manifest_fits_its_schema(manifest: dict[str, Any]) -> None:
 
 def pod_of(name: str) -> Any:
     found = next(of for of in MANIFESTS if (of["kind"], of["metadata"]["name"]) == ("StatefulSet", name))
-    return json.loads(json.dumps(found["spec"]["template"]["spec"]).replace("$(POD)", f"{name}-0"))
+    pod = json.dumps(found["spec"]["template"]["spec"]).replace("$(POD)", f"{name}-0")
+    # Unlike real pods, these share one network, in which the coordinator's relay has the port of the worker's metrics.
+    return json.loads(pod.replace("0.0.0.0:7690", "0.0.0.0:7691"))
 
 
 def start_pod(engine: Engine, name: str) -> Container:

@@ -1,7 +1,7 @@
 //! The ground truth of simulated verified jobs: verified programs, jobs in the virtual machine and
 //! inference batches.
 //!
-//! Artifacts are not simulated. A job's bundle hash instead encodes a [`JobScript`], which determines
+//! Artifacts are not simulated. A job's bundle hash instead encodes a `JobScript`, which determines
 //! every machine's results, and the hash of a machine's task records encodes that machine's number.
 //! Workers, the leader and the checkers can therefore derive any result without shared state.
 

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+#[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help text")]
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// A coordinator's HOST[:PORT], or several separated by commas, followed by # and the SHA-256
