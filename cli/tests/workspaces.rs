@@ -32,11 +32,15 @@ fn a_workspace_keeps_its_directory_and_ends_when_it_is_idle_or_its_rental_is_ove
     cluster.measure_workers();
     seller.stdout_of("offer make --price 0.5", &cluster.workers[0].text("machine"));
     buyer.stdout_of("faucet 10", "");
-    // The workspace must run on the machine that it pays for, although the buyer has one.
-    buyer.add_worker(&mut cluster, "");
     // The image's own program must not run.
     let config = json!({ "Env": ["PATH=/bin"], "Entrypoint": ["missing"] });
     images::save(&buyer.directory.join("box.tar"), &config);
+
+    // The buyer's own machine can run a workspace, but must not take one that rents another.
+    buyer.add_worker(&mut cluster, "programs = 'owner'\n");
+    let own = "rent --image box.tar --name own --budget 0 --idle 4s";
+    assert_eq!(type_into(&buyer, own, "exit 0").0, Some(0));
+    cluster.until("the buyer's machine is free", |_| state(&buyer, "own") == "completed");
 
     // The background work lasts longer than the idle time, and nobody is connected meanwhile.
     let work = "busybox timeout 8 sh -c 'while :; do :; done'; echo finished > project/result";
