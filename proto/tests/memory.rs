@@ -175,7 +175,7 @@ fn the_largest_real_messages_are_accepted() {
     };
     check_accepted(&v1::Checkpoint {
         files: (0..checkpoint::FILES_MAX).map(saved).collect(),
-        parts: Vec::new(),
+        ..Default::default()
     });
     check_accepted(&record(0, array::FILES_MAX));
 }

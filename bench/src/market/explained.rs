@@ -373,6 +373,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
         };
         Kind::SubmitTraining(v1::SubmitTraining {
             name: "book".into(),
+            verifier_query: String::new(),
             spec: Some(fixtures::spec()),
             order: Some(order),
             vault: Vec::new(),

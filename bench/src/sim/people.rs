@@ -444,6 +444,7 @@ impl SimulatedUsers {
         let vault = self.vault();
         Kind::SubmitTraining(v1::SubmitTraining {
             name: "digits".into(),
+            verifier_query: String::new(),
             spec: Some(spec),
             order: Some(order),
             vault,

@@ -35,8 +35,13 @@ mod tests {
     use super::*;
 
     fn array(saved: u64) -> v1::Array {
-        let stats =
-            v1::CheckpointFigures { saved_ms: 7, tasks: saved, bytes: 1_500_000, age_ms: 250_000 };
+        let stats = v1::CheckpointFigures {
+            saved_ms: 7,
+            tasks: saved,
+            bytes: 1_500_000,
+            age_ms: 250_000,
+            ..Default::default()
+        };
         v1::Array { tasks: 1, checkpoint: Some(stats), ..v1::Array::default() }
     }
 

@@ -56,6 +56,7 @@ impl Trainings {
         change(&mut spec, &mut order);
         let job = SubmitTraining {
             name: "a moment".into(),
+            verifier_query: String::new(),
             spec: Some(spec),
             order: Some(order),
             vault: Vec::new(),

@@ -384,6 +384,7 @@ fn submissions_are_checked() {
         };
         Kind::SubmitTraining(v1::SubmitTraining {
             name: name.into(),
+            verifier_query: String::new(),
             spec,
             order: Some(order),
             vault: Vec::new(),

@@ -271,6 +271,7 @@ fn training(name: &str) -> Kind {
     };
     Kind::SubmitTraining(SubmitTraining {
         name: name.to_owned(),
+        verifier_query: String::new(),
         spec: Some(spec),
         order: Some(order),
         vault: Vec::new(),

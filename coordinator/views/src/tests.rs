@@ -171,8 +171,13 @@ fn accounts_and_the_market_keep_their_fields() {
 
 #[test]
 fn a_checkpoint_has_an_age_once_there_is_one() {
-    let kept =
-        |tasks| v1::CheckpointFigures { saved_ms: 7, tasks, bytes: 1_500_000, age_ms: 250_000 };
+    let kept = |tasks| v1::CheckpointFigures {
+        saved_ms: 7,
+        tasks,
+        bytes: 1_500_000,
+        age_ms: 250_000,
+        ..Default::default()
+    };
     let of = |checkpoint| {
         let row = v1::Array { checkpoint, ..v1::Array::default() };
         array(&v1::Job { array: Some(row), ..v1::Job::default() })["checkpoint"].clone()

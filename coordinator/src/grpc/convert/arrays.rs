@@ -120,6 +120,11 @@ fn checkpoints(state: &State, id: JobId) -> v1::CheckpointFigures {
         age_ms: if saved_ms > 0 { state.now_ms().saturating_sub(saved_ms) } else { 0 },
         tasks: sets.len() as u64,
         bytes: sets.iter().map(|(_, set)| set.bytes).sum(),
+        manifest: sets
+            .first()
+            .filter(|_| state.array(id).is_some_and(|row| row.spec.tasks == 1))
+            .map(|(_, set)| set.manifest.to_vec())
+            .unwrap_or_default(),
     }
 }
 

@@ -296,6 +296,7 @@ impl Sim {
         };
         let submit = v1::SubmitTraining {
             name: "digits".into(),
+            verifier_query: String::new(),
             spec: Some(spec),
             order: Some(order),
             vault: Vec::new(),

@@ -137,6 +137,7 @@ impl TableJob {
         Uploader { client, signer, readers }.put(&self.data).await?;
         let command = v1::SubmitTraining {
             name: self.name.clone(),
+            verifier_query: String::new(),
             spec: Some(self.spec.clone()),
             order: Some(self.order.clone()),
             vault: readers.vault(),

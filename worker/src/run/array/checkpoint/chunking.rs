@@ -121,10 +121,11 @@ pub(super) fn manifest(listing: &Listing, parts: &[Part]) -> Checkpoint {
         path: file.path.clone(),
         bytes: file.bytes,
         executable: file.executable,
+        ..CheckpointFile::default()
     });
     let parts =
         parts.iter().map(|part| CheckpointPart { sha256: part.hash.to_vec(), bytes: part.bytes });
-    Checkpoint { files: files.collect(), parts: parts.collect() }
+    Checkpoint { files: files.collect(), parts: parts.collect(), ..Checkpoint::default() }
 }
 
 /// A reader of all files concatenated, each up to its listed size.

@@ -176,11 +176,15 @@ fn files_that_are_written_in_place_are_noticed() {
 
 #[test]
 fn invalid_manifests_are_refused() {
-    let file = |path: &str, bytes| CheckpointFile { path: path.into(), bytes, executable: false };
+    let file =
+        |path: &str, bytes| CheckpointFile { path: path.into(), bytes, ..Default::default() };
     let part = |bytes| CheckpointPart { sha256: vec![3; 32], bytes };
     let refused = |files, parts| {
-        let named =
-            [&checkpoint::head(ORIGIN)[..], &Checkpoint { files, parts }.encode_to_vec()].concat();
+        let named = [
+            &checkpoint::head(ORIGIN)[..],
+            &Checkpoint { files, parts, ..Default::default() }.encode_to_vec(),
+        ]
+        .concat();
         read(&named).unwrap_err()
     };
     for path in ["../a", "/etc/passwd", "a/../../b", ""] {
