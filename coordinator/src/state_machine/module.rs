@@ -28,7 +28,7 @@ pub(crate) struct Release {
 }
 
 /// All earlier releases, oldest first. Each can migrate the state of its predecessor.
-const RELEASED: [Release; 3] = [
+const RELEASED: [Release; 4] = [
     Release {
         last: 2,
         magic: b"MatrixAI/snapshot/v2\0",
@@ -43,6 +43,11 @@ const RELEASED: [Release; 3] = [
         last: 4,
         magic: b"MatrixAI/snapshot/v4\0",
         file: include_bytes!("../../rules/released/3.wasm.gz"),
+    },
+    Release {
+        last: 5,
+        magic: b"MatrixAI/snapshot/v5\0",
+        file: include_bytes!("../../rules/released/5.wasm.gz"),
     },
 ];
 

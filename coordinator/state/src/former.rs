@@ -8,7 +8,7 @@
 
 use crate::part::BadPage;
 
-/// The names of the tables and other parts of the state in a snapshot of rules version 4, in order.
+/// The names of the tables and other parts of the state in a snapshot of rules version 5, in order.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -23,6 +23,15 @@ const PARTS: &[&str] = &[
     "schedules", "checkpoint_folders", "checkpoints", "stakes", "drilled", "reward_epochs",
     "readings", "marks", "custodies", "readers", "features", "by_second",
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
+    "array_away", "array_suspended", "departed",
+    "step_sync", "step_jobs", "step_votes", "step_checkpoints", "step_checks",
+    "decoder_features",
+    "abilities", "gang_networks", "interactive",
+    "verifications", "unsampled", "answer_checks", "open_checks", "elected", "provers", "late_verifiers",
+    "reruns", "rerun_provers", "comparisons", "withheld", "track_records", "contingent",
+    "pools", "pool_names", "pool_members", "pool_machines", "pool_affiliations", "pool_sales",
+    "listings", "listings_on_sale", "listing_counts", "purchases", "royalties", "billed_tokens",
+    "trainable_listings", "token_meters",
 ];
 
 /// A function that converts a page of table rows from the previous release's format to the current
