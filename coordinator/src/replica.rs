@@ -42,7 +42,7 @@ use crate::{
 };
 use compaction::Compaction;
 use disk::DiskHealth;
-use matrixai_consensus::{Committed, LogStore, Node, ProposeError};
+use matrixai_consensus::{Committed, LogStore, Node, ProposeError, wire};
 use matrixai_proto::v1::PeerStatus;
 use matrixai_state::State;
 use std::{collections::VecDeque, sync::Arc};
@@ -297,6 +297,14 @@ impl<S: LogStore> Replica<S> {
         now: u64,
     ) {
         for message in raft {
+            // raft-rs believes the sender that a message names, so one coordinator could otherwise
+            // vote and acknowledge for all. A malformed message is rejected by `step`.
+            if let Ok((_, sender)) = wire::route(&message)
+                && sender != from
+            {
+                tracing::warn!(from, sender, "dropped a Raft message that names another sender");
+                continue;
+            }
             match self.node.step(&message) {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return self.stop(error.to_string()),

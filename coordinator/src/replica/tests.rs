@@ -45,6 +45,23 @@ fn a_command_is_answered_once_applied_and_is_on_every_replica() {
 }
 
 #[test]
+fn a_coordinator_cannot_acknowledge_entries_in_the_name_of_another() {
+    let (mut cluster, leader) = cluster_with_leader();
+    let committed = cluster.replica(leader).stats().committed;
+    let silent = cluster.other(leader);
+    cluster.partition(silent);
+    // The leader's own messages pass, but its follower's replies arrive from the wrong peer.
+    cluster.impostor = Some(leader);
+    cluster.submit(leader, 1, &signer(50), create());
+    cluster.settle();
+    assert_eq!(cluster.replica(leader).stats().committed, committed);
+
+    cluster.impostor = None;
+    cluster.advance(200);
+    assert!(cluster.replica(leader).stats().committed > committed);
+}
+
+#[test]
 fn a_follower_refuses_submissions() {
     let (mut cluster, leader) = cluster_with_leader();
     let follower = cluster.other(leader);

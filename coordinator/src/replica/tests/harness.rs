@@ -94,6 +94,8 @@ pub(super) struct TestCluster {
     policy: CompactionPolicy,
     genesis: Vec<u8>,
     partition: BTreeSet<u64>,
+    /// The peer as which the transport authenticates every sender, if any.
+    pub(super) impostor: Option<u64>,
     now: u64,
     commands: u64,
 }
@@ -112,7 +114,16 @@ impl TestCluster {
         let (genesis, dir) = (genesis(nodes, beat_ms), tempfile::tempdir().unwrap());
         let open = |id| Member::open(id, MemoryDisk::new(), dir.path(), &genesis, policy);
         let members = (1..=nodes).map(open).collect();
-        Self { members, dir, policy, genesis, partition: BTreeSet::new(), now: 0, commands: 0 }
+        Self {
+            members,
+            dir,
+            policy,
+            genesis,
+            partition: BTreeSet::new(),
+            impostor: None,
+            now: 0,
+            commands: 0,
+        }
     }
 
     fn member(&mut self, id: u64) -> &mut Member {
@@ -223,7 +234,7 @@ impl TestCluster {
 
     fn deliver(&mut self, from: u64, to: u64, raft: Vec<Vec<u8>>, status: Option<PeerStatus>) {
         if !self.partition.contains(&from) && !self.partition.contains(&to) {
-            self.on(to, Input::Peer { from, raft, status });
+            self.on(to, Input::Peer { from: self.impostor.unwrap_or(from), raft, status });
         }
     }
 
