@@ -51,7 +51,7 @@ mod gang;
 mod gang_failures;
 mod gang_networks;
 pub(crate) mod grace;
-mod interactive;
+pub(crate) mod interactive;
 pub(crate) mod invariants;
 pub(crate) mod job_dependencies;
 mod lease;

@@ -56,7 +56,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 134] = [
+const ORDER: [&str; 137] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -78,6 +78,7 @@ const ORDER: [&str; 134] = [
     "pools", "pool_names", "pool_members", "pool_machines", "pool_affiliations", "pool_sales",
     "listings", "listings_on_sale", "listing_counts", "purchases", "royalties", "billed_tokens",
     "trainable_listings", "token_meters",
+    "verifier_queries", "dissents", "dedicated",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables

@@ -3,8 +3,8 @@
 //! report their own trace roots before they can see the claimed ones. All results must be equal.
 //!
 //! If a replay differs from the claim, a third owner's machine replays the segment too, and the odd
-//! one out is guilty, whether prover or verifier. If there is no third machine, the proof is
-//! rejected, but no machine is suspended on a single accusation.
+//! one out is guilty, whether prover or verifier. If there is no third machine, or all three
+//! results differ, the proof is rejected, but no machine is suspended.
 
 pub(crate) mod draw;
 pub(crate) mod replay_leases;
@@ -353,9 +353,17 @@ fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(Machin
 /// unless one has already disagreed.
 fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
+    let Some(fingerprint) = replay.report.as_ref().map(ReplayReport::fingerprint) else { return };
     if replay.dissenter.is_some() {
-        return reject(state, ctx, job, segment);
+        if state.verdicts.dissents.get(&(job, segment)) == Some(&fingerprint) {
+            return reject(state, ctx, job, segment);
+        }
+        // At least one of the two verifiers is wrong, so only one credible accusation remains.
+        let reason =
+            format!("Two replays of segment {segment} differ from its proof and from each other.");
+        return settle::reject_as(state, ctx, job, segment, CloseReason::Undecided, &reason);
     }
+    state.verdicts.dissents.insert((job, segment), fingerprint);
     replay.state = ReplayState::Waiting;
     replay.dissenter = replay.verifier.take();
     ctx.event(
@@ -369,8 +377,8 @@ fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     assign(state, ctx, job);
 }
 
-/// Rejects a job whose claim differs from the replays of two owners. No machine is paid, and the
-/// prover is suspended.
+/// Rejects a job whose claim differs from the equal replays of two owners. No machine is paid, and
+/// the prover is suspended.
 fn reject(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let Some((machine, what)) = contradicted_claim(state, job, segment) else { return };
     member_status::mark_guilty(state, job, machine);

@@ -62,6 +62,8 @@ scenarios![
     inference_serving,
     inference_verifiers,
     interactive,
+    interactive_rentals,
+    verifier_queries,
     forms,
     lifecycle,
     limits,

@@ -51,6 +51,40 @@ fn with_two_machines_a_difference_rejects_and_suspends_nobody() {
     check_refunded(&sim, job, CloseReason::Undecided);
 }
 
+/// Each faulty verifier reports a different result, so no two machines agree.
+#[test]
+fn two_verifiers_that_differ_from_each_other_convict_nobody() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
+    let job = start(&mut sim, 1, spec(4, 1, REPLAY_ALL), JobState::Training);
+    sim.behaviour("m2").lie_replay = true;
+    sim.behaviour("m3").lie_replay = true;
+    assert_eq!(sim.until_closed(job), JobState::Rejected);
+    assert!(sim.job(job).reason.contains("from each other"), "{}", sim.job(job).reason);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Active);
+    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 0);
+    check_refunded(&sim, job, CloseReason::Undecided);
+}
+
+#[test]
+fn the_verifier_query_decides_which_machines_outside_the_job_may_read_it() {
+    let verifiers = |trusted: Option<&str>| {
+        let mut sim = market(&[128_000_000; 4], 4);
+        let query = trusted.map(|name| format!("machine == \"{}\"", sim.world.machine(name)));
+        let job =
+            sim.submit_with_verifiers(2, spec(8, 2, REPLAY_ALL), 3_600, query.unwrap_or_default());
+        assert_eq!(sim.until_closed(job), JobState::Settled);
+        let replays = sim.world.state.replays_of(job);
+        let mut names: Vec<String> =
+            replays.map(|row| sim.name_of(row.verifier.unwrap())).collect();
+        names.sort();
+        names.dedup();
+        names
+    };
+    assert_eq!(verifiers(None), ["m3", "m4"], "a job of an earlier client accepts any machine");
+    assert_eq!(verifiers(Some("m4")), ["m4"]);
+    assert_eq!(verifiers(Some("m1")), ["m1", "m2"], "the members check each other");
+}
+
 #[test]
 fn a_sealed_trace_that_nobody_computes_is_rejected() {
     let mut sim = market(&MIXED_SPEEDS, 3);

@@ -14,7 +14,7 @@
 
 use super::{change, contingent, pay, per_second, preemption};
 use crate::{
-    arrays::returns,
+    arrays::{interactive, returns},
     closing::CloseReason,
     command::market::EndAgreement,
     context::Context,
@@ -187,6 +187,7 @@ pub(crate) fn close(
         && array.and_then(|row| state.reruns(row.id)).is_some_and(|row| !row.is_exact);
     let is_blameless = reason == CloseReason::MachinesFailed || is_outvoted;
     let rated_reason = if is_blameless { CloseReason::Undecided } else { rated_reason };
+    let tenant = array.map(|row| row.id);
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) =
@@ -223,6 +224,7 @@ pub(crate) fn close(
         agreement,
         format!("The rental of machine {machine} has ended: {}.", reason.as_str()),
     );
+    interactive::on_supply_ended(state, ctx, tenant);
     match successor {
         _ if !held_machine => preemption::cancel(state, ctx, machine),
         Some(next) => hand_over(state, ctx, next.agreement, reason),

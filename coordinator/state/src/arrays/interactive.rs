@@ -3,16 +3,56 @@
 //!
 //! Such a job ends when its task is told to leave its machine. A batch job would wait for the
 //! owner's next machine instead, where an abandoned workspace would take the place of other work.
+//! A job that has ordered a machine is *dedicated*: it runs only on the rentals of that order
+//! ([`renting::admits`]), and ends when the order can supply no more.
 
-use super::close;
-use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
+use super::{close, grace, lease, renting};
+use crate::{closing::CloseReason, context::Context, ids::JobId, rows::time::Timer, state::State};
 
-/// Closes an interactive job whose task has been told to leave its machine.
-pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
-    if state.arrays.interactive.contains(&job)
-        && state.array_leases(job).any(|(_, lease)| lease.ends_ms().is_some())
-    {
-        let reason = "Its time on the machine is over.";
-        close::close(state, ctx, job, CloseReason::Buyer, reason);
+/// Registers a new interactive job, and whether it has ordered a machine.
+pub(super) fn configure(state: &mut State, job: JobId, rents: bool) {
+    state.arrays.interactive.insert(job, ());
+    if rents {
+        state.arrays.dedicated.insert(job, ());
     }
+}
+
+/// Handles the end of an order or a rental that belongs to the array job `job`, if any. The job's
+/// timer then finds out whether a replacement has been ordered.
+pub(crate) fn on_supply_ended(state: &mut State, ctx: &Context, job: Option<JobId>) {
+    if let Some(job) = job.filter(|job| state.arrays.dedicated.contains(job)) {
+        state.timers.set(ctx.now_ms, Timer::Job(job));
+    }
+}
+
+/// Closes an interactive job whose task has been told to leave its machine, or can get none.
+pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
+    if let Some((closed, reason)) = ending(state, job) {
+        close::close(state, ctx, job, closed, reason);
+    }
+}
+
+fn ending(state: &State, job: JobId) -> Option<(CloseReason, &'static str)> {
+    let row = state.arrays.rows.get(&job).filter(|_| state.arrays.interactive.contains(&job))?;
+    if let Some((_, lease)) = state.array_leases(job).next() {
+        lease.ends_ms()?;
+        let machine = state.machines.get(&lease.machine);
+        let reason = if machine.is_some_and(|machine| !grace::has_time(state, machine, &row.spec)) {
+            "Its rental has ended."
+        } else {
+            "Its time on the machine is over."
+        };
+        return Some((CloseReason::Buyer, reason));
+    }
+    if !state.arrays.dedicated.contains(&job)
+        || lease::has_active_rental(state, job)
+        || !renting::open_orders(state, job).is_empty()
+    {
+        return None;
+    }
+    Some(if lease::has_rented(state, job) {
+        (CloseReason::ProviderLost, "It has lost its machine, and no other could be rented for it.")
+    } else {
+        (CloseReason::Expired, "Its order ended before a machine could be rented for it.")
+    })
 }

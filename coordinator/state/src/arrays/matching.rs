@@ -1,14 +1,14 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
 //! for which accounts it works.
 
-use super::{gang_networks::NetworkKind, grace, lending, verification};
+use super::{gang_networks::NetworkKind, grace, lending, renting, verification};
 use crate::{
     agreements::contingent,
     command::arrays::Abilities,
     ids::{AccountId, JobId, MachineId},
     market::{attributes::MachineRows, query::preference::Preference},
     rows::{
-        arrays::{CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
+        arrays::{ArrayRow, CapacityRow, FAILURES_MAX, TaskRequirements, TrialStatus},
         machines::MachineRow,
     },
     state::State,
@@ -117,15 +117,21 @@ impl<'a> Matcher<'a> {
 
     /// Returns whether the machine can run a job's tasks.
     pub(super) fn fits(&self, job: JobId) -> bool {
-        let Self { state, row, capacity, described } = self;
+        let Self { state, row, described, .. } = self;
         let Some(array) = state.arrays.rows.get(&job) else { return false };
-        let needs = array.requirements();
         let described = || described.get_or_init(|| MachineRows::of(state, row));
+        self.is_capable(array) && (array.query.accepts_all() || array.query.accepts(described()))
+    }
+
+    /// Returns whether the machine could run a job's tasks if the job had no query.
+    pub(super) fn is_capable(&self, array: &ArrayRow) -> bool {
+        let Self { state, row, capacity, .. } = self;
+        let needs = array.requirements();
         allows(state, &needs, row)
             && is_large_enough(&needs, row, capacity)
+            && renting::admits(state, row, array.id)
             && grace::has_time(state, row, needs.spec)
-            && (needs.query.accepts_all() || needs.query.accepts(described()))
-            && !has_failed(state, job, row.id)
+            && !has_failed(state, array.id, row.id)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Machines that are rented for a single array job. The job has its own order, which ends with the
 //! job, as do all agreements that it produced.
 
-use super::verification;
+use super::{lease, verification};
 use crate::{
     agreements::ending,
     catalog::royalties,
@@ -10,7 +10,7 @@ use crate::{
     ids::{AccountId, AgreementId, JobId, OrderId},
     market::orders,
     outcome::Refusal,
-    rows::arrays::ArrayRow,
+    rows::{arrays::ArrayRow, machines::MachineRow},
     state::State,
 };
 
@@ -25,19 +25,38 @@ pub(super) fn rent(
     orders::place_with_id(state, ctx, owner, order, job.into(), Some(job))
 }
 
+/// Returns whether a machine's rental, or its lack of one, allows it to take tasks of a job.
+///
+/// A rental that was ordered for another job ends with that job. Batch tasks may use it until then,
+/// because they can run again elsewhere, but an interactive task would lose its files.
+pub(super) fn admits(state: &State, machine: &MachineRow, job: JobId) -> bool {
+    let rental = machine.agreement.and_then(|id| state.agreements.get(&id));
+    match rental.and_then(|rental| rental.original_order.as_ref()?.array) {
+        None => !state.arrays.dedicated.contains(&job),
+        Some(tenant) if tenant == job => true,
+        Some(tenant) => {
+            // A dedicated job can run nowhere else, so it gets the machine first.
+            let tenant_waits = state.arrays.dedicated.contains(&tenant)
+                && state.array_leases(tenant).all(|(_, lease)| lease.machine != machine.id);
+            let is_ending = state.arrays.rows.get(&tenant).is_none_or(|row| row.state.closed());
+            !(tenant_waits || is_ending || state.arrays.interactive.contains(&job))
+        }
+    }
+}
+
+/// Returns a job's orders that are waiting for machines.
+pub(super) fn open_orders(state: &State, job: JobId) -> Vec<OrderId> {
+    // If a rented machine was lost, a new order may have been placed for the rest of its rental.
+    let reorders = lease::rentals(state, job).filter_map(|id| state.agreements.get(&id)?.reorder);
+    let orders = reorders.chain([job.into()]);
+    orders.filter(|order| state.market.orders().find(order).is_some()).collect()
+}
+
 /// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended and
 /// its checks need no more verifiers. Its royalties are settled once all checks are decided.
 pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
-    let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
-    let rented: Vec<AgreementId> =
-        state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement).collect();
-    // If a rented machine was lost, a new order may have been placed for the rest of its rental.
-    let reorders = rented.iter().filter_map(|agreement| state.agreements.get(agreement)?.reorder);
-    let ordered: Vec<OrderId> = reorders
-        .chain([job.into()])
-        .filter(|order| state.market.orders().find(order).is_some())
-        .collect();
-    for order in ordered {
+    let rented: Vec<AgreementId> = lease::rentals(state, job).collect();
+    for order in open_orders(state, job) {
         orders::cancel(state, ctx, owner, &CancelOrder { order });
     }
     if royalties::are_reserved(state, job)
@@ -59,5 +78,5 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
 
 /// Returns the open order of a job that is waiting for rented machines.
 pub(super) fn waiting_order(state: &State, row: &ArrayRow) -> Option<OrderId> {
-    Some(OrderId::from(row.id)).filter(|order| state.market.orders().find(order).is_some())
+    open_orders(state, row.id).pop()
 }

@@ -30,6 +30,11 @@ impl State {
             }),
             query: query.text().to_string(),
             prefer: prefer.as_ref().map(|prefer| prefer.text().to_string()).unwrap_or_default(),
+            verifier_query: match self.custodies.verifier_query(*id) {
+                None => String::new(),
+                Some(query) if query.accepts_all() => "true".to_owned(),
+                Some(query) => query.to_string(),
+            },
             custody: self.custodies.get(id).map(Into::into),
             no_copies: !copies,
             away_s: self.arrays.away.get(id).copied(),

@@ -62,6 +62,7 @@ pub(crate) fn submit(
         network,
         interactive,
         verification: terms,
+        verifier_query,
         ..
     } = cmd;
     if !is_valid_name(&name) {
@@ -222,6 +223,7 @@ pub(crate) fn submit(
         Ok(quote) => quote,
         Err(refusal) => return refusal.into(),
     };
+    let rents = rent.is_some();
     let result = if every.is_empty() {
         open(state, ctx, row, program, after, rent)
     } else {
@@ -235,8 +237,12 @@ pub(crate) fn submit(
         outages::configure(state, id, away_s);
         gang_networks::configure(state, id, network);
         if interactive {
-            state.arrays.interactive.insert(id, ());
+            super::interactive::configure(state, id, rents);
         }
+        // The seller of a listing decides who may read it, so its verifiers are its hosts.
+        let is_checked = terms.is_some() || rerun_terms.is_some();
+        let restricts = is_checked && state.royalties(id).is_none();
+        state.custodies.restrict_verifiers(id, verifier_query.filter(|_| restricts));
         if let Some(terms) = terms {
             verification::configure(state, id, terms, is_serving);
         }

@@ -77,6 +77,8 @@ subsystem! {
         pub(super) gang_networks: Table<JobId, GangNetwork, 64> = "gang_networks",
         /// The jobs in whose only task their owner works through streams.
         pub(super) interactive: Table<JobId, (), 64> = "interactive",
+        /// The interactive jobs that have ordered a machine, and run on no other.
+        pub(super) dedicated: Table<JobId, (), 64> = "dedicated",
         /// The terms and totals of the checks of each inference job.
         pub(super) verifications: Table<JobId, VerificationRow, 16> = "verifications",
         /// The reports that wait for their sample, by job, beacon round and first task.

@@ -6,7 +6,9 @@
 
 use super::{
     assignments::rerun_assignment,
-    lending, matching, renting, reports, rerun_verdicts, reruns, verdicts,
+    lending,
+    matching::{self, Matcher},
+    renting, reports, rerun_verdicts, reruns, verdicts,
     verification::{self, ELECTED_MAX},
 };
 use crate::{
@@ -18,6 +20,7 @@ use crate::{
     },
     context::Context,
     ids::{AccountId, JobId, MachineId},
+    market::attributes::{MachineRows, OfferRows},
     outcome::{Detail, Outcome, Refusal},
     rows::{
         arrays::expected_ms,
@@ -209,14 +212,28 @@ fn dismiss_if_late(state: &mut State, ctx: &mut Context, key @ (job, _): (JobId,
 fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
     let Some(array) = state.arrays.rows.get(&job) else { return Vec::new() };
     let is_serving = state.verification(job).is_some_and(|row| row.is_serving);
+    // Without a verifier query, the job's own query limits who may read it. That of a serving job
+    // does not, because it only selects the machine that serves.
+    let is_trusted = |machine: &MachineRow| match state.custodies.verifier_query(job) {
+        Some(query) => {
+            let rental = machine.agreement.and_then(|id| state.agreement(id));
+            match rental.and_then(|rental| state.market.offers().get(&rental.offer)) {
+                Some(offer) => query.accepts(&OfferRows::of(state, offer)),
+                None => query.accepts(&MachineRows::of(state, machine)),
+            }
+        }
+        None => is_serving || matching::matches_query(state, &array.requirements(), machine),
+    };
     // A buyer could use machines that it owns or borrows to have an honest prover convicted at no
-    // cost. A batch's query limits who may read its prompts, while that of a serving job only
-    // selects the machine that serves.
+    // cost.
     let is_eligible = |machine: &&MachineRow| {
+        if !is_trusted(machine) {
+            return false;
+        }
         if state.reruns(job).is_some() {
             return matching::user(state, machine).is_some()
                 && matching::may_use(state, machine, buyer)
-                && matching::fits(state, machine.id, job);
+                && Matcher::of(state, machine.id).is_some_and(|matcher| matcher.is_capable(array));
         }
         machine.agreement.is_some()
             && machine.owner != buyer
@@ -224,7 +241,6 @@ fn candidates(state: &State, job: JobId, buyer: AccountId) -> Vec<Candidate> {
             && !contingent::excludes(state, machine, job)
             && state.abilities(machine.id).contains(Abilities::INFERENCE)
             && !verification::is_rejected(state, job, machine.id)
-            && (is_serving || matching::matches_query(state, &array.requirements(), machine))
     };
     let candidate = |machine: &MachineRow| Candidate {
         id: machine.id,

@@ -127,7 +127,9 @@ impl State {
         job: Option<JobId>,
     ) -> Eligibility {
         let mut eligibility = Eligibility::default();
-        for (machine, capacity) in usable_machines(self, needs.owner) {
+        let admitted = usable_machines(self, needs.owner)
+            .filter(|(machine, _)| renting::admits(self, machine, needs.job));
+        for (machine, capacity) in admitted {
             let conditions = [
                 true,
                 matching::allows(self, needs, machine),
@@ -327,6 +329,11 @@ impl State {
                         "The rental of its machines has ended, and nothing more is charged (`order \
                          list --all` shows why). It continues once you rent another machine with \
                          `order place --price market --for 1h --total MAI`; `stop` ends it."
+                            .to_owned()
+                    }
+                    None if usable_machines(self, row.owner).next().is_some() => {
+                        "Your machines are all rented for other jobs, and end with them. Give this \
+                         job a machine of its own with `--budget`."
                             .to_owned()
                     }
                     None => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {

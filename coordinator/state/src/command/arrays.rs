@@ -78,6 +78,9 @@ pub struct SubmitArray {
     pub reruns: Option<RerunTerms>,
     /// The listings of the catalog for whose use the job pays.
     pub listings: Option<RequestedListings>,
+    /// The condition for the job's verifiers. With `None`, they must satisfy `query`, unless the job
+    /// serves a model.
+    pub verifier_query: Option<Query>,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.

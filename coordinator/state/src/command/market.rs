@@ -148,6 +148,8 @@ pub struct SubmitTraining {
     pub order: OrderTerms,
     /// The vault of the job's data and models, or `None` if they are public.
     pub vault: Option<Vault>,
+    /// The condition for verifiers that are not members of the job, or `None` to accept any.
+    pub verifier_query: Option<Query>,
 }
 
 /// Reports that a rented machine spent time fetching images and inputs while no task was running.

@@ -2,6 +2,7 @@
 
 use crate::{
     ids::{AccountId, JobId},
+    market::query::Query,
     part::subsystem,
     table::Table,
 };
@@ -16,12 +17,26 @@ subsystem! {
         /// The grants of read access to jobs' private artifacts, as `(owner, vault, reader)`. A
         /// vault id groups the artifacts of one job and its retries.
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",
+        /// The condition that a job's verifiers must satisfy, for the jobs that have stated one.
+        pub(super) verifier_queries: Table<JobId, Query, 16> = "verifier_queries",
     }
 }
 
 impl Custodies {
     pub(crate) fn get(&self, job: &JobId) -> Option<&Custody> {
         self.rows.get(job)
+    }
+
+    /// Returns the condition that a job's verifiers must satisfy. Verifying a job means reading it.
+    pub(crate) fn verifier_query(&self, job: JobId) -> Option<&Query> {
+        self.verifier_queries.get(&job)
+    }
+
+    /// Stores the condition for the verifiers of a new job, if it has one.
+    pub(crate) fn restrict_verifiers(&mut self, job: JobId, query: Option<Query>) {
+        if let Some(query) = query {
+            self.verifier_queries.insert(job, query);
+        }
     }
 
     /// Stores the privacy settings of a new job, if it has any.

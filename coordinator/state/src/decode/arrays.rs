@@ -1,6 +1,9 @@
 //! Decodes the commands for array jobs from their wire forms.
 
-use super::{array, job, malformed, orders, preference, values::query};
+use super::{
+    array, job, malformed, orders, preference,
+    values::{optional_query, query},
+};
 use crate::{
     command::arrays::{
         Abilities, AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines,
@@ -70,6 +73,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         verification: c.verification.map(Into::into),
         reruns: c.reruns.map(Into::into),
         listings: c.listings.as_ref().map(super::catalog::requested).transpose()?,
+        verifier_query: optional_query(&c.verifier_query)?,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use super::{
     array, arrays, blocks, buyers, job, malformed, orders, post_hold, steps,
-    values::{money, optional_money},
+    values::{money, optional_money, optional_query},
 };
 use crate::{
     command::{
@@ -117,6 +117,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             spec: c.spec.ok_or_else(|| malformed("the spec is missing"))?.try_into()?,
             order: orders::terms(c.order.ok_or_else(|| malformed("the order is missing"))?)?,
             vault: (!c.vault.is_empty()).then(|| array("vault", &c.vault)).transpose()?,
+            verifier_query: optional_query(&c.verifier_query)?,
         }),
         Kind::CancelJob(c) => Command::CancelJob(CancelJob { job: job(&c.job)? }),
         Kind::TaskDone(c) => Command::TaskDone(TaskDone {

@@ -20,3 +20,8 @@ pub(super) fn query(text: &str) -> Result<Query, Refusal> {
     buyer::check_machine(&query).map_err(Refusal::BadQuery)?;
     Ok(query)
 }
+
+/// Parses a query that may be absent. The text `true` is present, although it accepts everything.
+pub(super) fn optional_query(text: &str) -> Result<Option<Query>, Refusal> {
+    (!text.is_empty()).then(|| query(text)).transpose()
+}

@@ -131,6 +131,7 @@ pub(crate) fn submit_training(
     }
     state.jobs.rows.insert(id, row);
     state.custodies.open(id, cmd.vault.map(|vault| Custody { vault, ..Custody::default() }));
+    state.custodies.restrict_verifiers(id, cmd.verifier_query.clone());
     limits::opened(state, owner);
     state.jobs.order.insert((ctx.index, id), ());
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));

@@ -5,6 +5,7 @@ use crate::{
     ids::{Hash, MachineId},
     money::Money,
 };
+use matrixai_protocol::sha256;
 use serde::{Deserialize, Serialize};
 
 /// The state of a verifier's replay of a training segment.
@@ -46,6 +47,14 @@ pub struct ReplayReport {
     pub accuracy: Accuracy,
     /// The fingerprints of the models that the verifier recomputed.
     pub remade: Vec<Hash>,
+}
+
+impl ReplayReport {
+    /// Returns a hash that is equal for two replays exactly if they computed the same results. The
+    /// accuracy is left out, because a majority of all verifiers decides it.
+    pub(crate) fn fingerprint(&self) -> Hash {
+        sha256(&[&self.trace_root, &self.delta, self.remade.as_flattened()])
+    }
 }
 
 /// A segment of a training job that was selected for verification by replay.

@@ -1,6 +1,7 @@
 //! The election of verifiers, which happens after the commit. A verifier's owner is neither the
 //! prover's owner nor the buyer. Machines outside the job that are offered within its price limit
-//! are preferred, and members are the fallback. A pool counts as one owner.
+//! and satisfy its verifier query are preferred, and members, which can read the job in any case,
+//! are the fallback. A pool counts as one owner.
 
 use super::{
     replay_leases::{self, Candidate},
@@ -12,6 +13,7 @@ use crate::{
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
     jobs::members,
+    market::attributes::OfferRows,
     rows::{
         jobs::{JobRow, JobState, MemberStatus},
         market::PriceClass,
@@ -76,15 +78,16 @@ pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Returns the machines outside the job that are offered within its price limit, each at its
-/// cheapest offer, in order of id. If there are too many offers, the cheapest are scanned, to
-/// within a price bucket of about a quarter.
+/// Returns the machines outside the job that are offered within its price limit and satisfy its
+/// verifier query, each at its cheapest offer, in order of id. If there are too many offers, the
+/// cheapest are scanned, to within a price bucket of about a quarter.
 fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
     let memory_bytes = members::memory_bytes(&job.spec);
     let needs_current_workers =
         job.spec.language().is_some_and(LanguageSpec::needs_current_workers);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
     let price_limit = job.order.price_limit;
+    let query = state.custodies.verifier_query(job.id);
     let affordable =
         state.open_offers_by_class().take_while(|(class, _)| *class <= PriceClass::of(price_limit));
     let seen = affordable.take(OFFERS_SCANNED_MAX).map(|(_, offer)| offer);
@@ -99,7 +102,8 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
                 || state.machines.features().contains(&row.id);
             row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads
         });
-        if free && offer.owner != job.owner {
+        let is_trusted = || query.is_none_or(|query| query.accepts(&OfferRows::of(state, offer)));
+        if free && offer.owner != job.owner && is_trusted() {
             let Candidate { price_per_hour, .. } =
                 found.entry(offer.machine).or_insert(Candidate {
                     machine: offer.machine,

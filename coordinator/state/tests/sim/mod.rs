@@ -286,6 +286,16 @@ impl Sim {
     }
 
     pub fn submit(&mut self, machines: u32, spec: v1::TrainingSpec, duration_s: u64) -> JobId {
+        self.submit_with_verifiers(machines, spec, duration_s, String::new())
+    }
+
+    pub fn submit_with_verifiers(
+        &mut self,
+        machines: u32,
+        spec: v1::TrainingSpec,
+        duration_s: u64,
+        verifier_query: String,
+    ) -> JobId {
         let order = v1::OrderTerms {
             machines,
             price_limit: (20 * MAI).to_string(),
@@ -296,7 +306,7 @@ impl Sim {
         };
         let submit = v1::SubmitTraining {
             name: "digits".into(),
-            verifier_query: String::new(),
+            verifier_query,
             spec: Some(spec),
             order: Some(order),
             vault: Vec::new(),

@@ -53,7 +53,10 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 ..v1::Program::default()
             }),
             gpus_e2: args.number("gpus_e2", 0) as u32,
-            query: args.get("query").unwrap_or_default().to_owned(),
+            query: args.get("on").map_or_else(
+                || args.get("query").unwrap_or_default().to_owned(),
+                |names| owners_query(world, names),
+            ),
             files_of: args
                 .get("files_of")
                 .into_iter()
@@ -123,6 +126,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
+            verifier_query: verifier_query(world, args),
             listings: super::catalog::used(world, args),
             verification: verification::terms(args),
             reruns: super::reruns::terms(args),
@@ -360,6 +364,7 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("closed", row.closed.map_or("", |closed| closed.as_str()).to_owned()),
         ("waiting", row.waiting.to_string()),
         ("leased", leased.to_string()),
+        ("reason", normalise_message(world, &row.reason)),
         ("suspended", suspended.count().to_string()),
         ("done", row.done.to_string()),
         ("failed", row.failed.to_string()),
@@ -393,4 +398,16 @@ fn sets(world: &World, id: JobId) -> String {
     let sets: Vec<String> =
         sets.iter().map(|(task, set)| format!("{task}:{}", name(set.manifest))).collect();
     sets.join(",")
+}
+
+/// Returns the verifier query of `verifiers=QUERY`, or of `trust=alice,bob`, which names owners.
+pub(super) fn verifier_query(world: &World, args: &Args<'_>) -> String {
+    let trusted = args.get("trust").map(|names| owners_query(world, names));
+    trusted.unwrap_or_else(|| args.get("verifiers").unwrap_or_default().to_owned())
+}
+
+/// Returns the query for the machines of the accounts in a comma-separated list of names.
+fn owners_query(world: &World, names: &str) -> String {
+    let ids: Vec<String> = names.split(',').map(|name| world.account(name).to_string()).collect();
+    format!("owner in {ids:?}")
 }
