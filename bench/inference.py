@@ -15,7 +15,18 @@ the Hugging Face cache. Each case prints one JSON object, and the exit status is
               Each machine's stream has 50 Mbit/s of its own.
     metered   The median time to the first token and the throughput of SmolLM2-135M on one rented machine, as the buyer's own model and as a
               listing that is sold by use. The billed tokens must equal those of the responses.
-    memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights.
+    memory    SmolLM2-360M answers and is fine-tuned on workers whose memory cgroups (version 1) hold a third of its weights. Such a
+              worker restarts itself with a frugal allocator, without which the kernel kills it during the fine-tuning.
+
+On two cores of an Intel Xeon, these costs limit the cases:
+
+    batch     The answers would take 23.9 s at the machines' summed speed. The checks add 1.1 s, and the answers take 1.5 s more than in a
+              single process. For 3.3 s the machines neither answer nor check, while they are rented, load the model, and wait for the beacon.
+    stages    The shared link carries 131 MB in each direction, which takes 21 of 28 s. The stages have 9, 9, 10 and 2 layers, since the last
+              one also has the output head and samples from 49,152 tokens.
+    layers    The cores are about 95 % busy. The links, the relay, the buyer and the coordinator take a quarter of a core, and a stage spends a
+              fifth of its time in the kernel, mostly clearing fresh memory. The pipeline holds KV caches for 192 sequences instead of 32, its
+              stages fetch each other's layers for the checks, and filling it takes 3 of 36 s.
 """
 
 import asyncio

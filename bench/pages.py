@@ -7,6 +7,7 @@ The script needs the dependencies of the pages' tests, nginx, and the `crowd` be
 of output is a JSON object, and the exit status is 1 if a target is missed.
 
 - first: the first paint of the market page of `matrixai up` with an empty cache, compared with nginx's welcome page (medians of 21).
+  The browser's start dominates it, so neither inlining the style sheet nor leaving out the script reaches the target.
 - people: the time from a new browser to a rented machine, and from the copied command to an offer. A script types faster than a person.
 - idle: the TCP payload in both directions while pages stay open and the network is drilling, excluding the first load. The result is
   scaled to an hour from MATRIXAI_IDLE_S (600) seconds.

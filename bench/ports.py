@@ -6,6 +6,11 @@ needs one. One client reaches it directly, and the other is behind a router that
 
 Each line of JSON gives download rates in Mbit/s, first without a limit and then with the machine's uplink limited to 100 Mbit/s. The last line gives
 the 99th percentile of the time that `matrixai account transfer` takes, idle and while the relay carries a download over the limited uplink.
+
+CPU time limits the unlimited link. QUIC processes every packet of at most 1,472 bytes in user space, while `ssh -L` leaves packets to the kernel. A
+forwarded port is also encrypted by both SSH and QUIC, and passes from the task's SSH server through the worker. On the direct path, encryption and
+copies each take about a tenth of the time, and no single copy takes much more than 1 %. The relay adds TLS on both of its connections, and takes about
+a quarter. Larger SSH packets, fewer QUIC acknowledgements and a single-threaded worker change the rate by less than it varies between runs.
 """
 
 import json
