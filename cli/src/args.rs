@@ -9,7 +9,9 @@ mod certs;
 mod cluster;
 mod context;
 mod coordinator;
+mod description;
 mod drill;
+mod groups;
 mod infer;
 mod job;
 mod machine;
@@ -21,7 +23,7 @@ mod proof;
 mod relay;
 mod rent;
 mod serve;
-mod shape;
+pub(crate) mod shape;
 mod share;
 mod ssh;
 mod table;
@@ -49,7 +51,6 @@ pub(crate) use proof::ProofCommand;
 pub(crate) use relay::RelayArgs;
 pub(crate) use rent::RentArgs;
 pub(crate) use serve::ServeArgs;
-pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
 pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
 pub(crate) use table::{TableArgs, date_order};
@@ -64,7 +65,7 @@ const GLOBAL_HEADING: &str = "Options of every command";
 
 /// A decentralised computing market and job scheduler.
 #[derive(Debug, Parser)]
-#[command(name = "matrixai", version, about, max_term_width = 100)]
+#[command(name = "matrixai", version, about)]
 pub(crate) struct Cli {
     /// Addresses of the coordinators to connect to, as comma-separated host:port pairs, or the name
     /// of a context that `login` has stored.
@@ -109,6 +110,7 @@ pub(crate) struct Defaulted {
     pub(crate) uses_current_context: bool,
 }
 
+// Each subcommand also has a row in `args/description.rs`, which decides its place in the help.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Subcommands {
     /// Start a complete local cluster and train a demo model on it.
@@ -233,6 +235,9 @@ pub(crate) enum Subcommands {
     ///
     /// For a receipt, this checks that a signed block contains it. For a proof written by
     /// `auditor`, this checks the evidence that coordinators misbehaved. No cluster is needed.
+    ///
+    /// This command checks signatures and recomputes no training. To check the computation itself,
+    /// use `proof verify` on a downloaded directory, or `job verify` on a job in the cluster.
     Verify(VerifyArgs),
     /// Inspect the log's blocks, their writers and block rewards.
     #[command(subcommand)]
@@ -289,41 +294,6 @@ pub(crate) enum Subcommands {
         /// Destination directory, created if it does not exist.
         folder: PathBuf,
     },
-}
-
-impl Subcommands {
-    /// Whether the subcommand can pay or reserve an account's money.
-    pub(crate) const fn may_spend(&self) -> bool {
-        use {AccountCommand as Account, JobCommand as Job, OrderCommand as Order};
-        matches!(
-            self,
-            Self::Train(_)
-                | Self::Run(_)
-                | Self::Rent(_)
-                | Self::Infer(_)
-                | Self::Serve(_)
-                | Self::Catalog(CatalogSubcommand::Buy(_) | CatalogSubcommand::Download { .. })
-                | Self::Open { .. }
-                | Self::Resend { .. }
-                | Self::Account(
-                    Account::Transfer { .. }
-                        | Account::Burn { .. }
-                        | Account::Pay { .. }
-                        | Account::Hold { .. }
-                        | Account::Post { .. }
-                )
-                | Self::Job(
-                    Job::Run(_)
-                        | Job::Submit { .. }
-                        | Job::Retry { .. }
-                        | Job::Append(_)
-                        | Job::Release { .. }
-                )
-                | Self::Order(Order::Place(_) | Order::Amend { .. } | Order::Renew { .. })
-                | Self::Offer(OfferCommand::Make { .. } | OfferCommand::Amend { .. })
-                | Self::Drill(DrillCommand::Publish { .. })
-        )
-    }
 }
 
 #[derive(Debug, Args)]

@@ -23,7 +23,7 @@ mod terminal;
 mod trace_export;
 mod up;
 
-use args::{Cli, Subcommands};
+use args::{Cli, Subcommands, shape};
 use clap::CommandFactory as _;
 use commands::CliContext;
 use connection::Connection;
@@ -65,9 +65,9 @@ fn main() -> ExitCode {
     if args.len() == 1 && std::io::stdout().is_terminal() {
         args.push("next".into());
     }
-    let cli = match args::read(&args) {
+    let cli = match shape::read(&args) {
         Ok(cli) => cli,
-        Err(error) => return report_parse_error(&error, args::wants_json(&args)),
+        Err(error) => return report_parse_error(&error, shape::wants_json(&args)),
     };
     let format = cli.output;
     run(cli).unwrap_or_else(|error| {
@@ -133,9 +133,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
             };
             let Connection { cluster, tls_ca, key, context: name } =
                 given.resolve(cli.defaulted)?;
-            if let Some(name) =
-                name.filter(|_| cli.defaulted.needs_cluster && subcommand.may_spend())
-            {
+            if let Some(name) = name.filter(|_| subcommand.description().may_spend) {
                 output::note(&format!(
                     "This command uses the context {name} and the key {}.",
                     key.display()

@@ -17,6 +17,8 @@ DIRECTORY = Path(__file__).resolve().parent
 MARKER = (
     "<!-- generate.py writes the rest of this page from the program's output. Do not edit it. -->\n"
 )
+# Each key shares most of its options with its value, so the reference lists only the differences.
+SIMILAR = {"matrixai job run": "matrixai run"}
 
 
 def pages(program: Command) -> dict[Path, str]:
@@ -39,7 +41,7 @@ def introduction(path: Path) -> str:
 def commands(program: Command) -> Iterator[str]:
     """Yields the Markdown blocks of the command reference."""
     yield "## Subcommands"
-    yield index(program)
+    yield from index(program)
     yield "## Global options"
     yield option_table(program.options)
     for command in list(program.walk())[1:]:
@@ -49,24 +51,43 @@ def commands(program: Command) -> Iterator[str]:
         yield "\n".join(
             ["```text", *(wrap(usage, indent="    ") for usage in command.usages), "```"]
         )
-        if command.subcommands:
-            yield index(command)
+        yield from index(command)
         own = [option for option in command.options if option not in program.options]
+        if command.name in SIMILAR:
+            model = next(other for other in program.walk() if other.name == SIMILAR[command.name])
+            own = [option for option in own if option not in model.options]
+            yield wrap(differences(command, model, has_own=bool(own)))
         for heading, options in groupby(own, key=lambda option: option.heading):
             if heading not in ("Arguments", "Options"):
                 yield f"**{heading}**"
             yield option_table(options, "argument" if heading == "Arguments" else "option")
 
 
-def index(parent: Command) -> str:
-    """Renders a table with a link to each subcommand of `parent`."""
-    rows = []
-    for command in parent.subcommands:
-        link = f"[`{command.name.split()[-1]}`](#{command.name.replace(' ', '-')})"
-        summary, *aliases = re.split(r" \[alias(?:es)?: (.*)\]$", command.summary)
-        note = f" Alias: {code_list(aliases[0])}." if aliases else ""
-        rows.append([link, sentence(summary) + note])
-    return table(["subcommand", "purpose"], rows)
+def differences(command: Command, model: Command, has_own: bool) -> str:
+    """Says how the options of `command` differ from those of `model`."""
+    synopses = {option.synopsis for option in command.options}
+    absent = [f"`{option.synopsis}`" for option in model.options if option.synopsis not in synopses]
+    text = f"This subcommand takes the arguments and options of {link(model, model.name)}"
+    text += f", except for these: {', '.join(absent)}." if absent else "."
+    return text + (" The following ones are added or differ." if has_own else "")
+
+
+def link(command: Command, text: str) -> str:
+    """Renders a link to the section of a subcommand."""
+    return f"[`{text}`](#{command.name.replace(' ', '-')})"
+
+
+def index(parent: Command) -> Iterator[str]:
+    """Yields a table of links for each group of the subcommands of `parent`."""
+    for group, members in groupby(parent.subcommands, key=lambda command: command.group):
+        if group:
+            yield f"**{group}**"
+        rows = []
+        for command in members:
+            summary, *aliases = re.split(r" \[alias(?:es)?: (.*)\]$", command.summary)
+            note = f" Alias: {code_list(aliases[0])}." if aliases else ""
+            rows.append([link(command, command.name.split()[-1]), sentence(summary) + note])
+        yield table(["subcommand", "purpose"], rows)
 
 
 def option_table(options: Iterable[Option], kind: str = "option") -> str:

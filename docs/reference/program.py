@@ -5,7 +5,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 # The program indents the description of an option by this many spaces.
@@ -16,7 +16,8 @@ DESCRIPTION_INDENT = " " * 10
 class Option:
     """An option or a positional argument."""
 
-    heading: str
+    # A global option is the same option under whichever heading a command lists it.
+    heading: str = field(compare=False)
     synopsis: str
     paragraphs: tuple[str, ...]
     # The bracketed notes after the description, such as ("default", "0") or ("alias", "--cpus").
@@ -35,6 +36,8 @@ class Command:
     """The program or one of its subcommands."""
 
     name: str
+    # The heading under which its parent lists it, or "" if that list has no headings.
+    group: str
     summary: str
     paragraphs: tuple[str, ...]
     usages: tuple[str, ...]
@@ -90,26 +93,35 @@ def output(arguments: Sequence[str]) -> str:
     return result.stdout
 
 
-def read_command(path: Sequence[str] = (), summary: str = "") -> Command:
+def read_command(path: Sequence[str] = (), group: str = "", summary: str = "") -> Command:
     """Parses the `--help` of a subcommand and, recursively, of the subcommands that it lists."""
     about, rest = output([*path, "--help"]).split("Usage: ", 1)
     usage, *sections = re.split(r"^(\S.*):\n", rest, flags=re.MULTILINE)
     options: list[Option] = []
     subcommands: list[Command] = []
     for heading, body in zip(sections[::2], sections[1::2], strict=True):
-        entries = split_entries(body, r" {2}\S" if heading == "Commands" else r" {2,6}\S")
         if heading == "Commands":
-            listed = [unwrap(entry).split(" ", 1) for entry in entries]
             subcommands += [
-                read_command([*path, name], text) for name, text in listed if name != "help"
+                read_command([*path, name], listed_under, text)
+                for listed_under, name, text in listed_subcommands(body)
+                if name != "help"
             ]
         else:
-            options += [parse_option(heading, entry) for entry in entries]
+            options += [parse_option(heading, entry) for entry in split_entries(body, r" {2,6}\S")]
     usages = re.split(r" (?=matrixai )", unwrap(usage))
     name = " ".join(["matrixai", *path])
     return Command(
-        name, summary, paragraphs(about), tuple(usages), tuple(options), tuple(subcommands)
+        name, group, summary, paragraphs(about), tuple(usages), tuple(options), tuple(subcommands)
     )
+
+
+def listed_subcommands(body: str) -> Iterator[tuple[str, str, str]]:
+    """Yields the group, the name and the summary of each entry in a list of subcommands."""
+    parts = ["", *re.split(r"^ (\S.*):\n", body, flags=re.MULTILINE)]
+    for group, entries in zip(parts[::2], parts[1::2], strict=True):
+        for entry in split_entries(entries, r" {2}\S"):
+            name, summary = unwrap(entry).split(" ", 1)
+            yield group, name, summary
 
 
 def split_entries(body: str, start: str) -> list[str]:

@@ -103,6 +103,13 @@ def test_the_generated_pages_are_up_to_date(program: Command) -> None:
             pytest.fail("\n".join([advice, *map(str.rstrip, changes[2:42])]), pytrace=False)
 
 
+def test_the_grouped_help_leads_to_every_subcommand(program: Command, tmp_path: Path) -> None:
+    assert all(command.group for command in program.subcommands)
+    run(["manual", str(tmp_path)]).check_returncode()
+    manual_pages = {page.stem for page in tmp_path.iterdir()}
+    assert {command.name.replace(" ", "-") for command in program.walk()} == manual_pages
+
+
 def test_the_variables_of_options_are_documented(program: Command) -> None:
     options = (option for command in program.walk() for option in command.options)
     variables = {

@@ -5,6 +5,13 @@ use clap::{Args, Subcommand};
 use matrixai_client::duration::{milliseconds, seconds, some_seconds};
 use std::path::PathBuf;
 
+/// The help headings of `cluster init`.
+const MEMBERS: &str = "Initial members";
+const NETWORK: &str = "Network and administrators";
+const PAYMENTS: &str = "Fees and deposits";
+const DRILLING: &str = "Drilling and effective power";
+const NEW_MONEY: &str = "Emission, burning and issued money";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Bootstrap a new cluster from the running coordinators listed in --cluster.
@@ -123,55 +130,55 @@ pub(crate) struct InviteArgs {
 pub(crate) struct InitArgs {
     /// Data directory of a coordinator that was started with --new-cluster. That coordinator and
     /// those that used its join tokens become the initial members; replaces --cluster and --tls-ca.
-    #[arg(long, value_name = "DIR", conflicts_with = "nodes")]
+    #[arg(long, value_name = "DIR", conflicts_with = "nodes", help_heading = MEMBERS)]
     pub(crate) data: Option<PathBuf>,
     /// An initial member, as printed in its startup ("ready") line:
     /// NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Repeat for each member; replaces the list in --cluster.
-    #[arg(long = "node", value_name = "NODE")]
+    #[arg(long = "node", value_name = "NODE", help_heading = MEMBERS)]
     pub(crate) nodes: Vec<String>,
     /// Copy of the bootstrap (founding) key of a coordinator on another machine; its startup line
     /// names the file. Use - to read one key per line from standard input. Keys of coordinators on
     /// this machine are found automatically.
-    #[arg(long = "bootstrap-key", visible_alias = "founding-key", value_name = "FILE")]
+    #[arg(long = "bootstrap-key", visible_alias = "founding-key", value_name = "FILE", help_heading = MEMBERS)]
     pub(crate) founding_keys: Vec<PathBuf>,
     /// Public key (hex) of an initial administrator; may be repeated. By default the account of
     /// --key.
-    #[arg(long = "admin", value_name = "PUBLIC_KEY")]
+    #[arg(long = "admin", value_name = "PUBLIC_KEY", help_heading = NETWORK)]
     pub(crate) admins: Vec<String>,
     /// Name of the network.
-    #[arg(long, default_value = "matrixai")]
+    #[arg(long, default_value = "matrixai", help_heading = NETWORK)]
     pub(crate) network: String,
     /// Create a test network, whose money has no value and comes from a faucet.
-    #[arg(long)]
+    #[arg(long, help_heading = NETWORK)]
     pub(crate) test: bool,
     /// Network fee on payments, in basis points (100 = 1%).
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, help_heading = PAYMENTS)]
     pub(crate) fee_bp: u32,
     /// Interval between rounds of the random beacon, e.g. 200ms or 1s.
-    #[arg(long = "beat", alias = "beat-ms", value_name = "TIME", default_value = "1s", value_parser = milliseconds)]
+    #[arg(long = "beat", alias = "beat-ms", value_name = "TIME", default_value = "1s", value_parser = milliseconds, help_heading = NETWORK)]
     pub(crate) beat_ms: u64,
     /// Number of administrators who must approve a change.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, help_heading = NETWORK)]
     pub(crate) admin_threshold: u32,
     /// Minimum balance that every account must keep, in MAI.
-    #[arg(long, default_value = "0")]
+    #[arg(long, default_value = "0", help_heading = PAYMENTS)]
     pub(crate) minimum_balance: String,
     /// Stake (security deposit) for each machine offered for rent, in MAI. If the owner cannot pay
     /// it, half of the machine's earnings are withheld until it is paid. The stake is destroyed if
     /// the machine cheats.
-    #[arg(long, default_value = "5")]
+    #[arg(long, default_value = "5", help_heading = PAYMENTS)]
     pub(crate) stake: String,
     /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none,
     /// "wrong_lose" credits the correct ones.
-    #[arg(long, default_value = "all_lose")]
+    #[arg(long, default_value = "all_lose", help_heading = DRILLING)]
     pub(crate) on_disagreement: String,
     /// Do not benchmark new machines automatically. An administrator must then publish drilling
     /// with `drill publish`.
-    #[arg(long)]
+    #[arg(long, help_heading = DRILLING)]
     pub(crate) no_measuring: bool,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = DRILLING)]
     pub(crate) power: PowerPolicyArgs,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = NEW_MONEY)]
     pub(crate) economy: EconomyArgs,
 }
 
@@ -205,7 +212,7 @@ pub(crate) struct EconomyArgs {
     /// Dispute period for which a machine's rental earnings stay locked, e.g. 30min. If a proof of
     /// its work is rejected in that time, the buyer is refunded. With 0, earnings are paid as soon
     /// as the agreement closes.
-    #[arg(long = "dispute", alias = "dispute-s", value_name = "TIME", default_value = "1h", value_parser = seconds)]
+    #[arg(long = "dispute", alias = "dispute-s", value_name = "TIME", default_value = "1h", value_parser = seconds, help_heading = PAYMENTS)]
     pub(crate) dispute_s: u64,
     #[command(flatten)]
     pub(crate) blocks: super::BlockPolicyArgs,

@@ -27,6 +27,9 @@ pub(crate) enum ProofCommand {
     /// For a model, this checks every claim of its receipt and replays the challenged training
     /// segments. For a batch, it traces every answer to its machine's commitment and recomputes 16.
     /// For a job in the virtual machine, it traces every result and replays 16 tasks.
+    ///
+    /// To check only the signatures of a receipt file, use `verify`. To recompute a job that is in
+    /// the cluster, without a downloaded proof, use `job verify`.
     Verify {
         /// Directory of the model, the batch or the receipt.
         folder: PathBuf,

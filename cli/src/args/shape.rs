@@ -1,7 +1,11 @@
 //! Usability adjustments to the parser: familiar aliases, help that fits the terminal, and
 //! suggestions only for likely typos.
 
-use super::{Cli, Defaulted};
+use super::{
+    Cli, Defaulted,
+    description::{self, Description},
+    groups,
+};
 use clap::{
     Arg, ArgMatches, Command, CommandFactory as _, Error, FromArgMatches as _,
     error::{ContextKind, ContextValue},
@@ -11,6 +15,8 @@ use std::{ffi::OsString, io::IsTerminal as _};
 
 /// The width of help text when the output is not a terminal, in columns.
 const WIDTH: usize = 80;
+/// The maximum width of help text on a terminal, in columns.
+const WIDTH_MAX: usize = 100;
 /// Aliases for subcommands, familiar from other tools. Within a command group, an alias refers to
 /// the first listed subcommand that exists, unless the group has a real subcommand of that name.
 const ALIASES: [(&str, &[&str]); 8] = [
@@ -22,37 +28,6 @@ const ALIASES: [(&str, &[&str]); 8] = [
     ("cancel", &["stop", "kill", "rm", "delete"]),
     ("stop", &["cancel", "kill", "rm", "delete"]),
     ("withdraw", &["rm", "delete"]),
-];
-/// The subcommands that do not contact a cluster, each with the global options that still apply to
-/// it.
-const OFFLINE_COMMANDS: [(&str, &[&str]); 27] = [
-    ("up", &["output"]),
-    ("context", &["output"]),
-    ("generate", &["output"]),
-    ("coordinator", &["tls_ca", "output"]),
-    ("coordinator settings", &[]),
-    ("coordinator key", &["output"]),
-    ("worker", &["tls_ca", "output"]),
-    ("worker settings", &[]),
-    ("worker limit", &["output"]),
-    ("worker pause", &["output"]),
-    ("worker drain", &["output"]),
-    ("worker resume", &["output"]),
-    ("share", &["tls_ca", "output"]),
-    ("certs", &["output"]),
-    ("completion", &[]),
-    ("account key", &["key", "output"]),
-    ("account backup", &["key", "output"]),
-    ("power replay", &["output"]),
-    ("proof show", &["output"]),
-    ("proof verify", &["output"]),
-    ("verify", &["output"]),
-    ("drill program", &["output"]),
-    ("drill digest", &["output"]),
-    ("drill selftest", &["output"]),
-    ("drill bench", &["output"]),
-    ("cluster snapshot inspect", &["output"]),
-    ("cluster snapshot restore", &["output"]),
 ];
 /// Default help texts for arguments that many subcommands share, by argument name.
 const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
@@ -76,38 +51,26 @@ const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
 /// # Errors
 /// Fails if the arguments are invalid, and also if help or the version was requested.
 pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
-    let wants_help = args.iter().any(|arg| arg == "help" || arg == "-h" || arg == "--help");
-    let mut command = command(wants_help);
+    let wants_help =
+        args.len() <= 1 || args.iter().any(|arg| arg == "help" || arg == "-h" || arg == "--help");
+    let mut command = command(wants_help, fixed_width());
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
-        let defaulted = defaulted_options(&matches);
-        Ok(Cli { defaulted, ..Cli::from_arg_matches_mut(&mut matches)? })
+        let (cluster, key) = (has_default(&matches, "cluster"), has_default(&matches, "key"));
+        let cli = Cli::from_arg_matches_mut(&mut matches)?;
+        let Description { needs_cluster, uses_current_context, .. } = cli.verb.description();
+        let defaulted = Defaulted { cluster, key, needs_cluster, uses_current_context };
+        Ok(Cli { defaulted, ..cli })
     });
     read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }
 
-/// Finds the options that have their defaults. `cluster init` never uses a known cluster, because
-/// it bootstraps a new one, and `cluster invite` finds its cluster in a data directory.
-fn defaulted_options(matches: &ArgMatches) -> Defaulted {
-    let (mut path, mut subcommand, mut needs_cluster) = (Vec::new(), matches, true);
-    while let Some((name, below)) = subcommand.subcommand() {
-        path.push(name);
-        subcommand = below;
-        needs_cluster &= !matches!(path[..], ["cluster", "init" | "invite"])
-            && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
-    }
-    let is_default = |option: &str| {
-        subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue)
-    };
-    let is_here = matches!(path[..], ["train" | "infer" | "serve"]) && subcommand.get_flag("here");
-    needs_cluster &= !is_here;
-    // The addresses of `auditor --join` need not belong to the current context's cluster.
-    let has_own_addresses = path == ["auditor"] && !is_default("join");
-    Defaulted {
-        cluster: is_default("cluster"),
-        key: is_default("key"),
-        needs_cluster,
-        uses_current_context: (needs_cluster && !has_own_addresses)
-            || matches!(path[..], ["account", "key" | "backup"] | ["cluster", "invite"]),
+/// Whether a global option was given neither on the command line nor in the environment.
+fn has_default(matches: &ArgMatches, option: &str) -> bool {
+    match matches.subcommand() {
+        Some((_, below)) => has_default(below, option),
+        None => {
+            matches.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue)
+        }
     }
 }
 
@@ -124,23 +87,31 @@ pub(crate) fn wants_json(args: &[OsString]) -> bool {
     }
 }
 
-/// Builds the complete command definition. If help was requested, the usage lines are wrapped to
-/// fit the terminal.
-fn command(wants_help: bool) -> Command {
-    let command = Cli::command();
-    let global_args: Vec<Arg> =
-        command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
-    let command = customise(command, "", &global_args, wants_help);
+/// Returns the width of help text in columns, or `None` on a terminal, where clap detects it.
+fn fixed_width() -> Option<usize> {
     let is_terminal = [
         std::io::stdout().is_terminal(),
         std::io::stderr().is_terminal(),
         std::io::stdin().is_terminal(),
     ];
-    // On a terminal, clap detects the width itself.
-    if is_terminal.contains(&true) || std::env::var_os("COLUMNS").is_some() {
-        command
+    (!is_terminal.contains(&true) && std::env::var_os("COLUMNS").is_none()).then_some(WIDTH)
+}
+
+/// Builds the complete command definition. If help was requested, the subcommands are grouped and
+/// the usage lines are wrapped to fit the terminal.
+fn command(wants_help: bool, width: Option<usize>) -> Command {
+    let with_width = |command: Command| match width {
+        Some(width) => command.term_width(width),
+        None => command.max_term_width(WIDTH_MAX),
+    };
+    let command = Cli::command();
+    let global_args: Vec<Arg> =
+        command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    let command = with_width(customise(command, "", &global_args, wants_help));
+    if wants_help {
+        groups::with_grouped_help(command, with_width(Command::new("matrixai")))
     } else {
-        command.term_width(WIDTH)
+        command
     }
 }
 
@@ -148,7 +119,7 @@ fn command(wants_help: bool) -> Command {
 /// hides irrelevant global options.
 fn customise(command: Command, path: &str, global_args: &[Arg], wants_help: bool) -> Command {
     let mut command = command.mut_args(with_default_help);
-    if let Some((_, relevant)) = OFFLINE_COMMANDS.iter().find(|(alone, _)| *alone == path) {
+    if let Some(relevant) = description::global_options(path) {
         let hidden = global_args.iter().filter(|arg| !relevant.contains(&arg.get_id().as_str()));
         command = command.args(hidden.map(|arg| arg.clone().hide_short_help(true)));
     }
@@ -300,7 +271,7 @@ mod tests {
 
     #[test]
     fn help_is_complete_and_fits() {
-        let mut whole = command(true).term_width(WIDTH);
+        let mut whole = command(true, Some(WIDTH));
         whole.build();
         let mut undocumented = Vec::new();
         visit_commands(&whole, "", &mut |path, command| {
@@ -324,6 +295,52 @@ mod tests {
             }
         });
         assert!(undocumented.is_empty(), "these have no help: {undocumented:?}");
+    }
+
+    #[test]
+    fn the_help_lists_every_visible_subcommand_once_under_a_heading() {
+        let program = Cli::command();
+        let visible = program.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+        let mut expected: Vec<&str> = visible.map(Command::get_name).chain(["help"]).collect();
+        expected.sort_unstable();
+        for line in ["matrixai -h", "matrixai --help", "matrixai help"] {
+            let help = typed(line).unwrap_err();
+            let list = help.split_once("\nCommands:\n").unwrap().1.split_once("\n\n").unwrap().0;
+            let (mut headings, mut listed) = (Vec::new(), Vec::new());
+            for line in list.lines() {
+                match line.split(' ').collect::<Vec<_>>()[..] {
+                    ["", heading] if !heading.is_empty() => headings.push(heading),
+                    ["", "", name, ..] if !name.is_empty() => listed.push((name, headings.len())),
+                    _ => {}
+                }
+            }
+            let all = ["Start:", "Programs:", "Models:", "Buy:", "Sell:", "Verify:", "Operate:"];
+            assert_eq!(headings, all, "{help}");
+            for placed in [("up", 1), ("run", 2), ("train", 3), ("share", 5), ("relay", 7)] {
+                assert!(listed.contains(&placed), "{placed:?} in {help}");
+            }
+            listed.sort_unstable();
+            assert_eq!(listed.iter().map(|(name, _)| *name).collect::<Vec<_>>(), expected);
+            assert!(list.contains("node]") && help.contains("--cluster"), "{help}");
+        }
+    }
+
+    #[test]
+    fn every_option_of_cluster_init_has_a_heading() {
+        let program = Cli::command();
+        let init = program.find_subcommand("cluster").unwrap().find_subcommand("init").unwrap();
+        let without: Vec<&Arg> =
+            init.get_arguments().filter(|arg| arg.get_help_heading().is_none()).collect();
+        assert!(without.is_empty(), "{without:?}");
+    }
+
+    #[test]
+    fn verify_and_proof_verify_name_the_similar_subcommands() {
+        for (path, other) in [("verify", "`proof verify`"), ("proof verify", "`verify`")] {
+            let help = typed(&format!("matrixai {path} --help")).unwrap_err();
+            let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(help.contains(other) && help.contains("`job verify`"), "{help}");
+        }
     }
 
     #[test]
