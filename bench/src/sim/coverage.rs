@@ -6,110 +6,38 @@ use super::{
     faults::{CrashPoint, TASKS},
 };
 use matrixai_coordinator::core::Reply;
-use matrixai_proto::v1::{admin_action::Kind as Action, command::Kind};
+use matrixai_proto::{
+    DESCRIPTORS,
+    v1::{admin_action::Kind as Action, command::Kind},
+};
 use matrixai_state::Refusal;
+use prost::Message as _;
+use prost_types::FileDescriptorSet;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     mem::{Discriminant, discriminant},
+    sync::LazyLock,
 };
 
 /// The names of all commands, as the variants of [`Kind`].
-const COMMANDS: &[&str] = &[
-    "CreateAccount",
-    "FaucetDraw",
-    "Transfer",
-    "EnrolMachine",
-    "RevokeMachine",
-    "PublishCampaign",
-    "CommitUnit",
-    "RevealUnit",
-    "ShowRows",
-    "ReportFinding",
-    "AttestMachine",
-    "MeasureNetwork",
-    "RestMachine",
-    "MakeOffer",
-    "WithdrawOffer",
-    "SubmitTraining",
-    "CancelJob",
-    "TaskDone",
-    "RoundReduced",
-    "SegmentReplayed",
-    "TraceOpened",
-    "TaskFailed",
-    "Propose",
-    "Approve",
-    "WithdrawProposal",
-    "HoldFunds",
-    "PostHold",
-    "VoidHold",
-    "Beat",
-    "MachineOnline",
-    "MachineLost",
-    "AttestRoot",
-    "AnnounceRules",
-    "PlaceOrder",
-    "AmendOrder",
-    "CancelOrder",
-    "AmendOffer",
-    "EndAgreement",
-    "RotateKey",
-    "RecoverAccount",
-    "SetPayout",
-    "AgreementStarted",
-    "RenewAgreement",
-    "BurnFunds",
-    "SubmitArray",
-    "BlocksDone",
-    "BlocksReturned",
-    "HoldJob",
-    "LendMachines",
-    "BorrowMachines",
-    "AppendTasks",
-    "DeclareCapacity",
-    "DeclareRoom",
-    "BlockPart",
-    "SaveCheckpoint",
-    "ShareJob",
-    "ReportFetching",
-    "CommitOwnUnit",
-    "EnterTicket",
-    "SignDraw",
-    "WriteBlock",
-    "AttestBlock",
-    "SignHandover",
-    "CreatePool",
-    "UpdatePool",
-    "JoinPool",
-    "LeavePool",
-    "PublishListing",
-    "WithdrawListing",
-    "BuyListing",
-    "AnswerChecked",
-    "RerunCompared",
-];
+static COMMANDS: LazyLock<Vec<String>> = LazyLock::new(|| variants("Command"));
 
 /// The names of all administrative actions, as the variants of [`Action`].
-const ACTIONS: &[&str] = &[
-    "AddNode",
-    "PromoteNode",
-    "RemoveNode",
-    "SetNodeAddress",
-    "SetFee",
-    "SetLimits",
-    "SetRole",
-    "SetThreshold",
-    "PublishCampaign",
-    "SwitchRules",
-    "SetMinimumBalance",
-    "Issue",
-    "Redeem",
-    "Grant",
-    "SetPowerPolicy",
-    "SetStake",
-    "SetDisagreement",
-    "SetBlocks",
+static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction"));
+
+const STEP_JOBS: &str = "step-synchronous training is not simulated";
+const SERVING_JOBS: &str = "jobs that serve a model are not simulated";
+
+/// The commands that no simulated party sends, each with the reason. The report names them, and a
+/// long campaign fails if it never sends any other command.
+const NOT_SIMULATED: [(&str, &str); 6] = [
+    ("CheckpointReached", STEP_JOBS),
+    ("SharesChecked", STEP_JOBS),
+    ("AggregatorLost", STEP_JOBS),
+    ("ModelDelivered", STEP_JOBS),
+    ("SampleAnswer", SERVING_JOBS),
+    ("ReserveTokens", SERVING_JOBS),
 ];
 
 /// A situation that a campaign must reach, because a check of verified jobs or pools would otherwise
@@ -262,25 +190,25 @@ impl Coverage {
         let gaps = self.gaps();
         json!({
             "commands": commands, "proposed": self.actions, "points": self.points, "crash_points": crash_points, "never": gaps,
-            "cases": cases,
+            "cases": cases, "not_simulated": BTreeMap::from(NOT_SIMULATED),
         })
     }
 
-    /// Returns the commands and proposals that were never sent, regardless of outcome.
+    /// Returns the commands and proposals that were never sent, regardless of outcome, except for
+    /// those that are known not to be simulated.
     pub fn unsent(&self) -> Vec<&'static str> {
-        let sent: BTreeSet<&str> = self.outcomes.keys().map(|(command, _)| *command).collect();
-        let commands = COMMANDS.iter().filter(|name| !sent.contains(**name));
-        commands
-            .chain(ACTIONS.iter().filter(|name| !self.actions.contains_key(**name)))
-            .copied()
-            .collect()
+        let sent = self.outcomes.keys().map(|(command, _)| *command);
+        let excused: BTreeSet<&str> = sent.chain(NOT_SIMULATED.map(|(name, _)| name)).collect();
+        let commands = COMMANDS.iter().filter(|name| !excused.contains(name.as_str()));
+        let actions = ACTIONS.iter().filter(|name| !self.actions.contains_key(*name));
+        commands.chain(actions).map(String::as_str).collect()
     }
 
     /// Returns the coverage gaps: commands that never succeeded, refusals that never occurred and
     /// crash points that were never hit.
     fn gaps(&self) -> Value {
-        let done = |name: &&&str| !self.outcomes.contains_key(&(**name, "done"));
-        let commands: Vec<_> = COMMANDS.iter().filter(done).collect();
+        let never_done = |name: &&'static str| !self.outcomes.contains_key(&(*name, "done"));
+        let commands: Vec<_> = COMMANDS.iter().map(String::as_str).filter(never_done).collect();
         let refused: BTreeSet<&str> = self.outcomes.keys().map(|(_, outcome)| *outcome).collect();
         let refusals =
             Refusal::ALL.iter().map(|(_, name, _)| *name).filter(|name| !refused.contains(name));
@@ -302,6 +230,16 @@ impl Coverage {
     }
 }
 
+/// Returns the names of the Rust variants of the `oneof` that makes up a protobuf message.
+fn variants(message: &str) -> Vec<String> {
+    let descriptors = FileDescriptorSet::decode(DESCRIPTORS).expect("the build wrote descriptors");
+    let files = descriptors.file.iter().filter(|file| file.package() == "matrixai.v1");
+    let mut messages = files.flat_map(|file| &file.message_type);
+    let found = messages.find(|found| found.name() == message).expect("the message exists");
+    let capitalised = |word: &str| word[..1].to_uppercase() + &word[1..];
+    found.field.iter().map(|field| field.name().split('_').map(capitalised).collect()).collect()
+}
+
 /// Returns an administrative action's name as in `admin.proto`.
 fn action_name(action: &Action) -> String {
     format!("{action:?}").split('(').next().unwrap_or_default().to_owned()
@@ -313,4 +251,40 @@ fn name(kind: &Kind) -> &'static str {
     let debug = format!("{kind:?}");
     let name = debug.split('(').next().unwrap_or_default();
     Box::leak(name.to_owned().into_boxed_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use matrixai_proto::v1;
+
+    /// Decodes a message in which only one field is set, for every field number in use.
+    fn each_field<M: prost::Message + Default>() -> impl Iterator<Item = M> {
+        (1..1_000).filter_map(|number| {
+            let mut bytes = Vec::new();
+            prost::encoding::bytes::encode(number, &Vec::<u8>::new(), &mut bytes);
+            M::decode(bytes.as_slice()).ok()
+        })
+    }
+
+    #[test]
+    fn the_listed_names_are_those_that_are_counted() {
+        let listed = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
+        let commands = each_field::<v1::Command>().filter_map(|command| command.kind);
+        assert_eq!(listed(&COMMANDS), commands.map(|kind| name(&kind).to_owned()).collect());
+        let actions = each_field::<v1::AdminAction>().filter_map(|action| action.kind);
+        assert_eq!(listed(&ACTIONS), actions.map(|kind| action_name(&kind)).collect());
+    }
+
+    #[test]
+    fn commands_that_are_not_simulated_are_reported_but_do_not_fail_a_campaign() {
+        let nothing = Coverage::default();
+        let (unsent, report) = (nothing.unsent(), nothing.to_json());
+        assert_eq!(unsent.len(), COMMANDS.len() + ACTIONS.len() - NOT_SIMULATED.len());
+        for (name, reason) in NOT_SIMULATED {
+            assert!(!unsent.contains(&name) && report["not_simulated"][name] == reason);
+            let never_done = report["never"]["done"].as_array();
+            assert!(never_done.is_some_and(|names| names.contains(&json!(name))), "{name}");
+        }
+    }
 }
