@@ -116,7 +116,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 13] = [
+    let forbidden: [(&str, &[&str]); 18] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -162,6 +162,23 @@ fn forbidden_edges_are_absent() {
         ("matrixai-kernels", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-training", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-proof", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-model", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-language", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-inference", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-vm", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        // Answers are protobuf messages that pass through channels, so this package needs `proto`
+        // and tokio. Workers and clients both use it, so it may depend on neither.
+        (
+            "matrixai-answers",
+            &[
+                "matrixai-state",
+                "matrixai-consensus",
+                "matrixai-coordinator",
+                "matrixai-worker",
+                "matrixai-client",
+                "matrixai-streams",
+            ],
+        ),
         (
             "matrixai-worker",
             &["matrixai-state", "matrixai-consensus", "matrixai-coordinator", "raft"],
@@ -210,6 +227,32 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
     }
 }
 
+/// The packages, besides the kernels, whose results other machines must reproduce bit for bit.
+const DETERMINISTIC: [&str; 9] = [
+    "proto/gradients",
+    "worker/answers",
+    "worker/devices",
+    "worker/inference",
+    "worker/language",
+    "worker/model",
+    "worker/proof",
+    "worker/training",
+    "worker/vm",
+];
+
+/// Clippy reads only the configuration nearest to a package, so each of them links to the kernels'.
+#[test]
+fn the_deterministic_packages_ban_platform_dependent_float_functions() {
+    let bans = fs::read_to_string(root().join("kernels/clippy.toml")).unwrap();
+    for function in ["f32::exp", "f64::exp", "f32::ln", "f32::tanh", "f32::powi", "f64::sin_cos"] {
+        assert!(bans.contains(&format!("path = \"{function}\"")), "{function} is not banned");
+    }
+    for package in DETERMINISTIC {
+        let own = fs::read_to_string(root().join(package).join("clippy.toml"));
+        assert!(own.is_ok_and(|own| own == bans), "{package} must link to kernels/clippy.toml");
+    }
+}
+
 #[test]
 fn licences_are_free() {
     let metadata = metadata();
@@ -250,36 +293,51 @@ fn paths_named(text: &str) -> Vec<String> {
     odd.filter(path).map(str::to_owned).collect()
 }
 
-/// The number of files in each package's largest import cycle. The numbers must never grow, and a
-/// change that shrinks a cycle must update them.
-const CIRCLES: [(&str, usize); 14] = [
-    ("coordinator/pages/src", 0),
-    ("coordinator/state/src", 4),
-    ("coordinator/src", 2),
-    ("cli/src", 3),
-    ("worker/src", 5),
-    ("worker/language/src", 0),
-    ("worker/inference/src", 0),
-    ("worker/model/src", 0),
-    ("cli/server/src", 0),
-    ("worker/training/src", 0),
-    ("consensus/src", 6),
-    ("kernels/src", 10),
-    ("proto/protocol/src", 3),
+/// The number of files in each package's largest import cycle. A package that is not listed has no
+/// cycle. The numbers must never grow, and a change that shrinks a cycle must update them.
+const CIRCLES: [(&str, usize); 15] = [
     ("bench/src", 5),
+    ("cli/src", 3),
+    ("cli/client/src", 5),
+    ("cli/tables/src", 6),
+    ("consensus/src", 6),
+    ("coordinator/src", 2),
+    ("coordinator/state/src", 4),
+    ("kernels/src", 10),
+    ("proto/src", 3),
+    ("proto/gradients/src", 2),
+    ("proto/protocol/src", 3),
+    ("proto/transport/src", 9),
+    ("worker/src", 5),
+    ("worker/answers/src", 3),
+    ("worker/container/src", 22),
 ];
+
+/// Returns the directory of each workspace member, relative to the repository.
+fn members(metadata: &Value) -> Vec<PathBuf> {
+    let (ids, top) = (&metadata["workspace_members"], &metadata["workspace_root"]);
+    let packages = metadata["packages"].as_array().unwrap().iter();
+    packages
+        .filter(|package| ids.as_array().unwrap().contains(&package["id"]))
+        .map(|package| Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap())
+        .map(|directory| directory.strip_prefix(top.as_str().unwrap()).unwrap().to_owned())
+        .collect()
+}
 
 #[test]
 fn import_cycles_only_shrink() {
-    let changed: Vec<String> = CIRCLES
-        .iter()
-        .map(|(sources, known)| (sources, known, circles::largest(&root().join(sources))))
-        .filter(|(_, known, circle)| circle.len() != **known)
-        .map(|(sources, known, circle)| {
-            format!("{sources} has a circle of {}, not {known}: {circle:#?}", circle.len())
-        })
-        .collect();
+    let mut known = BTreeMap::from(CIRCLES.map(|(sources, files)| (PathBuf::from(sources), files)));
+    let mut changed = Vec::new();
+    for sources in members(&metadata()).iter().map(|member| member.join("src")) {
+        let (files, circle) =
+            (known.remove(&sources).unwrap_or(0), circles::largest(&root().join(&sources)));
+        if circle.len() != files {
+            let (sources, found) = (sources.display(), circle.len());
+            changed.push(format!("{sources} has a cycle of {found}, not {files}: {circle:#?}"));
+        }
+    }
     assert!(changed.is_empty(), "{}", changed.join("\n"));
+    assert!(known.is_empty(), "these are not in the workspace: {known:?}");
 }
 
 /// The state machine's re-exports are a facade for other crates. Using them inside the crate would

@@ -8,6 +8,7 @@
 //! of a long job with the longest rounds, whose replays are negligible. Loading, evaluation and
 //! checkpoints are left out of both.
 #![allow(clippy::print_stdout)]
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces a simulation")]
 
 #[allow(dead_code)]
 #[path = "../tests/simulation/mod.rs"]

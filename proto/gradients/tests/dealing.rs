@@ -1,4 +1,5 @@
 //! Tests of the scheduler: whole jobs in the simulation, and single rules with scripted events.
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 mod simulation;
 

@@ -68,6 +68,7 @@ fn normal(n: u32) -> f32 {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 mod tests {
     use super::*;
     use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};

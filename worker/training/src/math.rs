@@ -158,6 +158,7 @@ pub(crate) fn transpose(from: &[f32], columns: usize, to: &mut [f32]) {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 mod tests {
     use super::*;
 

@@ -1,6 +1,7 @@
 //! Compares the SIMD kernels for stored weights with their definitions, and paged attention with
 //! the attention of training.
 #![allow(clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use super::{activations::ActivationGroup, format::from_half, reference::quantised_dot};
 use crate::{

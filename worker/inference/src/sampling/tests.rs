@@ -1,5 +1,6 @@
 //! The sampler against a reference that sorts the whole vocabulary, and its known answers.
 #![allow(clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use super::*;
 use matrixai_kernels::exact::WEIGHT_ONE;

@@ -1,4 +1,5 @@
 //! The engine's logits have the bits of training's, also if the layers are divided into stages.
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use crate::support::{
     LIMITS, answer, greedy, llama, lora, random_file, random_model, run, thread_pool, tokens,

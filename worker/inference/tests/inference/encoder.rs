@@ -1,4 +1,5 @@
 //! The BERT encoder against a plain implementation in f64, and its independence of the batch.
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use crate::support::{TestTensor, VOCABULARY, random_tensor, safetensors, thread_pool, tokens};
 use matrixai_inference::{Encoder, InferenceError};

@@ -27,6 +27,7 @@ pub(crate) fn gemm(
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 mod tests {
     use super::*;
 

@@ -1,5 +1,6 @@
 //! Tests the backward pass against finite differences of an independent f64 model.
 #![allow(clippy::unwrap_used)]
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use matrixai_protocol::philox::Draw;
 

@@ -12,7 +12,7 @@ use matrixai_protocol::language::Lora;
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config,
-    tokenizer::{CONFIG, GENERATION_CONFIG, ModelTextFiles, pin_class},
+    tokenizer::{CONFIG, GENERATION_CONFIG, ModelTextFiles, TOKENIZER, pin_class},
 };
 use std::{
     fs::{self, File},
@@ -33,6 +33,20 @@ const GGUF_IS_FROZEN: &str = "the weights of a GGUF file cannot be trained or me
 /// include an adapter config, and a full model otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelMetadata(ModelTextFiles);
+
+impl Pretrained {
+    /// Returns the metadata for saving the model with its adapter merged into the weights.
+    ///
+    /// # Errors
+    /// Fails if the config or the tokenizer files are invalid, or if the model is a GGUF file.
+    pub fn merged_metadata(&self) -> Result<ModelMetadata> {
+        let mut texts = self.texts.clone();
+        if texts.contains_key(TOKENIZER) {
+            self.tokenizer()?.save_eos_ids(&mut texts);
+        }
+        ModelMetadata::new(texts, None)
+    }
+}
 
 impl ModelMetadata {
     /// Builds the metadata from a model's config and tokenizer files. If `adapter` is given, only

@@ -4,7 +4,6 @@
 
 use super::{
     hyperparameters,
-    metadata::ModelMetadata,
     options::LanguageOptions,
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource, deferred_fingerprint, map_weights},
 };
@@ -181,18 +180,6 @@ impl Pretrained {
     pub fn check_adapter(&self, options: &LanguageOptions) -> Result<()> {
         let saved = self.adapter.as_ref().map(|(_, lora)| lora);
         hyperparameters::lora(options, &self.decoder, saved).map(drop)
-    }
-
-    /// Returns the metadata for saving the model with its adapter merged into the weights.
-    ///
-    /// # Errors
-    /// Fails if the config or the tokenizer files are invalid, or if the model is a GGUF file.
-    pub fn merged_metadata(&self) -> Result<ModelMetadata> {
-        let mut texts = self.texts.clone();
-        if texts.contains_key(TOKENIZER) {
-            self.tokenizer()?.save_eos_ids(&mut texts);
-        }
-        ModelMetadata::new(texts, None)
     }
 
     /// Downloads the weights if necessary, and maps the model and its adapter into memory for

@@ -1,5 +1,6 @@
 //! Tests the reference implementation: every gradient against finite differences in f64, and the
 //! scalar functions against known answers.
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use super::support::{digest, noise, scaled_kind};
 use crate::transformer::reference::{

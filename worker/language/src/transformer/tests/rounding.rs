@@ -1,5 +1,6 @@
 //! Tests that steps with integer gradients match the reference bit for bit, with every instruction
 //! set, any number of threads and any order of the examples.
+#![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
 use super::{
     support::*,
