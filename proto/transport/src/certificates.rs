@@ -237,13 +237,18 @@ pub(crate) fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 /// Reads a key file, which must be readable only by its owner.
-pub(crate) fn read_private_key(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let metadata =
-        fs::metadata(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })?;
-    if metadata.permissions().mode() & 0o077 != 0 {
+fn read_private_key(path: &Path) -> Result<Vec<u8>, TlsError> {
+    if permissions(path)? & 0o077 != 0 {
         return Err(TlsError::Exposed(path.to_owned()));
     }
     read_file(path)
+}
+
+/// Returns the mode of a file, or of the target of a symbolic link.
+pub(crate) fn permissions(path: &Path) -> Result<u32, TlsError> {
+    let metadata =
+        fs::metadata(path).map_err(|error| TlsError::Read { path: path.to_owned(), error })?;
+    Ok(metadata.permissions().mode())
 }
 
 fn load(files: &TlsFiles, bytes: Vec<Vec<u8>>) -> Result<Loaded, TlsError> {

@@ -81,7 +81,7 @@ impl Dialer {
     /// loopback and to the hosts in `NO_PROXY`.
     #[must_use]
     pub fn with_proxy_from_environment(self) -> Self {
-        Self { proxy: ProxySettings::read(|name| std::env::var(name).ok()).map(Arc::new), ..self }
+        Self { proxy: ProxySettings::from_environment().map(Arc::new), ..self }
     }
 
     /// Returns the proxy for a destination, or `None` if it is dialled directly.
@@ -164,6 +164,12 @@ pub fn untrusted_certificate(error: &(dyn Error + 'static)) -> Option<String> {
         Some(tls @ rustls::Error::InvalidCertificate(_)) => Some(tls.to_string()),
         _ => None,
     })
+}
+
+/// Whether a TLS server has refused HTTP/2, which gRPC needs. A coordinator's web server does that.
+pub fn refuses_http2(error: &(dyn Error + 'static)) -> bool {
+    let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+    causes(error).any(|cause| cause.downcast_ref::<rustls::Error>() == Some(&refusal))
 }
 
 /// Whether a call failed because the proxy denied access, which a retry cannot change.

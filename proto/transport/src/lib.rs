@@ -21,6 +21,7 @@ mod certificates;
 mod dial;
 mod pem;
 mod presented;
+mod probe;
 mod proxy;
 mod racing;
 pub mod settings;
@@ -37,11 +38,12 @@ pub use address::HostPort;
 pub use certificates::{Certificates, NodeTlsFiles, TlsError, TlsFiles};
 pub use dial::{
     AddressError, DialTarget, Dialer, ServerIdentity, closed_gracefully, denied_by_proxy,
-    timed_out, untrusted_certificate, was_reset,
+    refuses_http2, timed_out, untrusted_certificate, was_reset,
 };
 pub use pem::certificate_pem;
 pub use presented::presented_certificates;
-pub use proxy::InvalidProxy;
+pub use probe::{ServerKind, probe_server};
+pub use proxy::{InvalidProxy, proxy_for_url};
 pub use slots::{ConnectionSlot, ConnectionSlots};
 pub use stream::Stream;
 pub use web_certificate::WebCertificate;

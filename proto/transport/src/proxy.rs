@@ -1,5 +1,5 @@
 //! Connects through the HTTP proxy that `HTTPS_PROXY` names, with the CONNECT method (RFC 9110,
-//! section 9.3.6). TLS runs inside the tunnel, so the proxy sees only the coordinator's address.
+//! section 9.3.6). TLS runs inside the tunnel, so the proxy sees only the server's address.
 //! The proxy's URL may hold a password, and therefore appears in no message.
 
 mod exclusions;
@@ -9,6 +9,7 @@ mod tests;
 use crate::{HostPort, racing};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use exclusions::is_excluded;
+use http::Uri;
 use std::{fmt, io, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
@@ -16,6 +17,7 @@ use tokio::{
 };
 
 const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 /// The maximum length of the proxy's URL.
 const URL_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of the status line and headers of the proxy's response.
@@ -61,10 +63,31 @@ pub(crate) struct TunnelError {
     pub(crate) is_denied: bool,
 }
 
+/// Returns the URL of the proxy for an HTTP request to `url`, or `None` if its host is dialled
+/// directly. HTTP clients use this instead of their library's rules, so that the environment means
+/// the same for every connection. The result may contain a password.
+///
+/// # Errors
+/// Fails if the request needs a proxy whose URL is unusable.
+pub fn proxy_for_url(url: &Uri) -> Result<Option<String>, InvalidProxy> {
+    let Some(settings) = ProxySettings::from_environment() else { return Ok(None) };
+    Ok(settings.server_for(&destination(url))?.map(|server| server.url))
+}
+
+fn destination(url: &Uri) -> HostPort {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
+    let default_port = if url.scheme_str() == Some("http") { HTTP_PORT } else { HTTPS_PORT };
+    HostPort { host, port: url.port_u16().unwrap_or(default_port) }
+}
+
 impl ProxySettings {
+    pub(crate) fn from_environment() -> Option<Self> {
+        Self::read(|name| std::env::var(name).ok())
+    }
+
     /// Reads `https_proxy` and `no_proxy` through `variable`, each first in lower case and then in
     /// upper case. Returns `None` if no proxy is set.
-    pub(crate) fn read(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let either = |name: &str| {
             [name.to_owned(), name.to_uppercase()]
                 .iter()
@@ -92,15 +115,22 @@ impl ProxyServer {
             Some((scheme, rest)) => scheme.eq_ignore_ascii_case("http").then_some(rest)?,
             None => url,
         };
-        let (credentials, address) = match rest.rsplit_once('@') {
-            Some((user, address)) => {
-                let separator = if user.contains(':') { "" } else { ":" };
-                (Some(STANDARD.encode(percent_decode(&format!("{user}{separator}")))), address)
-            }
-            None => (None, rest),
-        };
+        let (userinfo, address) =
+            rest.rsplit_once('@').map_or((None, rest), |(userinfo, rest)| (Some(userinfo), rest));
         let address = HostPort::parse(address.strip_suffix('/').unwrap_or(address), HTTP_PORT)?;
-        Some(Self { address, credentials, url: format!("http://{rest}") })
+        let Some(userinfo) = userinfo else {
+            return Some(Self { url: format!("http://{address}"), address, credentials: None });
+        };
+        let (user, password) = userinfo.split_once(':').unwrap_or((userinfo, ""));
+        let [user, password] = [user, password].map(percent_decode);
+        // Libraries would misread a password in which `#` or `/` is not escaped.
+        let url =
+            format!("http://{}:{}@{address}", percent_encode(&user), percent_encode(&password));
+        Some(Self {
+            address,
+            credentials: Some(STANDARD.encode([user, password].join(&b':'))),
+            url,
+        })
     }
 
     async fn tunnel(&self, to: &HostPort) -> io::Result<TcpStream> {
@@ -172,6 +202,15 @@ async fn read_status(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<u16> {
     let head = String::from_utf8_lossy(&head);
     let code = head.lines().next().and_then(|line| line.split(' ').nth(1)?.parse().ok());
     code.filter(|code| (100..600).contains(code)).ok_or_else(invalid)
+}
+
+/// Escapes every byte except letters and digits as `%XX`.
+fn percent_encode(bytes: &[u8]) -> String {
+    let encode = |byte: &u8| match byte.is_ascii_alphanumeric() {
+        true => char::from(*byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    bytes.iter().map(encode).collect()
 }
 
 /// Decodes the `%XX` escapes of a URL, and keeps any other `%`.

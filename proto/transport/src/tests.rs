@@ -468,7 +468,28 @@ fn a_half_renewed_web_certificate_is_refused_until_its_key_follows() {
     assert!(web.refresh().unwrap_err().to_string().contains("not a usable key"));
     write_private(&key, &renewed.key, 0o600);
     assert!(web.refresh().unwrap() && !web.refresh().unwrap());
+}
 
-    fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
-    assert!(web.refresh().unwrap_err().to_string().contains("chmod 600"));
+#[test]
+fn a_group_may_read_the_key_of_a_web_server_but_not_that_of_a_node() {
+    let ca = TestCa::new();
+    let files = ca.issue(NODE, SystemTime::now());
+    let NodeTlsFiles { certificate, key, .. } = files.own.clone().unwrap();
+    // ACME clients name the current key with a symbolic link.
+    let link = ca.dir.path().join("privkey.pem");
+    std::os::unix::fs::symlink(&key, &link).unwrap();
+    for (mode, for_web, for_node) in [
+        (0o600, true, true),
+        (0o640, true, false),
+        (0o440, true, false),
+        (0o660, false, false),
+        (0o644, false, false),
+    ] {
+        fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        match crate::WebCertificate::read(&certificate, &link) {
+            Ok(_) => assert!(for_web, "{mode:o}"),
+            Err(error) => assert!(!for_web && error.to_string().contains("chmod 640"), "{mode:o}"),
+        }
+        assert_eq!(Certificates::read(files.clone()).is_ok(), for_node, "{mode:o}");
+    }
 }

@@ -2,7 +2,7 @@
 //! it need not name a node key. Like the cluster's certificates, it is reloaded periodically.
 
 use crate::certificates::{
-    TlsError, VERSIONS, certificates, content_error, provider, read_file, read_private_key,
+    TlsError, VERSIONS, certificates, content_error, permissions, provider, read_file,
     refresh_periodically,
 };
 use rustls::{
@@ -79,9 +79,20 @@ impl fmt::Debug for WebCertificate {
     }
 }
 
+/// Reads a key file, which its group may read too. ACME clients and systemd's credentials give a
+/// service its key in that way, because the file stays root's.
+fn read_key(path: &Path) -> Result<Vec<u8>, TlsError> {
+    if permissions(path)? & 0o027 != 0 {
+        let what = "the private key is open to all users, or its group can change it: run chmod \
+                    640 or chmod 600 on it";
+        return Err(content_error(path, what));
+    }
+    read_file(path)
+}
+
 fn load(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(certificate, &read_file(certificate)?)?;
-    let private = PrivateKeyDer::from_pem_slice(&read_private_key(key)?)
+    let private = PrivateKeyDer::from_pem_slice(&read_key(key)?)
         .map_err(|error| content_error(key, error))?;
     let certified = CertifiedKey::from_der(chain, private, &provider()).map_err(|error| {
         content_error(key, format!("is not a usable key for {} ({error})", certificate.display()))

@@ -4,6 +4,7 @@
 
 use crate::{environment, error::HubError, retry};
 use matrixai_protocol::language::HubModel;
+use matrixai_transport::proxy_for_url;
 use std::{
     fmt,
     io::Read,
@@ -11,8 +12,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 use ureq::{
-    Agent, Body,
-    http::Response,
+    Agent, Body, Proxy,
+    http::{Response, Uri},
     tls::{Certificate, RootCerts, TlsConfig},
 };
 
@@ -24,7 +25,7 @@ const PAUSE_SLICE: Duration = Duration::from_millis(100);
 const LINKED_TAG: &str = "x-linked-etag";
 
 /// The HTTP agent, created on the first request so that certificates are loaded only when needed.
-/// It takes proxy settings from the environment.
+/// It has no proxy, because [`proxy`] chooses one for each request.
 static AGENT: LazyLock<Agent> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
@@ -37,6 +38,7 @@ static AGENT: LazyLock<Agent> = LazyLock::new(|| {
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
     Agent::config_builder()
         .tls_config(tls.build())
+        .proxy(None)
         .user_agent(concat!("matrixai/", env!("CARGO_PKG_VERSION")))
         .accept_encoding("identity")
         .http_status_as_error(false)
@@ -207,10 +209,9 @@ impl Remote {
             {
                 call = call.header("authorization", format!("Bearer {token}"));
             }
+            let call = call.config().proxy(proxy(&url)?).build();
             let response = call.call().map_err(|error| match error {
-                ureq::Error::BadUri(_) => {
-                    HubError::Unreachable("its address is not an http or https URL".to_owned())
-                }
+                ureq::Error::BadUri(_) => invalid_url(),
                 error => HubError::Unreachable(error.to_string()),
             })?;
             let described = matches!(request, Request::Head)
@@ -244,6 +245,18 @@ impl fmt::Debug for Remote {
             .field("endpoint", &self.endpoint.rsplit('@').next())
             .finish_non_exhaustive()
     }
+}
+
+/// Returns the proxy for a URL, by the same rules as for connections to coordinators.
+fn proxy(url: &str) -> Result<Option<Proxy>, HubError> {
+    let unusable = |error: &dyn fmt::Display| HubError::Unreachable(error.to_string());
+    let chosen = proxy_for_url(&url.parse::<Uri>().map_err(|_| invalid_url())?);
+    let chosen = chosen.map_err(|error| unusable(&error))?;
+    chosen.map(|url| Proxy::new(&url)).transpose().map_err(|error| unusable(&error))
+}
+
+fn invalid_url() -> HubError {
+    HubError::Unreachable("its address is not an http or https URL".to_owned())
 }
 
 pub(crate) fn is_commit(revision: &str) -> bool {

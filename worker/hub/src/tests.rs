@@ -328,3 +328,37 @@ fn eviction_keeps_recently_used_files_and_running_downloads() {
     server.hub().trim(12).unwrap();
     assert_eq!(texts.map(|text| server.blob(text).exists()), [true, true, false, true]);
 }
+
+/// The test runs itself again with each environment. The address 0.0.0.0 leads to this machine, but
+/// is not exempt from the proxy as loopback is.
+#[test]
+fn the_proxy_is_chosen_as_for_coordinators() {
+    if let Ok(endpoint) = std::env::var("MATRIXAI_TEST_ENDPOINT") {
+        let cache = TempDir::new().unwrap();
+        let hub = Hub::new(&endpoint, cache.path().to_owned());
+        hub.remote.describe(&model(), "config.json").unwrap_err();
+        return;
+    }
+    let [server, proxy] = [404, 403].map(|status| Server::new(move |_| answer(status, "", "")));
+    let (remote, socks) = (server.url.replace("127.0.0.1", "0.0.0.0"), "socks5://127.0.0.1:1");
+    let url = &proxy.url.replace("//", "//me:p#ss@")[..];
+    let with_port = &format!("other.test, {}", &remote["http://".len()..])[..];
+    for (endpoint, variables, expected) in [
+        (&remote, &[("HTTPS_PROXY", url), ("ALL_PROXY", socks)][..], [0, 1]),
+        (&remote, &[("https_proxy", url), ("HTTPS_PROXY", socks)], [0, 1]),
+        (&remote, &[("HTTPS_PROXY", url), ("NO_PROXY", "0.0.0.0/8")], [1, 0]),
+        (&remote, &[("HTTPS_PROXY", url), ("NO_PROXY", with_port)], [1, 0]),
+        (&remote, &[("HTTPS_PROXY", socks)], [0, 0]),
+        (&server.url, &[("HTTPS_PROXY", url)], [1, 0]),
+    ] {
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        again.args(["--exact", "tests::the_proxy_is_chosen_as_for_coordinators"]).env_clear();
+        again.env("MATRIXAI_TEST_ENDPOINT", endpoint).envs(variables.iter().copied());
+        let output = String::from_utf8(again.output().unwrap().stdout).unwrap();
+        assert!(output.contains("1 passed"), "{output}");
+        // The header is that for `me:p#ss`, in the lower case in which requests are recorded.
+        let counts = [server.request_count("head "), proxy.request_count("basic bwu6ccnzcw==")];
+        assert_eq!(counts, expected, "{endpoint} with {variables:?}");
+        [&server, &proxy].iter().for_each(|server| server.requests.lock().unwrap().clear());
+    }
+}

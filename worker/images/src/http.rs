@@ -7,14 +7,15 @@ use crate::{
     network::{Network, blocked_networks},
     retry::{Cause, Failure},
 };
+use matrixai_transport::proxy_for_url;
 use std::{
-    io,
+    fmt, io,
     net::SocketAddr,
     sync::{Arc, LazyLock},
     time::Duration,
 };
 use ureq::{
-    Agent, Body, Proxy,
+    Agent, Body, Proxy, RequestBuilder,
     config::Config,
     http::{Response, Uri},
     tls::{Certificate, RootCerts, TlsConfig},
@@ -41,11 +42,11 @@ static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
     tls.build()
 });
 
-/// An HTTP client. It lacks `Debug`, because a proxy URL may contain a password.
+/// An HTTP client.
 pub(crate) struct Http {
-    direct: Agent,
-    /// The HTTP agent for all hosts except loopback.
-    external: Agent,
+    agent: Agent,
+    /// Whether requests go through the proxy that the environment names.
+    uses_proxy: bool,
 }
 
 /// A resolver that returns only addresses that untrusted jobs may reach. The client dials exactly
@@ -73,14 +74,14 @@ impl Http {
     /// Creates an unrestricted client for a user's own requests, using the proxy from the
     /// environment.
     pub(crate) fn unrestricted() -> Self {
-        Self { direct: config(None).into(), external: config(Proxy::try_from_env()).into() }
+        Self { agent: config().into(), uses_proxy: true }
     }
 
     /// Creates a client restricted by `guard`. It uses no proxy, because a proxy would resolve
     /// names without the check.
     pub(crate) fn guarded(guard: AddressGuard) -> Self {
-        let agent = Agent::with_parts(config(None), DefaultConnector::default(), guard);
-        Self { direct: agent.clone(), external: agent }
+        let agent = Agent::with_parts(config(), DefaultConnector::default(), guard);
+        Self { agent, uses_proxy: false }
     }
 
     pub(crate) fn request(
@@ -94,8 +95,8 @@ impl Http {
         for _ in 0..=REDIRECTS_MAX {
             let same_origin = url.scheme() == first.scheme() && endpoint(&url) == endpoint(first);
             let mut call = match method {
-                Method::Get => self.agent(&url).get(&url),
-                Method::Head => self.agent(&url).head(&url),
+                Method::Get => self.agent.get(&url),
+                Method::Head => self.agent.head(&url),
             };
             for (name, value) in headers
                 .iter()
@@ -104,7 +105,8 @@ impl Http {
             {
                 call = call.header(name, value);
             }
-            let response = call.call().map_err(|error| unreachable(&url, &error))?;
+            let response =
+                self.routed(call, &url)?.call().map_err(|error| unreachable(&url, &error))?;
             match (response.status().as_u16(), header(&response, "location")) {
                 (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location)?,
                 _ => return Ok(HttpResponse { response, same_origin }),
@@ -117,14 +119,20 @@ impl Http {
     }
 
     pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, Failure> {
-        self.agent(url)
-            .post(url)
+        self.routed(self.agent.post(url), url)?
             .send_form(form.iter().copied())
             .map_err(|error| unreachable(url, &error))
     }
 
-    fn agent(&self, url: &Uri) -> &Agent {
-        if is_loopback(host(url)) { &self.direct } else { &self.external }
+    /// Gives a request its proxy, by the same rules as for connections to coordinators.
+    fn routed<B>(&self, call: RequestBuilder<B>, url: &Uri) -> Result<RequestBuilder<B>, Failure> {
+        if !self.uses_proxy {
+            return Ok(call);
+        }
+        let unusable = |error: &dyn fmt::Display| Failure::new(Cause::Permanent, error.to_string());
+        let chosen = proxy_for_url(url).map_err(|error| unusable(&error))?;
+        let proxy = chosen.map(|url| Proxy::new(&url)).transpose();
+        Ok(call.config().proxy(proxy.map_err(|error| unusable(&error))?).build())
     }
 }
 
@@ -165,9 +173,7 @@ impl Resolver for AddressGuard {
 pub(crate) fn is_public(url: &Uri) -> bool {
     let timeout =
         NextTimeout { after: time::Duration::Exact(CONNECT_TIMEOUT), ..NextTimeout::default() };
-    AddressGuard { open: Vec::new(), exempt: Vec::new() }
-        .resolve(url, &config(None), timeout)
-        .is_ok()
+    AddressGuard { open: Vec::new(), exempt: Vec::new() }.resolve(url, &config(), timeout).is_ok()
 }
 
 /// Resolves a redirect `location` against the URL `from`. Plain HTTP is allowed only from loopback
@@ -217,10 +223,10 @@ fn host(url: &Uri) -> &str {
     url.host().unwrap_or_default()
 }
 
-fn config(proxy: Option<Proxy>) -> Config {
+fn config() -> Config {
     Agent::config_builder()
         .tls_config(TLS.clone())
-        .proxy(proxy)
+        .proxy(None)
         .user_agent(concat!("matrixai/", env!("CARGO_PKG_VERSION")))
         .accept_encoding("identity")
         .http_status_as_error(false)

@@ -75,6 +75,28 @@ fn credentials_are_decoded_and_never_printed() {
 }
 
 #[test]
+fn libraries_get_a_url_in_which_every_special_character_is_escaped() {
+    for (given, expected) in [
+        ("p", "http://p:80"),
+        ("u@[::2]:1/", "http://u:@[::2]:1"),
+        ("u:#/%40:@p:1", "http://u:%23%2F%40%3A@p:1"),
+    ] {
+        assert_eq!(ProxyServer::parse(given).unwrap().url, expected);
+    }
+}
+
+#[test]
+fn a_url_has_the_default_port_of_its_scheme() {
+    for (url, expected) in [
+        ("https://Hub.test/a", "hub.test:443"),
+        ("http://user:secret@hub.test", "hub.test:80"),
+        ("https://[::1]:5000/v2/", "[::1]:5000"),
+    ] {
+        assert_eq!(destination(&url.parse().unwrap()).to_string(), expected);
+    }
+}
+
+#[test]
 fn no_variable_can_inject_a_header_or_exclude_an_unrelated_host() {
     let pieces = ["http://", "a", ":", "1", "@", "%", "%0a", "\r\n", "/", "[::1]", ".", ",", "é"];
     let (to, mut accepted) = (HostPort::parse("c1.test:1", 0).unwrap(), 0);

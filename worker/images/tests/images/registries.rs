@@ -86,6 +86,38 @@ fn altered_documents_are_refused() {
     }
 }
 
+/// The test runs itself again with each environment. The address 0.0.0.0 leads to this machine, but
+/// is not exempt from the proxy as loopback is.
+#[test]
+fn the_proxy_is_chosen_as_for_coordinators() {
+    if let Ok(image) = env::var("MATRIXAI_TEST_IMAGE") {
+        let found = FoundImage::find_with(&image, Path::new("."), "amd64", &lookup());
+        assert_error_contains(found, &env::var("MATRIXAI_TEST_ERROR").unwrap());
+        return;
+    }
+    let proxy = Mock::start(|_| reply(403, "", b""));
+    let (url, socks) = (&format!("http://{}", proxy.address)[..], "socks5://127.0.0.1:1");
+    // A direct connection is refused, because this socket is connected and does not listen.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let closed = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let registry = &format!("0.0.0.0:{}", closed.local_addr().unwrap().port())[..];
+    for (variables, error, uses_proxy) in [
+        ([("HTTPS_PROXY", url), ("ALL_PROXY", socks)], "403", true),
+        ([("HTTPS_PROXY", url), ("NO_PROXY", "other.test, 0.0.0.0/8")], "refused", false),
+        ([("HTTPS_PROXY", url), ("no_proxy", registry)], "refused", false),
+        ([("https_proxy", socks), ("HTTPS_PROXY", url)], "only HTTP proxies", false),
+    ] {
+        let before = proxy.requests().len();
+        let mut again = Command::new(env::current_exe().unwrap());
+        again.args(["--exact", "registries::the_proxy_is_chosen_as_for_coordinators"]).env_clear();
+        again.env("MATRIXAI_TEST_IMAGE", format!("docker://{registry}/team/tool"));
+        let output = again.env("MATRIXAI_TEST_ERROR", error).envs(variables).output().unwrap();
+        let message = String::from_utf8_lossy(&output.stdout);
+        assert!(message.contains("1 passed"), "{variables:?}: {message}");
+        assert_eq!(proxy.requests().len() > before, uses_proxy, "{variables:?}");
+    }
+}
+
 /// The test re-executes itself in a clean environment.
 #[test]
 fn stored_credentials_are_tried_second() {
@@ -101,7 +133,8 @@ fn stored_credentials_are_tried_second() {
             ["MATRIXAI_TEST_HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR", "PATH"]
                 .map(|name| (name, home.path())),
         );
-        let output = again.env("ALL_PROXY", format!("http://{}", proxy.address)).output().unwrap();
+        let output =
+            again.env("HTTPS_PROXY", format!("http://{}", proxy.address)).output().unwrap();
         let message = String::from_utf8_lossy(&output.stdout);
         assert!(message.contains("1 passed") && proxy.requests().is_empty(), "{message}");
         return;
