@@ -421,7 +421,9 @@ pub(crate) enum CoordinatorCommand {
 pub(crate) struct WorkerArgs {
     #[command(subcommand)]
     pub(crate) verb: Option<WorkerCommand>,
-    /// Addresses of the coordinators to connect to, as comma-separated host:port pairs.
+    /// Coordinators to connect to: comma-separated host:port pairs, the ADDRESS#FINGERPRINT of
+    /// `login`, or a context's name. By default, the worker uses the context that --cluster names,
+    /// or the current one.
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
     /// Configuration file (TOML). Command-line options override its settings.
@@ -430,7 +432,8 @@ pub(crate) struct WorkerArgs {
     /// Data directory of this worker.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Key file of the owner's account. Needed only at the first start, to enrol the machine.
+    /// Key file of the owner's account. Needed only at the first start, to enrol the machine. With
+    /// a context, the default is the context's key.
     #[arg(long)]
     pub(crate) owner: Option<PathBuf>,
     /// Id of the owner's account, as an alternative to --owner. The worker prints a link and waits
@@ -459,7 +462,8 @@ pub(crate) struct WorkerArgs {
     /// Total CPU cores that the tasks of array jobs may use; all by default.
     #[arg(long)]
     pub(crate) cores: Option<u32>,
-    /// GPUs that the tasks of array jobs may use: all, none, or device numbers such as 0,2.
+    /// GPUs that the tasks of array jobs may use: all, none, or numbers such as 0,2, as nvidia-smi
+    /// shows them.
     #[arg(long)]
     pub(crate) task_gpus: Option<String>,
     /// Custom resources that tasks can request by name, e.g. licence=2,radio=1.

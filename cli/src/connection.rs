@@ -8,7 +8,7 @@ use crate::{
     contexts::{ContextRecord, ContextStore},
     local_cluster,
 };
-use matrixai_client::Result;
+use matrixai_client::{Error, Result};
 use std::{net::TcpStream, path::PathBuf};
 
 #[derive(Debug)]
@@ -25,10 +25,13 @@ impl Connection {
     /// context.
     ///
     /// # Errors
-    /// Fails if the chosen context is damaged.
+    /// Fails if the chosen context is damaged or does not exist.
     pub(crate) fn resolve(self, defaulted: Defaulted) -> Result<Self> {
         let (store, address) = (ContextStore::of_user().ok(), self.cluster.join(","));
         if !defaulted.cluster {
+            if defaulted.uses_current_context {
+                self.check_cluster(store.as_ref(), &address)?;
+            }
             // `--cluster NAME` selects a context with its key, whatever the directory holds.
             return self.with_context(store.as_ref(), Some(address), defaulted.key);
         }
@@ -45,6 +48,15 @@ impl Connection {
             || (has_own_key || self.tls_ca.is_some()) && TcpStream::connect(&address).is_ok();
         let current = current.filter(|_| defaulted.uses_current_context && !is_local());
         self.with_context(store.as_ref(), current, !has_own_key)
+    }
+
+    /// Refuses a mistyped context, and a login line whose fingerprint would be ignored.
+    fn check_cluster(&self, store: Option<&ContextStore>, value: &str) -> Result<()> {
+        if value.contains('#') && self.tls_ca.is_none() {
+            return Err(Error::usage("--cluster takes addresses or a context, but no fingerprint")
+                .with_hint(": give this line to `matrixai login` first"));
+        }
+        store.map_or(Ok(()), |store| store.find_unless_address(value).map(drop))
     }
 
     /// Applies a context, if it exists.

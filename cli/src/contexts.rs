@@ -63,6 +63,21 @@ impl ContextStore {
         })
     }
 
+    /// Returns the context that a value of `--cluster` or `--join` names, or `None` if the value
+    /// is not a name.
+    ///
+    /// # Errors
+    /// Fails if the context is damaged or does not exist.
+    pub(crate) fn find_unless_address(&self, value: &str) -> Result<Option<ContextRecord>> {
+        match self.find(value)? {
+            None if is_name(value) => Err(Error::usage(format!(
+                "{value:?} is neither a context nor an address of the form host:port"
+            ))
+            .with_hint(self.hint())),
+            found => Ok(found),
+        }
+    }
+
     /// Returns the names of all contexts in alphabetical order.
     pub(crate) fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(self.0.join("contexts")).into_iter().flatten().flatten();
@@ -137,8 +152,16 @@ impl ContextStore {
         if self.contains(name) {
             return Ok(());
         }
-        Err(Error::usage(format!("there is no context named {name:?}"))
-            .with_hint(": `matrixai context list` shows them, and `matrixai login` adds one"))
+        Err(Error::usage(format!("there is no context named {name:?}")).with_hint(self.hint()))
+    }
+
+    /// Returns the hint for a name that no context has.
+    fn hint(&self) -> String {
+        match &self.names()[..] {
+            [] => ": there are no contexts, and `matrixai login` adds one".to_owned(),
+            [only] => format!(": the only context is {only}, and `matrixai login` adds another"),
+            names => format!(": the contexts are {}", names.join(", ")),
+        }
     }
 }
 
@@ -162,7 +185,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// Durably replaces a file with one that only the user can read.
-fn replace(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn replace(path: &Path, text: &str) -> Result<()> {
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let write = || -> io::Result<()> {
         let directory = path.parent().unwrap_or(path);

@@ -103,7 +103,14 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Subcommands::Coordinator(args) => {
             serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output)
         }
-        Subcommands::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
+        Subcommands::Worker(args) => {
+            let options = serve::GlobalOptions {
+                cluster: (!cli.defaulted.cluster).then(|| cli.cluster.join(",")),
+                key: (!cli.defaulted.key).then_some(cli.key),
+                tls_ca: cli.tls_ca,
+            };
+            serve::worker(&args, &options, cli.output)
+        }
         Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
         Subcommands::Serve(args) if args.here => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),

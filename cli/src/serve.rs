@@ -3,6 +3,9 @@
 mod all_gpus;
 mod block_check;
 mod control;
+mod joining;
+
+pub(crate) use joining::GlobalOptions;
 
 use crate::{
     args::{CoordinatorArgs, CoordinatorCommand, WorkerArgs},
@@ -11,7 +14,7 @@ use crate::{
 };
 use matrixai_client::{Error, ErrorKind, Result};
 use matrixai_transport::settings::ConfigError;
-use matrixai_worker::StoredIdentity;
+use matrixai_worker::{Config as WorkerConfig, StoredIdentity};
 use serde_json::json;
 use std::{
     io::{self, Read as _},
@@ -124,7 +127,8 @@ fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// Runs a worker until it is stopped, or sends a control subcommand to a running one.
-pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) -> Result<()> {
+pub(crate) fn worker(args: &WorkerArgs, options: &GlobalOptions, format: Format) -> Result<()> {
+    let ca = options.tls_ca.as_ref();
     if let Some(subcommand) = &args.verb {
         return control::run(subcommand, ca, format);
     }
@@ -149,26 +153,18 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }
-    let mut config = matrixai_worker::Config::load(args.config.as_deref(), &flags)
+    let mut config = WorkerConfig::merge(args.config.as_deref(), &flags)
         .map_err(|error| config_error(&error))?;
-    let is_member = all_gpus::narrow_to_own_gpu(&mut config);
-    if let Some(gpus) = all_gpus::wanted(&config) {
+    let member = all_gpus::Member::of_this_process();
+    if let Some(member) = member {
+        config = member.narrow(config);
+    } else if all_gpus::is_wanted(&config) {
+        let members = all_gpus::members(&config, |config| complete(config, options).map(drop))?;
         args.detached.then(detach);
         args.exit_with_parent.then(exit_when_stdin_closes);
-        return all_gpus::supervise(&gpus);
+        return all_gpus::supervise(&members);
     }
-    let known = StoredIdentity::read(&config.data)
-        .map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?;
-    let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
-    if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
-        return Err(Error::usage(NO_OWNER));
-    }
-    if !known.enrolled && keys::is_locked(&config.owner_key) {
-        return Err(Error::usage(
-            "--owner: a worker cannot use a password-protected key; give the account with \
-             --owner-account ID instead",
-        ));
-    }
+    let ((config, note), is_member) = (complete(config, options)?, member.is_some());
     save_memory_if_scarce();
     if args.detached && !is_member {
         detach();
@@ -177,10 +173,38 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         exit_when_stdin_closes();
     }
     delay_after_disk_full();
-    handle_exit(matrixai_worker::run(matrixai_worker::Config {
+    if let Some(note) = note {
+        output::note(&note);
+    }
+    handle_exit(matrixai_worker::run(WorkerConfig {
         block_check: Some(block_check::new),
         ..config
     }))
+}
+
+/// Completes and validates the settings of one worker. Also returns a note on the context that it
+/// uses, if any.
+fn complete(
+    mut config: WorkerConfig,
+    options: &GlobalOptions,
+) -> Result<(WorkerConfig, Option<String>)> {
+    let known = StoredIdentity::read(&config.data)
+        .map_err(|error| Error::new(ErrorKind::Local, error.to_string()))?;
+    // Without a data directory, the validation below fails and nothing may be written.
+    let has_data = !config.data.as_os_str().is_empty();
+    let note = if has_data { joining::apply(&mut config, &known, options)? } else { None };
+    let config = config.complete().map_err(|error| config_error(&error))?;
+    if !joining::has_owner(&config, &known) {
+        return Err(Error::usage(NO_OWNER));
+    }
+    if !known.enrolled && keys::is_locked(&config.owner_key) {
+        return Err(Error::usage(format!(
+            "--owner: a worker cannot use the password-protected key {}; give the account with \
+             --owner-account ID instead",
+            config.owner_key.display()
+        )));
+    }
+    Ok((config, note))
 }
 
 /// Re-executes a worker that has little memory with a frugal allocator, whose defaults retain

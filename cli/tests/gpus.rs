@@ -2,6 +2,8 @@
 //! fails costs its owner nothing. The GPU is a mock, which runs the kernels' own source on the CPU.
 #![allow(clippy::unwrap_used)]
 
+mod numbering;
+
 use crate::{
     cheating::status,
     harness::{
@@ -187,6 +189,16 @@ fn local_commands_use_a_sound_gpu_and_pass_over_a_faulty_one() {
         let (code, _, notes) = generate(&format!("--device {device}"));
         assert!(code == 1 && notes.contains(reason), "{notes}");
     }
+
+    for (fault, reason) in [("init 803", "CUDA error 803"), ("open 46", "CUDA error 46")] {
+        driver.inject(fault).unwrap();
+        let (code, instead, notes) = generate("");
+        assert!(code == 0 && instead == text && notes.contains(reason), "{notes}");
+        let (code, _, notes) = generate("--device cuda:0");
+        assert!(code == 1 && notes.contains(reason), "{notes}");
+    }
+    driver.inject("init 100").unwrap();
+    assert!(!generate("").2.contains("CUDA"), "a driver without a GPU is no error");
 }
 
 #[test]

@@ -1,11 +1,11 @@
-/* The functions of NVIDIA's driver that cust refers to, each with the number of its arguments. */
+/* The functions of NVIDIA's driver that cust or this crate refers to, each with the number of its arguments. */
 CALL(2, cuArray3DCreate_v2) CALL(2, cuArray3DGetDescriptor_v2) CALL(1, cuArrayDestroy) CALL(3, cuCtxCreate_v2)
 CALL(1, cuCtxDestroy_v2) CALL(2, cuCtxGetApiVersion) CALL(1, cuCtxGetCacheConfig) CALL(1, cuCtxGetCurrent)
 CALL(1, cuCtxGetDevice) CALL(1, cuCtxGetFlags) CALL(2, cuCtxGetLimit) CALL(1, cuCtxGetSharedMemConfig)
 CALL(2, cuCtxGetStreamPriorityRange) CALL(1, cuCtxPopCurrent_v2) CALL(1, cuCtxPushCurrent_v2)
 CALL(1, cuCtxSetCacheConfig) CALL(1, cuCtxSetCurrent) CALL(2, cuCtxSetLimit) CALL(1, cuCtxSetSharedMemConfig)
 CALL(0, cuCtxSynchronize) CALL(1, cuDestroyExternalMemory) CALL(2, cuDeviceGet) CALL(3, cuDeviceGetAttribute)
-CALL(1, cuDeviceGetCount) CALL(3, cuDeviceGetName) CALL(1, cuDevicePrimaryCtxRelease_v2)
+CALL(1, cuDeviceGetCount) CALL(3, cuDeviceGetName) CALL(2, cuDeviceGetUuid) CALL(1, cuDevicePrimaryCtxRelease_v2)
 CALL(1, cuDevicePrimaryCtxReset_v2) CALL(2, cuDevicePrimaryCtxRetain) CALL(2, cuDevicePrimaryCtxSetFlags_v2)
 CALL(2, cuDeviceTotalMem_v2) CALL(1, cuDriverGetVersion) CALL(2, cuEventCreate) CALL(1, cuEventDestroy_v2)
 CALL(3, cuEventElapsedTime) CALL(1, cuEventQuery) CALL(2, cuEventRecord) CALL(1, cuEventSynchronize)

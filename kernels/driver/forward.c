@@ -12,7 +12,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { SUCCESS = 0, NO_DEVICE = 100, NOT_FOUND = 500 };
+enum { SUCCESS = 0, NO_DEVICE = 100, NOT_FOUND = 500, UNKNOWN = 999 };
 
 #define HIDDEN __attribute__((visibility("hidden")))
 
@@ -44,6 +44,24 @@ HIDDEN int matrixai_cuda_open(const char *path) {
     return find(&init, "cuInit") != NULL;
 }
 
+/* The code that this thread has last replaced with UNKNOWN. */
+static _Thread_local int unknown_code = UNKNOWN;
+
+/* Replaces a result that cust has no name for. Its bindings receive results as a Rust enum, for which a code of a newer driver
+ * would be undefined behaviour. The ranges are the variants of `cust::error::CudaError`. */
+static int known(int code) {
+    static const int ranges[][2] = {
+        {0, 8}, {100, 101}, {200, 202}, {205, 220}, {300, 304}, {400, 400}, {500, 500}, {600, 600}, {700, 705}, {708, 719}, {800, 801},
+    };
+    for (size_t i = 0; i < sizeof ranges / sizeof *ranges; i++)
+        if (ranges[i][0] <= code && code <= ranges[i][1]) return code;
+    unknown_code = code;
+    return UNKNOWN;
+}
+
+/* Returns the driver's own code for the last call on this thread that returned UNKNOWN. */
+HIDDEN int matrixai_cuda_unknown_code(void) { return unknown_code; }
+
 typedef uintptr_t W;
 #define TYPES0 void
 #define TYPES1 W a
@@ -74,15 +92,21 @@ typedef uintptr_t W;
     HIDDEN int NAME(TYPES##COUNT) {                                                             \
         static void *place;                                                                     \
         int (*function)(TYPES##COUNT) = (int (*)(TYPES##COUNT))find(&place, #NAME);             \
-        return function ? function(VALUES##COUNT) : library ? NOT_FOUND : NO_DEVICE;            \
+        return function ? known(function(VALUES##COUNT)) : library ? NOT_FOUND : NO_DEVICE;     \
     }
 #include "calls.h"
 
-/* cust panics if an error has no description, so this function always provides one. */
-HIDDEN int cuGetErrorString(int error, const char **text) {
+/* Returns the description of any code, which is never NULL and lives as long as the process. */
+HIDDEN const char *matrixai_cuda_error_text(int error) {
     static void *place;
     int (*function)(int, const char **) = (int (*)(int, const char **))find(&place, "cuGetErrorString");
-    if (!function || function(error, text) != SUCCESS || !*text)
-        *text = library ? "an error that this driver has no words for" : "no CUDA driver on this machine";
+    const char *text = NULL;
+    if (function && function(error, &text) == SUCCESS && text) return text;
+    return library ? "an error without a description" : "no CUDA driver on this machine";
+}
+
+/* cust panics if an error has no description, so this function always provides one. */
+HIDDEN int cuGetErrorString(int error, const char **text) {
+    *text = matrixai_cuda_error_text(error);
     return SUCCESS;
 }

@@ -1,17 +1,19 @@
 //! Runs the drilling kernels on NVIDIA GPUs through cust. No NVIDIA software is needed to build or
 //! start the program: the driver is loaded on demand, and without one there are no GPUs.
 //!
-//! `device` opens the driver, `module` holds the kernels' PTX, `unit` turns a work unit into a
-//! sequence of launches, `launch` performs them, and `duty_cycle` idles a GPU in between. `exact`
-//! has the operators of language models. The kernels themselves are in `cuda/`. Products and
-//! batches are split by rows among all GPUs, whereas `memwalk` runs on one GPU because its lanes
-//! read each other's words. Every GPU runs the known-answer tests itself and is not used for a
-//! kernel that it fails.
+//! `description` lists the GPUs, `device` opens one, `module` holds the kernels' PTX, `unit` turns
+//! a work unit into a sequence of launches, `launch` performs them, and `duty_cycle` idles a GPU in
+//! between. `exact` has the operators of language models. The kernels themselves are in `cuda/`.
+//! Products and batches are split by rows among all GPUs, whereas `memwalk` runs on one GPU because
+//! its lanes read each other's words. Every GPU runs the known-answer tests itself and is not used
+//! for a kernel that it fails.
 //!
 //! A run on the mock driver (`mock`) proves nothing about real hardware.
 //! `matrixai drill selftest --gpu` reports how a real GPU performs.
 
+mod description;
 mod device;
+mod driver_error;
 mod duty_cycle;
 pub mod exact;
 mod launch;
@@ -33,8 +35,10 @@ use matrixai_protocol::drilling::{Kernel, Workload, digest};
 
 use crate::selftest::{Case, cases};
 use crate::throttle::{Stopped, Throttle};
+pub use description::{ComputeMode, GpuDescription, list_gpus};
 use device::Device;
-pub use mock::{MockDriver, MockTraffic, build_mock_driver};
+pub use driver_error::DriverError;
+pub use mock::{MockDriver, MockGpu, MockTraffic, build_mock_driver};
 pub use peak::Peak;
 use unit::UnitShare;
 
@@ -84,12 +88,12 @@ pub enum GpuError {
     WrongAnswer(Kernel),
     /// The CUDA driver returned an error.
     #[error("the CUDA driver reports: {0}")]
-    Driver(CudaError),
+    Driver(DriverError),
 }
 
 impl From<CudaError> for GpuError {
     fn from(error: CudaError) -> Self {
-        Self::Driver(error)
+        Self::Driver(error.into())
     }
 }
 
@@ -219,17 +223,27 @@ impl Gpu {
         let result = part.compute(&self.device);
         // Running out of memory on a large benchmark work unit does not mean that the GPU is
         // broken.
-        if matches!(result, Err(GpuError::Driver(error)) if error != CudaError::OutOfMemory) {
+        if matches!(result, Err(GpuError::Driver(error)) if error != DriverError::OUT_OF_MEMORY) {
             self.lost.store(true, Ordering::Relaxed);
         }
         result
     }
 }
 
-/// All GPUs of this machine.
+/// The reason why a GPU of this machine is not among its [`Gpus`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum OpenError {
+    #[error("the CUDA driver cannot be initialised: {0}")]
+    Driver(DriverError),
+    #[error("cuda:{0} cannot be opened: {1}")]
+    Device(u32, DriverError),
+}
+
+/// The GPUs on which this process drills.
 #[derive(Debug, Default)]
 pub struct Gpus {
     all: Vec<Gpu>,
+    failures: Vec<OpenError>,
     /// The ratio of idle time to working time, which limits the GPUs' duty cycle.
     idle_ratio: f64,
     /// The number of the GPU that computes language models. Its speed at `fgemm` and its memory
@@ -253,18 +267,30 @@ impl Gpus {
     }
 
     fn with_driver(library: Option<&std::path::Path>) -> Self {
-        if !device::open_driver(library) {
-            return Self::default();
+        match list_gpus(library) {
+            Ok(gpus) => Self::open(&gpus),
+            Err(error) => Self { failures: vec![OpenError::Driver(error)], ..Self::default() },
         }
-        let devices = Device::ordinals().into_iter().filter_map(|number| Device::new(number).ok());
-        Self { all: devices.map(Gpu::new).collect(), ..Self::default() }
     }
 
-    /// Keeps only the GPU with this number.
+    /// Opens only these GPUs, which [`list_gpus`] has returned, and runs the known-answer tests on
+    /// each. GPUs that are too old are skipped.
     #[must_use]
-    pub fn only(mut self, ordinal: u32) -> Self {
-        self.all.retain(|gpu| gpu.ordinal() == ordinal);
-        self
+    pub fn open<'a>(gpus: impl IntoIterator<Item = &'a GpuDescription>) -> Self {
+        let mut opened = Self::default();
+        for gpu in gpus.into_iter().filter(|gpu| !gpu.is_too_old) {
+            match Device::new(gpu.ordinal) {
+                Ok(device) => opened.all.push(Gpu::new(device)),
+                Err(error) => opened.failures.push(OpenError::Device(gpu.ordinal, error.into())),
+            }
+        }
+        opened
+    }
+
+    /// Returns the errors with which the driver or single GPUs could not be opened.
+    #[must_use]
+    pub fn failures(&self) -> &[OpenError] {
+        &self.failures
     }
 
     /// Makes the GPU with this number compute `fgemm` alone, and also the work units that measure

@@ -9,7 +9,9 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::{env, fs};
 
-use matrixai_kernels::gpu::{self, GpuError, Gpus, MockDriver, Peak};
+use matrixai_kernels::gpu::{
+    self, DriverError, GpuError, Gpus, MockDriver, OpenError, Peak, list_gpus,
+};
 use matrixai_kernels::{Compute as _, KernelDispatcher, Reference, Stopped, Throttle, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 
@@ -55,6 +57,7 @@ fn the_mock_driver_runs_every_kernel() {
         }
         built => built.unwrap(),
     };
+    errors_keep_the_code_of_the_driver(&driver);
     let gpus = Gpus::mocked(&driver.library());
     both_pass_the_self_tests(&gpus);
     results_match_the_reference(&gpus);
@@ -72,6 +75,31 @@ fn the_mock_driver_runs_every_kernel() {
     a_device_that_turns_faulty_gives_no_result(&driver);
     a_lost_device_is_not_used_again(&gpus, &driver);
     assert!(Gpus::find().all().is_empty(), "a process has one driver");
+}
+
+fn errors_keep_the_code_of_the_driver(driver: &MockDriver) {
+    let library = driver.library();
+    // The codes include those that cust knows, those that only its bindings know, and newer ones.
+    for code in (1..=1_000).chain([-1]) {
+        driver.inject(&format!("init {code}")).unwrap();
+        let expected = if code == 100 { Ok(Vec::new()) } else { Err(DriverError(code)) };
+        assert_eq!(list_gpus(Some(&library)), expected);
+    }
+    driver.inject("init 803").unwrap();
+    assert_eq!(
+        Gpus::mocked(&library).failures()[0].to_string(),
+        "the CUDA driver cannot be initialised: the mock library does not match its kernel module \
+         (CUDA error 803; restart the machine if the driver has been upgraded)"
+    );
+    driver.inject("open 46").unwrap();
+    let expected = [0, 1].map(|ordinal| OpenError::Device(ordinal, DriverError(46)));
+    assert_eq!(Gpus::mocked(&library).failures(), expected);
+
+    // Listing creates no context, so it succeeds despite the fault.
+    let second = &list_gpus(Some(&library)).unwrap()[1];
+    assert_eq!(second.uuid, "GPU-02000000-0000-0000-0000-000000000000");
+    assert_eq!(second.pci_address, "0000:02:00.0");
+    driver.inject("").unwrap();
 }
 
 fn both_pass_the_self_tests(gpus: &Gpus) {
@@ -126,7 +154,7 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
     let small = workload(Kernel::Memwalk, &[12, 3, 1]);
     let dispatcher =
         KernelDispatcher::new(1).with_gpus(Arc::new(gpus), &[Kernel::Memwalk], |error| {
-            assert_eq!(error.to_string(), "the CUDA driver reports: \"out of memory\"");
+            assert_eq!(error.to_string(), "the CUDA driver reports: out of memory (CUDA error 2)");
         });
     assert_eq!(
         (dispatcher.path(Kernel::Memwalk), dispatcher.path(Kernel::Igemm)),
@@ -139,8 +167,8 @@ fn oversized_units_fall_back_to_the_cpu(gpus: Gpus) {
 }
 
 fn a_device_that_turns_faulty_gives_no_result(driver: &MockDriver) {
-    let (gpus, unit) =
-        (Gpus::mocked(&driver.library()).only(1), workload(Kernel::Memwalk, &[8, 0, 3]));
+    let gpus = Gpus::open(&list_gpus(Some(&driver.library())).unwrap()[1..]);
+    let unit = workload(Kernel::Memwalk, &[8, 0, 3]);
     driver.inject("flip memwalk_round").unwrap();
     assert!(matches!(gpus.run(&unit, &SEED, &mut Unthrottled), Err(GpuError::WrongAnswer(_))));
     assert_eq!(gpus.path(Kernel::Igemm), None);

@@ -30,6 +30,9 @@ use std::{
 
 /// The default settings file, which documents every setting.
 pub const DEFAULTS: &str = include_str!("default.toml");
+/// The file in the data directory that holds the CA certificate of a worker that has joined with a
+/// context or a fingerprint. It applies if `tls.ca` is empty.
+pub const AUTHORITY_FILE: &str = "cluster-ca.pem";
 /// The upper bound of `artifacts.uploads_max`. Each concurrent upload holds one delta in memory.
 const UPLOADS_MAX: usize = 64;
 /// The smallest allowed value of the setting `gpu_limit`, the share of each GPU's time for
@@ -300,6 +303,33 @@ impl Config {
         Self::layered(file, None, flags)
     }
 
+    /// Merges all sources like [`Config::load`], for a caller that changes the settings before it
+    /// calls [`Config::complete`].
+    ///
+    /// # Errors
+    /// Fails if the file is not valid TOML, or if a key is unknown or has the wrong type.
+    pub fn merge(file: Option<&Path>, flags: &[(&str, String)]) -> Result<Self, ConfigError> {
+        layered(DEFAULTS, file, None, flags)
+    }
+
+    /// Adds the addresses and the CA that the data directory remembers, unless they are set, and
+    /// validates the result.
+    ///
+    /// # Errors
+    /// The [`ConfigError`] names the invalid key.
+    pub fn complete(mut self) -> Result<Self, ConfigError> {
+        let (saved, authority) = (saved_addresses(&self.data), self.data.join(AUTHORITY_FILE));
+        // The CA of a cluster that never answered says nothing about the next one that is tried.
+        if self.tls.ca.as_os_str().is_empty() && !saved.is_empty() && authority.is_file() {
+            self.tls.ca = authority;
+        }
+        if self.join.is_empty() {
+            self.join = saved;
+        }
+        self.validate()?;
+        Ok(self)
+    }
+
     /// Returns the default settings with a data directory and coordinators, ignoring the
     /// environment. Intended for embedding and tests.
     ///
@@ -315,12 +345,7 @@ impl Config {
         variables: Option<Variables>,
         flags: &[(&str, String)],
     ) -> Result<Self, ConfigError> {
-        let mut config: Self = layered(DEFAULTS, file, variables, flags)?;
-        if config.join.is_empty() {
-            config.join = saved_addresses(&config.data);
-        }
-        config.validate()?;
-        Ok(config)
+        layered::<Self>(DEFAULTS, file, variables, flags)?.complete()
     }
 
     fn validate(&self) -> Result<(), ConfigError> {
@@ -333,8 +358,8 @@ impl Config {
             );
         }
         if self.join.is_empty() {
-            let what = "is missing: give the address of any coordinator of the cluster, and the \
-                        data directory will remember all of them";
+            let what = "is missing: give the address of any coordinator of the cluster, or the \
+                        line of `matrixai login`, and the data directory will remember the cluster";
             return invalid("join", what.to_owned());
         }
         if self.join.len() > COORDINATORS_MAX {

@@ -1,9 +1,14 @@
-//! The machine's GPUs: which of them drill, which computes language models, and its withdrawal if it
-//! fails. A machine whose models run on a GPU is measured as that GPU (`docs/decisions/0051-gpus.md`).
+//! The machine's GPUs: which of them drill, which are given to tasks, which computes language
+//! models, and its withdrawal if it fails. A machine whose models run on a GPU is measured as that
+//! GPU (`docs/decisions/0051-gpus.md`).
 
-use crate::{artifacts::blocking, hardware};
-use matrixai_devices::{ComputeDevice, DeviceChoice, ExactGpu, SelectionError, mock_driver};
-use matrixai_kernels::gpu::Gpus;
+use crate::{
+    artifacts::blocking,
+    config::{Config, Programs, WorkerDevice},
+    hardware::{self, VisibleGpus},
+};
+use matrixai_devices::{ComputeDevice, DeviceChoice, ExactGpu, SelectionError, visible_gpus};
+use matrixai_kernels::gpu::{ComputeMode, GpuDescription, Gpus};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -14,30 +19,97 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Devices {
     pub(crate) drilling: Arc<Gpus>,
     models: ComputeDevice,
+    /// All GPUs that the driver shows to the worker.
+    pub(crate) visible: Vec<GpuDescription>,
+    /// The visible GPUs that the setting `device` allows the worker to compute on.
+    pub(crate) own: Vec<GpuDescription>,
+    /// The GPUs that tasks may use, numbered as `nvidia-smi` does.
+    pub(crate) task_gpus: Vec<u32>,
 }
 
 impl Devices {
-    /// Finds the GPUs and runs their self-tests. Each will work for at most `share` of the time.
-    /// A GPU that fails is not used, even if it was asked for.
-    pub(crate) fn open(choice: DeviceChoice, share: f64) -> Result<Self, SelectionError> {
-        let (models, rejected) = match choice.select(share) {
+    /// Opens the GPUs that the settings choose, and runs their self-tests. A GPU that fails is not
+    /// used, even if it was asked for.
+    pub(crate) fn open(config: &Config) -> Result<Self, SelectionError> {
+        if !config.gpus {
+            return Ok(Self { task_gpus: allowed_for_tasks(config, &[]), ..Self::default() });
+        }
+        let choice = config.device.choice();
+        let visible = match visible_gpus() {
+            Ok(visible) => visible,
+            Err(error) if matches!(choice, DeviceChoice::Cuda(_)) => return Err(error),
+            Err(error) => {
+                tracing::error!(%error, "neither the worker nor its tasks will use any GPU");
+                return Ok(Self::default());
+            }
+        };
+        let (models, rejected) = match choice.select(config.gpu_limit) {
             Ok(selection) => (selection.device, selection.rejected),
-            Err(error @ SelectionError::Failed(..)) => (ComputeDevice::Cpu, vec![error]),
+            Err(error) if error.faulty_gpu().is_some() => (ComputeDevice::Cpu, vec![error]),
             Err(error) => return Err(error),
         };
-        let mut drilling = mock_driver().map_or_else(Gpus::find, |library| Gpus::mocked(&library));
-        for error in rejected {
+        for error in &rejected {
             tracing::error!(%error, "a GPU will not be used");
-            drilling.withdraw(error.ordinal());
         }
+        let mut own = visible.clone();
         if let DeviceChoice::Cuda(ordinal) = choice {
-            drilling = drilling.only(ordinal);
+            own.retain(|gpu| gpu.ordinal == ordinal);
         }
-        if let Some(gpu) = models.gpu() {
-            tracing::info!(device = %models, name = gpu.name(), "language models run on a GPU");
+        let task_gpus = allowed_for_tasks(config, &visible);
+        let mut devices = Self { drilling: Arc::default(), models, visible, own, task_gpus };
+        devices.drilling = Arc::new(devices.open_for_drilling(config, &rejected));
+        devices.withhold_unavailable_gpus(config);
+        Ok(devices)
+    }
+
+    /// Opens the worker's own GPUs, except for exclusive ones that are left to tasks.
+    fn open_for_drilling(&self, config: &Config, rejected: &[SelectionError]) -> Gpus {
+        let indices = hardware::gpu_indices(&self.visible);
+        let is_left_to_tasks = |gpu: &GpuDescription| {
+            let index = indices.get(gpu.ordinal as usize).copied().flatten();
+            gpu.compute_mode == ComputeMode::Exclusive
+                && runs_tasks(config)
+                && index.is_some_and(|index| self.task_gpus.contains(&index))
+                && !self.has_models_on(gpu)
+        };
+        let is_rejected = |gpu: &GpuDescription| {
+            rejected.iter().any(|error| error.faulty_gpu() == Some(gpu.ordinal))
+        };
+        let mut drilling =
+            Gpus::open(self.own.iter().filter(|gpu| !is_left_to_tasks(gpu) && !is_rejected(gpu)));
+        for error in drilling.failures() {
+            tracing::error!(%error, "a GPU will not be used");
+        }
+        if let Some(gpu) = self.models.gpu() {
+            tracing::info!(device = %self.models, name = gpu.name(), "language models run on a GPU");
             drilling = drilling.with_models_on(gpu.ordinal());
         }
-        Ok(Self { drilling: Arc::new(drilling.limited(share)), models })
+        drilling.limited(config.gpu_limit)
+    }
+
+    /// Offers tasks no GPU that they could not open because of its compute mode.
+    fn withhold_unavailable_gpus(&mut self, config: &Config) {
+        for (gpu, index) in self.visible.iter().zip(hardware::gpu_indices(&self.visible)) {
+            let reason = match gpu.compute_mode {
+                ComputeMode::Prohibited => "its compute mode is PROHIBITED",
+                ComputeMode::Exclusive if self.has_models_on(gpu) => {
+                    "language models run on it and its compute mode is EXCLUSIVE_PROCESS; start \
+                     the worker with `--device cpu`, or run `nvidia-smi -c DEFAULT`"
+                }
+                ComputeMode::Exclusive | ComputeMode::Shared => continue,
+            };
+            let Some(index) = index.filter(|index| self.task_gpus.contains(index)) else {
+                continue;
+            };
+            self.task_gpus.retain(|other| *other != index);
+            if runs_tasks(config) {
+                tracing::warn!("tasks cannot use GPU {index}, because {reason}");
+            }
+        }
+    }
+
+    fn has_models_on(&self, gpu: &GpuDescription) -> bool {
+        self.models.gpu().is_some_and(|models| models.ordinal() == gpu.ordinal)
     }
 
     /// Returns the GPU of language models, unless there is none or it has been withdrawn.
@@ -85,4 +157,19 @@ impl Devices {
             restarts; language models now run on the CPU");
         self.drilling.withdraw(gpu.ordinal());
     }
+}
+
+/// Returns the GPUs that the settings allow tasks to use, numbered as `nvidia-smi` does.
+fn allowed_for_tasks(config: &Config, visible: &[GpuDescription]) -> Vec<u32> {
+    let mut allowed = config.task_gpus.indices(&VisibleGpus::find(visible));
+    if let WorkerDevice::OneOfAll(ordinal) = config.device {
+        let own = hardware::gpu_indices(visible).get(ordinal as usize).copied().flatten();
+        allowed.retain(|index| Some(*index) == own);
+    }
+    allowed
+}
+
+/// Whether the machine runs anybody's programs or containers, which alone can use task GPUs.
+fn runs_tasks(config: &Config) -> bool {
+    config.programs.max(config.containers.whose.unwrap_or(Programs::None)) != Programs::None
 }

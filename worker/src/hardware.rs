@@ -7,9 +7,9 @@ mod disk;
 mod gpu;
 mod visible_gpus;
 
-pub(crate) use visible_gpus::{PCI_BUS_ORDER, VisibleGpus, uuids, with_gpus};
+pub(crate) use visible_gpus::{PCI_BUS_ORDER, VisibleGpus, gpu_indices, uuids, with_gpus};
 
-use matrixai_kernels::gpu::Gpus;
+use matrixai_kernels::gpu::GpuDescription;
 use matrixai_proto::v1::{Gpu, Inventory};
 use matrixai_protocol::array::{DISK_GIB, RESOURCE_MAX, RESOURCES_MAX, Resources};
 use std::{
@@ -39,7 +39,12 @@ pub(crate) fn cores() -> u32 {
 /// measured on the file system of `data`, and `region` is as configured by the owner.
 ///
 /// If `first` is set, the disk's write speed is also measured, which takes a moment.
-pub(crate) fn inventory(data: &Path, region: &str, gpus: &Gpus, first: bool) -> Inventory {
+pub(crate) fn inventory(
+    data: &Path,
+    region: &str,
+    gpus: &[GpuDescription],
+    first: bool,
+) -> Inventory {
     let short = |text: String| crate::text::truncate(&text, TEXT_BYTES_MAX).to_owned();
     Inventory {
         cpu_model: short(
@@ -51,7 +56,7 @@ pub(crate) fn inventory(data: &Path, region: &str, gpus: &Gpus, first: bool) -> 
         disk_bytes: disk_bytes(data),
         gpus: gpu::with_drivers(
             gpu::find(Path::new("/")),
-            gpus.all().iter().map(|gpu| (gpu.name(), gpu.memory_bytes())),
+            gpus.iter().map(|gpu| (gpu.name.as_str(), gpu.memory_bytes)),
         )
         .into_iter()
         .take(GPUS_MAX)
@@ -170,8 +175,7 @@ mod tests {
 
     #[test]
     fn the_inventory_of_this_machine_is_complete() {
-        let found =
-            inventory(tempfile::tempdir().unwrap().path(), "europe", &Gpus::default(), true);
+        let found = inventory(tempfile::tempdir().unwrap().path(), "europe", &[], true);
         assert_eq!(found.region, "europe");
         assert!(!found.cpu_model.is_empty() && !found.os.is_empty());
         assert!(found.cores >= 1);

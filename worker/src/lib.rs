@@ -238,10 +238,7 @@ async fn run_worker(
         true => None,
         false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
-    let devices = Arc::new(match config.gpus {
-        true => Devices::open(config.device.choice(), config.gpu_limit)?,
-        false => Devices::default(),
-    });
+    let devices = Arc::new(Devices::open(&config)?);
     let (gpus, mut withdrawals) = (Arc::clone(&devices.drilling), devices.monitor());
     let kernels = tested_kernels(&gpus, devices.gpu().is_some());
     identity::create_private_dir(&data.join("journal"))?;
@@ -250,7 +247,8 @@ async fn run_worker(
     let journal = Arc::new(journal);
     let cache = Arc::new(Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?);
     let tenants = Tenants::open(&data.join("tenants"), Arc::clone(&cache))?;
-    let mut inventory = hardware::inventory(&data, &config.region, &gpus, !data_dir.enrolled());
+    let mut inventory =
+        hardware::inventory(&data, &config.region, &devices.own, !data_dir.enrolled());
     if let Some(gpu) = devices.gpu() {
         inventory.ram_bytes = inventory.ram_bytes.min(gpu.memory_bytes());
     }
@@ -281,7 +279,7 @@ async fn run_worker(
     let sealer = Arc::new(Sealer::new(signer, cluster, Arc::clone(&clock)));
     let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), timeout);
     let cores = if config.cores == 0 { inventory.cores } else { config.cores };
-    let task_gpus = config.task_gpus.indices(&hardware::VisibleGpus::find(&gpus));
+    let task_gpus = devices.task_gpus.clone();
     let resources = hardware::resources(&config.resources.0, &data);
     let trainings = run::TrainingStore::open(&data, &config.models)?;
     // These clean-up tasks stop with the runtime.
@@ -296,7 +294,8 @@ async fn run_worker(
         &task_gpus,
         &resources,
     )?;
-    let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
+    let containers =
+        ContainerHost::open(&config, &data, &workspace, &task_gpus, &devices.visible).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
     let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));

@@ -10,17 +10,21 @@ use crate::{
     output::{self, Format},
     terminal,
 };
-use address::LoginAddress;
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use address::GRPC_ADDRESS_HINT;
+pub(crate) use address::LoginAddress;
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, rpc, text};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
-use matrixai_transport::{HostPort, certificate_pem, presented_certificates};
+use matrixai_transport::{
+    HostPort, ServerKind, certificate_pem, presented_certificates, probe_server,
+};
 use serde_json::json;
 use std::path::Path;
 
 /// The refusal for a new account in a cluster that demands a minimum balance.
 const UNFUNDED: &str = "account_unfunded";
+const FINGERPRINT_HINT: &str = "; a cluster with TLS needs `matrixai login ADDRESS#FINGERPRINT`";
 
 /// Logs in. `own_key` is a key file that the user already has, which is copied into the context.
 pub(crate) async fn run(
@@ -34,7 +38,11 @@ pub(crate) async fn run(
     let own_signer = own_key.map(keys::read).transpose()?;
     let pem = match (fingerprint, tls_ca) {
         (Some(fingerprint), _) => Some(fetch_authority(&coordinators, &fingerprint).await?),
-        (None, file) => file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose()?,
+        (None, file) => {
+            let pem = file.map(|file| text::read(file, FILE_BYTES_MAX)).transpose()?;
+            check_servers(&coordinators, pem.is_some()).await?;
+            pem
+        }
     };
 
     let store = ContextStore::of_user()?;
@@ -43,7 +51,7 @@ pub(crate) async fn run(
     let mut cluster: Vec<String> = coordinators.iter().map(HostPort::to_string).collect();
     let client = terminal::connect(&cluster, dialer).await.map_err(|error| match authority {
         Some(_) => error,
-        None => error.with_hint("; a cluster with TLS needs `matrixai login ADDRESS#FINGERPRINT`"),
+        None => error.with_hint(FINGERPRINT_HINT),
     })?;
     let cluster_id = hex::encode(client.cluster_id());
     if store.find(&name)?.is_some_and(|earlier| earlier.cluster_id != cluster_id) {
@@ -87,30 +95,61 @@ fn default_name(address: &HostPort) -> String {
     address.host.replace(':', "-").trim_start_matches(['-', '.', '_']).to_owned()
 }
 
+/// Fails at once if the addresses are those of the pages, or need a CA that the user has not given.
+/// A connection would report either as a protocol error, after half a minute of retries.
+async fn check_servers(coordinators: &[HostPort], has_authority: bool) -> Result<()> {
+    let dialer = &rpc::dialer(None)?;
+    let kinds = join_all(coordinators.iter().map(|address| probe_server(dialer, address))).await;
+    if kinds.iter().all(|kind| *kind == ServerKind::Web) {
+        let text = format!("{} serves web pages, and is not a gRPC address", coordinators[0]);
+        return Err(Error::new(ErrorKind::Unreachable, text).with_hint(GRPC_ADDRESS_HINT));
+    }
+    match coordinators.iter().zip(kinds).find(|(_, kind)| *kind == ServerKind::Tls) {
+        Some((address, _)) if !has_authority => {
+            // A remote address without TLS is a usage error everywhere else.
+            let kind =
+                if address.is_loopback() { ErrorKind::Unreachable } else { ErrorKind::Usage };
+            Err(Error::new(kind, format!("{address} uses TLS")).with_hint(FINGERPRINT_HINT))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the certificate (PEM) with this fingerprint from the first coordinator that presents it.
 /// All later connections are verified against that certificate as usual.
-async fn fetch_authority(coordinators: &[HostPort], fingerprint: &Hash) -> Result<String> {
+pub(crate) async fn fetch_authority(
+    coordinators: &[HostPort],
+    fingerprint: &Hash,
+) -> Result<String> {
     let dialer = &rpc::dialer(None)?;
     let mut attempts: FuturesUnordered<_> = (coordinators.iter())
         .map(|address| async move { (address, presented_certificates(dialer, address).await) })
         .collect();
-    let (mut mismatch, mut failures) = (None, Vec::new());
+    let (mut mismatch, mut failures, mut has_timed_out) = (None, Vec::new(), false);
     while let Some((address, presented)) = attempts.next().await {
         match presented {
             Ok(chain) => match chain.iter().find(|der| sha256(&[der.as_slice()]) == *fingerprint) {
                 Some(der) => return Ok(certificate_pem(der)),
                 None => mismatch = Some(address),
             },
-            Err(error) => failures.push(format!("{address}: {error}")),
+            Err(error) => {
+                has_timed_out |= error.kind() == std::io::ErrorKind::TimedOut;
+                failures.push(format!("{address}: {error}"));
+            }
         }
+    }
+    // The probes are not worth a second wait for servers that did not answer at all.
+    if mismatch.is_none() && !has_timed_out {
+        check_servers(coordinators, true).await?;
     }
     Err(match mismatch {
         Some(address) => Error::refused(format!(
             "{address} has no certificate with this fingerprint"
         ))
         .with_hint(
-            ": the line is outdated, or someone intercepts the connection. A coordinator of an \
-                 earlier version needs --tls-ca FILE instead of the fingerprint",
+            ": the line is outdated, the address is not a coordinator's gRPC address, or someone \
+             intercepts the connection. A coordinator of an earlier version needs --tls-ca FILE \
+             instead of the fingerprint",
         )
         .named("wrong_fingerprint"),
         None => Error::new(

@@ -1,72 +1,115 @@
 //! `matrixai worker --device all`, which runs one worker for each GPU. Each is a machine of its own,
 //! with its data in the subdirectory `gpu-N` and an equal part of the cores.
 
+mod directories;
+
+use directories::Assignments;
 use futures::future::try_join_all;
 use matrixai_client::{Error, Result};
-use matrixai_devices::{DeviceChoice, ExactGpu, mock_driver};
-use matrixai_worker::{
-    Config,
-    config::{TaskGpus, WorkerDevice},
-};
+use matrixai_devices::visible_gpus;
+use matrixai_worker::{Config, config::WorkerDevice};
 use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize};
 use std::{env, io, process::Stdio};
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
 };
 
-/// The environment variable that gives a child its GPU and the number of all GPUs, as `N/COUNT`.
+/// The environment variable that gives a child its [`Member`] as JSON.
 const MEMBER_ENV: &str = "MATRIXAI_WORKER_OF_GPU";
 
-/// Restricts the settings to one GPU if this process is one of the workers. Returns whether it is.
-pub(super) fn narrow_to_own_gpu(config: &mut Config) -> bool {
-    let member = env::var(MEMBER_ENV).ok().and_then(|text| {
-        let (ordinal, count) = text.split_once('/')?;
-        Some((ordinal.parse::<u32>().ok()?, count.parse::<u32>().ok()?.max(1)))
-    });
-    let Some((ordinal, count)) = member else { return false };
-    let all_cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-    let or_all = |limit: f64| if limit > 0.0 { limit } else { all_cores.into() };
-    config.device = WorkerDevice::One(DeviceChoice::Cuda(ordinal));
-    config.data.push(format!("gpu-{ordinal}"));
-    config.cores = (or_all(config.cores.into()) as u32 / count).max(1);
-    config.cpu_limit = or_all(config.cpu_limit) / f64::from(count);
-    config.task_gpus = TaskGpus::Listed(match &config.task_gpus {
-        TaskGpus::Listed(allowed) if !allowed.contains(&ordinal) => Vec::new(),
-        _ => vec![ordinal],
-    });
-    // An address can serve the metrics of only one process.
-    if ordinal > 0 {
-        config.telemetry.metrics.clear();
-    }
-    true
+/// The worker of one GPU.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Member {
+    /// The GPU's number in `cuda:N`. A child inherits CUDA's variables unchanged, so the number
+    /// means the same GPU there.
+    ordinal: u32,
+    /// The number of the subdirectory.
+    directory: usize,
+    /// The number of all workers, among which the cores are divided.
+    count: u32,
+    /// Whether this worker serves metrics, because an address can serve those of only one process.
+    serves_metrics: bool,
 }
 
-/// Returns the GPUs that need a worker each, or `None` if this process is the only worker.
-pub(super) fn wanted(config: &Config) -> Option<Vec<u32>> {
-    let is_wanted = config.gpus && config.device == WorkerDevice::All;
-    is_wanted.then(|| ExactGpu::ordinals(mock_driver().as_deref())).filter(|gpus| !gpus.is_empty())
+impl Member {
+    /// Returns this process's part, if it is one of the workers.
+    pub(super) fn of_this_process() -> Option<Self> {
+        serde_json::from_str(&env::var(MEMBER_ENV).ok()?).ok()
+    }
+
+    /// Restricts the settings to this worker's GPU.
+    pub(super) fn narrow(self, mut config: Config) -> Config {
+        let all_cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let or_all = |limit: f64| if limit > 0.0 { limit } else { all_cores.into() };
+        let count = self.count.max(1);
+        config.device = WorkerDevice::OneOfAll(self.ordinal);
+        config.data.push(format!("gpu-{}", self.directory));
+        config.cores = (or_all(config.cores.into()) as u32 / count).max(1);
+        config.cpu_limit = or_all(config.cpu_limit) / f64::from(count);
+        if !self.serves_metrics {
+            config.telemetry.metrics.clear();
+        }
+        config
+    }
+}
+
+/// Whether the settings ask for one worker for each GPU.
+pub(super) fn is_wanted(config: &Config) -> bool {
+    config.gpus && config.device == WorkerDevice::All && !config.data.as_os_str().is_empty()
+}
+
+/// Returns the workers to start, once `check` has accepted the settings of each.
+///
+/// # Errors
+/// Fails if there is no usable GPU. A single worker in their place would enrol a further machine,
+/// while those of the GPUs stayed offline.
+pub(super) fn members(
+    config: &Config,
+    check: impl Fn(Config) -> Result<()>,
+) -> Result<Vec<Member>> {
+    let no_device = |reason: &dyn std::fmt::Display| {
+        Error::refused(format!("--device all: {reason}")).named("no_device")
+    };
+    let gpus = visible_gpus().map_err(|error| no_device(&error))?;
+    let mut assignments = Assignments::read(&config.data)?;
+    let mut assigned = assignments.assign(&gpus, env::var_os("CUDA_VISIBLE_DEVICES").is_some());
+    if assigned.is_empty() {
+        return Err(no_device(&"there is no NVIDIA GPU of the Turing generation or later")
+            .with_hint(": check the driver and CUDA_VISIBLE_DEVICES, or use --device auto"));
+    }
+    assigned.sort_by_key(|(_, directory)| *directory);
+    let (count, first) = (assigned.len() as u32, assigned[0].1);
+    let member = |(ordinal, directory): (u32, usize)| Member {
+        ordinal,
+        directory,
+        count,
+        serves_metrics: directory == first,
+    };
+    let members: Vec<_> = assigned.into_iter().map(member).collect();
+    members.iter().try_for_each(|member| check(member.narrow(config.clone())))?;
+    assignments.save(&config.data)?;
+    Ok(members)
 }
 
 /// Runs this command once for each GPU, and passes termination signals on. If one worker fails, the
 /// others end with this process.
-pub(super) fn supervise(gpus: &[u32]) -> Result<()> {
+pub(super) fn supervise(members: &[Member]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
-        .and_then(|runtime| runtime.block_on(run_all(gpus)))
+        .and_then(|runtime| runtime.block_on(run_all(members)))
         .map_err(|error| Error::local("run the GPUs' workers", error))
 }
 
-async fn run_all(gpus: &[u32]) -> io::Result<()> {
+async fn run_all(members: &[Member]) -> io::Result<()> {
     let (mut terminate, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (mut children, mut pipes) = (Vec::new(), Vec::new());
-    for ordinal in gpus {
+    for member in members {
         let mut child = Command::new(env::current_exe()?)
             .args(env::args_os().skip(1))
-            .env(MEMBER_ENV, format!("{ordinal}/{}", gpus.len()))
-            // The driver then numbers the GPUs as `nvidia-smi` and the setting `task_gpus` do.
-            .env("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+            .env(MEMBER_ENV, serde_json::to_string(member)?)
             .stdin(Stdio::piped())
             // A worker takes a second signal as an order to exit at once, so Ctrl-C must not reach it.
             .process_group(0)
@@ -76,8 +119,8 @@ async fn run_all(gpus: &[u32]) -> io::Result<()> {
     }
     let pids: Vec<_> =
         children.iter().filter_map(|child| Pid::from_raw(child.id()?.cast_signed())).collect();
-    let ended = try_join_all(children.iter_mut().zip(gpus).map(async |(child, ordinal)| {
-        let status = child.wait().await?;
+    let ended = try_join_all(children.iter_mut().zip(members).map(async |(child, member)| {
+        let (status, ordinal) = (child.wait().await?, member.ordinal);
         status
             .success()
             .then_some(())

@@ -10,7 +10,7 @@ use matrixai_client::{Error, Result, ask, format::short_id, money::wire_mai, rpc
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use matrixai_views as views;
-use matrixai_worker::{AvailabilityCommand, StoredIdentity};
+use matrixai_worker::{AvailabilityCommand, StoredIdentity, config::AUTHORITY_FILE};
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -99,6 +99,8 @@ pub(super) fn run(subcommand: &WorkerCommand, ca: Option<&PathBuf>, format: Form
 fn rental(data: &Path, ca: Option<&PathBuf>) -> Option<v1::Agreement> {
     let known = StoredIdentity::read(data).ok()?;
     let machine = known.machine?.to_vec();
+    let stored = Some(data.join(AUTHORITY_FILE)).filter(|file| file.is_file());
+    let ca = ca.or(stored.as_ref());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let query = async {
         let client = crate::terminal::connect(

@@ -1,4 +1,4 @@
-// A mock of NVIDIA's driver. It implements the calls that cust makes, for two simulated devices that run on the CPU. It
+// A mock of NVIDIA's driver. It implements the calls that cust makes, for simulated devices that run on the CPU. It
 // executes the kernels' own source, contains no other implementation of them, and names every device as a mock.
 //
 // The mock is stricter than a real driver. Streams do no work until they are synchronised, so a missing wait shows up. Memory
@@ -13,6 +13,12 @@
 //   overrun KERNEL      The kernel's first pointer is moved to the last word of its allocation.
 //   misaligned KERNEL   That pointer is moved by one byte.
 //   memory BYTES        A device has only this much memory.
+//   init CODE           The initialisation of the driver fails with this error code.
+//   open CODE           The creation of a context fails with this error code.
+//
+// There are two devices, unless a file named `host` exists there. Each of its lines then describes one, fastest first, as
+// `BUS MAJOR MINOR MODE`: the PCI bus, the compute capability and the compute mode. Such devices are numbered as
+// CUDA_VISIBLE_DEVICES and CUDA_DEVICE_ORDER say, and a process that has a context on one locks the file `context-BUS`.
 //
 // If a file named `counters` exists there, each synchronisation replaces it with the numbers of bytes uploaded, bytes
 // downloaded, device allocations, synchronisations and launches so far.
@@ -23,36 +29,42 @@
 #include <cstdlib>
 #include <deque>
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <fstream>
 #include <map>
 #include <memory>
 #include <mutex>
+#include <sstream>
 #include <string>
+#include <sys/file.h>
 #include <unistd.h>
 
 extern const std::vector<Kernel> TURING, AMPERE, EXACT;
 
 namespace {
 enum Result {
-    OK = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, INVALID_DEVICE = 101, INVALID_IMAGE = 200, INVALID_CONTEXT = 201, NO_BINARY = 209,
-    INVALID_PTX = 218, INVALID_HANDLE = 400, NOT_FOUND = 500, NOT_READY = 600, LAUNCH_FAILED = 719,
+    OK = 0, INVALID_VALUE = 1, OUT_OF_MEMORY = 2, UNAVAILABLE = 46, NO_DEVICE = 100, INVALID_DEVICE = 101, INVALID_IMAGE = 200,
+    INVALID_CONTEXT = 201, NO_BINARY = 209, INVALID_PTX = 218, INVALID_HANDLE = 400, NOT_FOUND = 500, NOT_READY = 600,
+    LAUNCH_FAILED = 719, DRIVER_MISMATCH = 803,
 };
+enum ComputeMode { SHARED = 0, PROHIBITED = 2, EXCLUSIVE = 3 };
 constexpr size_t MEMORY_BYTES = 256 << 20, SHARED_BYTES_DEFAULT = 48 << 10;
 
 struct Device {
-    const char *name;
-    int major, minor;
-    size_t shared_bytes_max;
-    const std::vector<Kernel> &kernels;
+    int bus, major, minor, mode;
     size_t used = 0;
+    // The number of references to the primary context, and the file that is locked while there are any.
+    int references = 0, lock = -1;
     // As on a real device, the first error of a kernel is reported by every later synchronisation.
     int error = OK;
+
+    const char *generation() const { return major >= 8 ? "Ampere" : major == 7 ? "Turing" : "Pascal"; }
+    size_t shared_bytes_max() const { return (major >= 8 ? 99 : 64) << 10; }
+    const std::vector<Kernel> &kernels() const { return major >= 8 ? AMPERE : TURING; }
 };
-Device devices[] = {
-    {"MatrixAI mock GPU (Turing, runs on the CPU)", 7, 5, 64 << 10, TURING},
-    {"MatrixAI mock GPU (Ampere, runs on the CPU)", 8, 6, 99 << 10, AMPERE},
-};
-constexpr int DEVICES = 2;
+// The visible devices by ordinal. The first initialisation fills the list, which never changes afterwards.
+std::vector<Device> devices;
+bool has_host_file;
 
 struct Function {
     Device *device;
@@ -125,7 +137,7 @@ std::vector<size_t> parameters(const std::string &ptx, const std::string &name) 
 // Returns the path of a file in the library's directory.
 std::string beside_library(const char *name) {
     Dl_info info;
-    dladdr(devices, &info);
+    dladdr(&devices, &info);
     std::string path = info.dli_fname;
     return path.substr(0, path.rfind('/') + 1) + name;
 }
@@ -135,6 +147,50 @@ std::string fault() {
     std::string text;
     if (access(path.c_str(), F_OK) == 0) std::getline(std::ifstream(path), text);
     return text;
+}
+
+// Returns the error code of a fault of the form `KIND CODE`, or OK if there is no such fault.
+int injected_code(const std::string &kind) {
+    std::string text = fault();
+    return text.rfind(kind + ' ', 0) == 0 ? std::stoi(text.substr(kind.size())) : OK;
+}
+
+// Returns a device's UUID, which is zero except for the bus in its first byte.
+std::string uuid_text(const Device &device) {
+    char text[48];
+    snprintf(text, sizeof text, "GPU-%02x000000-0000-0000-0000-000000000000", device.bus);
+    return text;
+}
+
+std::vector<Device> visible_devices() {
+    std::ifstream file(beside_library("host"));
+    has_host_file = file.is_open();
+    if (!has_host_file) return {{1, 7, 5, SHARED}, {2, 8, 6, SHARED}};
+    std::vector<Device> installed, visible;
+    for (Device device{}; file >> device.bus >> device.major >> device.minor >> device.mode;) installed.push_back(device);
+    const char *order = getenv("CUDA_DEVICE_ORDER"), *mask = getenv("CUDA_VISIBLE_DEVICES");
+    if (order && std::string(order) == "PCI_BUS_ID")
+        std::sort(installed.begin(), installed.end(), [](const Device &one, const Device &other) { return one.bus < other.bus; });
+    if (!mask) return installed;
+    // The mask is read up to its first entry that names no device.
+    std::istringstream entries(mask);
+    for (std::string entry; std::getline(entries, entry, ',');) {
+        auto is_named = [&](size_t at) { return entry == std::to_string(at) || (entry.size() > 4 && uuid_text(installed[at]).rfind(entry, 0) == 0); };
+        size_t at = 0;
+        while (at < installed.size() && !is_named(at)) at++;
+        if (at == installed.size()) break;
+        visible.push_back(installed[at]);
+    }
+    return visible;
+}
+
+// Takes the lock that a context stands for. It fails if the compute mode excludes this process.
+bool lock_device(Device &device) {
+    if (device.mode == PROHIBITED) return false;
+    device.lock = open(beside_library(("context-" + std::to_string(device.bus)).c_str()).c_str(), O_CREAT | O_RDONLY | O_CLOEXEC, 0644);
+    if (flock(device.lock, LOCK_NB | (device.mode == EXCLUSIVE ? LOCK_EX : LOCK_SH)) == 0) return true;
+    close(device.lock);
+    return false;
 }
 
 size_t memory_bytes() {
@@ -168,31 +224,50 @@ Result later(Stream *stream, std::function<void()> work) {
 #define ALONE std::lock_guard<std::recursive_mutex> alone(all)
 
 API cuInit(unsigned) {
+    ALONE;
+    if (int code = injected_code("init")) return code;
+    if (devices.empty()) devices = visible_devices();
     for (Device &device : devices) device.error = OK;
-    return OK;
+    return devices.empty() ? NO_DEVICE : OK;
 }
 API cuDriverGetVersion(int *version) { return *version = 13000, OK; }
 API cuGetErrorString(int error, const char **text) {
     static const std::map<int, const char *> texts = {
         {OUT_OF_MEMORY, "out of memory"}, {LAUNCH_FAILED, "unspecified launch failure"},
+        {UNAVAILABLE, "the mock GPU is busy or unavailable"}, {DRIVER_MISMATCH, "the mock library does not match its kernel module"},
         {memory::OUT_OF_BOUNDS, "an illegal memory access was encountered"}, {memory::MISALIGNED, "misaligned address"},
     };
     auto found = texts.find(error);
     return *text = found == texts.end() ? "an error of the mock GPU" : found->second, OK;
 }
-API cuDeviceGetCount(int *count) { return *count = DEVICES, OK; }
+API cuDeviceGetCount(int *count) { return *count = devices.size(), OK; }
 API cuDeviceGet(int *device, int ordinal) {
-    return ordinal < 0 || ordinal >= DEVICES ? INVALID_DEVICE : (*device = ordinal, OK);
+    return ordinal < 0 || ordinal >= (int)devices.size() ? INVALID_DEVICE : (*device = ordinal, OK);
 }
-API cuDeviceGetName(char *name, int length, int device) { return snprintf(name, length, "%s", devices[device].name), OK; }
+API cuDeviceGetName(char *name, int length, int device) {
+    return snprintf(name, length, "MatrixAI mock GPU (%s, runs on the CPU)", devices[device].generation()), OK;
+}
+API cuDeviceGetUuid(char *uuid, int device) { return memset(uuid, 0, 16), *uuid = devices[device].bus, OK; }
 API cuDeviceTotalMem_v2(size_t *bytes, int) { return *bytes = MEMORY_BYTES, OK; }
 API cuDeviceGetAttribute(int *value, int attribute, int device) {
-    const std::map<int, int> known = {{16, 1}, {75, devices[device].major}, {76, devices[device].minor}};
+    const Device &of = devices[device];
+    const std::map<int, int> known = {{16, 1}, {20, of.mode}, {33, of.bus}, {75, of.major}, {76, of.minor}};
     auto found = known.find(attribute);
     return *value = found == known.end() ? 0 : found->second, OK;
 }
-API cuDevicePrimaryCtxRetain(void **context, int device) { return *context = &devices[device], OK; }
-API cuDevicePrimaryCtxRelease_v2(int) { return OK; }
+API cuDevicePrimaryCtxRetain(void **context, int ordinal) {
+    ALONE;
+    Device &device = devices[ordinal];
+    if (int code = injected_code("open")) return code;
+    if (has_host_file && device.references == 0 && !lock_device(device)) return UNAVAILABLE;
+    device.references++;
+    return *context = &device, OK;
+}
+API cuDevicePrimaryCtxRelease_v2(int ordinal) {
+    ALONE;
+    if (--devices[ordinal].references == 0 && has_host_file) close(devices[ordinal].lock);
+    return OK;
+}
 API cuDevicePrimaryCtxSetFlags_v2(int, unsigned) { return OK; }
 API cuCtxSetCurrent(void *context) { return current = (Device *)context, OK; }
 API cuCtxSynchronize() {
@@ -218,7 +293,7 @@ API cuModuleUnload(void *module) { return delete (Module *)module, OK; }
 API cuModuleGetFunction(void **function, Module *module, const char *name) {
     ALONE;
     if (module->text.find(std::string(".entry ") + name + "(") == std::string::npos) return NOT_FOUND;
-    for (const Kernel &kernel : strncmp(name, "exact_", 6) ? module->device->kernels : EXACT) {
+    for (const Kernel &kernel : strncmp(name, "exact_", 6) ? module->device->kernels() : EXACT) {
         if (strcmp(kernel.name, name)) continue;
         if (parameters(module->text, name) != kernel.parameters) blame("PTX and source disagree about a kernel's parameters");
         module->functions.push_back({module->device, &kernel});
@@ -227,7 +302,7 @@ API cuModuleGetFunction(void **function, Module *module, const char *name) {
     return NOT_FOUND;
 }
 API cuFuncSetAttribute(Function *function, int attribute, int value) {
-    if (attribute != 8 || (size_t)value > function->device->shared_bytes_max) return INVALID_VALUE;
+    if (attribute != 8 || (size_t)value > function->device->shared_bytes_max()) return INVALID_VALUE;
     return function->shared_bytes = value, OK;
 }
 

@@ -6,12 +6,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Mutex;
 
-use cust::CudaFlags;
 use cust::context::{Context, ContextFlags, CurrentContext};
 use cust::device::DeviceAttribute;
 use cust::error::CudaResult;
 
-use super::module::{Modules, TURING};
+use super::module::Modules;
 
 /// The driver that this process has opened, if any. A process can open only one.
 static OPENED: Mutex<Option<Option<CString>>> = Mutex::new(None);
@@ -58,20 +57,6 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Returns the numbers of all devices that can run the kernels. The list is empty if no driver
-    /// is open.
-    pub(super) fn ordinals() -> Vec<u32> {
-        if cust::init(CudaFlags::empty()).is_err() {
-            return Vec::new();
-        }
-        let is_recent = |ordinal: &u32| {
-            cust::device::Device::get_device(*ordinal)
-                .and_then(capability)
-                .is_ok_and(|of| of >= TURING)
-        };
-        (0..cust::device::Device::num_devices().unwrap_or(0)).filter(is_recent).collect()
-    }
-
     pub(super) fn new(ordinal: u32) -> CudaResult<Self> {
         let device = cust::device::Device::get_device(ordinal)?;
         let (attribute, capability) = (|which| device.get_attribute(which), capability(device)?);
@@ -105,7 +90,7 @@ impl Device {
     }
 }
 
-fn capability(device: cust::device::Device) -> CudaResult<(i32, i32)> {
+pub(super) fn capability(device: cust::device::Device) -> CudaResult<(i32, i32)> {
     let major = device.get_attribute(DeviceAttribute::ComputeCapabilityMajor)?;
     Ok((major, device.get_attribute(DeviceAttribute::ComputeCapabilityMinor)?))
 }

@@ -12,7 +12,6 @@ mod products;
 mod rows;
 mod stream;
 
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use arrays::{DeviceArray, DeviceMatrix, DeviceWeights, WeightsView};
@@ -23,7 +22,6 @@ pub use products::{DeviceProduct, ProductOutput};
 pub use rows::DeviceNorm;
 pub use stream::GpuStream;
 
-use super::device::{Device, open_driver};
 use known_answers::KnownAnswers;
 use loaded::LoadedDevice;
 
@@ -44,15 +42,8 @@ pub struct ExactGpu {
 }
 
 impl ExactGpu {
-    /// Returns the driver's numbers of the GPUs that are recent enough. `library` replaces this
-    /// machine's driver.
-    #[must_use]
-    pub fn ordinals(library: Option<&Path>) -> Vec<u32> {
-        if open_driver(library) { Device::ordinals() } else { Vec::new() }
-    }
-
-    /// Opens one of the [`ExactGpu::ordinals`] and runs the known-answer tests. The device will
-    /// work for at most the fraction `share` of the time, which must be above 0.
+    /// Opens a GPU that [`super::list_gpus`] has returned, and runs the known-answer tests. The
+    /// device will work for at most the fraction `share` of the time, which must be above 0.
     ///
     /// # Errors
     /// Fails if the driver does, or if a kernel gives a wrong answer.

@@ -1,13 +1,15 @@
-//! A mock CUDA driver with two simulated GPUs, for machines that have none. It compiles the
-//! kernels' own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that
-//! the kernels and the host code agree and give correct results, but says nothing about speed or
-//! real hardware.
+//! A mock CUDA driver with simulated GPUs, for machines that have none. It compiles the kernels'
+//! own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that the
+//! kernels and the host code agree and give correct results, but says nothing about speed or real
+//! hardware.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::{fs, io};
 
 use matrixai_protocol::sha256;
+
+use super::ComputeMode;
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => { [$(($name, include_str!(concat!("../../cuda/", $name)))),*] };
@@ -58,6 +60,16 @@ pub struct MockDriver {
     directory: PathBuf,
 }
 
+/// A simulated GPU of a mock driver.
+#[derive(Debug, Clone, Copy)]
+pub struct MockGpu {
+    /// The PCI bus, by which `nvidia-smi` would order the GPU.
+    pub bus: u8,
+    /// The compute capability, such as (8, 6).
+    pub capability: (i32, i32),
+    pub compute_mode: ComputeMode,
+}
+
 /// The totals of a mock driver at its last synchronisation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MockTraffic {
@@ -96,7 +108,48 @@ impl MockDriver {
         self.directory.join(LIBRARY)
     }
 
-    /// Sets the fault of all later launches, as `cuda/host/driver.cpp` describes. The empty text
+    /// Returns the directory that replaces `/proc/driver/nvidia/gpus` for the mock driver with this
+    /// library. It exists only after [`Self::install`].
+    #[must_use]
+    pub fn gpu_directory(library: &Path) -> PathBuf {
+        library.with_file_name("gpus")
+    }
+
+    /// Replaces the two default GPUs for processes that load the driver later. `gpus` are in the
+    /// driver's default order, which is fastest first.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be written.
+    pub fn install(&self, gpus: &[MockGpu]) -> io::Result<()> {
+        let (mut host, listing) = (String::new(), Self::gpu_directory(&self.library()));
+        if listing.exists() {
+            fs::remove_dir_all(&listing)?;
+        }
+        for &MockGpu { bus, capability: (major, minor), compute_mode } in gpus {
+            let mode = match compute_mode {
+                ComputeMode::Shared => 0,
+                ComputeMode::Prohibited => 2,
+                ComputeMode::Exclusive => 3,
+            };
+            host.push_str(&format!("{bus} {major} {minor} {mode}\n"));
+            let directory = listing.join(format!("0000:{bus:02x}:00.0"));
+            fs::create_dir_all(&directory)?;
+            let uuid = format!("GPU-{bus:02x}000000-0000-0000-0000-000000000000");
+            let information = format!("Model: mock {major}.{minor}\nGPU UUID: {uuid}\n");
+            fs::write(directory.join("information"), information)?;
+        }
+        fs::write(self.directory.join("host"), host)
+    }
+
+    /// Whether any process has a context on the installed GPU on this bus. No process may be
+    /// opening that GPU meanwhile.
+    #[must_use]
+    pub fn is_open(&self, bus: u8) -> bool {
+        fs::File::open(self.directory.join(format!("context-{bus}")))
+            .is_ok_and(|lock| lock.try_lock().is_err())
+    }
+
+    /// Sets the fault of all later calls, as `cuda/host/driver.cpp` describes. The empty text
     /// clears it.
     ///
     /// # Errors

@@ -1,7 +1,11 @@
 //! The value of `--device`, and the search for a GPU that passes its self-test.
 
 use crate::trials::Trial;
-use matrixai_kernels::gpu::exact::{ComputeDevice, DeviceError, ExactGpu};
+use matrixai_kernels::gpu::{
+    GpuDescription, OpenError,
+    exact::{ComputeDevice, DeviceError, ExactGpu},
+    list_gpus,
+};
 use std::{fmt, path::PathBuf, str::FromStr};
 
 /// The environment variable that names a mock driver's library, which then replaces NVIDIA's.
@@ -28,20 +32,28 @@ pub struct Selection {
 /// The reason why a GPU cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SelectionError {
+    #[error(transparent)]
+    Open(OpenError),
     #[error(
-        "there is no GPU cuda:{0}; it needs NVIDIA's driver and the Turing generation or later"
+        "there is no GPU cuda:{0}; it needs NVIDIA's driver, and CUDA_VISIBLE_DEVICES must not \
+         hide it"
     )]
     Missing(u32),
+    /// The text is the GPU's name.
+    #[error("cuda:{0} ({1}) is too old; a GPU must be of the Turing generation or later")]
+    TooOld(u32, String),
     #[error("cuda:{0} has failed its self-test: {1}")]
     Failed(u32, DeviceError),
 }
 
 impl SelectionError {
-    /// Returns the driver's number of the GPU.
+    /// Returns the driver's number of the GPU, if the error is a fault of one suitable GPU.
     #[must_use]
-    pub const fn ordinal(&self) -> u32 {
-        let (Self::Missing(ordinal) | Self::Failed(ordinal, _)) = self;
-        *ordinal
+    pub const fn faulty_gpu(&self) -> Option<u32> {
+        match self {
+            Self::Open(OpenError::Device(ordinal, _)) | Self::Failed(ordinal, _) => Some(*ordinal),
+            Self::Open(OpenError::Driver(_)) | Self::Missing(_) | Self::TooOld(..) => None,
+        }
     }
 }
 
@@ -51,8 +63,17 @@ pub fn mock_driver() -> Option<PathBuf> {
     std::env::var_os(MOCK_DRIVER_ENV).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Opens one of the [`ExactGpu::ordinals`] and runs its whole self-test. The GPU will work for at
-/// most the fraction `share` of the time.
+/// Returns the GPUs that NVIDIA's driver, or the [`mock_driver`], shows to this process.
+///
+/// # Errors
+/// Fails if a driver is installed but cannot be initialised.
+pub fn visible_gpus() -> Result<Vec<GpuDescription>, SelectionError> {
+    list_gpus(mock_driver().as_deref())
+        .map_err(|error| SelectionError::Open(OpenError::Driver(error)))
+}
+
+/// Opens one of the [`visible_gpus`] and runs its whole self-test. The GPU will work for at most
+/// the fraction `share` of the time.
 ///
 /// # Errors
 /// Fails if the GPU does, or if any of its results differs from the CPU's.
@@ -66,19 +87,32 @@ impl DeviceChoice {
     /// Finds the device. `share` is as in [`qualify`].
     ///
     /// # Errors
-    /// Fails only if a particular GPU was asked for, and is missing or faulty.
+    /// Fails only if a particular GPU was asked for, and cannot be used.
     pub fn select(self, share: f64) -> Result<Selection, SelectionError> {
-        let ordinals = || ExactGpu::ordinals(mock_driver().as_deref());
-        let open =
-            |number| qualify(number, share).map_err(|error| SelectionError::Failed(number, error));
+        let open = |gpu: &GpuDescription| {
+            qualify(gpu.ordinal, share).map_err(|error| match error {
+                DeviceError::Unavailable(error) => {
+                    SelectionError::Open(OpenError::Device(gpu.ordinal, error))
+                }
+                error => SelectionError::Failed(gpu.ordinal, error),
+            })
+        };
         let mut rejected = Vec::new();
         let gpu = match self {
             Self::Cpu => None,
-            Self::Cuda(number) if ordinals().contains(&number) => Some(open(number)?),
-            Self::Cuda(number) => return Err(SelectionError::Missing(number)),
-            Self::Auto => ordinals()
-                .into_iter()
-                .find_map(|number| open(number).map_err(|error| rejected.push(error)).ok()),
+            Self::Cuda(number) => match visible_gpus()?.iter().find(|gpu| gpu.ordinal == number) {
+                None => return Err(SelectionError::Missing(number)),
+                Some(gpu) if gpu.is_too_old => {
+                    return Err(SelectionError::TooOld(number, gpu.name.clone()));
+                }
+                Some(gpu) => Some(open(gpu)?),
+            },
+            Self::Auto => {
+                let gpus = visible_gpus().map_err(|error| rejected.push(error)).unwrap_or_default();
+                gpus.iter()
+                    .filter(|gpu| !gpu.is_too_old)
+                    .find_map(|gpu| open(gpu).map_err(|error| rejected.push(error)).ok())
+            }
         };
         Ok(Selection { device: gpu.map_or(ComputeDevice::Cpu, ComputeDevice::Gpu), rejected })
     }

@@ -5,5 +5,7 @@
 mod choice;
 pub mod trials;
 
-pub use choice::{DeviceChoice, MOCK_DRIVER_ENV, Selection, SelectionError, mock_driver, qualify};
+pub use choice::{
+    DeviceChoice, MOCK_DRIVER_ENV, Selection, SelectionError, mock_driver, qualify, visible_gpus,
+};
 pub use matrixai_kernels::gpu::exact::{ComputeDevice, DeviceError, ExactGpu};

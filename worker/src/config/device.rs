@@ -10,6 +10,9 @@ pub enum WorkerDevice {
     One(DeviceChoice),
     /// Each GPU is a machine of its own. The embedding program starts one worker for each.
     All,
+    /// One of the workers of [`Self::All`], which uses only the GPU `cuda:N` and gives tasks no
+    /// other. No setting has this value.
+    OneOfAll(u32),
 }
 
 impl WorkerDevice {
@@ -18,6 +21,7 @@ impl WorkerDevice {
         match self {
             Self::One(choice) => choice,
             Self::All => DeviceChoice::Auto,
+            Self::OneOfAll(ordinal) => DeviceChoice::Cuda(ordinal),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Determines which NVIDIA GPUs can be assigned to tasks: those not hidden from the worker,
 //! numbered as `nvidia-smi` does. `nvidia-smi` orders GPUs by PCI bus ID, while CUDA orders them by
 //! speed unless `CUDA_DEVICE_ORDER` is set, so the launcher sets it for tasks (`launcher/task.rs`).
+//! The number of `nvidia-smi` is called a GPU's index here, and CUDA's number its ordinal.
 
-use matrixai_kernels::gpu::Gpus;
+use matrixai_devices::mock_driver;
+use matrixai_kernels::gpu::{GpuDescription, MockDriver};
 use matrixai_proto::v1::Features;
 use std::{collections::BTreeSet, env, fs, path::Path};
 
@@ -25,21 +27,22 @@ pub(crate) enum VisibleGpus {
 struct GpuInfo {
     model: String,
     uuid: String,
+    pci_address: String,
 }
 
 impl VisibleGpus {
-    /// Determines the visible GPUs from the driver's list and the worker's `CUDA_VISIBLE_DEVICES`.
-    pub(crate) fn find(gpus: &Gpus) -> Self {
-        let mut all = listed(Path::new(DRIVER_GPUS_DIR));
-        if all.is_empty() {
-            // On some systems the list in `/proc` is empty although the driver has GPUs.
-            all.resize(gpus.all().len(), GpuInfo::default());
-        }
-        let Some(mask) = env::var_os("CUDA_VISIBLE_DEVICES") else {
-            return Self::All(u32::try_from(all.len()).unwrap_or(u32::MAX));
+    /// Determines the visible GPUs. `gpus` are those of the driver library, if it is loaded.
+    /// Otherwise the worker interprets `CUDA_VISIBLE_DEVICES` itself.
+    pub(crate) fn find(gpus: &[GpuDescription]) -> Self {
+        let all = installed();
+        let Some(mask) = mask() else {
+            let count = if gpus.is_empty() { all.len() } else { gpus.len() };
+            return Self::All(u32::try_from(count).unwrap_or(u32::MAX));
         };
-        let by_bus = env::var_os(PCI_BUS_ORDER.0).is_some_and(|order| order == PCI_BUS_ORDER.1);
-        let seen = visible(&all, &mask.to_string_lossy(), by_bus);
+        let of_driver: Option<BTreeSet<u32>> = gpu_indices(gpus).into_iter().collect();
+        let seen = of_driver
+            .filter(|seen| !seen.is_empty())
+            .or_else(|| visible(&all, &mask, is_ordered_by_bus()));
         Self::Listed(seen.unwrap_or_else(|| {
             tracing::warn!(
                 "CUDA_VISIBLE_DEVICES numbers this machine's different GPU models by speed, so \
@@ -51,33 +54,32 @@ impl VisibleGpus {
     }
 }
 
+/// Returns the index of each of the driver library's GPUs, or `None` where it is unknown.
+pub(crate) fn gpu_indices(gpus: &[GpuDescription]) -> Vec<Option<u32>> {
+    indices(&installed(), gpus, mask().as_deref(), is_ordered_by_bus())
+}
+
 /// Returns the UUIDs of this machine's GPUs by index, where the driver lists them.
 pub(crate) fn uuids() -> Vec<Option<String>> {
-    listed(Path::new(DRIVER_GPUS_DIR))
+    installed()
         .into_iter()
         .map(|gpu| Some(gpu.uuid).filter(|uuid| uuid.starts_with("GPU-")))
         .collect()
 }
 
 /// Adds the count, model and memory of the GPUs that tasks may use to `features`.
-pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &Gpus) -> Features {
-    let all = listed(Path::new(DRIVER_GPUS_DIR));
-    // If `/proc` lists no GPUs, fall back to the devices reported by the driver library.
+pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &[GpuDescription]) -> Features {
+    let (all, indices) = (installed(), gpu_indices(gpus));
     let model_of = |number: &u32| {
-        let at = *number as usize;
-        all.get(at)
-            .map(|info| info.model.as_str())
-            .or_else(|| gpus.all().get(at).map(|gpu| gpu.name()))
+        let described = gpus.iter().zip(&indices).find(|(_, index)| **index == Some(*number));
+        described
+            .map(|(gpu, _)| gpu.name.as_str())
+            .or_else(|| all.get(*number as usize).map(|info| info.model.as_str()))
             .unwrap_or_default()
     };
     let models: BTreeSet<&str> = numbers.iter().map(model_of).collect();
     let memory = |model: &&str| {
-        gpus.all()
-            .iter()
-            .filter(|gpu| gpu.name() == *model)
-            .map(|gpu| gpu.memory_bytes())
-            .min()
-            .unwrap_or(0)
+        gpus.iter().filter(|gpu| gpu.name == *model).map(|gpu| gpu.memory_bytes).min().unwrap_or(0)
     };
     let common = models.first().filter(|_| models.len() == 1).copied().unwrap_or_default();
     Features {
@@ -86,6 +88,46 @@ pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &Gpus) -> Fea
         gpu_ram_bytes: models.iter().map(memory).min().unwrap_or(0),
         ..features
     }
+}
+
+fn mask() -> Option<String> {
+    env::var_os("CUDA_VISIBLE_DEVICES").map(|mask| mask.to_string_lossy().into_owned())
+}
+
+fn is_ordered_by_bus() -> bool {
+    env::var_os(PCI_BUS_ORDER.0).is_some_and(|order| order == PCI_BUS_ORDER.1)
+}
+
+/// Returns the machine's GPUs, including hidden ones. The list is empty on some systems that have
+/// GPUs, such as WSL2.
+fn installed() -> Vec<GpuInfo> {
+    let of_mock = mock_driver().map(|library| MockDriver::gpu_directory(&library));
+    listed(of_mock.as_deref().unwrap_or(Path::new(DRIVER_GPUS_DIR)))
+}
+
+/// Computes [`gpu_indices`]. `all` is the last resort, because it also lists the GPUs that a
+/// cgroup denies to the worker, which neither `nvidia-smi` nor CUDA counts.
+fn indices(
+    all: &[GpuInfo],
+    gpus: &[GpuDescription],
+    mask: Option<&str>,
+    by_bus: bool,
+) -> Vec<Option<u32>> {
+    // CUDA orders GPUs of the same speed by bus.
+    let is_bus_order = by_bus
+        || (all.iter().all(|gpu| gpu.model == all[0].model)
+            && gpus.iter().all(|gpu| gpu.name == gpus[0].name));
+    let index = |gpu: &GpuDescription| -> Option<usize> {
+        let Some(mask) = mask else { return Some(gpu.position_on_bus(gpus)) };
+        let entry = mask.split(',').nth(gpu.ordinal as usize)?.trim();
+        match entry.parse::<usize>() {
+            Ok(number) if is_bus_order => Some(number),
+            // A MIG instance is only a part of the GPU at its address.
+            Err(_) if !entry.starts_with("GPU-") => None,
+            Ok(_) | Err(_) => all.iter().position(|of| of.pci_address == gpu.pci_address),
+        }
+    };
+    gpus.iter().map(|gpu| u32::try_from(index(gpu)?).ok()).collect()
 }
 
 /// Lists the machine's GPUs in order of PCI address.
@@ -102,7 +144,8 @@ fn listed(dir: &Path) -> Vec<GpuInfo> {
                 .trim()
                 .to_owned()
         };
-        GpuInfo { model: field("Model:"), uuid: field("GPU UUID:") }
+        let pci_address = position.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        GpuInfo { model: field("Model:"), uuid: field("GPU UUID:"), pci_address }
     };
     paths.iter().map(|position| read_info(position)).collect()
 }
@@ -137,6 +180,36 @@ fn visible(all: &[GpuInfo], mask: &str, by_bus: bool) -> Option<BTreeSet<u32>> {
 mod tests {
     use super::*;
 
+    fn info(model: &str, uuid: &str, bus: u8) -> GpuInfo {
+        let pci_address = format!("0000:{bus:02x}:00.0");
+        GpuInfo { model: model.to_owned(), uuid: uuid.to_owned(), pci_address }
+    }
+
+    #[test]
+    fn ordinals_are_translated_to_the_numbers_of_nvidia_smi() {
+        // Each letter is the model of the GPU in one slot. `seen` has the slot of each ordinal.
+        let check = |models: &str, seen: &[u8], mask: Option<&str>, has_list: bool| {
+            let all: Vec<_> =
+                models.chars().zip(0..).map(|(of, bus)| info(&of.to_string(), "", bus)).collect();
+            let describe = |(slot, ordinal): (&u8, u32)| {
+                let GpuInfo { model: name, pci_address, .. } = all[usize::from(*slot)].clone();
+                GpuDescription { ordinal, name, pci_address, ..GpuDescription::default() }
+            };
+            let gpus: Vec<_> = seen.iter().zip(0..).map(describe).collect();
+            indices(if has_list { &all } else { &[] }, &gpus, mask, false)
+        };
+        for has_list in [true, false] {
+            assert_eq!(check("AB", &[1, 0], None, has_list), [Some(1), Some(0)]);
+            assert_eq!(check("AAAA", &[3, 2], Some("3, 2"), has_list), [Some(3), Some(2)]);
+            assert_eq!(check("AA", &[1], Some("MIG-1"), has_list), [None]);
+        }
+        assert_eq!(check("AAB", &[2, 0], Some("0,1"), true), [Some(2), Some(0)]);
+        assert_eq!(check("AAB", &[2, 0], Some("0,1"), false), [None, None]);
+        assert_eq!(check("AAA", &[2], Some("GPU-2"), true), [Some(2)]);
+        // A scheduler's cgroup admits only the last GPU, which then has the number 0.
+        assert_eq!(check("AAAA", &[3], Some("0"), true), [Some(0)]);
+    }
+
     #[test]
     fn gpus_are_ordered_by_pci_address() {
         let dir = tempfile::tempdir().unwrap();
@@ -147,9 +220,7 @@ mod tests {
             let text = format!("Model: \t\t {model}\nIRQ:   \t\t 7\nGPU UUID: \t {uuid}\n");
             fs::write(dir.path().join(position).join("information"), text).unwrap();
         }
-        let gpu =
-            |model: &str, uuid: &str| GpuInfo { model: model.to_owned(), uuid: uuid.to_owned() };
-        assert_eq!(listed(dir.path()), [gpu("A", "GPU-11"), gpu("B", "GPU-22")]);
+        assert_eq!(listed(dir.path()), [info("A", "GPU-11", 0x01), info("B", "GPU-22", 0x81)]);
         assert_eq!(listed(&dir.path().join("none")), []);
     }
 

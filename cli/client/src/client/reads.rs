@@ -3,7 +3,7 @@
 use super::{
     CALL_TIMEOUT, Client, RETRY_PAUSE, RETRY_TIMEOUT, WAIT_NOTICE_AFTER,
     rpc::{
-        certificate_error, is_connection_refused, is_denied_by_proxy, is_transient,
+        certificate_error, is_connection_refused, is_denied_by_proxy, is_transient, is_web_server,
         no_coordinator_error, refused, unreachable_error,
     },
 };
@@ -136,8 +136,12 @@ impl Client {
         if self.outage.job.get().is_some() {
             return Ok(last);
         }
-        // Retrying cannot fix an untrusted certificate or change a proxy's rules.
-        if all(|status| certificate_error(status).is_some() || is_denied_by_proxy(status)) {
+        // Retrying cannot fix an untrusted certificate or a wrong port, or change a proxy's rules.
+        if all(|status| {
+            certificate_error(status).is_some()
+                || is_web_server(status)
+                || is_denied_by_proxy(status)
+        }) {
             return Err(error.with_kind(ErrorKind::Unreachable));
         }
         if !self.has_connected && all(is_connection_refused) && waited > STARTUP_GRACE {

@@ -8,8 +8,8 @@ use crate::{Error, ErrorKind, Result};
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use matrixai_transport::{
-    Certificates, Dialer, ServerIdentity, TlsFiles, closed_gracefully, denied_by_proxy, timed_out,
-    untrusted_certificate, was_reset,
+    Certificates, Dialer, ServerIdentity, TlsFiles, closed_gracefully, denied_by_proxy,
+    refuses_http2, timed_out, untrusted_certificate, was_reset,
 };
 use prost::Message as _;
 use std::{io, path::Path, time::Duration};
@@ -108,11 +108,17 @@ pub fn refused(status: &Status) -> Error {
     if is_denied_by_proxy(status) {
         return Error::new(ErrorKind::Unreachable, status.message());
     }
-    // HTTP/2 reports this error when a plaintext client reaches a TLS server.
+    if is_web_server(status) {
+        return Error::new(ErrorKind::Unreachable, "the server serves web pages, and not gRPC")
+            .with_hint(": use a coordinator's gRPC address, which usually has the port 7600");
+    }
+    // HTTP/2 reports this error when a plaintext client reaches a TLS server or a web server.
     if status.message().contains("h2 protocol error") && !was_interrupted(status) {
         let reason = format!("the server's reply is not valid gRPC ({})", status.message());
-        return Error::new(ErrorKind::Unreachable, reason)
-            .with_hint(": if the coordinator uses TLS, give its CA certificate with --tls-ca");
+        return Error::new(ErrorKind::Unreachable, reason).with_hint(
+            ": if the coordinator uses TLS, give its CA certificate with --tls-ca, and check \
+                 that the address is not that of its web pages",
+        );
     }
     if let Some(reason) = certificate_error(status) {
         let reason = format!("the server's certificate is not trusted ({reason})");
@@ -161,6 +167,10 @@ pub(super) fn no_coordinator_error(addresses: &[String]) -> Error {
 /// Returns the TLS certificate verification error, if that caused the call to fail.
 pub(super) fn certificate_error(status: &Status) -> Option<String> {
     std::error::Error::source(status).and_then(untrusted_certificate)
+}
+
+pub(super) fn is_web_server(status: &Status) -> bool {
+    std::error::Error::source(status).is_some_and(refuses_http2)
 }
 
 pub(super) fn is_denied_by_proxy(status: &Status) -> bool {

@@ -60,6 +60,13 @@ fn failed(error: impl std::fmt::Display) -> Error {
     Error::local("drill", error)
 }
 
+/// Opens this machine's GPUs, and reports those that cannot be opened.
+fn real_gpus() -> Gpus {
+    let gpus = Gpus::find();
+    gpus.failures().iter().for_each(|error| output::note(&error.to_string()));
+    gpus
+}
+
 /// Loads the mock GPUs. Their driver is built in a private temporary directory, which is removed
 /// once it is loaded.
 fn mock_gpus() -> Result<Gpus> {
@@ -81,7 +88,7 @@ pub(super) fn digest(
     device: Device,
 ) -> Result<()> {
     let mock = matches!(device, Device::Mock);
-    let gpus = if mock { mock_gpus()? } else { Gpus::find() };
+    let gpus = if mock { mock_gpus()? } else { real_gpus() };
     let start = Instant::now();
     let digest = gpus.run(workload, seed, &mut Unthrottled).map_err(failed)?;
     let path = gpus.path(workload.kernel()).map_or("", GpuVariant::name);
@@ -92,7 +99,7 @@ pub(super) fn digest(
 
 /// Returns the `drill bench` results for every GPU and code path; empty if there is no GPU.
 pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
-    let gpus = Gpus::find();
+    let gpus = real_gpus();
     let both = |gpu| [GpuVariant::TensorCores, GpuVariant::Cores].map(|path| (gpu, path));
     let device = |(gpu, path): (&Gpu, GpuVariant)| -> Result<Value> {
         let kernels = measure_speeds(gpu, path, rounds).map_err(failed)?;
@@ -160,7 +167,10 @@ fn peak(
 
 /// Tests every GPU and writes the results to a report.
 pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> Result<()> {
-    let gpus = if mock { mock_gpus()? } else { Gpus::find() };
+    let gpus = if mock { mock_gpus()? } else { real_gpus() };
+    if gpus.all().is_empty() && !gpus.failures().is_empty() {
+        return Err(failed("no GPU could be opened"));
+    }
     if gpus.all().is_empty() {
         return Err(failed(
             "no GPU found: there is no CUDA driver, or no device is of the Turing generation or \

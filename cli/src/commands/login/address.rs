@@ -8,17 +8,20 @@ const DEFAULT_PORT: u16 = 7600;
 const ADDRESSES_MAX: usize = 32;
 /// The maximum number of characters of an invalid address that an error quotes.
 const QUOTED_CHARS_MAX: usize = 253;
+/// The remedy for a user who has given the address of the web pages.
+pub(super) const GRPC_ADDRESS_HINT: &str = ": use a coordinator's gRPC address, which usually has \
+    the port 7600. The pages show the whole `matrixai login` line when you submit a job there";
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct LoginAddress {
+pub(crate) struct LoginAddress {
     /// The coordinators, of which there is at least one.
-    pub(super) coordinators: Vec<HostPort>,
+    pub(crate) coordinators: Vec<HostPort>,
     /// The SHA-256 hash of the CA certificate (DER).
-    pub(super) fingerprint: Option<Hash>,
+    pub(crate) fingerprint: Option<Hash>,
 }
 
 impl LoginAddress {
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         let (addresses, fingerprint) = match text.trim().split_once('#') {
             Some((addresses, digits)) => (addresses, Some(parse_fingerprint(digits)?)),
             None => (text, None),
@@ -30,7 +33,9 @@ impl LoginAddress {
             let bare = address.trim().trim_start_matches("https://").trim_end_matches('/');
             HostPort::parse(bare, DEFAULT_PORT).ok_or_else(|| {
                 let shown: String = address.chars().take(QUOTED_CHARS_MAX).collect();
+                let is_page = bare.contains('/');
                 Error::usage(format!("{shown:?} is not of the form HOST or HOST:PORT"))
+                    .with_hint(if is_page { GRPC_ADDRESS_HINT } else { "" })
             })
         };
         Ok(Self {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use cust::error::CudaError;
 use cust::module::Module;
 
-use crate::gpu::{device::Device, module::EXACT};
+use crate::gpu::{DriverError, device::Device, module::EXACT};
 
 /// The reason why a GPU cannot compute for a model.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -15,19 +15,25 @@ pub enum DeviceError {
     /// This failure affects only the model that met it.
     #[error("the GPU has too little free memory")]
     OutOfMemory,
-    #[error("the CUDA driver reports {0}")]
-    Driver(String),
+    /// No context could be created, as on a GPU that another process holds exclusively.
+    #[error("the GPU cannot be opened: {0}")]
+    Unavailable(DriverError),
+    #[error("the CUDA driver reports: {0}")]
+    Driver(DriverError),
     /// The text names the computation.
     #[error("the GPU gives a wrong result for {0}")]
     WrongAnswer(String),
 }
 
+impl From<DriverError> for DeviceError {
+    fn from(error: DriverError) -> Self {
+        if error == DriverError::OUT_OF_MEMORY { Self::OutOfMemory } else { Self::Driver(error) }
+    }
+}
+
 impl From<CudaError> for DeviceError {
     fn from(error: CudaError) -> Self {
-        match error {
-            CudaError::OutOfMemory => Self::OutOfMemory,
-            error => Self::Driver(error.to_string()),
-        }
+        DriverError::from(error).into()
     }
 }
 
@@ -54,7 +60,8 @@ pub(super) struct LoadedDevice {
 
 impl LoadedDevice {
     pub(super) fn open(ordinal: u32, share: f64) -> Result<Self, DeviceError> {
-        let device = Device::new(ordinal)?;
+        let device =
+            Device::new(ordinal).map_err(|error| DeviceError::Unavailable(error.into()))?;
         let (module, mut kernels) = (Module::from_ptx(EXACT, &[])?, BTreeMap::new());
         for (name, parameters) in declarations() {
             let handle = module.get_function(name)?.to_raw().expose_provenance();

@@ -18,6 +18,7 @@ use cust::sys::{self, CUresult, CUstream};
 use super::arrays::{Allocation, DeviceArray, DeviceMatrix, DeviceWeights, Word, dimension};
 use super::loaded::{DeviceError, LoadedDevice};
 use crate::exact::StoredMatrix;
+use crate::gpu::DriverError;
 use crate::throttle::Stopped;
 
 /// The number of threads in every block (`THREADS` in `cuda/exact/real.cuh`).
@@ -295,11 +296,7 @@ impl GpuStream {
     /// Makes a call that cust does not wrap.
     fn call(&self, call: impl FnOnce(CUstream) -> CUresult) {
         let Some(stream) = &self.stream else { return };
-        self.attempt(|| match call(stream.as_inner()) {
-            CUresult::CUDA_SUCCESS => Ok(()),
-            CUresult::CUDA_ERROR_OUT_OF_MEMORY => Err(DeviceError::OutOfMemory),
-            code => Err(DeviceError::Driver(format!("{code:?}"))),
-        });
+        self.attempt(|| Ok(DriverError::check(call(stream.as_inner()))?));
     }
 
     /// Calls the driver unless the stream has failed, and records any error.

@@ -2,7 +2,7 @@
 
 use crate::support::{driver, mock_gpu};
 use matrixai_devices::{ComputeDevice, DeviceError, ExactGpu, qualify, trials::Trial};
-use matrixai_kernels::{Stopped, Unthrottled};
+use matrixai_kernels::{Stopped, Unthrottled, gpu::DriverError};
 use std::{
     pin::pin,
     sync::{
@@ -34,17 +34,15 @@ fn planted_races_overruns_and_misalignments_are_found() {
     let racing =
         ["product", "product_narrow", "quantised", "attend", "attend_one", "cross_entropy"];
     let reading = ["product", "norm", "adamw", "attend"];
-    for (fault, kernels, code) in [
-        ("race", &racing[..], "unspecified launch failure"),
-        ("overrun", &reading, "an illegal memory access was encountered"),
-        ("misaligned", &reading, "misaligned address"),
-    ] {
+    for (fault, kernels, code) in
+        [("race", &racing[..], 719), ("overrun", &reading, 700), ("misaligned", &reading, 716)]
+    {
         for kernel in kernels {
             let gpu = mock_gpu(&driver);
             driver.inject(&format!("{fault} exact_{kernel}")).unwrap();
             assert_eq!(
                 gpu.confirm(),
-                Err(DeviceError::Driver(format!("{code:?}"))),
+                Err(DeviceError::Driver(DriverError(code))),
                 "{fault} {kernel}"
             );
             driver.inject("").unwrap();

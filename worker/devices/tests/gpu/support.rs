@@ -1,7 +1,7 @@
 //! The mock driver, which the tests of one process take turns to use.
 
 use matrixai_devices::{ComputeDevice, ExactGpu};
-use matrixai_kernels::gpu::MockDriver;
+use matrixai_kernels::gpu::{MockDriver, list_gpus};
 use std::{
     path::Path,
     sync::{LazyLock, Mutex, MutexGuard, PoisonError},
@@ -22,7 +22,7 @@ pub(crate) fn driver() -> MutexGuard<'static, MockDriver> {
 
 /// Opens the first mock GPU anew, as after a reset.
 pub(crate) fn mock_gpu(driver: &MockDriver) -> ExactGpu {
-    assert_eq!(ExactGpu::ordinals(Some(&driver.library())), [0, 1]);
+    assert_eq!(list_gpus(Some(&driver.library())).unwrap().len(), 2);
     ExactGpu::open(0, 1.0).unwrap()
 }
 
@@ -32,7 +32,10 @@ pub(crate) fn assert_agreement<T: PartialEq + std::fmt::Debug>(
     run: impl Fn(&ComputeDevice) -> T,
 ) {
     let mock = std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(driver);
-    let real = || ExactGpu::open(ExactGpu::ordinals(None)[0], 1.0).unwrap();
+    let real = || {
+        let first = list_gpus(None).unwrap().into_iter().find(|gpu| !gpu.is_too_old).unwrap();
+        ExactGpu::open(first.ordinal, 1.0).unwrap()
+    };
     let gpu = ComputeDevice::Gpu(mock.as_deref().map_or_else(real, mock_gpu));
     assert_eq!(run(&gpu), run(&ComputeDevice::Cpu), "{name}");
 }

@@ -18,7 +18,7 @@ use crate::{
     hardware,
 };
 use matrixai_container::{architecture, has_tun_devices};
-use matrixai_kernels::gpu::Gpus;
+use matrixai_kernels::gpu::GpuDescription;
 use matrixai_proto::v1;
 use probe::{Capabilities, probe};
 use resources::ContainerResources;
@@ -58,7 +58,7 @@ impl ContainerHost {
         data: &Path,
         workspace: &Workspace,
         gpu_list: &[u32],
-        gpus: &Gpus,
+        gpus: &[GpuDescription],
     ) -> Arc<Self> {
         let (settings, programs) = (&config.containers, config.programs);
         let containers = settings.whose.unwrap_or(programs);
@@ -72,7 +72,7 @@ impl ContainerHost {
         if containers != Programs::None {
             let (settings, layers, shared_workspace) =
                 (settings.clone(), data.join("layers"), workspace.clone());
-            let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.all().len());
+            let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.len());
             match blocking(move || {
                 ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count)
             })
