@@ -10,6 +10,7 @@ mod children;
 mod measuring;
 mod participants;
 mod progress;
+mod recovery;
 mod training;
 mod verdict;
 
@@ -181,6 +182,9 @@ async fn run_demo(
     let calibration =
         tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
     let quorum = bootstrap::start(&home.path, children).await?;
+    if quorum.is_restarted() {
+        recovery::wait_for_coordinators(&quorum.grpc(), &progress).await?;
+    }
     let client = crate::terminal::connect(&quorum.grpc(), Dialer::default()).await?;
     let participants = participants::prepare(&home.path, &client, workers.len()).await?;
     let client = client.with_reader(&participants.buyer);

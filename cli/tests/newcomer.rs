@@ -79,6 +79,19 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     assert!(code == 2 && message.contains("--owner KEYFILE is missing"), "{code}: {message}");
 }
 
+#[test]
+fn up_restarts_on_its_own_directory_and_its_logs_report_no_corruption() {
+    let home = tempfile::tempdir().unwrap();
+    let user = Person::newcomer(home.path(), "user");
+    let up = || user.json("up --data cluster --rounds 1 --exit", "");
+    assert_ne!(up()["job"], up()["job"]);
+    for number in 1..=3 {
+        let log = user.directory.join(format!("cluster/coordinator-{number}/log.txt"));
+        let log = std::fs::read_to_string(log).unwrap();
+        assert!(!log.contains("Corruption") && !log.contains("Truncating"), "{log}");
+    }
+}
+
 /// A running `matrixai up` process, whose child processes end with it.
 struct Up(Child);
 

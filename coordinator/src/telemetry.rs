@@ -26,6 +26,10 @@ use tracing_subscriber::{
 /// The prefix of the tracing targets whose spans are exported. The HTTP stack's spans are excluded,
 /// because exporting them would create more of them indefinitely.
 const OWN_TARGETS: &str = "matrixai";
+/// Hides raft-engine's warning of "Corruption" for the preallocated zeros at the end of a log that
+/// was not closed. The consensus crate examines those bytes itself, and reports a torn write or
+/// real damage.
+const QUIET_LOG_RECOVERY: &str = "raft_engine::file_pipe_log::pipe_builder=error";
 
 /// The reason that logging or tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +70,7 @@ impl Telemetry {
         collector: Option<&Collector>,
         data: &Path,
     ) -> Result<Self, TelemetryError> {
-        let levels = EnvFilter::try_new(format!("{QUIET_LIBRARIES},{filter}"));
+        let levels = EnvFilter::try_new(format!("{QUIET_LIBRARIES},{QUIET_LOG_RECOVERY},{filter}"));
         let levels = levels.map_err(|error| TelemetryError::Filter {
             filter: filter.to_owned(),
             what: error.to_string(),

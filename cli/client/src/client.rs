@@ -249,7 +249,9 @@ impl Client {
         let submitting = SubmissionSpan::begin(&commands);
         let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
         let payload = v1::Batch { commands, linked }.encode_to_vec();
-        let started = Instant::now();
+        // The limit counts from the first expiry, because the first attempt may wait for as long as
+        // the coordinators replay their logs.
+        let mut first_expiry = None;
         loop {
             let envelope = self.seal(signer, envelope::COMMANDS, payload.clone()).await?;
             let outcomes = self.submit_envelope(envelope).await?.outcomes;
@@ -257,7 +259,7 @@ impl Client {
             // execute, so signing it again is safe.
             let late =
                 !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
-            if !late || started.elapsed() > RETRY_TIMEOUT {
+            if !late || first_expiry.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
                 submitting.end(&outcomes);
                 return Ok(outcomes);
             }

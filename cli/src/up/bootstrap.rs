@@ -33,6 +33,11 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
+    /// Whether an earlier run has bootstrapped the cluster.
+    pub(super) fn is_restarted(&self) -> bool {
+        self.members.iter().any(|member| member.cluster_id.is_some())
+    }
+
     pub(super) fn grpc(&self) -> Vec<String> {
         self.members.iter().map(|member| member.grpc.clone()).collect()
     }
