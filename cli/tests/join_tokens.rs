@@ -34,6 +34,9 @@ fn four_commands_found_three_coordinators_and_no_secret_spreads() {
     let tokens = cluster.tokens();
     assert_eq!(tokens.len(), 2);
     cluster.join(&tokens[0]);
+    // The only bootstrap key is on the first coordinator's machine.
+    let has_key = |at: usize| cluster.coordinators[at].ready["founding_key"].is_string();
+    assert_eq!([has_key(0), has_key(1)], [true, false]);
 
     let early = cluster.operator.run("cluster init --data data --test", "");
     assert!(early.status == 1 && early.stderr.contains("only 2 of the 3"), "{early:?}");

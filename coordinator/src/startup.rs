@@ -120,6 +120,7 @@ pub struct Ready {
     /// This coordinator's node id; 0 before `cluster init`.
     pub node: u64,
     /// The path of the bootstrap key that `cluster init` must sign with, until a cluster exists.
+    /// A coordinator that has joined with a token has none, because the key is the issuer's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding_key: Option<String>,
     /// One join token for each coordinator that a new cluster still lacks.
@@ -310,6 +311,7 @@ async fn serve(
     let servers = advertised.each_ref().map(ToString::to_string);
     let redemption =
         provisioning::provide_certificate(&config, &dir, &advertised, genesis.is_some()).await?;
+    let has_redeemed_token = redemption.is_some();
     let bootstrap_key = match redemption {
         _ if genesis.is_some() || !config.join.is_empty() => None,
         None => Some(dir.bootstrap_key(servers.clone())?),
@@ -401,7 +403,10 @@ async fn serve(
         web: node.web,
         cluster_id: running.map(|running| hex::encode(running.cluster_id)),
         node: running.map_or(0, |running| running.node),
-        founding_key: shared.bootstrap_key().map(|founding| founding.path.display().to_string()),
+        founding_key: shared
+            .bootstrap_key()
+            .filter(|_| !has_redeemed_token)
+            .map(|founding| founding.path.display().to_string()),
         join_tokens,
     };
     // The coordinator keeps serving even if nobody is waiting for its readiness notification any
