@@ -149,6 +149,35 @@ fn a_c_program_gives_the_same_results_everywhere_and_its_receipt_verifies_offlin
 }
 
 #[test]
+fn a_module_has_an_empty_tmp_unless_an_input_takes_its_place() {
+    const SCRATCH: &str = r#"
+#include <stdio.h>
+int main(void) {
+    char text[32] = "";
+    FILE *file = fopen("/tmp/scratch", "a+");
+    if (!file) return 3;
+    fputs("written", file);
+    rewind(file);
+    return puts(fgets(text, sizeof text, file)) < 0;
+}"#;
+    let Some(clang) = needs::program("clang") else { return };
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let user = Person::new(&cluster, "user");
+    user.add_worker(&mut cluster, "");
+    compile(clang, &user, SCRATCH);
+    let job = user.json("run --wasm p.wasm --tasks 2", "");
+    assert_eq!(printed(&job), ["written\n"; 2]);
+    user.stdout_of("proof make receipt --job", job["job"].as_str().unwrap());
+    assert_eq!(user.json("proof verify receipt --all", "")["holds"], true);
+
+    user.write("tmp", "a file");
+    assert_eq!(user.run("run --wasm p.wasm --input tmp", "").status, 3);
+    fs::remove_file(user.directory.join("tmp")).unwrap();
+    user.write("tmp/scratch", "given, ");
+    assert_eq!(user.stdout_of("run --wasm p.wasm --input tmp", ""), "given, written\n");
+}
+
+#[test]
 fn a_false_output_in_the_virtual_machine_costs_the_deposit() {
     check_conviction(|record| record.stdout[0] ^= 1);
 }

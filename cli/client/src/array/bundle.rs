@@ -1,7 +1,10 @@
 //! Uploads job bundles (a job's private command, environment and list of files), and downloads them
 //! for authorised readers.
 
-use super::{bundling::PendingBundle, model_jobs::refuse_model_job, prepare::PreparedArray};
+use super::{
+    bundling::PendingBundle, model_jobs::refuse_model_job, prepare::PreparedArray,
+    verified::TEMPORARY_DIRECTORY,
+};
 use crate::{
     Client, Error, Result, TransferDirection, ask,
     transfer::{self, Readers, Uploader, packing},
@@ -79,8 +82,9 @@ pub(super) async fn upload(
         let store = Uploader { readers: Readers::MachinesOf(transfer::vault(custody)?), ..store };
         store.put(&pending.secrets).await.map(Vec::from)
     };
-    let (files, layers, secrets) =
+    let (mut files, layers, secrets) =
         try_join3(packing::files(&store, &pending.files, &bar), layers, secrets).await?;
+    files.folders.extend(pending.adds_tmp.then(|| TEMPORARY_DIRECTORY.to_owned()));
     let mut bundle = v1::Bundle { files: Some(files), secrets, ..pending.bundle.clone() };
     let image = bundle.container.as_mut().and_then(|container| container.image.as_mut());
     for (layer, parts) in image.into_iter().flat_map(|image| &mut image.layers).zip(layers) {

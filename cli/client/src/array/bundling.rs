@@ -47,6 +47,8 @@ pub(super) struct PendingBundle {
     pub(super) has_folder: bool,
     /// Whether the job's task receives this process's standard input.
     pub(super) takes_stdin: bool,
+    /// Whether the empty directory `/tmp` of the virtual machine is added to the files.
+    pub(super) adds_tmp: bool,
 }
 
 impl PendingBundle {
@@ -156,6 +158,8 @@ pub(super) fn split_off_bundle(
     let files = overlay(needed.unwrap_or_default(), files);
     directory::check_count(files.len(), "pack some of them into an archive (`tar`)")?;
 
+    let adds_tmp = virtual_machine.is_some() && verified::has_room_for_tmp(&files);
+
     // This is a placeholder: the bundle's hash is known only after its parts are uploaded, but
     // planning happens earlier.
     custody.bundle = vec![0; 32];
@@ -186,7 +190,7 @@ pub(super) fn split_off_bundle(
         found.filter(|(_, layers)| *layers == Layers::Copy).map(|(found, _)| Arc::new(found));
     Ok((
         Some(custody),
-        Some(PendingBundle { bundle, files, copied, secrets, has_folder, takes_stdin }),
+        Some(PendingBundle { bundle, files, copied, secrets, has_folder, takes_stdin, adds_tmp }),
     ))
 }
 

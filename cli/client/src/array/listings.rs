@@ -1,6 +1,9 @@
 //! Completes a job that runs a listed application: its hosts, its memory and its royalties.
 
-use super::{prepare::PreparedArray, requirements::enough_memory, spec::is_budget};
+use super::{
+    prepare::PreparedArray, requirements::enough_memory, spec::is_budget,
+    verified::TEMPORARY_DIRECTORY,
+};
 use crate::{
     Client, Error, Result,
     catalog::lookup::royalty_limit,
@@ -22,6 +25,8 @@ pub(super) async fn apply_terms(client: &Client, array: &mut PreparedArray) -> R
     if let Some(pending) = &mut array.unsent
         && let Some(settings) = &mut pending.bundle.virtual_machine
     {
+        // Workers refuse a job that has anything of its own under a listing's name.
+        pending.adds_tmp &= listings.iter().all(|of| of.terms.name != TEMPORARY_DIRECTORY);
         let listed = listings.iter().map(|of| of.terms.bytes).fold(0, u64::saturating_add);
         let packed = pending.files.iter().map(|file| file.bytes).fold(listed, u64::saturating_add);
         if packed > MEMORY_BYTES_MAX {

@@ -1,6 +1,9 @@
 //! The terms of a verified program, and the module and limits of a job in the virtual machine.
 
-use super::spec::{ArraySpec, Verify};
+use super::{
+    directory::parent_dirs,
+    spec::{ArraySpec, Verify},
+};
 use crate::{
     Error, Result,
     catalog::lookup::{id_of, is_reference},
@@ -13,7 +16,7 @@ use matrixai_protocol::{
     spec::E6,
 };
 use matrixai_vm::{ENTRIES_MAX, MEMORY_BYTES_MAX, MODULE_BYTES_MAX, Module};
-use std::{fs::File, io::Read as _, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc};
 
 /// The number of owners that a verdict needs: the prover's, the verifier's and the tie-breaker's.
 pub(super) const OWNERS_WANTED: u32 = 3;
@@ -21,6 +24,9 @@ pub(super) const OWNERS_WANTED: u32 = 3;
 const FUEL_DEFAULT: u64 = 10_000_000_000_000;
 /// The memory that a task gets by default besides that for its files, in bytes.
 const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;
+/// The empty directory that programs know as `/tmp`. It is one of the job's inputs and no part of
+/// the virtual machine, so workers of all versions agree on it, and earlier receipts still replay.
+pub(super) const TEMPORARY_DIRECTORY: &str = "tmp";
 
 /// Returns the terms of a job's reruns, or `None` if it has none. Refuses options that contradict
 /// them.
@@ -160,6 +166,13 @@ pub(super) fn add_module(
     }
     let (seed, fuel_max) = (spec.seed.unwrap_or(0), spec.fuel.unwrap_or(FUEL_DEFAULT));
     Ok(Some(v1::VirtualMachine { version: matrixai_vm::VERSION, seed, fuel_max, memory_bytes }))
+}
+
+/// Whether [`TEMPORARY_DIRECTORY`] can be added to these files, of which none may have its path.
+pub(super) fn has_room_for_tmp(files: &[UploadEntry]) -> bool {
+    let paths = files.iter().map(|file| file.path.as_str());
+    let entries: BTreeSet<&str> = paths.flat_map(|path| parent_dirs(path).chain([path])).collect();
+    !entries.contains(TEMPORARY_DIRECTORY) && entries.len() < ENTRIES_MAX
 }
 
 /// Returns the memory in bytes to reserve for a task in the virtual machine with these files.
