@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 const ALL: &str = "all-linear";
 /// PEFT's default for both the LoRA rank and alpha.
 const PEFT_DEFAULT: u32 = 8;
+/// The largest alpha that a job may have.
+const ALPHA_MAX: u64 = 65_536;
 /// Config entries that never affect the computation. Any other unknown entry is accepted only if it
 /// is false or empty.
 const IGNORED: [&str; 8] = [
@@ -30,6 +32,8 @@ pub struct AdapterConfig {
     pub base: Option<String>,
     pub revision: Option<String>,
     pub rank: u32,
+    /// The alpha of plain LoRA, whose scale is alpha / rank, in units of 10⁻¹². The alpha of an
+    /// rsLoRA adapter is converted to it.
     pub alpha_e12: u64,
     /// The names of the model's modules that the LoRA adapter applies to, in the form that
     /// [`targets`] resolves.
@@ -67,7 +71,7 @@ impl AdapterConfig {
     /// Parses an `adapter_config.json`.
     ///
     /// # Errors
-    /// Names the entry that makes the adapter anything other than plain LoRA on every block.
+    /// Names the entry that makes the adapter anything other than LoRA or rsLoRA on every block.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
         entries.require_one_of("peft_type", &[json!("LORA")])?;
@@ -78,7 +82,7 @@ impl AdapterConfig {
             "init_lora_weights",
             &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")],
         )?;
-        ["use_dora", "use_rslora", "lora_bias"]
+        ["use_dora", "lora_bias"]
             .iter()
             .try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
         entries.require_one_of("modules_to_save", &[json!([])])?;
@@ -90,11 +94,23 @@ impl AdapterConfig {
             }
             pattern => (pattern == ALL).then(|| vec![ALL.to_owned()]),
         };
+        let rank = entries.integer("r")?.unwrap_or(PEFT_DEFAULT);
+        let mut alpha_e12 = entries.e12("lora_alpha")?.unwrap_or(u64::from(PEFT_DEFAULT) * E12);
+        // Rank-stabilised LoRA differs only in its scale, alpha / √rank = alpha · √rank / rank.
+        if entries.flag("use_rslora")? == Some(true) {
+            alpha_e12 = (alpha_e12 as f64 * f64::from(rank).sqrt()).round() as u64;
+            if alpha_e12 > ALPHA_MAX * E12 {
+                return Err(TextError::new(format!(
+                    "with `use_rslora`, `lora_alpha` times the square root of `r` must not exceed \
+                     {ALPHA_MAX}"
+                )));
+            }
+        }
         let config = Self {
             base: entries.text("base_model_name_or_path")?.filter(|base| !base.is_empty()),
             revision: entries.text("revision")?,
-            rank: entries.integer("r")?.unwrap_or(PEFT_DEFAULT),
-            alpha_e12: entries.e12("lora_alpha")?.unwrap_or(u64::from(PEFT_DEFAULT) * E12),
+            rank,
+            alpha_e12,
             targets: targets.ok_or_else(|| unsupported("target_modules", &modules))?,
             dropout: entries.any_positive(&["lora_dropout"])?,
         };

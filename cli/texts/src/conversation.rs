@@ -1,18 +1,20 @@
 //! Renders a conversation with tools as a prompt, for any chat model.
 //!
 //! The model's chat template is used as it is if it prints every message, tool and call. Otherwise
-//! the conversation is rewritten into one that the template can print.
+//! the conversation is adapted to the template's own format for tools or, as a last resort,
+//! rewritten into messages that hold only text.
 
 use crate::{
     answers,
     error::Result,
     json::{Json, Style},
     records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
-    template::ChatTemplate,
+    template::{ChatTemplate, on_large_stack},
     tokenizer::ModelTokenizer,
     tool_calls::{CallFormat, ToolCall},
+    version::FrontendVersion,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const TOOLS_INTRODUCTION: &str = "You can call the functions that these JSON schemas describe:";
@@ -47,8 +49,11 @@ pub struct RenderedPrompt {
 #[derive(Debug)]
 pub struct ConversationRenderer {
     template: ChatTemplate,
+    version: FrontendVersion,
     /// The format in which the template prints calls, if it prints them in a known one.
     call_format: Option<CallFormat>,
+    /// The same for a conversation with tools, for which the model may have another template.
+    tool_call_format: Option<CallFormat>,
 }
 
 impl ConversationRenderer {
@@ -58,16 +63,27 @@ impl ConversationRenderer {
     /// # Errors
     /// Fails if the template is not valid in the supported Jinja dialect.
     pub fn new(tokenizer: &mut ModelTokenizer) -> Result<Self> {
-        let template = tokenizer.template()?;
+        let (template, version) = (tokenizer.template()?, tokenizer.version());
         tokenizer.add_answer_eos(&template);
         let call = ToolCall { name: "probe".to_owned(), arguments: "{\"a\": 1}".to_owned() };
         let answer = ChatMessage {
             tool_calls: vec![call_json(&call, &call_number(0))],
             ..ChatMessage::new(ASSISTANT, "")
         };
-        let rendered = template.render(&[ChatMessage::new(USER, "?"), answer], &[], false);
-        let call_format = rendered.ok().and_then(|text| CallFormat::detect(&text, &call.name));
-        Ok(Self { template, call_format })
+        let chat = [ChatMessage::new(USER, "?"), answer];
+        let detect = |text: &str| CallFormat::detect(text, &call.name, version);
+        let call_format = template.render(&chat, &[], false).ok().and_then(|text| detect(&text));
+        let tool_call_format = if template.has_tool_template() {
+            let tool = completed_tool(&json!({ "type": "function", "function": { "name": "f" } }));
+            let rendered = template.render(&chat, &parse_tools(&[tool])?, false).ok();
+            // A template for tools is also used if it prints only their definitions.
+            rendered.and_then(|text| {
+                if text.contains(&call.name) { detect(&text) } else { Some(CallFormat::FALLBACK) }
+            })
+        } else {
+            call_format
+        };
+        Ok(Self { template, version, call_format, tool_call_format })
     }
 
     /// Renders the prompt for the next answer. `tools` are definitions in the format of the OpenAI
@@ -77,22 +93,49 @@ impl ConversationRenderer {
     /// Fails if the template rejects even the rewritten conversation, or if a tool's definition is
     /// nested too deeply.
     pub fn render(&self, turns: &[ConversationTurn], tools: &[Value]) -> Result<RenderedPrompt> {
-        let tools: Vec<Json> =
-            tools.iter().map(|tool| Json::parse(&tool.to_string())).collect::<Result<_>>()?;
-        let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
-        if self.call_format.is_some() || !uses_tools {
-            let call_format = self.call_format.unwrap_or(CallFormat::FALLBACK);
-            if let Ok(text) = self.render_completely(&native_messages(turns), &tools) {
-                return Ok(RenderedPrompt { text, call_format });
+        on_large_stack(|| {
+            let parsed = parse_tools(tools)?;
+            let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
+            let format = if tools.is_empty() { self.call_format } else { self.tool_call_format };
+            if format.is_some() || !uses_tools {
+                let messages = native_messages(turns);
+                let mut text = self.render_completely(&messages, &parsed).ok();
+                if text.is_none() && uses_tools && self.version >= FrontendVersion::V2 {
+                    text = self.render_adapted(messages, tools)?;
+                }
+                if let Some(text) = text {
+                    let call_format = format.unwrap_or(CallFormat::FALLBACK);
+                    return Ok(RenderedPrompt { text, call_format });
+                }
             }
-        }
-        let mut messages = plain_messages(turns, &tools);
-        let text = self.render_completely(&messages, &[]).or_else(|_| {
-            // Some templates have no system role, or allow it only at the start.
-            messages.iter_mut().filter(|one| one.role == SYSTEM).for_each(|one| one.role = USER);
-            self.render_completely(&merge_repeated_roles(messages), &[])
-        })?;
-        Ok(RenderedPrompt { text, call_format: CallFormat::FALLBACK })
+            let mut messages = plain_messages(turns, &parsed);
+            let text = self.render_completely(&messages, &[]).or_else(|_| {
+                // Some templates have no system role, or allow it only at the start.
+                let system = messages.iter_mut().filter(|one| one.role == SYSTEM);
+                system.for_each(|one| one.role = USER);
+                self.render_completely(&merge_repeated_roles(messages), &[])
+            })?;
+            Ok(RenderedPrompt { text, call_format: CallFormat::FALLBACK })
+        })
+    }
+
+    /// Renders a conversation with the smallest change that lets the template print it, so that a
+    /// tool loop stays in the model's own format. Returns `None` if no such change suffices.
+    fn render_adapted(
+        &self,
+        messages: Vec<ChatMessage>,
+        tools: &[Value],
+    ) -> Result<Option<String>> {
+        let completed: Vec<Value> = tools.iter().map(completed_tool).collect();
+        let mut definitions = vec![parse_tools(tools)?, parse_tools(&completed)?];
+        definitions.dedup();
+        let calls_only = without_text_beside_calls(&messages);
+        let (moved, both) = (system_in_last_user(&messages), system_in_last_user(&calls_only));
+        let mut variants = vec![messages, moved, calls_only, both];
+        variants.dedup();
+        Ok(variants.iter().find_map(|messages| {
+            definitions.iter().find_map(|tools| self.render_completely(messages, tools).ok())
+        }))
     }
 
     fn render_completely(&self, messages: &[ChatMessage], tools: &[Json]) -> Result<String> {
@@ -119,6 +162,45 @@ fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
         message.tool_reference.extend(answered.map(|(n, _)| ("tool_call_id", call_number(*n))));
         messages.push(message);
     }
+    messages
+}
+
+fn parse_tools(tools: &[Value]) -> Result<Vec<Json>> {
+    tools.iter().map(|tool| Json::parse(&tool.to_string())).collect()
+}
+
+/// Adds the optional fields of a tool's definition, without which Hermes's template fails.
+fn completed_tool(tool: &Value) -> Value {
+    let mut tool = tool.clone();
+    if let Some(function) = tool.get_mut("function").filter(|function| function.is_object()) {
+        let no_parameters = json!({ "type": "object", "properties": {} });
+        for (name, default) in [("description", json!("")), ("parameters", no_parameters)] {
+            if function[name].is_null() {
+                function[name] = default;
+            }
+        }
+    }
+    tool
+}
+
+/// Moves the system messages to the start of the last user message. Mistral's older templates print
+/// them there, but omit them once a tool's result follows that message.
+fn system_in_last_user(messages: &[ChatMessage]) -> Vec<ChatMessage> {
+    let (system, mut others): (Vec<_>, Vec<_>) =
+        messages.iter().cloned().partition(|message| message.role == SYSTEM);
+    let Some(user) = others.iter_mut().rfind(|message| message.role == USER) else {
+        return messages.to_vec();
+    };
+    let texts: Vec<&str> = system.iter().chain([&*user]).map(|of| of.content.as_str()).collect();
+    user.content = texts.join("\n\n");
+    others
+}
+
+/// Removes the text of the messages that have calls, as Mistral's and Llama 3's templates do.
+fn without_text_beside_calls(messages: &[ChatMessage]) -> Vec<ChatMessage> {
+    let mut messages = messages.to_vec();
+    let with_calls = messages.iter_mut().filter(|message| !message.tool_calls.is_empty());
+    with_calls.for_each(|message| message.content.clear());
     messages
 }
 

@@ -14,6 +14,8 @@ use tokenizers::Tokenizer;
 /// The list of the modules that `sentence-transformers` applies in sequence.
 pub const MODULES: &str = "modules.json";
 pub const SENTENCE_CONFIG: &str = "sentence_bert_config.json";
+/// The settings of `SentenceTransformer.encode`, such as its default prompt.
+pub const ENCODE_CONFIG: &str = "config_sentence_transformers.json";
 
 /// The tokenizer of an embedding model.
 #[derive(Debug)]
@@ -21,6 +23,16 @@ pub struct EncoderTokenizer {
     tokenizer: Tokenizer,
     /// Whether `sentence-transformers` converts a text to lower case before tokenizing it.
     lowercases: bool,
+    settings: EncodeSettings,
+}
+
+/// The entries of [`ENCODE_CONFIG`] that change an embedding.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct EncodeSettings {
+    /// The text that is put before every input.
+    prompt: String,
+    /// The number of leading dimensions that are kept.
+    dimensions: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -43,6 +55,22 @@ pub fn pooling_file(files: &ModelTextFiles) -> Result<Option<String>> {
     Ok(modules(files)?.map(|(pooling, _)| pooling))
 }
 
+/// Adds the text of [`ENCODE_CONFIG`] to a model's files if it changes the embeddings. Most models
+/// have only library versions in that file, which must not change their fingerprints.
+///
+/// # Errors
+/// Fails if the file is damaged, or if its default prompt does not exist.
+pub fn add_encode_config(files: &mut ModelTextFiles, json: String) -> Result<()> {
+    // Without a list of modules, `sentence-transformers` does not read the file either.
+    if files.contains_key(MODULES) {
+        files.insert(ENCODE_CONFIG.to_owned(), json);
+        if read(files, ENCODE_CONFIG, encode_settings)? == EncodeSettings::default() {
+            files.remove(ENCODE_CONFIG);
+        }
+    }
+    Ok(())
+}
+
 /// Reads an encoder's config from `config.json`, `tokenizer_config.json`, [`MODULES`],
 /// [`SENTENCE_CONFIG`] and the [`pooling_file`]. A plain BERT model gets mean pooling.
 ///
@@ -50,7 +78,10 @@ pub fn pooling_file(files: &ModelTextFiles) -> Result<Option<String>> {
 /// Names the file and the entry that is missing, out of range or unsupported.
 pub fn encoder_config(files: &ModelTextFiles) -> Result<EncoderConfig> {
     let mut config = read(files, CONFIG, bert)?;
-    let stated = read(files, SENTENCE_CONFIG, |entries| entries.integer("max_seq_length"))?;
+    let stated = read(files, SENTENCE_CONFIG, |entries| {
+        entries.require_one_of("transformer_task", &[json!("feature-extraction")])?;
+        entries.integer("max_seq_length")
+    })?;
     // A tokenizer without a limit has a `model_max_length` of 10³⁰, which is not an integer here.
     let of_tokenizer =
         read(files, TOKENIZER_CONFIG, |entries| Ok(entries.integer("model_max_length").ok()))?;
@@ -61,6 +92,16 @@ pub fn encoder_config(files: &ModelTextFiles) -> Result<EncoderConfig> {
             return Err(TextError::new(format!("{}: the file is missing", quoted(&name))));
         }
         (config.pooling, config.normalises) = (read(files, &name, pooling)?, normalises);
+        let pools_prompt = read(files, &name, |entries| entries.flag("include_prompt"))?;
+        let prompt = read(files, ENCODE_CONFIG, encode_settings)?.prompt;
+        if pools_prompt == Some(false) && !prompt.is_empty() {
+            return Err(TextError::new(format!(
+                "{}: `include_prompt` is false, but the default prompt of {ENCODE_CONFIG} cannot \
+                 be excluded from pooling: use a copy of the model without one of these settings, \
+                 whose embeddings will differ from those of the original",
+                quoted(&name)
+            )));
+        }
     }
     config.validate()?;
     Ok(config)
@@ -73,17 +114,28 @@ impl EncoderTokenizer {
     /// Names the file that is missing or damaged.
     pub fn new(files: &ModelTextFiles) -> Result<Self> {
         let lowercases = read(files, SENTENCE_CONFIG, |entries| entries.flag("do_lower_case"))?;
-        Ok(Self { tokenizer: parse_tokenizer(files)?, lowercases: lowercases.unwrap_or(false) })
+        Ok(Self {
+            tokenizer: parse_tokenizer(files)?,
+            lowercases: lowercases.unwrap_or(false),
+            settings: read(files, ENCODE_CONFIG, encode_settings)?,
+        })
     }
 
-    /// Tokenizes a text and encloses it in `[CLS]` and `[SEP]`. A long text is not truncated.
+    /// Returns the number of dimensions to which the model's files truncate an embedding, if any.
+    #[must_use]
+    pub const fn truncated_dimensions(&self) -> Option<u32> {
+        self.settings.dimensions
+    }
+
+    /// Tokenizes a text after the model's default prompt, and encloses both in `[CLS]` and `[SEP]`.
+    /// A long text is not truncated.
     ///
     /// # Errors
     /// Fails if the tokenizer fails on the text.
     pub fn encode(&self, text: &str) -> Result<Vec<u32>> {
-        let lowercase = self.lowercases.then(|| text.to_lowercase());
-        let encoding = self.tokenizer.encode_fast(lowercase.as_deref().unwrap_or(text), true);
-        Ok(encoding.map_err(failed)?.get_ids().to_vec())
+        let text = format!("{}{text}", self.settings.prompt);
+        let text = if self.lowercases { text.to_lowercase() } else { text };
+        Ok(self.tokenizer.encode_fast(text, true).map_err(failed)?.get_ids().to_vec())
     }
 }
 
@@ -92,6 +144,28 @@ fn read<T>(files: &ModelTextFiles, name: &str, parse: fn(&mut Entries) -> Result
     Entries::parse(files.get(name).map_or("{}", String::as_str))
         .and_then(|mut entries| parse(&mut entries))
         .map_err(|error| TextError::new(format!("{}: {error}", quoted(name))))
+}
+
+fn encode_settings(entries: &mut Entries) -> Result<EncodeSettings> {
+    let prompts = entries.group("prompts")?;
+    let prompt = match entries.text("default_prompt_name")? {
+        None => None,
+        // The library always defines these two prompts, which are empty by default.
+        Some(name) if prompts.contains_key(&name) || name == "query" || name == "document" => {
+            Entries::from(prompts).text(&name)?
+        }
+        Some(name) => {
+            return Err(TextError::new(format!(
+                "`default_prompt_name` is {:?}, but `prompts` has no such entry",
+                quoted(&name)
+            )));
+        }
+    };
+    let dimensions = entries.integer("truncate_dim")?;
+    if dimensions == Some(0) {
+        return Err(TextError::new("`truncate_dim` is 0, and must be at least 1"));
+    }
+    Ok(EncodeSettings { prompt: prompt.unwrap_or_default(), dimensions })
 }
 
 fn bert(entries: &mut Entries) -> Result<EncoderConfig> {

@@ -146,6 +146,6 @@ pub(crate) fn unsupported(name: &str, value: &Value) -> TextError {
 
 /// Compares two values, treating 1 and 1.0 as equal because Python writes both for the same
 /// setting.
-fn same(a: &Value, b: &Value) -> bool {
+pub(crate) fn same(a: &Value, b: &Value) -> bool {
     a == b || (a.is_number() && a.as_f64() == b.as_f64())
 }

@@ -6,7 +6,7 @@ use crate::{
     error::{ExamplePosition, Result, TextError, quoted},
     records::{Chat, Passage, TextRecord},
     report::Tally,
-    template::ChatTemplate,
+    template::{ChatTemplate, on_large_stack},
     tokenizer::ModelTokenizer,
 };
 use matrixai_language::tokens::{Example, TokenDataset};
@@ -36,6 +36,14 @@ impl Tokenized {
     /// # Errors
     /// Names the line on which the template or the tokenizer fails.
     pub fn of_records(
+        records: &[TextRecord],
+        tokenizer: &mut ModelTokenizer,
+        sequence: usize,
+    ) -> Result<Self> {
+        on_large_stack(|| Self::tokenize_records(records, tokenizer, sequence))
+    }
+
+    fn tokenize_records(
         records: &[TextRecord],
         tokenizer: &mut ModelTokenizer,
         sequence: usize,

@@ -8,7 +8,9 @@ mod tokens;
 use crate::{
     entries::file_text,
     error::{Result, TextError},
-    tokenizer::{GENERATION_CONFIG, ModelTextFiles, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG},
+    tokenizer::{
+        GENERATION_CONFIG, ModelTextFiles, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, add_tool_template,
+    },
 };
 use matrixai_model::gguf::GgufMetadata;
 use pipeline::Pipeline;
@@ -16,8 +18,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokens::{TokenKind, TokenList};
 
-/// The control tokens that end a text or a turn. GGUF has no list of EOS tokens, so llama.cpp also
-/// recognises them by their text.
+/// The tokens that end a text or a turn. GGUF has no list of EOS tokens, so llama.cpp also recognises
+/// them by their text.
 const END_TOKENS: [&str; 7] = [
     "<|eot_id|>",
     "<|eom_id|>",
@@ -116,6 +118,9 @@ pub fn text_files(metadata: &GgufMetadata<'_>, vocabulary: u32) -> Result<ModelT
     ]);
     if let Some(template) = metadata.text("tokenizer.chat_template")? {
         files.insert(TEMPLATE.to_owned(), template.to_owned());
+    }
+    if let Some(template) = metadata.text("tokenizer.chat_template.tool_use")? {
+        add_tool_template(&mut files, template)?;
     }
     Ok(files)
 }

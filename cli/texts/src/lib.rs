@@ -25,12 +25,16 @@ pub mod report;
 pub mod scratch;
 pub mod stories;
 pub mod stream;
+pub mod surrogates;
 mod template;
 #[cfg(test)]
 mod tests;
 pub mod tokenizer;
 pub mod tool_calls;
+pub mod unapplied;
+mod version;
 mod vocabulary;
 
 pub use error::{ExamplePosition, TextError};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};
+pub use version::FrontendVersion;

@@ -6,10 +6,11 @@ use crate::{
     entries::{file_text, object},
     error::{Result, TextError, quoted},
     records::ChatMessage,
-    template::ChatTemplate,
+    template::{ChatTemplate, PLAIN_TEMPLATE},
+    version::FrontendVersion,
 };
 use chrono::NaiveDateTime;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, HashMap};
 use tokenizers::{
     DecoderWrapper, NormalizerWrapper, PostProcessorWrapper, PreTokenizerWrapper, Tokenizer,
@@ -22,6 +23,8 @@ pub const TOKENIZER: &str = "tokenizer.json";
 pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const SPECIAL_TOKENS: &str = "special_tokens_map.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
+/// The chat template for conversations with tools. [`add_tool_template`] stores it.
+pub const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
 
 /// The maximum number of bytes tokenized at once. Each byte temporarily takes a few hundred bytes
 /// of memory.
@@ -46,7 +49,12 @@ pub struct ModelTokenizer {
     pub(crate) special_tokens: Vec<(&'static str, String)>,
     /// The EOS tokens at which generation stops. Training examples end with the first one.
     eos_ids: Vec<u32>,
+    /// The further special tokens by name, such as `sep_token`, which only templates use.
+    extra_tokens: BTreeMap<String, String>,
     template: Option<String>,
+    /// The template named `tool_use`, which replaces the other one if a conversation has tools.
+    tool_template: Option<String>,
+    version: FrontendVersion,
     /// The local time that the chat template sees.
     now: NaiveDateTime,
     /// A cache of the tokens of previously seen words. It is `None` if a word's tokens may depend
@@ -85,10 +93,7 @@ impl ModelTokenizer {
             Some((name, configured.map(str::to_owned).or_else(numbered)?))
         };
         let end = mark("eos_token").and_then(|(_, mark)| tokenizer.token_to_id(&mark));
-        // If there are several chat templates, use the one named "default".
-        let template = values(&settings, "chat_template").find_map(|template| {
-            if template["name"] == "default" { &template["template"] } else { template }.as_str()
-        });
+        let [template, tool_template] = templates(files, &settings);
         Ok(Self {
             prefix_ids: framed.get_ids()[..prefix_ids].to_vec(),
             special_tokens: ["bos_token", "eos_token", "pad_token", "unk_token"]
@@ -100,7 +105,10 @@ impl ModelTokenizer {
                 .chain(ids(&settings, "eos_token"))
                 .filter(|id| tokenizer.id_to_token(*id).is_some())
                 .collect(),
-            template: files.get(TEMPLATE).map(String::as_str).or(template).map(str::to_owned),
+            extra_tokens: named_tokens(&settings[..2]),
+            template,
+            tool_template,
+            version: FrontendVersion::CURRENT,
             now: NaiveDateTime::default(),
             word_cache: tokenizes_words_independently(&tokenizer).then(HashMap::new),
             tokenizer,
@@ -115,10 +123,26 @@ impl ModelTokenizer {
         self
     }
 
+    /// Selects the version of the front end, which is the current one otherwise.
+    #[must_use]
+    pub fn at_version(mut self, version: FrontendVersion) -> Self {
+        if version < FrontendVersion::V2 {
+            (self.tool_template, self.extra_tokens) = (None, BTreeMap::new());
+        }
+        self.version = version;
+        self
+    }
+
+    #[must_use]
+    pub const fn version(&self) -> FrontendVersion {
+        self.version
+    }
+
     /// Returns the time that the template sees, if the template uses it.
     #[must_use]
     pub fn template_time(&self) -> Option<NaiveDateTime> {
-        self.template.as_ref().filter(|source| source.contains("strftime_now")).map(|_| self.now)
+        let mut sources = self.template.iter().chain(&self.tool_template);
+        sources.any(|source| source.contains("strftime_now")).then_some(self.now)
     }
 
     #[must_use]
@@ -131,9 +155,12 @@ impl ModelTokenizer {
     /// # Errors
     /// Fails if the template is not valid in the supported Jinja dialect.
     pub fn template(&self) -> Result<ChatTemplate> {
+        let extra = self.extra_tokens.iter().map(|(name, text)| (name.as_str(), text.as_str()));
+        let standard = self.special_tokens.iter().map(|(name, text)| (*name, text.as_str()));
         ChatTemplate::new(
-            self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE),
-            &self.special_tokens,
+            self.template.as_deref().unwrap_or(PLAIN_TEMPLATE),
+            self.tool_template.as_deref(),
+            &extra.chain(standard).collect::<Vec<_>>(),
             self.now,
         )
     }
@@ -287,6 +314,58 @@ pub(crate) fn parse_tokenizer(files: &ModelTextFiles) -> Result<Tokenizer> {
     };
     tokenizer.with_padding(None).with_truncation(None).map_err(failed)?;
     Ok(tokenizer)
+}
+
+/// Returns a model's default chat template and its template for tools.
+#[must_use]
+pub fn chat_templates(files: &ModelTextFiles) -> [Option<String>; 2] {
+    let config = files.get(TOKENIZER_CONFIG).and_then(|json| object(json).ok());
+    templates(files, config.as_slice())
+}
+
+/// Stores a model's template for tools, together with its default template, in the list of named
+/// templates in `tokenizer_config.json`. `transformers` reads that form too, and the model's files
+/// then need no subdirectory in jobs, proofs and training results.
+///
+/// # Errors
+/// Fails if `tokenizer_config.json` is damaged.
+pub fn add_tool_template(files: &mut ModelTextFiles, source: &str) -> Result<()> {
+    let mut config = object(files.get(TOKENIZER_CONFIG).map_or("{}", String::as_str))
+        .map_err(|error| TextError::new(format!("{TOKENIZER_CONFIG}: {error}")))?;
+    let [default, _] = chat_templates(files);
+    let default = default.map(|template| json!({ "name": "default", "template": template }));
+    let named = default.into_iter().chain([json!({ "name": "tool_use", "template": source })]);
+    config.insert("chat_template".to_owned(), named.collect());
+    files.insert(TOKENIZER_CONFIG.to_owned(), file_text(Value::Object(config)));
+    files.remove(TEMPLATE);
+    Ok(())
+}
+
+/// Selects the default template and the one for tools. As in `transformers`, a template file hides
+/// all templates of the config.
+fn templates(files: &ModelTextFiles, settings: &[Map<String, Value>]) -> [Option<String>; 2] {
+    if let Some(template) = files.get(TEMPLATE) {
+        return [Some(template.clone()), None];
+    }
+    let default = values(settings, "chat_template").find_map(|template| {
+        if template["name"] == "default" { &template["template"] } else { template }.as_str()
+    });
+    let tool_use = values(settings, "chat_template").find(|entry| entry["name"] == "tool_use");
+    [default, tool_use.and_then(|entry| entry["template"].as_str())]
+        .map(|source| source.map(str::to_owned))
+}
+
+/// Returns the special tokens that the tokenizer's configs name. The first config takes precedence.
+fn named_tokens(configs: &[Map<String, Value>]) -> BTreeMap<String, String> {
+    let entries = configs.iter().rev().flat_map(|config| {
+        let extra = config.get("extra_special_tokens").and_then(Value::as_object);
+        config
+            .iter()
+            .filter(|(name, _)| name.ends_with("_token"))
+            .chain(extra.into_iter().flatten())
+    });
+    let text = |token: &Value| token.get("content").unwrap_or(token).as_str().map(str::to_owned);
+    entries.filter_map(|(name, token)| Some((name.clone(), text(token)?))).collect()
 }
 
 /// Changes the tokenizer class so that `transformers` uses `tokenizer.json` unchanged, as this

@@ -1,29 +1,41 @@
 //! The formats in which models write tool calls, and a parser that separates the calls from the
 //! rest of an answer while it is generated.
 
+use crate::version::FrontendVersion;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 const HERMES_OPEN: &str = "<tool_call>";
 const HERMES_CLOSE: &str = "</tool_call>";
 const MISTRAL_OPEN: &str = "[TOOL_CALLS]";
-const MISTRAL_ARGUMENTS: &str = "[ARGS]";
+/// The markers before the arguments and before the id of a call in [`CallSyntax::Marked`].
+pub const MISTRAL_ARGUMENTS: &str = "[ARGS]";
+pub const MISTRAL_CALL_ID: &str = "[CALL_ID]";
 const OPENERS: [&str; 2] = [HERMES_OPEN, MISTRAL_OPEN];
 
 /// The markers of tool calls. Some tokenizers declare them as special tokens, which decoding skips,
-/// but [`ToolCallParser`] must see them.
+/// but [`ToolCallParser`] must see them. Rented machines use this list for grammars and stop
+/// sequences, so it cannot change within a version of their text rules. [`MISTRAL_CALL_ID`] is
+/// therefore passed to the parser separately.
 pub const CALL_MARKERS: [&str; 4] = [HERMES_OPEN, HERMES_CLOSE, MISTRAL_OPEN, MISTRAL_ARGUMENTS];
 
-/// The text around the calls of an answer. Each call is a JSON object with the function's name and
-/// its arguments.
+/// The way in which one call is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallSyntax {
+    /// A JSON object with the function's name, and its arguments under this key.
+    Object { arguments_key: &'static str },
+    /// The form `name[ARGS]{...}`, in which `[CALL_ID]` and an id may follow the name.
+    Marked,
+}
+
+/// The text around the calls of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallFormat {
     /// The shortest text that shows that the model has begun a call.
     pub trigger: &'static str,
     /// The text before the first call.
     pub start: &'static str,
-    /// The key of the arguments in a call.
-    pub arguments_key: &'static str,
+    pub syntax: CallSyntax,
     /// The text after each call.
     pub close: &'static str,
     /// The text before each further call, if the format allows several.
@@ -37,7 +49,7 @@ impl CallFormat {
     pub const HERMES: Self = Self {
         trigger: HERMES_OPEN,
         start: "<tool_call>\n",
-        arguments_key: "arguments",
+        syntax: CallSyntax::Object { arguments_key: "arguments" },
         close: "\n</tool_call>",
         separator: Some("\n<tool_call>\n"),
         end: "",
@@ -49,7 +61,7 @@ impl CallFormat {
     pub const LLAMA: Self = Self {
         trigger: "{\"name\":",
         start: "",
-        arguments_key: "parameters",
+        syntax: CallSyntax::Object { arguments_key: "parameters" },
         close: "",
         separator: None,
         end: "",
@@ -58,17 +70,27 @@ impl CallFormat {
     pub const MISTRAL: Self = Self {
         trigger: MISTRAL_OPEN,
         start: "[TOOL_CALLS][",
-        arguments_key: "arguments",
+        syntax: CallSyntax::Object { arguments_key: "arguments" },
         close: "",
         separator: Some(", "),
         end: "]",
     };
+    /// The format of Mistral Small 3.2 and later models, in which each call follows a marker.
+    pub const MISTRAL_MARKED: Self = Self {
+        trigger: MISTRAL_OPEN,
+        start: MISTRAL_OPEN,
+        syntax: CallSyntax::Marked,
+        close: "",
+        separator: Some(MISTRAL_OPEN),
+        end: "",
+    };
 
     /// Recognises the format of a rendered call to the function `name`.
-    pub(crate) fn detect(rendered: &str, name: &str) -> Option<Self> {
+    pub(crate) fn detect(rendered: &str, name: &str, version: FrontendVersion) -> Option<Self> {
         let writes = |format: &Self| rendered.contains(&format.head(name));
         if rendered.contains(MISTRAL_OPEN) {
-            Some(Self::MISTRAL)
+            let is_marked = version >= FrontendVersion::V2 && rendered.contains(MISTRAL_ARGUMENTS);
+            Some(if is_marked { Self::MISTRAL_MARKED } else { Self::MISTRAL })
         } else if rendered.contains(HERMES_OPEN) && writes(&Self::HERMES) {
             Some(Self::HERMES)
         } else {
@@ -76,10 +98,25 @@ impl CallFormat {
         }
     }
 
-    /// Returns the text of a call up to the colon before its arguments.
+    /// Returns the start of a call to the function `name`. That of a JSON object ends with the colon
+    /// before the arguments.
     #[must_use]
     pub fn head(&self, name: &str) -> String {
-        format!("{{\"name\": {}, \"{}\":", serde_json::Value::from(name), self.arguments_key)
+        match self.syntax {
+            CallSyntax::Object { arguments_key } => {
+                format!("{{\"name\": {}, \"{arguments_key}\":", serde_json::Value::from(name))
+            }
+            CallSyntax::Marked => name.to_owned(),
+        }
+    }
+
+    /// Returns the text with which the calls of all functions begin.
+    #[must_use]
+    pub const fn common_head(&self) -> &'static str {
+        match self.syntax {
+            CallSyntax::Object { .. } => "{\"name\":",
+            CallSyntax::Marked => "",
+        }
     }
 }
 
@@ -98,6 +135,7 @@ pub struct ToolCall {
 #[derive(Clone, Debug)]
 pub struct ToolCallParser {
     names: Vec<String>,
+    version: FrontendVersion,
     pending: String,
     has_content: bool,
     is_in_calls: bool,
@@ -106,8 +144,8 @@ pub struct ToolCallParser {
 impl ToolCallParser {
     /// Creates a parser for calls of the functions with these names.
     #[must_use]
-    pub const fn new(names: Vec<String>) -> Self {
-        Self { names, pending: String::new(), has_content: false, is_in_calls: false }
+    pub const fn new(names: Vec<String>, version: FrontendVersion) -> Self {
+        Self { names, version, pending: String::new(), has_content: false, is_in_calls: false }
     }
 
     /// Appends text, and returns the text that is now known to be content.
@@ -166,13 +204,20 @@ impl ToolCallParser {
             let arguments = call.arguments.map(RawValue::get).or(is_marked.then_some("{}"))?;
             (call.name, arguments, rest)
         } else {
-            // Recent Mistral models write `name[ARGS]{...}`.
-            let (name, text) = text.split_once(MISTRAL_ARGUMENTS)?;
+            let (mut name, text) = text.split_once(MISTRAL_ARGUMENTS)?;
+            // The model's id is dropped, because a response has unique ids of its own.
+            if self.version >= FrontendVersion::V2 {
+                name = name.split_once(MISTRAL_CALL_ID).map_or(name, |(name, _)| name);
+            }
             let (arguments, rest) = read_json::<&RawValue>(text)?;
             (name.to_owned(), arguments.get(), rest)
         };
         // Some models write the arguments as a string that holds JSON, as the OpenAI API does.
-        let arguments = serde_json::from_str(arguments).unwrap_or_else(|_| arguments.to_owned());
+        let mut arguments: String =
+            serde_json::from_str(arguments).unwrap_or_else(|_| arguments.to_owned());
+        if self.version >= FrontendVersion::V2 && arguments.trim().is_empty() {
+            "{}".clone_into(&mut arguments);
+        }
         let is_object = serde_json::from_str::<&RawValue>(&arguments)
             .is_ok_and(|value| value.get().starts_with('{'));
         (is_object && self.names.contains(&name)).then_some((ToolCall { name, arguments }, rest))

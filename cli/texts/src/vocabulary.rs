@@ -54,6 +54,12 @@ impl ModelTokenizer {
         added.get(&id).filter(|token| token.special).map(|token| token.content.as_str())
     }
 
+    /// Iterates over the tokens that [`ModelTokenizer::decode`] skips, in no particular order.
+    pub fn skipped_tokens(&self) -> impl Iterator<Item = (u32, &str)> {
+        let added = self.tokenizer.get_added_vocabulary().get_added_tokens_decoder().iter();
+        added.filter(|(_, token)| token.special).map(|(id, token)| (*id, token.content.as_str()))
+    }
+
     /// Returns the bytes that a token stands for, which need not be whole characters. The result is
     /// empty for the ids with which some models pad their vocabulary.
     #[must_use]

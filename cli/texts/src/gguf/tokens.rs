@@ -1,5 +1,6 @@
 //! The vocabulary of a GGUF file, and its BPE merges.
 
+use super::END_TOKENS;
 use crate::error::{Result, TextError, quoted};
 use matrixai_model::gguf::GgufMetadata;
 use serde::{Serialize, Serializer};
@@ -55,6 +56,8 @@ impl<'a> TokenList<'a> {
         for ((id, text), code) in (0..).zip(texts).zip(types) {
             let kind = match code {
                 _ if text.is_empty() => TokenKind::Unused,
+                // Older converters gave other types to some of these, such as Phi-3's `<|end|>`.
+                _ if END_TOKENS.contains(&text) => TokenKind::Control,
                 1 => TokenKind::Normal,
                 2 | 3 => TokenKind::Control,
                 4 => TokenKind::UserDefined,

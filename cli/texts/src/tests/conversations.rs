@@ -1,11 +1,12 @@
 //! Tests of prompts with tools, of the parser for tool calls, and of streamed text.
 
 use crate::{
+    FrontendVersion,
     conversation::{ConversationRenderer, ConversationTurn, RenderedPrompt},
     records::{self, ASSISTANT, SYSTEM, TOOL, USER},
     scratch, stories,
     stream::TextStream,
-    tokenizer::{ModelTokenizer, TEMPLATE},
+    tokenizer::{ModelTokenizer, TEMPLATE, TOKENIZER_CONFIG, add_tool_template},
     tool_calls::{CallFormat, ToolCall, ToolCallParser},
 };
 use serde_json::json;
@@ -24,6 +25,11 @@ fn tokenizer(template: &str) -> ModelTokenizer {
 
 /// Renders a conversation in which the assistant has called a tool.
 fn render(template: &str) -> RenderedPrompt {
+    render_with(tokenizer(template), "", true)
+}
+
+/// Works like [`render`], with a `remark` beside the call, and with or without the definitions.
+fn render_with(mut tokenizer: ModelTokenizer, remark: &str, has_tools: bool) -> RenderedPrompt {
     let turn = |role, content: &str| ConversationTurn {
         role,
         content: content.to_owned(),
@@ -35,11 +41,12 @@ fn render(template: &str) -> RenderedPrompt {
     let turns = [
         turn(SYSTEM, "Be brief."),
         ConversationTurn { name: Some("Mia".to_owned()), ..turn(USER, "Sum?") },
-        ConversationTurn { calls: vec![("random".to_owned(), call)], ..turn(ASSISTANT, "") },
+        ConversationTurn { calls: vec![("random".to_owned(), call)], ..turn(ASSISTANT, remark) },
         ConversationTurn { call_id: Some("random".to_owned()), ..turn(TOOL, "3") },
     ];
     let tools = [json!({ "type": "function", "function": { "name": "add" } })];
-    ConversationRenderer::new(&mut tokenizer(template)).unwrap().render(&turns, &tools).unwrap()
+    let tools = if has_tools { &tools[..] } else { &[] };
+    ConversationRenderer::new(&mut tokenizer).unwrap().render(&turns, tools).unwrap()
 }
 
 #[test]
@@ -73,6 +80,60 @@ fn other_templates_get_tools_calls_and_results_as_text() {
 }
 
 #[test]
+fn a_conversation_with_tools_gets_the_template_named_tool_use() {
+    // Like Hermes's template, this one fails without tools, and for a tool without a description.
+    let tool_use = "{{ '(' + tools[0].function.description + ')' }}{% for m in messages %}{{ \
+                    m.content }}{% for c in m.tool_calls %}<tool_call>{{ c.function | tojson \
+                    }}{% endfor %};{% endfor %}";
+    let text =
+        r#"()Be brief.;Mia: Sum?;<tool_call>{"name": "add", "arguments": {"b": 1, "a": 2}};3;"#;
+    let (plain, _) =
+        scratch::tokenizer(&records::split_prose(&stories::generate(2000)), Some(300)).unwrap();
+    let (mut listed, mut separate) = (plain.clone(), plain);
+    let named = json!({ "chat_template": [
+        { "name": "tool_use", "template": tool_use },
+        { "name": "default", "template": WITHOUT_TOOLS },
+    ] });
+    listed.insert(TOKENIZER_CONFIG.to_owned(), named.to_string());
+    separate.insert(TEMPLATE.to_owned(), WITHOUT_TOOLS.to_owned());
+    add_tool_template(&mut separate, tool_use).unwrap();
+    for files in [listed, separate] {
+        let tokenizer = || ModelTokenizer::new(&files).unwrap();
+        let expected = RenderedPrompt { text: text.to_owned(), call_format: CallFormat::HERMES };
+        assert_eq!(render_with(tokenizer(), "", true), expected);
+        assert!(render_with(tokenizer(), "", false).text.starts_with("[system]Be brief.[user]"));
+        let released = render_with(tokenizer().at_version(FrontendVersion::V1), "", true);
+        assert_eq!(released, render(WITHOUT_TOOLS));
+    }
+}
+
+#[test]
+fn a_tool_loop_stays_in_the_format_of_a_template_that_omits_parts_of_it() {
+    // This template prints the system text only in a last user message, and no text beside calls.
+    let template = "{{ tools | length if tools }}{% for m in messages if m.role != 'system' %}{% if \
+                    m.tool_calls %}{% for c in m.tool_calls %}[TOOL_CALLS]{{ c.function.name \
+                    }}[CALL_ID]{{ c.id }}[ARGS]{{ c.function.arguments | tojson }}{% endfor %}{% \
+                    else %}<{% if loop.last and m.role == 'user' and messages[0].role == 'system' \
+                    %}{{ messages[0].content }} {% endif %}{{ m.content }}>{% endif %}{% endfor %}";
+    let text = "1<Be brief.\n\nMia: Sum?>[TOOL_CALLS]add[CALL_ID]call00000[ARGS]{\"b\": 1, \"a\": \
+                2}<3>";
+    let expected =
+        RenderedPrompt { text: text.to_owned(), call_format: CallFormat::MISTRAL_MARKED };
+    for remark in ["", "I will add them."] {
+        assert_eq!(render_with(tokenizer(template), remark, true), expected);
+    }
+    let released = render_with(tokenizer(template).at_version(FrontendVersion::V1), "", true);
+    assert_eq!(released.call_format, CallFormat::FALLBACK);
+}
+
+#[test]
+fn a_call_with_an_empty_string_has_no_arguments() {
+    let mut parser = ToolCallParser::new(vec!["f".to_owned()], FrontendVersion::CURRENT);
+    parser.push(r#"<tool_call>{"name": "f", "arguments": ""}</tool_call>"#);
+    assert_eq!(parser.finish().1, [ToolCall { name: "f".to_owned(), arguments: "{}".to_owned() }]);
+}
+
+#[test]
 fn calls_are_separated_from_content_wherever_the_text_is_split() {
     let call = r#"{"name": "f", "arguments": {"a": "é]"}}"#;
     let llama = call.replace("arguments", "parameters");
@@ -85,6 +146,7 @@ fn calls_are_separated_from_content_wherever_the_text_is_split() {
         (format!("[TOOL_CALLS] [{call}, {call}]"), Some(""), 2),
         (r#"[TOOL_CALLS]f[ARGS]{"a": "é]"}"#.to_owned(), Some(""), 1),
         (r#"{"name": "f", "arguments": "{\"a\": \"é]\"}"}"#.to_owned(), Some(""), 1),
+        (r#"[TOOL_CALLS]f[CALL_ID]a1B2c3D4e[ARGS]{"a": "é]"}"#.repeat(2), Some(""), 2),
         (unknown, None, 0),
         (r#"{"name": "f"}"#.to_owned(), None, 0),
         (r#"So <tool_call>{"name": "f", "arguments": {"a"#.to_owned(), None, 0),
@@ -92,7 +154,7 @@ fn calls_are_separated_from_content_wherever_the_text_is_split() {
     ] {
         let expected = ToolCall { name: "f".to_owned(), arguments: r#"{"a": "é]"}"#.to_owned() };
         for size in [1, 3, 1000] {
-            let mut parser = ToolCallParser::new(vec!["f".to_owned()]);
+            let mut parser = ToolCallParser::new(vec!["f".to_owned()], FrontendVersion::CURRENT);
             let characters: Vec<char> = text.chars().collect();
             let pieces = characters.chunks(size).map(String::from_iter);
             let streamed: String = pieces.map(|piece| parser.push(&piece)).collect();

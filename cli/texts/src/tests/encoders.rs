@@ -1,7 +1,10 @@
 //! The configs and the tokenizer of embedding models.
 
 use crate::{
-    encoder::{EncoderTokenizer, MODULES, SENTENCE_CONFIG, encoder_config, is_encoder},
+    encoder::{
+        ENCODE_CONFIG, EncoderTokenizer, MODULES, SENTENCE_CONFIG, add_encode_config,
+        encoder_config, is_encoder,
+    },
     tokenizer::{CONFIG, ModelTextFiles, TOKENIZER, TOKENIZER_CONFIG},
 };
 use matrixai_model::encoder::Pooling;
@@ -13,6 +16,8 @@ const SENTENCE_MODULES: &str = r#"[{"path":"","type":"sentence_transformers.mode
     {"path":"1_Pooling","type":"sentence_transformers.models.Pooling"},
     {"path":"2_Normalize","type":"sentence_transformers.models.Normalize"}]"#;
 const POOLING: &str = "1_Pooling/config.json";
+const WITHOUT_PROMPT: &str = r#"{"include_prompt":false}"#;
+const PROMPT: &str = r#"{"prompts":{"a":"fox ","b":"x "},"default_prompt_name":"a"}"#;
 
 fn files(extra: &[(&str, &str)]) -> ModelTextFiles {
     let all = [(CONFIG, BERT)].into_iter().chain(extra.iter().copied());
@@ -47,6 +52,12 @@ fn settings_that_change_the_embedding_are_refused() {
         (&[(MODULES, &SENTENCE_MODULES.replace("1_Pooling", ".."))], "in a subdirectory"),
         (&[modules], "1_Pooling/config.json: the file is missing"),
         (&[modules, (POOLING, r#"{"pooling_mode_max_tokens":true}"#)], r#"["max"]"#),
+        (&[(SENTENCE_CONFIG, r#"{"transformer_task":"fill-mask"}"#)], "`transformer_task`"),
+        (
+            &[modules, (POOLING, WITHOUT_PROMPT), (ENCODE_CONFIG, PROMPT)],
+            "`include_prompt` is false",
+        ),
+        (&[modules, (POOLING, "{}"), (ENCODE_CONFIG, r#"{"default_prompt_name":"a"}"#)], "no such"),
     ] {
         let error = encoder_config(&files(extra)).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
@@ -72,4 +83,17 @@ fn a_text_is_framed_but_neither_padded_nor_truncated() {
     };
     assert_eq!(encode("{}"), [1, 3, 4, 0, 2]);
     assert_eq!(encode(r#"{"do_lower_case":true}"#), [1, 3, 4, 3, 2]);
+
+    let mut prompted = files(&[(TOKENIZER, &tokenizer.to_string()), (MODULES, SENTENCE_MODULES)]);
+    add_encode_config(&mut prompted, PROMPT.to_owned()).unwrap();
+    assert_eq!(EncoderTokenizer::new(&prompted).unwrap().encode("foxes").unwrap(), [1, 3, 3, 4, 2]);
+}
+
+#[test]
+fn prompts_that_are_not_the_default_change_nothing() {
+    let original = files(&[(MODULES, SENTENCE_MODULES), (POOLING, WITHOUT_PROMPT)]);
+    let mut files = original.clone();
+    let json = r#"{"__version__":{},"prompts":{"query":"q: "},"default_prompt_name":null}"#;
+    add_encode_config(&mut files, json.to_owned()).unwrap();
+    assert!(files == original && encoder_config(&files).is_ok());
 }

@@ -3,7 +3,7 @@
 use crate::{
     error::Result,
     gguf::text_files,
-    tokenizer::{ModelTokenizer, TEMPLATE},
+    tokenizer::{ModelTokenizer, TEMPLATE, chat_templates},
 };
 use matrixai_model::gguf::{GgufMetadata, GgufWriter};
 use std::collections::BTreeSet;
@@ -52,6 +52,28 @@ fn byte_level_tokens_keep_their_ids_and_kinds() {
         text_files(&GgufMetadata::parse(&file).unwrap(), 16).unwrap()[TEMPLATE],
         "{{ bos_token }}"
     );
+}
+
+#[test]
+fn an_end_token_is_recognised_whatever_its_type() {
+    for code in [1, 3, 4, 5] {
+        let types = [1, 1, 1, 1, 1, 1, 3, 3, code, 4, 5];
+        let mut model =
+            tokenizer(byte_level("qwen2").integers("tokenizer.ggml.token_type", &types)).unwrap();
+        assert!(model.eos_ids().contains(&8), "{code}");
+        assert_eq!(model.encode_text("a<|im_end|>").unwrap(), [0, 8]);
+        assert_eq!(model.decode(&[0, 8]).unwrap(), "a");
+    }
+}
+
+#[test]
+fn the_template_for_tools_is_read() {
+    let file = byte_level("gpt-2")
+        .text("tokenizer.chat_template", "a")
+        .text("tokenizer.chat_template.tool_use", "b")
+        .finish();
+    let files = text_files(&GgufMetadata::parse(&file).unwrap(), 16).unwrap();
+    assert_eq!(chat_templates(&files), [Some("a".to_owned()), Some("b".to_owned())]);
 }
 
 #[test]

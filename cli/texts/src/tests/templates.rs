@@ -7,7 +7,11 @@ use crate::{
     datafile::DataFile,
     records::Passage,
     scratch,
-    tokenizer::{CONFIG, GENERATION_CONFIG, ModelTokenizer, TEMPLATE, TOKENIZER},
+    template::SOURCE_BYTES_MAX,
+    tokenizer::{
+        CONFIG, GENERATION_CONFIG, ModelTokenizer, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG,
+        add_tool_template,
+    },
 };
 use chrono::NaiveDate;
 use serde_json::{Value, json};
@@ -162,4 +166,52 @@ fn the_saved_settings_list_the_token_that_ends_answers() {
         ModelTokenizer::new(&files).unwrap().save_eos_ids(&mut files);
         assert_eq!(files[GENERATION_CONFIG].parse::<Value>().unwrap(), after);
     }
+}
+
+#[test]
+fn no_template_overflows_the_stack() {
+    let render = |source: &str| tokenizer(Some(source)).template()?.render(&[], &[], false);
+    // An overflow would abort the test. Running out of fuel shows that the template has compiled.
+    let assert_ends = |source: &str| {
+        let error = render(source).err().map(|error| error.to_string());
+        assert!(error.as_ref().is_none_or(|error| error.contains("out of fuel")), "{error:?}");
+    };
+    let longest = |start: &str, repeated: &str, end: &str| {
+        let count = (SOURCE_BYTES_MAX - start.len() - end.len()) / repeated.len();
+        format!("{start}{}{end}", repeated.repeat(count))
+    };
+    for source in [
+        longest("{{", "-", "1}}"),
+        longest("{{ ", "not ", "1}}"),
+        longest("{{1", "+1", "}}"),
+        longest("{{''", "|e", "}}"),
+        longest("{%if 0%}", "{%elif 0%}", "{%endif%}"),
+    ] {
+        assert_ends(&source);
+    }
+    let (open, close) = ("[".repeat(50), "]".repeat(50));
+    let nested = format!(
+        "{{% set n = namespace(a=0) %}}{{% for _ in range(8000) %}}{{% set n.a = {open}n.a{close} \
+         %}}{{% endfor %}}"
+    );
+    assert_ends(&nested);
+    let error = render(&" ".repeat(SOURCE_BYTES_MAX + 1)).unwrap_err();
+    assert!(error.to_string().contains("may have at most 65536"), "{error}");
+}
+
+#[test]
+fn training_uses_the_template_for_tools_and_all_named_tokens() {
+    let (mut files, _) =
+        scratch::tokenizer(&crate::records::split_prose("Once upon a time."), None).unwrap();
+    let config = json!({ "sep_token": "|", "extra_special_tokens": { "start_token": "^" } });
+    files.insert(TOKENIZER_CONFIG.to_owned(), config.to_string());
+    add_tool_template(&mut files, &format!("{{{{ start_token + sep_token }}}}{WITH_TOOLS}"))
+        .unwrap();
+    let Passage::Chat(chat) = DataFile::of_json(OPENAI_TOOLS).unwrap().records.remove(0).passage
+    else {
+        panic!("the example is not a chat")
+    };
+    let template = ModelTokenizer::new(&files).unwrap().template().unwrap();
+    let text = RenderedChat::of(&chat, &template).unwrap().text;
+    assert!(text.starts_with(r#"^|[{"type": "function""#), "{text}");
 }

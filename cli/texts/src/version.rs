@@ -1,0 +1,26 @@
+//! The versions of the front end, which turns requests into tokens and tokens into responses.
+//!
+//! The verification of a batch derives its prompts, responses and errors again, so every released
+//! version must remain available. Rented machines see only tokens, grammars and stop sequences, and
+//! do not depend on this version.
+
+/// A version of the front end. A change to any prompt, response or error of a batch needs a new
+/// version, once the latest one has been released.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FrontendVersion {
+    V1 = 1,
+    /// This version adds the `tool_use` template, Mistral's newer tool calls, special tokens in stop
+    /// sequences, parameters with neutral values, and further forms of schemas and batch lines.
+    #[default]
+    V2 = 2,
+}
+
+impl FrontendVersion {
+    pub const CURRENT: Self = Self::V2;
+
+    /// Returns the version with this number, or `None` if this build does not know it.
+    #[must_use]
+    pub fn of_number(number: u32) -> Option<Self> {
+        [Self::V1, Self::V2].into_iter().find(|version| *version as u32 == number)
+    }
+}
