@@ -30,10 +30,11 @@ use matrixai_protocol::{
 };
 use matrixai_server::{
     ApiError,
-    batch_lines::{BATCH_BYTES_MAX, BatchLine, read_lines},
+    batch_lines::{BATCH_BYTES_MAX, BatchLine, read_lines_at},
     offline::{ModelFrontend, PreparedRequest, ResponseStamp},
     system_fingerprint,
 };
+use matrixai_texts::FrontendVersion;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -50,8 +51,8 @@ const MODEL: &str = "proof/model.pb";
 const TEXTS: &str = "proof/texts.json";
 const ANSWERS: &str = "proof/answers.pb";
 const JOBS: &str = "proof/jobs";
-/// The version of the directory's format.
-const FORMAT: u32 = 1;
+/// The version of the directory's format, which is that of the front end that derives its files.
+const FORMAT: u32 = FrontendVersion::CURRENT as u32;
 /// The maximum size in bytes of the file of answers, and of each output file.
 pub(crate) const ANSWERS_BYTES_MAX: u64 = 16 << 30;
 
@@ -168,7 +169,7 @@ impl Batch {
             |name: &str| Error::usage(format!("{} is malformed", directory.join(name).display()));
         let manifest: Manifest =
             serde_json::from_slice(&read(MANIFEST, 1 << 20)?).map_err(|_| malformed(MANIFEST))?;
-        if manifest.format != FORMAT {
+        if FrontendVersion::of_number(manifest.format).is_none() {
             return Err(Error::usage("the batch was written by a later version of MatrixAI"));
         }
         let bundle =
@@ -320,7 +321,8 @@ impl Batch {
     /// Returns the contents of the output file and of the error file.
     pub(crate) fn render(&self) -> (String, String, BatchTotals) {
         let texts = serde_json::from_slice(&self.texts).unwrap_or_default();
-        let fingerprint = system_fingerprint(&files_hash(&self.pinned.model, texts));
+        let fingerprint =
+            system_fingerprint(&files_hash(&self.pinned.model, texts), self.frontend.version());
         let (mut output, mut errors) = (String::new(), String::new());
         let mut totals = BatchTotals { requests: self.entries.len(), ..BatchTotals::default() };
         for Entry { line, prepared } in &self.entries {
@@ -385,7 +387,8 @@ impl Batch {
 impl Manifest {
     fn frontend(&self, shape: &ModelShape, texts: &[u8]) -> Result<ModelFrontend> {
         let now = DateTime::from_timestamp(self.template_time, 0).unwrap_or_default().naive_utc();
-        frontend_at(shape, texts, self.settings.context, now)
+        let version = FrontendVersion::of_number(self.format).unwrap_or_default();
+        frontend_at(shape, texts, self.settings.context, now, version)
     }
 }
 
@@ -394,7 +397,7 @@ fn sequences(entries: &[Entry]) -> impl Iterator<Item = &v1::InferenceRequest> {
 }
 
 fn prepare(frontend: &ModelFrontend, settings: &BatchSettings, input: &str) -> Result<Vec<Entry>> {
-    let lines = read_lines(input)
+    let lines = read_lines_at(input, frontend.version())
         .map_err(|reason| Error::usage(format!("the input is unusable: {reason}")))?;
     let (mut entries, mut positions) = (Vec::with_capacity(lines.len()), 0..CHUNKS_MAX as u32);
     for line in lines {

@@ -7,6 +7,7 @@ use matrixai_client::{Error, Result, inference::InferenceSource};
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
 use matrixai_server::{RemoteEvent, RemoteModel, offline::ModelFrontend};
+use matrixai_texts::FrontendVersion;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -106,7 +107,8 @@ fn describe(key: &Hash, stage: &v1::StageReceipt) -> Value {
 /// # Errors
 /// Fails if the model's tokenizer is unsupported.
 pub fn frontend_of(source: &InferenceSource, context: usize) -> Result<ModelFrontend> {
-    frontend_at(source.shape(), source.texts(), context, Local::now().naive_local())
+    let now = Local::now().naive_local();
+    frontend_at(source.shape(), source.texts(), context, now, FrontendVersion::CURRENT)
 }
 
 pub(crate) fn frontend_at(
@@ -114,11 +116,12 @@ pub(crate) fn frontend_at(
     texts: &[u8],
     context: usize,
     now: NaiveDateTime,
+    version: FrontendVersion,
 ) -> Result<ModelFrontend> {
     let unusable =
         |reason: String| Error::usage(format!("the model's tokenizer is unusable: {reason}"));
     let texts = serde_json::from_slice(texts).map_err(|error| unusable(error.to_string()))?;
-    ModelFrontend::new(shape, &texts, context, now).map_err(unusable)
+    ModelFrontend::at_version(shape, &texts, context, now, version).map_err(unusable)
 }
 
 #[cfg(test)]

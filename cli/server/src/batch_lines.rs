@@ -3,10 +3,15 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::BODY_BYTES_MAX,
+    request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL, ROUTES, route_of},
 };
-use serde::Deserialize;
+use matrixai_texts::{FrontendVersion, surrogates};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json, value::RawValue};
-use std::collections::BTreeSet;
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// The maximum number of requests in a batch, and the maximum size of its file in bytes.
 pub const BATCH_REQUESTS_MAX: usize = 50_000;
@@ -37,6 +42,15 @@ struct LineFields<'a> {
 /// # Errors
 /// Fails with a message for the user if the file has no lines, or too many.
 pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
+    read_lines_at(text, FrontendVersion::CURRENT)
+}
+
+/// Reads the lines of a batch file as a version of the front end does.
+///
+/// # Errors
+/// Fails like [`read_lines`].
+pub fn read_lines_at(text: &str, version: FrontendVersion) -> Result<Vec<BatchLine>, String> {
+    let is_tolerant = version >= FrontendVersion::V2;
     let filled = || (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
     let count = filled().count();
     if !(1..=BATCH_REQUESTS_MAX).contains(&count) {
@@ -50,7 +64,12 @@ pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
             let request = Err(ApiError::new(413, "request_too_large", message));
             return BatchLine { number, custom_id: None, request };
         }
-        let (custom_id, request) = match serde_json::from_str::<LineFields<'_>>(line) {
+        let line = if is_tolerant { surrogates::replace_lone(line) } else { Cow::Borrowed(line) };
+        let (custom_id, request) = match serde_json::from_str::<LineFields<'_>>(&line) {
+            Ok(fields) if is_tolerant => {
+                let (custom_id, request) = read_fields(fields.normalised(), &mut seen);
+                (custom_id, request.and_then(check_route))
+            }
             Ok(fields) => read_fields(fields, &mut seen),
             Err(error) => {
                 let message = format!("The line is not a JSON object: {}.", excerpt(error));
@@ -60,6 +79,39 @@ pub fn read_lines(text: &str) -> Result<Vec<BatchLine>, String> {
         BatchLine { number, custom_id, request }
     };
     Ok(filled().map(read).collect())
+}
+
+impl LineFields<'_> {
+    /// Converts the forms of other providers into OpenAI's. Mistral's lines, for example, have no
+    /// `url`, so the route follows from the body.
+    fn normalised(self) -> Self {
+        let implied = || {
+            let body: BTreeMap<String, IgnoredAny> = serde_json::from_str(self.body?.get()).ok()?;
+            [("messages", CHAT_URL), ("prompt", COMPLETION_URL), ("input", EMBEDDING_URL)]
+                .into_iter()
+                .find_map(|(field, route)| body.contains_key(field).then_some(route))
+        };
+        let route = self.url.as_ref().map_or_else(implied, |url| url.as_str().and_then(route_of));
+        let is_post =
+            |method: &Value| method.as_str().is_some_and(|of| of.eq_ignore_ascii_case("POST"));
+        let as_text =
+            |id: Value| if id.is_i64() || id.is_u64() { id.to_string().into() } else { id };
+        Self {
+            custom_id: self.custom_id.map(as_text),
+            method: self.method.filter(|method| !is_post(method)),
+            url: route.map(Value::from).or(self.url),
+            body: self.body,
+        }
+    }
+}
+
+fn check_route((url, body): (String, String)) -> ApiResult<(String, String)> {
+    if ROUTES.contains(&url.as_str()) {
+        return Ok((url, body));
+    }
+    let (url, routes) = (excerpt(url), ROUTES.join(", "));
+    let message = format!("`url` is {url}, but a batch supports only these routes: {routes}.");
+    Err(ApiError::of_param("invalid_url", "url", message))
 }
 
 fn read_fields(
@@ -113,11 +165,14 @@ mod tests {
 
     #[test]
     fn a_bad_line_fails_alone_and_keeps_its_number() {
-        let good = r#"{"custom_id": "a", "method": "POST", "url": "/u", "body": {"z": 1, "a": 2}}"#;
+        let good = r#"{"custom_id": "a", "method": "POST", "url": "/v1/completions", "body": {"z": 1, "a": 2}}"#;
         let text =
             format!("{good}\r\n\n[1\n{good}\n{{\"custom_id\": \"b\", \"url\": \"/u\"}}\n{{}}");
         let lines = read_lines(&text).unwrap();
-        assert_eq!(lines[0].request, Ok(("/u".to_owned(), r#"{"z": 1, "a": 2}"#.to_owned())));
+        assert_eq!(
+            lines[0].request,
+            Ok((COMPLETION_URL.to_owned(), r#"{"z": 1, "a": 2}"#.to_owned()))
+        );
         let errors =
             lines[1..].iter().map(|line| (line.number, line.request.clone().unwrap_err().code));
         let expected = [
@@ -130,5 +185,30 @@ mod tests {
         let long = read_lines(&format!("{good}{}", " ".repeat(BODY_BYTES_MAX))).unwrap();
         assert_eq!(long[0].request.clone().unwrap_err().code, "request_too_large");
         assert!(read_lines(" \n").is_err() && read_lines(&"{}\n".repeat(50_001)).is_err());
+    }
+
+    #[test]
+    fn the_lines_of_other_providers_are_read() {
+        let read = |line: Value| read_lines(&line.to_string()).unwrap().remove(0);
+        for (url, route) in [
+            ("/chat/completions", CHAT_URL),
+            ("chat/completions/", CHAT_URL),
+            ("https://example.org/openai/deployments/m/chat/completions?api-version=1", CHAT_URL),
+            ("/completions", COMPLETION_URL),
+            ("/embeddings", EMBEDDING_URL),
+        ] {
+            let line = read(json!({ "custom_id": "a", "method": "post", "url": url, "body": {} }));
+            assert_eq!(line.request.unwrap().0, route, "{url}");
+        }
+        let line = read(json!({ "custom_id": 7, "body": { "input": "a" } }));
+        assert_eq!(
+            (line.custom_id.unwrap(), line.request.unwrap().0),
+            ("7".into(), EMBEDDING_URL.into())
+        );
+        let line =
+            read(json!({ "custom_id": "a", "url": "/v1/responses", "body": { "input": "a" } }));
+        assert!(line.request.unwrap_err().message.contains("supports only these routes"));
+        let cut = read_lines(r#"{"custom_id": "a\ud83d", "body": {"prompt": ""}}"#).unwrap();
+        assert_eq!(cut[0].custom_id.as_deref(), Some("a\u{fffd}"));
     }
 }

@@ -23,6 +23,7 @@ pub(crate) struct EncoderFrontend {
     tokenizer: EncoderTokenizer,
     /// The maximum number of tokens of a text.
     pub(crate) context: usize,
+    /// The number of dimensions of an embedding in a response.
     width: u32,
 }
 
@@ -35,12 +36,14 @@ pub(crate) struct EmbeddingJob {
 
 impl EncoderFrontend {
     pub(crate) fn new(tokenizer: EncoderTokenizer, config: &EncoderConfig) -> Self {
-        Self { tokenizer, context: config.sequence_max as usize, width: config.width }
+        let width = tokenizer.truncated_dimensions().unwrap_or(u32::MAX).min(config.width);
+        Self { tokenizer, context: config.sequence_max as usize, width }
     }
 
-    /// Tokenizes the texts of a request. A text that is too long is refused rather than truncated.
-    pub(crate) fn prepare(&self, request: &EmbeddingRequest) -> ApiResult<Vec<Vec<u32>>> {
-        if request.dimensions.is_some_and(|dimensions| dimensions != self.width) {
+    /// Tokenizes the texts of a request, and sets its dimensions. A text that is too long is refused
+    /// rather than truncated.
+    pub(crate) fn prepare(&self, request: &mut EmbeddingRequest) -> ApiResult<Vec<Vec<u32>>> {
+        if *request.dimensions.get_or_insert(self.width) != self.width {
             let message = format!("This model supports `dimensions` only as {}.", self.width);
             return Err(ApiError::of_param("unsupported_value", "dimensions", message));
         }
@@ -108,6 +111,9 @@ pub(crate) fn vector(answer: &v1::Answer) -> ApiResult<Vec<f32>> {
 /// Returns the response with the embeddings of a request whose texts have `tokens` tokens in all.
 pub(crate) fn response(request: &EmbeddingRequest, tokens: usize, vectors: &[Vec<f32>]) -> Value {
     let data = vectors.iter().enumerate().map(|(index, vector)| {
+        // As in `sentence-transformers`, a truncated embedding is not normalised again.
+        let kept = request.dimensions.and_then(|dimensions| vector.get(..dimensions as usize));
+        let vector = kept.unwrap_or(vector);
         let embedding = if request.is_base64 {
             let bytes: Vec<u8> = vector.iter().flat_map(|number| number.to_le_bytes()).collect();
             json!(BASE64_STANDARD.encode(bytes))

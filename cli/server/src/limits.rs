@@ -19,6 +19,8 @@ pub(crate) const ECHOED_LOGPROBS_MAX: usize = 1 << 19;
 pub(crate) const TOP_LOGPROBS_MAX: u32 = 20;
 pub(crate) const STOPS_MAX: usize = 32;
 pub(crate) const STOP_BYTES_MAX: usize = 1024;
+/// The maximum number of special tokens that a request's stop sequences add to its stop tokens.
+pub(crate) const STOP_TOKENS_MAX: usize = 256;
 pub(crate) const LOGIT_BIASES_MAX: usize = 4096;
 pub(crate) const MESSAGES_MAX: usize = 2048;
 pub(crate) const CONTENT_PARTS_MAX: usize = 1024;
@@ -33,6 +35,8 @@ pub(crate) const EMBEDDING_INPUTS_MAX: usize = 2048;
 /// The number of chunks by which the client of a stream may fall behind before its request is
 /// cancelled.
 pub(crate) const UNREAD_CHUNKS_MAX: usize = 8192;
+/// The longest silence of a stream. By default, nginx closes a response after 60 seconds of it.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The time within which a client must send an uploaded file.
 pub(crate) const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);

@@ -20,6 +20,7 @@ use chrono::NaiveDateTime;
 use matrixai_answers::{ModelShape, text::TextConstraints};
 use matrixai_proto::v1;
 use matrixai_texts::{
+    FrontendVersion,
     encoder::EncoderTokenizer,
     tokenizer::{ModelTextFiles, ModelTokenizer},
 };
@@ -30,7 +31,7 @@ pub use crate::request::batch::{CHAT_URL, COMPLETION_URL, EMBEDDING_URL};
 
 /// The text processing of a model whose weights may be elsewhere.
 #[derive(Clone)]
-pub struct ModelFrontend(pub(crate) FrontendKind);
+pub struct ModelFrontend(pub(crate) FrontendKind, FrontendVersion);
 
 #[derive(Clone)]
 pub(crate) enum FrontendKind {
@@ -73,16 +74,36 @@ impl ModelFrontend {
         context: usize,
         now: NaiveDateTime,
     ) -> Result<Self, String> {
+        Self::at_version(shape, texts, context, now, FrontendVersion::CURRENT)
+    }
+
+    /// Works like [`Self::new`], for a batch that may have been created by an earlier release.
+    ///
+    /// # Errors
+    /// Fails like [`Self::new`].
+    pub fn at_version(
+        shape: &ModelShape,
+        texts: &ModelTextFiles,
+        context: usize,
+        now: NaiveDateTime,
+        version: FrontendVersion,
+    ) -> Result<Self, String> {
         let kind = match shape {
             ModelShape::Decoder(decoder) => ModelTokenizer::new(texts).map(|tokenizer| {
-                let frontend = Frontend::new(tokenizer.at_time(now), decoder.vocabulary, context);
+                let tokenizer = tokenizer.at_time(now).at_version(version);
+                let frontend = Frontend::new(tokenizer, decoder.vocabulary, context);
                 FrontendKind::Decoder(Arc::new(frontend))
             }),
             ModelShape::Encoder(config) => EncoderTokenizer::new(texts).map(|tokenizer| {
                 FrontendKind::Encoder(Arc::new(EncoderFrontend::new(tokenizer, config)))
             }),
         };
-        kind.map(Self).map_err(|error| error.to_string())
+        kind.map(|kind| Self(kind, version)).map_err(|error| error.to_string())
+    }
+
+    #[must_use]
+    pub const fn version(&self) -> FrontendVersion {
+        self.1
     }
 
     /// Returns the route that suits a plain prompt: a chat if the model has a chat template.
@@ -106,7 +127,7 @@ impl ModelFrontend {
         name: &str,
         default_seed: u64,
     ) -> ApiResult<PreparedRequest> {
-        let fields = Fields::parse(body)?.with("model", name);
+        let fields = Fields::parse_at(body, self.version())?.with("model", name);
         let prepared = match (&self.0, url) {
             (FrontendKind::Decoder(frontend), CHAT_URL) => {
                 frontend.prepare_chat(ChatRequest::read(fields, default_seed)?, None)?
@@ -116,7 +137,8 @@ impl ModelFrontend {
             }
             (FrontendKind::Encoder(frontend), EMBEDDING_URL) => {
                 let mut request = EmbeddingRequest::read(fields)?;
-                let sequences = frontend.prepare(&request)?.into_iter().map(embedding::sequence);
+                let sequences =
+                    frontend.prepare(&mut request)?.into_iter().map(embedding::sequence);
                 request.texts.clear();
                 let responder = Responder::Embedding(request);
                 return Ok(PreparedRequest { sequences: sequences.collect(), responder });
@@ -183,5 +205,8 @@ impl fmt::Debug for ModelFrontend {
 pub fn text_constraints(texts: &[u8], vocabulary: u32) -> Result<Box<dyn TextConstraints>, String> {
     let texts: ModelTextFiles = serde_json::from_slice(texts).map_err(|error| error.to_string())?;
     let tokenizer = ModelTokenizer::new(&texts).map_err(|error| error.to_string())?;
+    // Machines of all releases must find the same EOS tokens and stop at the same token, so they
+    // keep the first version, whichever one has prepared the request.
+    let tokenizer = tokenizer.at_version(FrontendVersion::V1);
     Ok(Box::new(FrontendRules(Arc::new(Frontend::new(tokenizer, vocabulary, usize::MAX)))))
 }

@@ -1,5 +1,5 @@
 //! Parsing and validation of request bodies. A parameter that the server does not implement is
-//! refused by name.
+//! refused by name, unless its value changes nothing.
 
 pub(crate) mod batch;
 pub(crate) mod chat;
@@ -8,6 +8,7 @@ pub(crate) mod embedding;
 pub(crate) mod fields;
 pub(crate) mod list;
 mod messages;
+mod neutral;
 pub(crate) mod options;
 pub(crate) mod schema;
 pub(crate) mod tools;

@@ -7,6 +7,8 @@ mod constraints;
 mod endpoints;
 mod files;
 mod fixture;
+mod neutral;
 mod refusals;
 mod remote;
 mod rented;
+mod special_tokens;

@@ -27,7 +27,8 @@ pub mod training;
 pub use model::{ModelError, ModelShape, PinnedModel, TEXTS_BYTES_MAX};
 pub use processor::{Completed, ModelFiles, Processor, Progress};
 
-/// The version of the rules between a request and the engine: the rendering of tools, the grammars,
-/// the stop sequences and the parsing of calls. It must change whenever they, or llguidance, change
-/// an answer.
+/// The version of the rules that a machine applies beside the engine: the grammars and the stop
+/// sequences. It must change whenever they, or llguidance, change the tokens of an answer. The
+/// rendering of prompts and the parsing of calls happen at the buyer, and have their own version in
+/// `matrixai_texts::FrontendVersion`.
 pub const TEXT_RULES_VERSION: u32 = 1;

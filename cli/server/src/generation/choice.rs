@@ -10,11 +10,12 @@ use matrixai_answers::convert::scored_token;
 use matrixai_inference::{FinishReason, ScoredToken, TokenConstraint};
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_texts::{
+    FrontendVersion,
     stream::TextStream,
     tokenizer::ModelTokenizer,
-    tool_calls::{CALL_MARKERS, ToolCall, ToolCallParser},
+    tool_calls::{CALL_MARKERS, MISTRAL_CALL_ID, ToolCall, ToolCallParser},
 };
-use std::{mem, sync::Arc};
+use std::{collections::VecDeque, mem, sync::Arc};
 
 /// The number of prompt tokens that are decoded together with the first generated token. They cover
 /// the prompt's last character, even if each of its bytes is a token.
@@ -67,6 +68,9 @@ pub(crate) struct ChoiceDecoder {
     stream: TextStream,
     scanner: StopScanner,
     parser: Option<ToolCallParser>,
+    /// The offsets in characters at which the special token `[CALL_ID]` precedes text that the parser
+    /// has not received yet.
+    call_id_offsets: VecDeque<usize>,
     prompt_offsets: Vec<usize>,
     /// The scored tokens whose text may still turn out to belong to a stop sequence.
     withheld: Vec<(ScoredToken, usize)>,
@@ -98,6 +102,7 @@ impl ChoiceDecoder {
             stream: TextStream::new(&prompt[prompt.len().saturating_sub(CONTEXT_TOKENS)..]),
             scanner: StopScanner::new(rules.stops.clone()),
             parser: rules.parser.clone(),
+            call_id_offsets: VecDeque::new(),
             prompt_offsets: echo.offsets,
             withheld: Vec::new(),
             decoded_chars: echoed_chars,
@@ -123,6 +128,7 @@ impl ChoiceDecoder {
             stream: self.stream.clone(),
             scanner: self.scanner.restarted(),
             parser: self.parser.clone(),
+            call_id_offsets: VecDeque::new(),
             prompt_offsets: self.prompt_offsets.clone(),
             withheld: Vec::new(),
             delta: self.delta.clone(),
@@ -183,6 +189,11 @@ impl ChoiceDecoder {
     }
 
     pub(super) fn push(&mut self, tokenizer: &ModelTokenizer, token: ScoredToken) -> ApiResult<()> {
+        // A rented machine does not see a stop sequence that joins a special token with other text,
+        // so its answer may continue after one.
+        if self.is_stopped() {
+            return Ok(());
+        }
         let (id, is_eos) = (token.id, tokenizer.eos_ids().contains(&token.id));
         self.tokens += 1;
         // A text completion lists its EOS token, because lm-evaluation-harness always drops the
@@ -194,9 +205,20 @@ impl ChoiceDecoder {
             return Ok(());
         }
         let mut text = self.stream.push(tokenizer, id).map_err(ApiError::internal)?;
-        let is_marker = |text: &&str| self.rules.is_chat && CALL_MARKERS.contains(text);
-        text.extend(tokenizer.skipped_text(id).filter(is_marker));
+        let is_chat = self.rules.is_chat;
+        let is_marker = |text: &&str| is_chat && CALL_MARKERS.contains(text);
+        let special = tokenizer.skipped_text(id);
+        text.extend(special.filter(is_marker));
         self.scan(&text);
+        if let Some(special) = special.filter(|special| !is_marker(special))
+            && tokenizer.version() >= FrontendVersion::V2
+        {
+            if special == MISTRAL_CALL_ID && self.parser.is_some() {
+                self.call_id_offsets.push_back(self.decoded_chars);
+            }
+            let released = self.scanner.push_special(special);
+            self.release(&released);
+        }
         Ok(())
     }
 
@@ -249,12 +271,19 @@ impl ChoiceDecoder {
 
     /// Adds text that precedes any stop sequence to the delta, with the tokens that begin in it.
     fn release(&mut self, text: &str) {
+        let start = self.released_chars;
         self.released_chars += text.chars().count();
         let count = self.withheld.partition_point(|(_, offset)| *offset < self.released_chars);
         self.delta.logprobs.extend(self.withheld.drain(..count));
-        match &mut self.parser {
-            Some(parser) => self.delta.text.push_str(&parser.push(text)),
-            None => self.delta.text.push_str(text),
+        let Some(parser) = &mut self.parser else { return self.delta.text.push_str(text) };
+        let mut marked = String::new();
+        for (offset, character) in (start..).zip(text.chars()) {
+            while self.call_id_offsets.front() == Some(&offset) {
+                self.call_id_offsets.pop_front();
+                marked.push_str(MISTRAL_CALL_ID);
+            }
+            marked.push(character);
         }
+        self.delta.text.push_str(&parser.push(&marked));
     }
 }

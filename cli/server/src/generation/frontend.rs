@@ -6,9 +6,9 @@ use crate::{
     error::{ApiError, ApiResult, excerpt},
     generation::{
         choice::{ChoiceDecoder, ChoiceRules, Echo},
-        grammar::{Grammar, GrammarCompiler, GrammarSource},
+        grammar::{Grammar, GrammarCompiler, GrammarSource, with_remedy},
     },
-    limits::{ECHOED_LOGPROBS_MAX, PROMPT_BYTES_PER_TOKEN_MAX, PROMPT_TOKENS_MAX},
+    limits::{ECHOED_LOGPROBS_MAX, PROMPT_BYTES_PER_TOKEN_MAX, PROMPT_TOKENS_MAX, STOP_TOKENS_MAX},
     request::{
         chat::ChatRequest,
         completion::{CompletionRequest, PromptInput},
@@ -19,8 +19,8 @@ use matrixai_answers::convert::wire_request;
 use matrixai_inference::{AdapterId, GenerationRequest, Sampling};
 use matrixai_proto::v1;
 use matrixai_texts::{
-    TextError, conversation::ConversationRenderer, stream::TextStream, tokenizer::ModelTokenizer,
-    tool_calls::ToolCallParser,
+    FrontendVersion, TextError, conversation::ConversationRenderer, stream::TextStream,
+    tokenizer::ModelTokenizer, tool_calls::ToolCallParser,
 };
 use std::sync::{Arc, OnceLock};
 
@@ -94,17 +94,25 @@ impl Frontend {
             .map_err(|error| {
                 ApiError::invalid("messages", format!("cannot be rendered: {}", excerpt(error)))
             })?;
-        let source = GrammarSource::new(answer_schema.as_ref(), &tools, prompt.call_format)?;
+        let source = GrammarSource::new(
+            answer_schema.as_ref(),
+            &tools,
+            prompt.call_format,
+            &self.tokenizer,
+        )?;
         let prefill = source.as_ref().map_or("", |source| &source.prefill);
         let ids = self.encode("messages", &(prompt.text + prefill))?;
         self.check_prompt("messages", &ids, &options)?;
 
         let names: Vec<String> = tools.callable.into_iter().map(|function| function.name).collect();
-        let mut parser = (!names.is_empty()).then(|| ToolCallParser::new(names));
+        let version = self.tokenizer.version();
+        let mut parser = (!names.is_empty()).then(|| ToolCallParser::new(names, version));
         if let Some(parser) = &mut parser {
             parser.push(prefill);
         }
-        let grammar = source.as_ref().map(|source| self.compile(source)).transpose()?;
+        let grammar = source.as_ref().map(|source| self.compile(source)).transpose();
+        let grammar =
+            if version < FrontendVersion::V2 { grammar? } else { grammar.map_err(with_remedy)? };
         let rules = ChoiceRules {
             is_chat: true,
             parser,
@@ -218,6 +226,23 @@ impl Frontend {
         self.check_ids(param, ids.iter().copied())
     }
 
+    /// Returns the EOS tokens, and the special tokens whose text contains a stop sequence. A rented
+    /// machine does not look for stop sequences in special tokens, but ends an answer at these ids.
+    fn stop_ids_with(&self, stops: &[String]) -> Vec<u32> {
+        if stops.is_empty() || self.tokenizer.version() < FrontendVersion::V2 {
+            return self.stop_ids.clone();
+        }
+        let matching = self.tokenizer.skipped_tokens().filter(|(id, text)| {
+            *id < self.vocabulary
+                && !self.stop_ids.contains(id)
+                && stops.iter().any(|stop| text.contains(stop))
+        });
+        let mut ids: Vec<u32> = matching.map(|(id, _)| id).collect();
+        ids.sort_unstable();
+        ids.truncate(STOP_TOKENS_MAX);
+        [self.stop_ids.as_slice(), &ids].concat()
+    }
+
     /// Creates `n` choices for each of the checked prompts.
     fn assemble(
         &self,
@@ -233,6 +258,7 @@ impl Frontend {
             let problem = format!("times the prompts' tokens must not exceed {PROMPT_TOKENS_MAX}");
             return Err(ApiError::invalid("n", problem));
         }
+        let stop_ids = self.stop_ids_with(&options.stops);
         let (is_chat, rules, mut choices) = (rules.is_chat, Arc::new(rules), Vec::new());
         for (ids, echo) in prompts {
             let room = self.context - ids.len();
@@ -246,7 +272,7 @@ impl Frontend {
                     draft: Vec::new(),
                     adapter,
                     tokens_max: options.tokens_max.unwrap_or(default as u32),
-                    stop_ids: self.stop_ids.clone(),
+                    stop_ids: stop_ids.clone(),
                     sampling: Sampling { stream, ..options.sampling.clone() },
                     logprobs: options.logprobs,
                     scores_prompt: !echo.offsets.is_empty(),

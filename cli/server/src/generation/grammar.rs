@@ -14,7 +14,7 @@ use matrixai_inference::TokenConstraint;
 use matrixai_proto::v1;
 use matrixai_texts::{
     tokenizer::ModelTokenizer,
-    tool_calls::{CALL_MARKERS, CallFormat},
+    tool_calls::{CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID},
 };
 use serde_json::Value;
 use std::{fmt::Display, sync::Arc, thread};
@@ -26,6 +26,8 @@ const COMPILER_STACK_BYTES: usize = 256 << 20;
 const TOKEN_BYTES_MAX: usize = 255;
 /// The maximum number of calls in a constrained answer. Small models would repeat a call forever.
 const CALLS_MAX: usize = 16;
+/// The maximum length of the id that a model writes in a call. Mistral's ids have nine characters.
+const CALL_ID_CHARS_MAX: usize = 32;
 /// The maximum number of a grammar's symbols. llguidance numbers them with 16 bits, and panics if
 /// there are more.
 const SYMBOLS_MAX: usize = 65_000;
@@ -79,6 +81,7 @@ impl GrammarSource {
         answer: Option<&Schema>,
         tools: &ToolUse,
         format: CallFormat,
+        tokenizer: &ModelTokenizer,
     ) -> ApiResult<Option<Self>> {
         let answer = answer.filter(|_| !tools.is_required);
         let answer = answer.map(|schema| schema.to_lark(false)).transpose()?;
@@ -90,15 +93,18 @@ impl GrammarSource {
                 format!("start: {answer}\n")
             }
             (Some(answer), _) => {
-                format!("start: answer | calls\nanswer: {answer}\n{}", call_rules(tools, format)?)
+                format!(
+                    "start: answer | calls\nanswer: {answer}\n{}",
+                    call_rules(tools, format, tokenizer)?
+                )
             }
             (None, functions) if tools.is_required || has_strict => {
                 match functions {
                     _ if !tools.is_required => trigger = Some(format.trigger.into()),
                     [only] => prefill = format!("{}{}", format.start, format.head(&only.name)),
-                    _ => prefill = format!("{}{{\"name\":", format.start),
+                    _ => prefill = format!("{}{}", format.start, format.common_head()),
                 }
-                format!("start: calls\n{}", call_rules(tools, format)?)
+                format!("start: calls\n{}", call_rules(tools, format, tokenizer)?)
             }
             (None, _) => return Ok(None),
         };
@@ -107,7 +113,11 @@ impl GrammarSource {
 }
 
 /// Returns the Lark rules that define `calls`.
-fn call_rules(tools: &ToolUse, format: CallFormat) -> ApiResult<String> {
+fn call_rules(
+    tools: &ToolUse,
+    format: CallFormat,
+    tokenizer: &ModelTokenizer,
+) -> ApiResult<String> {
     let literal = |text: &str| Value::from(text).to_string();
     let (start, close, end) = (literal(format.start), literal(format.close), literal(format.end));
     let mut rules = match format.separator.filter(|_| tools.is_parallel).map(literal) {
@@ -118,10 +128,25 @@ fn call_rules(tools: &ToolUse, format: CallFormat) -> ApiResult<String> {
         // The parser does not need the closing text, so the model is spared its tokens.
         None => format!("calls: {start} call\n"),
     };
+    if format.syntax == CallSyntax::Marked {
+        // A grammar cannot match a special token by its text, unless it is one of `CALL_MARKERS`.
+        let special = tokenizer.skipped_tokens().find(|(_, text)| *text == MISTRAL_CALL_ID);
+        let marker =
+            special.map_or_else(|| literal(MISTRAL_CALL_ID), |(id, _)| format!("<[{id}]>"));
+        rules.push_str(&format!("call_id: {marker} /[0-9A-Za-z]{{1,{CALL_ID_CHARS_MAX}}}/\n"));
+    }
     let mut calls = Vec::new();
     for (index, function) in tools.callable.iter().enumerate() {
-        let head = literal(&format!("{} ", format.head(&function.name)));
-        calls.push(format!("{head} arguments_{index} \"}}\""));
+        let head = format.head(&function.name);
+        calls.push(match format.syntax {
+            CallSyntax::Object { .. } => {
+                format!("{} arguments_{index} \"}}\"", literal(&format!("{head} ")))
+            }
+            CallSyntax::Marked => {
+                let (name, marker) = (literal(&head), literal(MISTRAL_ARGUMENTS));
+                format!("{name} call_id? {marker} arguments_{index}")
+            }
+        });
         let schema = function.parameters.to_lark(!function.is_strict)?;
         rules.push_str(&format!("arguments_{index}: {schema}\n"));
     }
@@ -262,6 +287,18 @@ pub(super) fn generation_error(cause: String) -> ApiError {
         return ApiError::new(400, "invalid_json_schema", cause);
     }
     ApiError::internal(cause)
+}
+
+/// Replaces llguidance's advice on `oneOf`, which names an option that no client can set.
+pub(super) fn with_remedy(error: ApiError) -> ApiError {
+    let Some((start, _)) = error.message.split_once("oneOf constraints are not supported") else {
+        return error;
+    };
+    let message = format!(
+        "{start}the alternatives of a `oneOf` may overlap. Use `anyOf`, or give each alternative a \
+         property with its own `const` value."
+    );
+    ApiError { message, ..error }
 }
 
 /// Returns the message with which a grammar that cannot be compiled fails its request.

@@ -12,10 +12,17 @@ use std::{
 
 /// Passes text through up to the first stop sequence. Text that may be the start of a stop sequence
 /// is withheld until the following text decides it.
+///
+/// A stop sequence may occur in the text as the client sees it, or in the verbatim text, which also
+/// has the text of special tokens.
 #[derive(Debug)]
 pub(super) struct StopScanner {
     stops: Arc<[String]>,
     withheld: String,
+    /// The end of the verbatim text that may be the start of a stop sequence.
+    verbatim: String,
+    /// Whether the client sees each byte of `verbatim`. Those bytes are the end of `withheld`.
+    is_visible: Vec<bool>,
     has_matched: Arc<AtomicBool>,
 }
 
@@ -29,7 +36,13 @@ struct StopConstraint {
 
 impl StopScanner {
     pub(super) fn new(stops: Arc<[String]>) -> Self {
-        Self { stops, withheld: String::new(), has_matched: Arc::default() }
+        Self {
+            stops,
+            withheld: String::new(),
+            verbatim: String::new(),
+            is_visible: Vec::new(),
+            has_matched: Arc::default(),
+        }
     }
 
     /// Returns a scanner for the same stop sequences that has seen no text.
@@ -50,21 +63,48 @@ impl StopScanner {
 
     /// Appends text, and returns the text that is now known to precede any stop sequence.
     pub(super) fn push(&mut self, text: &str) -> String {
+        self.append(text, true)
+    }
+
+    /// Works like [`Self::push`] for the text of a special token, which is never returned.
+    pub(super) fn push_special(&mut self, text: &str) -> String {
+        self.append(text, false)
+    }
+
+    fn append(&mut self, text: &str, is_visible: bool) -> String {
         if self.has_matched() {
             return String::new();
         }
-        self.withheld.push_str(text);
-        if let Some(start) = self.stops.iter().filter_map(|stop| self.withheld.find(stop)).min() {
+        if is_visible {
+            self.withheld.push_str(text);
+        }
+        self.verbatim.push_str(text);
+        self.is_visible.resize(self.verbatim.len(), is_visible);
+        let find = |text: &str| self.stops.iter().filter_map(|stop| text.find(stop)).min();
+        let verbatim = find(&self.verbatim).map(|start| self.withheld_offset(start));
+        if let Some(start) = find(&self.withheld).into_iter().chain(verbatim).min() {
             self.has_matched.store(true, Ordering::Relaxed);
             self.withheld.truncate(start);
             return self.flush();
         }
-        let partial = self.stops.iter().map(|stop| overlap(&self.withheld, stop)).max();
-        self.withheld.drain(..self.withheld.len() - partial.unwrap_or(0)).collect()
+        let [visible, verbatim] = [&self.withheld, &self.verbatim].map(|text| {
+            text.len() - self.stops.iter().map(|stop| overlap(text, stop)).max().unwrap_or(0)
+        });
+        let released = visible.min(self.withheld_offset(verbatim));
+        self.verbatim.drain(..verbatim);
+        self.is_visible.drain(..verbatim);
+        self.withheld.drain(..released).collect()
+    }
+
+    /// Converts an offset in the verbatim text into one in the withheld text.
+    fn withheld_offset(&self, offset: usize) -> usize {
+        self.withheld.len() - self.is_visible[offset..].iter().filter(|is| **is).count()
     }
 
     /// Returns the withheld text, once no more text can follow.
     pub(super) fn flush(&mut self) -> String {
+        self.verbatim.clear();
+        self.is_visible.clear();
         mem::take(&mut self.withheld)
     }
 
@@ -97,5 +137,29 @@ mod tests {
             assert_eq!(scanner.push(piece), released, "{piece}");
         }
         assert!(scanner.has_matched() && scanner.flush().is_empty());
+    }
+
+    #[test]
+    fn a_stop_sequence_may_include_special_tokens_or_skip_them() {
+        // The pieces in angle brackets are special tokens.
+        for (stop, pieces, expected) in [
+            ("<end>", "a|<end>|b", Some("a")),
+            ("<en", "a|<end>|b", Some("a")),
+            ("é\n<start>user", "aé|\n|<start>|us|er|b", Some("a")),
+            ("é\n<start>user", "aé|\n|<start>|us|b", None),
+            ("ab", "xa|<end>|b", Some("x")),
+            ("a<2>", "a|<1>|<2>", None),
+        ] {
+            let (mut scanner, mut text) =
+                (StopScanner::new([stop.to_owned()].into()), String::new());
+            for piece in pieces.split('|') {
+                let is_special = piece.starts_with('<');
+                text += &if is_special { scanner.push_special(piece) } else { scanner.push(piece) };
+            }
+            text += &scanner.flush();
+            let whole: String = pieces.split('|').filter(|of| !of.starts_with('<')).collect();
+            assert_eq!(text, expected.unwrap_or(&whole), "{stop}");
+            assert_eq!(scanner.has_matched(), expected.is_some(), "{stop}");
+        }
     }
 }

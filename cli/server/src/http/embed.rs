@@ -33,9 +33,9 @@ pub(super) async fn embed(registry: Data<Registry>, payload: Payload) -> ApiResu
 }
 
 pub(super) fn prepare(registry: &Registry, fields: Fields) -> ApiResult<PreparedEmbedding> {
-    let request = EmbeddingRequest::read(fields)?;
+    let mut request = EmbeddingRequest::read(fields)?;
     let model = registry.encoder(&request.model)?;
-    let texts = model.frontend.prepare(&request)?;
+    let texts = model.frontend.prepare(&mut request)?;
     Ok(PreparedEmbedding { texts, request, computer: model.computer.clone() })
 }
 

@@ -5,6 +5,7 @@ use crate::settings::Fingerprint;
 use matrixai_answers::TEXT_RULES_VERSION;
 use matrixai_inference::ARITHMETIC_VERSION;
 use matrixai_protocol::{Hash, sha256};
+use matrixai_texts::FrontendVersion;
 use std::{io, thread, time::Duration};
 use tokio::{
     sync::watch,
@@ -17,8 +18,10 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the `system_fingerprint` of the model whose files have this hash.
 #[must_use]
-pub fn system_fingerprint(files: &Hash) -> String {
-    let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].map(u32::to_le_bytes);
+pub fn system_fingerprint(files: &Hash, frontend: FrontendVersion) -> String {
+    let frontend = (frontend > FrontendVersion::V1).then_some(frontend as u32);
+    let versions = [ARITHMETIC_VERSION, TEXT_RULES_VERSION].into_iter().chain(frontend);
+    let versions: Vec<_> = versions.map(u32::to_le_bytes).collect();
     let hash = sha256(&[b"MatrixAI/fingerprint/v1", files, versions.as_flattened()]);
     format!("fp_{}", hex::encode(&hash[..16]))
 }
@@ -51,7 +54,7 @@ impl PendingFingerprint {
     pub(super) fn get(&self) -> Option<String> {
         let files = (*self.files.borrow())?;
         let files = self.adapter.map_or(files, |adapter| sha256(&[&files, &adapter]));
-        Some(system_fingerprint(&files))
+        Some(system_fingerprint(&files, FrontendVersion::CURRENT))
     }
 
     /// Waits until the fingerprint is ready, hashing has failed, or the deadline has passed.

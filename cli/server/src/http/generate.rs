@@ -11,7 +11,7 @@ use crate::{
         registry::{Computer, DecoderHandle, Registry},
         transport::{nonce, now, offload, random, receive, respond},
     },
-    limits::UNREAD_CHUNKS_MAX,
+    limits::{KEEP_ALIVE_INTERVAL, UNREAD_CHUNKS_MAX},
     remote,
     request::{chat::ChatRequest, completion::CompletionRequest, fields::Fields},
 };
@@ -20,10 +20,13 @@ use actix_web::{
     http::header,
     web::{Bytes, Data, Payload},
 };
-use futures::{StreamExt, stream};
+use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
-use std::convert::Infallible;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use std::{convert::Infallible, time::Duration};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::timeout,
+};
 
 /// Parses and prepares the request of one route, with a seed for the case that it has none.
 type Prepare = fn(&Registry, Fields, u64) -> ApiResult<(DecoderHandle, PreparedGeneration)>;
@@ -155,10 +158,12 @@ impl Running {
                 Err(error) => (events(&[error.to_json()]), None),
             })
         });
-        let body = stream::iter(first).chain(rest);
+        let body = stream::iter(first).chain(with_keep_alive(rest, KEEP_ALIVE_INTERVAL));
         HttpResponse::Ok()
             .content_type("text/event-stream")
             .insert_header((header::CACHE_CONTROL, "no-cache"))
+            // nginx buffers a proxied response without this header.
+            .insert_header(("x-accel-buffering", "no"))
             .streaming(body.map(|text| Ok::<_, Infallible>(Bytes::from(text))))
     }
 
@@ -172,6 +177,41 @@ impl Running {
     }
 }
 
+/// Adds a comment to a stream of events whenever it has been silent for `interval`. Proxies close a
+/// silent connection, and no event is sent while a prompt is computed or a call is withheld.
+fn with_keep_alive(
+    events: impl Stream<Item = String>,
+    interval: Duration,
+) -> impl Stream<Item = String> {
+    stream::unfold(Box::pin(events), move |mut events| async move {
+        let next = timeout(interval, events.next()).await;
+        Some((next.unwrap_or_else(|_| Some(": keep-alive\n\n".to_owned()))?, events))
+    })
+}
+
 fn events(chunks: &[Value]) -> String {
     chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use actix_web::rt::System;
+    use std::pin::pin;
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn a_silent_stream_gets_comments_and_loses_no_event() {
+        System::new().block_on(async {
+            let (sender, event) = oneshot::channel::<String>();
+            let events = stream::once(async { event.await.unwrap() });
+            let mut body = pin!(with_keep_alive(events, Duration::from_millis(1)));
+            for _ in 0..2 {
+                assert_eq!(body.next().await.unwrap(), ": keep-alive\n\n");
+            }
+            sender.send("data: 1\n\n".to_owned()).unwrap();
+            assert_eq!(body.collect::<Vec<_>>().await, ["data: 1\n\n"]);
+        });
+    }
 }

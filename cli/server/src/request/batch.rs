@@ -14,6 +14,7 @@ use serde_json::Value;
 pub const CHAT_URL: &str = "/v1/chat/completions";
 pub const COMPLETION_URL: &str = "/v1/completions";
 pub const EMBEDDING_URL: &str = "/v1/embeddings";
+pub(crate) const ROUTES: [&str; 3] = [CHAT_URL, COMPLETION_URL, EMBEDDING_URL];
 
 /// The only value of `completion_window` that the OpenAI API defines.
 pub(crate) const COMPLETION_WINDOW: &str = "24h";
@@ -38,8 +39,11 @@ pub(crate) enum Repetition {
 impl BatchRequest {
     pub(crate) fn read(mut fields: Fields) -> ApiResult<Self> {
         let input_file_id = fields.require("input_file_id")?.string()?;
-        let endpoint =
-            fields.require("endpoint")?.one_of(&[CHAT_URL, COMPLETION_URL, EMBEDDING_URL])?;
+        let endpoint = fields.require("endpoint")?;
+        let endpoint = match endpoint.value.as_str().and_then(route_of) {
+            Some(route) => route,
+            None => endpoint.one_of(&ROUTES)?,
+        };
         fields.require("completion_window")?.one_of(&[COMPLETION_WINDOW])?;
         let metadata = fields.take("metadata").map(read_metadata).transpose()?;
         fields.finish()?;
@@ -62,6 +66,14 @@ impl Repetition {
             (None, _) => Ok(Self::None),
         }
     }
+}
+
+/// Returns the route that a URL names. Other providers put something else than `/v1` before it:
+/// Azure's batch files have `/chat/completions`.
+pub(crate) fn route_of(url: &str) -> Option<&'static str> {
+    let path = url.split_once('?').map_or(url, |(path, _)| path);
+    let path = format!("/{}", path.trim_end_matches('/'));
+    ROUTES.into_iter().find(|route| path.ends_with(route.trim_start_matches("/v1")))
 }
 
 fn read_metadata(param: Param) -> ApiResult<Value> {

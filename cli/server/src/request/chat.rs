@@ -25,6 +25,7 @@ pub(crate) struct ChatRequest {
 
 impl ChatRequest {
     pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<Self> {
+        fields.drop_neutral_chat_options();
         let mut options = GenerationOptions::read(&mut fields, default_seed)?;
         let turns = read_messages(fields.require("messages")?)?;
         match (options.tokens_max, fields.integer("max_completion_tokens", 1..=u32::MAX)?) {

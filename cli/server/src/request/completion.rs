@@ -26,6 +26,7 @@ pub(crate) enum PromptInput {
 
 impl CompletionRequest {
     pub(crate) fn read(mut fields: Fields, default_seed: u64) -> ApiResult<Self> {
+        fields.drop_neutral_completion_options();
         let mut options = GenerationOptions::read(&mut fields, default_seed)?;
         options.logprobs = fields.integer("logprobs", 0..=TOP_LOGPROBS_MAX)?.map(|top| top as u8);
         let prompts = read_prompts(fields.require("prompt")?)?;

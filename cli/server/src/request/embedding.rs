@@ -5,12 +5,14 @@ use crate::{
     limits::EMBEDDING_INPUTS_MAX,
     request::fields::Fields,
 };
+use serde_json::json;
 
 #[derive(Debug)]
 pub(crate) struct EmbeddingRequest {
     pub(crate) model: String,
     pub(crate) texts: Vec<String>,
     pub(crate) is_base64: bool,
+    /// The number of dimensions of each embedding in the response.
     pub(crate) dimensions: Option<u32>,
 }
 
@@ -32,6 +34,10 @@ impl EmbeddingRequest {
         let is_base64 = format.transpose()? == Some("base64");
         let dimensions = fields.integer("dimensions", 1..=u32::MAX)?;
         fields.accept(&["user"]);
+        fields.drop_neutral("priority", &json!(0));
+        fields.drop_neutral("add_special_tokens", &json!(true));
+        fields.drop_neutral("truncate stream", &json!(false));
+        fields.drop_neutral("extra_body", &json!({}));
         fields.finish()?;
         Ok(Self { model, texts, is_base64, dimensions })
     }

@@ -2,33 +2,44 @@
 //! the end are those that the server does not support.
 
 use crate::error::{ApiError, ApiResult, excerpt};
+use matrixai_texts::{FrontendVersion, surrogates};
 use serde_json::{Map, Value};
-use std::{fmt::Display, ops::RangeInclusive};
+use std::{borrow::Cow, fmt::Display, ops::RangeInclusive};
 
 /// The unread fields of a JSON object. A field whose value is null counts as absent.
 pub(crate) struct Fields {
     /// The path of the object with a trailing dot, or nothing for the whole body.
     prefix: String,
     entries: Map<String, Value>,
+    pub(super) version: FrontendVersion,
 }
 
 /// A value in a request, with the path by which errors name it.
 pub(crate) struct Param {
     pub(crate) path: String,
     pub(crate) value: Value,
+    pub(super) version: FrontendVersion,
 }
 
 impl Fields {
     pub(crate) const fn new(entries: Map<String, Value>) -> Self {
-        Self { prefix: String::new(), entries }
+        Self { prefix: String::new(), entries, version: FrontendVersion::CURRENT }
     }
 
     pub(crate) fn parse(body: &[u8]) -> ApiResult<Self> {
+        Self::parse_at(body, FrontendVersion::CURRENT)
+    }
+
+    /// Parses a body whose parameters are read as a version of the front end reads them.
+    pub(crate) fn parse_at(body: &[u8], version: FrontendVersion) -> ApiResult<Self> {
+        let text = str::from_utf8(body).ok().filter(|_| version >= FrontendVersion::V2);
+        let repaired: Option<Cow<'_, str>> = text.map(surrogates::replace_lone);
+        let body = repaired.as_deref().map_or(body, str::as_bytes);
         let entries = serde_json::from_slice(body).map_err(|error| {
             let message = format!("The request body is not a JSON object: {}.", excerpt(error));
             ApiError::new(400, "invalid_json", message)
         })?;
-        Ok(Self::new(entries))
+        Ok(Self { version, ..Self::new(entries) })
     }
 
     /// Sets a parameter, whatever value the request has given it.
@@ -39,7 +50,12 @@ impl Fields {
 
     pub(crate) fn take(&mut self, name: &str) -> Option<Param> {
         let value = self.entries.remove(name).filter(|value| !value.is_null())?;
-        Some(Param { path: self.path(name), value })
+        Some(Param { path: self.path(name), value, version: self.version })
+    }
+
+    /// Returns a field's value without reading it, which is null if the field is absent.
+    pub(super) fn peek(&self, name: &str) -> &Value {
+        self.entries.get(name).unwrap_or(&Value::Null)
     }
 
     pub(crate) fn require(&mut self, name: &str) -> ApiResult<Param> {
@@ -91,7 +107,7 @@ impl Fields {
     /// Accepts a field only with a value that has the same meaning as its absence.
     pub(crate) fn accept_default(&mut self, name: &str, defaults: &[Value]) -> ApiResult<()> {
         match self.take(name) {
-            Some(Param { path, value }) if !defaults.contains(&value) => {
+            Some(Param { path, value, .. }) if !defaults.contains(&value) => {
                 let message = format!("`{path}` is supported only with the value {}.", defaults[0]);
                 Err(ApiError::of_param("unsupported_value", &path, message))
             }
@@ -99,9 +115,27 @@ impl Fields {
         }
     }
 
-    /// Refuses the first field that has not been read.
+    /// Refuses the first field that has not been read, unless it is an empty string or list. `false`
+    /// and `{}` can have a meaning, as in `"think": false` and `"web_search_options": {}`.
     pub(crate) fn finish(self) -> ApiResult<()> {
-        let Some((name, _)) = self.entries.iter().find(|(_, value)| !value.is_null()) else {
+        self.finish_unless(|value| value == "" || value.as_array().is_some_and(Vec::is_empty))
+    }
+
+    /// Works like [`Self::finish`] for a part of a message, in which every empty value is neutral.
+    pub(super) fn finish_content(self) -> ApiResult<()> {
+        self.finish_unless(|value| match value {
+            Value::Array(items) => items.is_empty(),
+            Value::Object(entries) => entries.values().all(Value::is_null),
+            Value::String(text) => text.trim().is_empty(),
+            value => value == false,
+        })
+    }
+
+    fn finish_unless(self, is_empty: fn(&Value) -> bool) -> ApiResult<()> {
+        let is_absent = |value: &Value| {
+            value.is_null() || (self.version >= FrontendVersion::V2 && is_empty(value))
+        };
+        let Some((name, _)) = self.entries.iter().find(|(_, value)| !is_absent(value)) else {
             return Ok(());
         };
         let path = self.path(&excerpt(name));
@@ -158,7 +192,9 @@ impl Param {
 
     pub(crate) fn object(self) -> ApiResult<Fields> {
         match self.value {
-            Value::Object(entries) => Ok(Fields { prefix: format!("{}.", self.path), entries }),
+            Value::Object(entries) => {
+                Ok(Fields { prefix: format!("{}.", self.path), entries, version: self.version })
+            }
             _ => Err(self.mistyped("an object")),
         }
     }
@@ -170,7 +206,11 @@ impl Param {
                 items.len()
             ))),
             Value::Array(items) => {
-                let item = |(index, value)| Self { path: format!("{}[{index}]", self.path), value };
+                let item = |(index, value)| Self {
+                    path: format!("{}[{index}]", self.path),
+                    value,
+                    version: self.version,
+                };
                 Ok(items.into_iter().enumerate().map(item).collect())
             }
             _ => Err(self.mistyped("a list")),

@@ -6,13 +6,16 @@ use crate::{
     request::fields::Param,
 };
 use matrixai_texts::{
+    FrontendVersion,
     conversation::ConversationTurn,
     records::{ASSISTANT, SYSTEM, TOOL, USER},
+    surrogates,
     tool_calls::ToolCall,
 };
 use serde_json::json;
 
 const DEVELOPER: &str = "developer";
+const NO_ARGUMENTS: &str = "{}";
 
 pub(super) fn read_messages(param: Param) -> ApiResult<Vec<ConversationTurn>> {
     param.non_empty()?.list(MESSAGES_MAX)?.into_iter().map(read_message).collect()
@@ -40,8 +43,11 @@ fn read_message(param: Param) -> ApiResult<ConversationTurn> {
     if content.is_none() && calls.is_empty() {
         return Err(fields.missing("content"));
     }
+    fields.drop_neutral("name", &json!(""));
+    fields.drop_neutral("weight", &json!(1));
+    fields.drop_any("id cache_control");
     let name = fields.string("name")?;
-    fields.finish()?;
+    fields.finish_content()?;
     Ok(ConversationTurn { role, content: content.unwrap_or_default(), name, calls, call_id })
 }
 
@@ -57,7 +63,8 @@ fn read_content(param: Param) -> ApiResult<String> {
         // LangChain labels the parts of the messages that it has assembled from a stream.
         fields.accept(&["id", "index"]);
         fields.accept_default("annotations", &[json!([])])?;
-        fields.finish().map(|()| text)
+        fields.drop_any("cache_control");
+        fields.finish_content().map(|()| text)
     };
     let parts = param.list(CONTENT_PARTS_MAX)?.into_iter().map(read_part);
     Ok(parts.collect::<ApiResult<Vec<_>>>()?.join("\n"))
@@ -69,10 +76,29 @@ fn read_call(param: Param) -> ApiResult<(String, ToolCall)> {
     let id = fields.require("id")?.string()?;
     let mut function = fields.require("function")?.object()?;
     let name = function.require("name")?.string()?;
-    let arguments = function.require("arguments")?.string()?;
+    let arguments = if function.version < FrontendVersion::V2 {
+        function.require("arguments")?.string()?
+    } else {
+        function.take("arguments").map_or(Ok(NO_ARGUMENTS.to_owned()), read_arguments)?
+    };
     // The helpers of the `openai` package add these fields to the calls that they receive.
     function.accept(&["parsed_arguments"]);
     fields.accept(&["index"]);
-    function.finish()?;
-    fields.finish().map(|()| (id, ToolCall { name, arguments }))
+    function.finish_content()?;
+    fields.finish_content().map(|()| (id, ToolCall { name, arguments }))
+}
+
+/// Reads the arguments of an earlier call as JSON text. Clients send an empty string or `null` for a
+/// function without parameters, and some send an object instead of its text.
+fn read_arguments(param: Param) -> ApiResult<String> {
+    if param.value.is_object() {
+        return Ok(param.value.to_string());
+    }
+    let text = param.string()?;
+    let is_empty = ["", "null"].contains(&text.trim());
+    Ok(if is_empty {
+        NO_ARGUMENTS.to_owned()
+    } else {
+        surrogates::replace_lone(&text).into_owned()
+    })
 }

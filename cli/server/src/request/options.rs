@@ -6,6 +6,8 @@ use crate::{
     request::fields::{Fields, Param},
 };
 use matrixai_inference::Sampling;
+use matrixai_texts::FrontendVersion;
+use serde_json::json;
 
 #[derive(Clone, Debug)]
 pub(crate) struct GenerationOptions {
@@ -26,6 +28,7 @@ impl GenerationOptions {
     /// Reads the common parameters, except for log probabilities, whose parameters differ between
     /// the routes. `default_seed` is used if the request has no seed.
     pub(crate) fn read(fields: &mut Fields, default_seed: u64) -> ApiResult<Self> {
+        fields.drop_neutral_options();
         let model = fields.require("model")?.string()?;
         let sampling = Sampling {
             temperature: fields.number("temperature", 0.0..=2.0)?.unwrap_or(1.0),
@@ -45,6 +48,7 @@ impl GenerationOptions {
                 let mut options = param.object()?;
                 let includes_usage = options.boolean("include_usage")?.unwrap_or(false);
                 options.boolean("include_obfuscation")?;
+                options.drop_neutral("continuous_usage_stats", &json!(false));
                 options.finish()?;
                 includes_usage
             }
@@ -55,7 +59,7 @@ impl GenerationOptions {
             model,
             sampling,
             n: fields.integer("n", 1..=CHOICES_PER_PROMPT_MAX)?.unwrap_or(1),
-            tokens_max: fields.integer("max_tokens", 0..=u32::MAX)?,
+            tokens_max: read_tokens_max(fields)?,
             logprobs: None,
             stops: fields.take("stop").map_or(Ok(Vec::new()), read_stops)?,
             streams,
@@ -70,6 +74,16 @@ impl GenerationOptions {
         }
         Ok(())
     }
+}
+
+/// Reads `max_tokens` and its name in `transformers`. lm-evaluation-harness sends both for some
+/// tasks, and the lower limit satisfies both.
+fn read_tokens_max(fields: &mut Fields) -> ApiResult<Option<u32>> {
+    let limit = fields.integer("max_tokens", 0..=u32::MAX)?;
+    if fields.version < FrontendVersion::V2 {
+        return Ok(limit);
+    }
+    Ok(limit.into_iter().chain(fields.integer("max_new_tokens", 1..=u32::MAX)?).min())
 }
 
 /// Reads a signed or unsigned 64-bit seed. A negative seed stands for its two's complement.
@@ -96,5 +110,7 @@ fn read_stops(param: Param) -> ApiResult<Vec<String>> {
         stop if stop.len() <= STOP_BYTES_MAX => Ok(stop),
         _ => Err(ApiError::invalid("stop", format!("has a string of over {STOP_BYTES_MAX} bytes"))),
     };
-    param.one_or_list(STOPS_MAX)?.into_iter().map(read).collect()
+    // Forms with a list of stop sequences send an empty string for an unused field.
+    let is_used = |stop: &Param| stop.version < FrontendVersion::V2 || stop.value != "";
+    param.one_or_list(STOPS_MAX)?.into_iter().filter(is_used).map(read).collect()
 }

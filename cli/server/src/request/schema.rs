@@ -4,6 +4,8 @@
 //! checked here for the values on which llguidance's compiler overflows or fails to format an
 //! error, and for the shapes on which it needs unbounded time or memory.
 
+mod unions;
+
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::{SCHEMA_BYTES_MAX, SCHEMA_DEPTH_MAX},
@@ -13,6 +15,7 @@ use llguidance::{
     derivre::{RegexAst, RegexBuilder},
     regex_to_lark,
 };
+use matrixai_texts::FrontendVersion;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -37,6 +40,9 @@ const STRUCTURAL: [&str; 8] =
     ["type", "properties", "required", "additionalProperties", "items", "allOf", "anyOf", "oneOf"];
 /// The keywords with which other schemas can add properties to an object.
 const COMPOSING: [&str; 5] = ["allOf", "anyOf", "oneOf", "$ref", "patternProperties"];
+/// The values of `format` that llguidance enforces. JSON Schema treats any other as an annotation.
+const FORMATS: [&str; 10] =
+    ["date-time", "time", "date", "duration", "email", "hostname", "ipv4", "ipv6", "uuid", "uri"];
 
 /// A JSON schema of limited size and depth.
 #[derive(Clone, Debug)]
@@ -44,11 +50,13 @@ pub(crate) struct Schema {
     /// The path of the parameter that holds the schema.
     path: String,
     root: Value,
+    version: FrontendVersion,
 }
 
 impl Schema {
     pub(crate) fn any_object() -> Self {
-        Self { path: "response_format".to_owned(), root: json!({ "type": "object" }) }
+        let (path, root) = ("response_format".to_owned(), json!({ "type": "object" }));
+        Self { path, root, version: FrontendVersion::CURRENT }
     }
 
     pub(super) fn read(param: Param) -> ApiResult<Self> {
@@ -63,13 +71,13 @@ impl Schema {
                 param.invalid(format!("is nested more than {SCHEMA_DEPTH_MAX} levels deep"))
             );
         }
-        Ok(Self { path: param.path, root: param.value })
+        Ok(Self { path: param.path, root: param.value, version: param.version })
     }
 
     /// Reads the schema of a function's arguments, which are always an object. A function takes
     /// only the arguments that it lists, unless its schema says otherwise.
     pub(super) fn read_arguments(param: Param) -> ApiResult<Self> {
-        let Self { path, mut root } = Self::read(param)?;
+        let Self { path, mut root, version } = Self::read(param)?;
         if root.get("type").is_some_and(|kind| kind != "object") {
             return Err(ApiError::invalid(&path, "must have the type `object`"));
         }
@@ -82,14 +90,17 @@ impl Schema {
         if lists_all && root.get("additionalProperties").is_none() {
             root["additionalProperties"] = json!(false);
         }
-        Ok(Self { path, root })
+        Ok(Self { path, root, version })
     }
 
     /// Returns the schema as a Lark expression for llguidance. A lenient schema skips the keywords
     /// that cannot be enforced, instead of failing to compile.
     pub(crate) fn to_lark(&self, is_lenient: bool) -> ApiResult<String> {
         let mut root = self.root.clone();
-        adapt(&mut root, is_lenient);
+        adapt(&mut root, is_lenient, self.version);
+        if self.version >= FrontendVersion::V2 {
+            unions::rewrite(&mut root);
+        }
         check(&root).map_err(|problem| ApiError {
             code: "invalid_json_schema",
             ..ApiError::invalid(&self.path, format!("is not a supported schema: {problem}"))
@@ -107,10 +118,14 @@ impl Schema {
 }
 
 /// Narrows the bounds that exceed llguidance's range, such as those that schema generators write
-/// for 64-bit types. Every value that the result allows is valid for the original schema too. A
-/// lenient schema also loses the patterns that llguidance cannot compile.
-fn adapt(schema: &mut Value, is_lenient: bool) {
+/// for 64-bit types. Every value that the result allows is valid for the original schema too. The
+/// keywords that constrain nothing are removed, and a lenient schema also loses the patterns that
+/// llguidance cannot compile.
+fn adapt(schema: &mut Value, is_lenient: bool, version: FrontendVersion) {
     let Value::Object(keywords) = schema else { return };
+    if version >= FrontendVersion::V2 {
+        keywords.retain(|keyword, value| !constrains_nothing(keyword, value));
+    }
     let pattern = keywords.get("pattern").and_then(Value::as_str).filter(|_| is_lenient);
     let regex = pattern.map(|pattern| RegexAst::SearchRegex(regex_to_lark(pattern, "dw")));
     if regex.is_some_and(|regex| RegexBuilder::new().mk(&regex).is_err()) {
@@ -129,16 +144,30 @@ fn adapt(schema: &mut Value, is_lenient: bool) {
                 *bound = json!(COUNT_MAX);
             }
             ("properties" | "patternProperties" | "$defs" | "definitions", Value::Object(map)) => {
-                map.values_mut().for_each(|child| adapt(child, is_lenient));
+                map.values_mut().for_each(|child| adapt(child, is_lenient, version));
             }
             ("allOf" | "anyOf" | "oneOf" | "prefixItems" | "items", Value::Array(list)) => {
-                list.iter_mut().for_each(|child| adapt(child, is_lenient));
+                list.iter_mut().for_each(|child| adapt(child, is_lenient, version));
             }
             ("items" | "additionalItems" | "additionalProperties", child) => {
-                adapt(child, is_lenient);
+                adapt(child, is_lenient, version);
             }
             _ => {}
         }
+    }
+}
+
+/// Whether a keyword that llguidance would refuse allows every value.
+fn constrains_nothing(keyword: &str, value: &Value) -> bool {
+    let is_empty = *value == json!({});
+    match keyword {
+        "format" => value.as_str().is_some_and(|format| !FORMATS.contains(&format)),
+        "uniqueItems" => value == false,
+        // Zod writes this for every record.
+        "propertyNames" => is_empty || value == true || *value == json!({ "type": "string" }),
+        "unevaluatedProperties" | "unevaluatedItems" => is_empty || value == true,
+        "dependencies" | "dependentRequired" | "dependentSchemas" => is_empty,
+        _ => false,
     }
 }
 

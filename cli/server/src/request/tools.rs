@@ -39,7 +39,12 @@ impl ToolUse {
             is_parallel: fields.boolean("parallel_tool_calls")?.unwrap_or(true),
         };
         for param in fields.list("tools", TOOLS_MAX)? {
-            tools.definitions.push(param.value.clone());
+            let mut definition = param.value.clone();
+            // This hint for other servers' caches must not reach the prompt.
+            if let Some(entries) = definition.as_object_mut() {
+                entries.retain(|name, hint| name != "cache_control" || hint.is_null());
+            }
+            tools.definitions.push(definition);
             let function = read_function(param)?;
             if tools.callable.iter().any(|other| other.name == function.name) {
                 return Err(ApiError::invalid("tools", format!("defines {} twice", function.name)));
@@ -80,7 +85,8 @@ fn read_function(param: Param) -> ApiResult<Function> {
     }
     function.string("description")?;
     let is_strict = function.boolean("strict")?.unwrap_or(false);
-    let absent = || Param { path: "tools".to_owned(), value: json!({ "properties": {} }) };
+    let version = function.version;
+    let absent = || Param { path: "tools".to_owned(), value: json!({ "properties": {} }), version };
     let parameters = Schema::read_arguments(function.take("parameters").unwrap_or_else(absent))?;
     function.finish()?;
     Ok(Function { name: name.string()?, parameters, is_strict })
@@ -97,5 +103,6 @@ fn unwrap_function(param: Param) -> ApiResult<Fields> {
     let mut fields = param.object()?;
     fields.require("type")?.one_of(&["function"])?;
     let function = fields.require("function")?.object()?;
+    fields.drop_any("cache_control");
     fields.finish().map(|()| function)
 }

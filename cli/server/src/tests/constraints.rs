@@ -3,11 +3,10 @@
 use crate::{
     generation::frontend::Frontend,
     tests::fixture::{
-        CHAT, TOKENIZER_FILES, TestServer, VOCABULARY, chat, frontend, items, prepare, tokenizer,
-        with,
+        CHAT, TestServer, VOCABULARY, chat, files_with, frontend, items, prepare, tokenizer, with,
     },
 };
-use matrixai_texts::tokenizer::{ModelTokenizer, TEMPLATE, TOKENIZER};
+use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::{Value, json};
 
 fn response_format(schema: Value) -> Value {
@@ -135,13 +134,8 @@ fn a_required_call_has_the_format_of_the_template() {
         let template = "{{ tools }}{% for m in messages %}{{ m.content }}{% for c in m.tool_calls \
                         %}OPEN{\"name\": \"{{ c.function.name }}\", \"KEY\": 0}{% endfor %}{% \
                         endfor %}";
-        let mut files = TOKENIZER_FILES.clone();
-        files.insert(TEMPLATE.to_owned(), template.replace("OPEN", open).replace("KEY", key));
-        let mut json: Value = files[TOKENIZER].parse().unwrap();
-        let marker =
-            with(&json["added_tokens"][0], json!({ "id": 300, "content": "[TOOL_CALLS]" }));
-        json["added_tokens"].as_array_mut().unwrap().push(marker);
-        files.insert(TOKENIZER.to_owned(), json.to_string());
+        let files =
+            files_with(&template.replace("OPEN", open).replace("KEY", key), &["[TOOL_CALLS]"]);
         let body = chat(json!({ "tools": tools(false), "tool_choice": "required" }));
         assert!(allows(ModelTokenizer::new(&files).unwrap(), &body, rest), "{rest}");
         let single = with(&body, json!({ "parallel_tool_calls": false }));
@@ -242,4 +236,80 @@ fn an_unsupported_pattern_is_skipped_unless_the_tool_is_strict() {
     assert!(!allows(tokenizer(), &body(false), " {\"a\": \"x\", \"b\": \"z\"}}"));
     let error = prepare(&frontend(tokenizer()), &body(true)).err().unwrap();
     assert_eq!(error.code, "invalid_json_schema");
+}
+
+#[test]
+fn a_required_call_has_the_marked_format_of_newer_mistral_models() {
+    let template = "{{ tools }}{% for m in messages %}{{ m.content }}{% for c in m.tool_calls \
+                    %}[TOOL_CALLS]{{ c.function.name }}[CALL_ID]{{ c.id }}[ARGS]{}{% endfor %}{% \
+                    endfor %}";
+    let required = chat(json!({ "tools": tools(false), "tool_choice": "required" }));
+    let choice = json!({ "tool_choice": { "type": "function", "function": { "name": "set" } } });
+    let (named, strict) = (with(&required, choice), chat(json!({ "tools": tools(true) })));
+    for special_tokens in [&["[TOOL_CALLS]", "[CALL_ID]", "[ARGS]"][..], &[]] {
+        let files = files_with(template, special_tokens);
+        for (body, text, expected) in [
+            (
+                &required,
+                r#"settle[ARGS]{}[TOOL_CALLS]set[CALL_ID]a1B2c3D4e[ARGS]{"on": true}"#,
+                true,
+            ),
+            (&required, r#"[{"name": "settle", "arguments": {}}]"#, false),
+            (&named, r#"[CALL_ID]a1B2c3D4e[ARGS]{"on": true}"#, true),
+            (&named, "tle[ARGS]{}", false),
+            (&strict, r#"So.[TOOL_CALLS]set[CALL_ID]a1B2c3D4e[ARGS]{"on": true}"#, true),
+            (&strict, r#"So.[TOOL_CALLS]set[CALL_ID]a1B2c3D4e[ARGS]{"on": 1}"#, false),
+        ] {
+            assert_eq!(
+                allows(ModelTokenizer::new(&files).unwrap(), body, text),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn keywords_that_constrain_nothing_are_accepted() {
+    let schema = json!({ "type": "array", "uniqueItems": false, "prefixItems": [
+        { "type": "string", "format": "path" },
+        { "type": "string", "format": "date" },
+        { "type": "object", "propertyNames": { "type": "string" }, "properties": { "format": { "const": 1 } } },
+    ] });
+    let body = chat(json!({ "response_format": response_format(schema) }));
+    assert!(allows(tokenizer(), &body, r#"["a b", "2020-01-02", {"format": 1}]"#));
+    assert!(!allows(tokenizer(), &body, r#"["a b", "soon"]"#));
+    assert!(!allows(tokenizer(), &body, r#"["a b", "2020-01-02", {"format": 2}]"#));
+}
+
+#[test]
+fn a_discriminated_union_of_references_is_enforced() {
+    let shape = |tag: Value, field: &str| {
+        let properties = json!({ "kind": tag, field: { "type": "integer" } });
+        json!({ "type": "object", "properties": properties, "required": [field] })
+    };
+    let union = |names: &[&str]| {
+        let references = names.iter().map(|name| json!({ "$ref": format!("#/$defs/{name}") }));
+        json!({ "oneOf": Value::from_iter(references), "discriminator": { "propertyName": "kind" } })
+    };
+    let body = |names: &[&str]| {
+        let mut schema = json!({ "type": "array", "items": union(names) });
+        schema["$defs"] = json!({
+            "Circle": shape(json!({ "const": "circle", "default": "circle" }), "radius"),
+            "Square": shape(json!({ "enum": ["square", "box"] }), "side"),
+            "Box": shape(json!({ "const": "box" }), "side"),
+            "Nothing": { "type": "null" },
+            "Round": union(&["Circle", "Nothing"]),
+        });
+        chat(json!({ "response_format": response_format(schema) }))
+    };
+    for (text, expected) in [
+        (r#"[{"kind": "circle", "radius": 1}, {"kind": "box", "side": 2}, null]"#, true),
+        (r#"[{"kind": "circle", "side": 1}]"#, false),
+        (r#"[{"radius": 1}]"#, false),
+    ] {
+        assert_eq!(allows(tokenizer(), &body(&["Round", "Square"]), text), expected, "{text}");
+    }
+    let error = prepare(&frontend(tokenizer()), &body(&["Square", "Box"])).err().unwrap();
+    assert!(error.message.contains("may overlap. Use `anyOf`"), "{error}");
 }

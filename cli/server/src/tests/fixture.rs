@@ -22,7 +22,7 @@ use matrixai_texts::{
     records,
     scratch::{self, ModelSizeOptions},
     stories,
-    tokenizer::{ModelTextFiles, ModelTokenizer, TOKENIZER},
+    tokenizer::{ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER},
 };
 use serde_json::{Map, Value, json};
 use std::{
@@ -134,7 +134,9 @@ impl TestServer {
         let options = json!({ "stream": true, "stream_options": { "include_usage": true } });
         let reply = self.call("POST", path, &with(body, options).to_string());
         assert_eq!(reply.headers["content-type"], "text/event-stream", "{}", reply.text);
+        assert_eq!(reply.headers["x-accel-buffering"], "no");
         let events = reply.text.strip_suffix("data: [DONE]\n\n").unwrap().split_terminator("\n\n");
+        let events = events.filter(|event| !event.starts_with(':'));
         events.map(|event| event.strip_prefix("data: ").unwrap().parse().unwrap()).collect()
     }
 }
@@ -215,6 +217,19 @@ pub(super) fn items(list: &Value) -> &[Value] {
 
 pub(super) fn tokenizer() -> ModelTokenizer {
     ModelTokenizer::new(&TOKENIZER_FILES).unwrap()
+}
+
+/// Returns the tokenizer's files with a template, and with further special tokens from the id 300 on.
+pub(super) fn files_with(template: &str, special_tokens: &[&str]) -> ModelTextFiles {
+    let mut files = TOKENIZER_FILES.clone();
+    let mut json: Value = files[TOKENIZER].parse().unwrap();
+    for (id, text) in (300..).zip(special_tokens) {
+        let token = with(&json["added_tokens"][0], json!({ "id": id, "content": text }));
+        json["added_tokens"].as_array_mut().unwrap().push(token);
+    }
+    files.insert(TOKENIZER.to_owned(), json.to_string());
+    files.insert(TEMPLATE.to_owned(), template.to_owned());
+    files
 }
 
 pub(super) fn frontend(tokenizer: ModelTokenizer) -> Frontend {

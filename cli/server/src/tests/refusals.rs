@@ -31,7 +31,12 @@ fn an_invalid_parameter_is_refused_by_name() {
     let tool = json!({ "type": "function", "function": { "name": "f" } });
     for (name, value, code) in [
         ("reasoning_effort", json!("low"), UNKNOWN),
-        ("functions", json!([]), UNKNOWN),
+        ("functions", json!([{ "name": "f" }]), UNKNOWN),
+        ("repetition_penalty", json!(1.1), UNKNOWN),
+        ("min_p", json!(0.05), UNKNOWN),
+        ("web_search_options", json!({}), UNKNOWN),
+        ("think", json!(false), UNKNOWN),
+        ("chat_template_kwargs", json!({ "enable_thinking": false }), UNKNOWN),
         ("store", json!(true), UNSUPPORTED),
         ("model", Value::Null, MISSING),
         ("model", json!(ENCODER), "unsupported_model"),
@@ -44,10 +49,8 @@ fn an_invalid_parameter_is_refused_by_name() {
         ("n", json!(1.5), MISTYPED),
         ("max_tokens", json!(0), INVALID),
         ("top_logprobs", json!(1), INVALID),
-        ("stream_options", json!({}), INVALID),
         ("stop", json!(vec!["a"; 33]), INVALID),
         ("stop", json!("a".repeat(1025)), INVALID),
-        ("stop", json!(""), INVALID),
         ("logit_bias", json!({ "320": 1 }), INVALID),
         ("logit_bias", json!({ "1": 101 }), INVALID),
         ("tools", json!([tool, tool]), INVALID),
@@ -60,7 +63,7 @@ fn an_invalid_parameter_is_refused_by_name() {
         (json!({ "role": "function", "content": "" }), UNSUPPORTED, "role"),
         (json!({ "role": "user" }), MISSING, "content"),
         (json!({ "role": "tool", "content": "" }), MISSING, "tool_call_id"),
-        (json!({ "role": "user", "content": "", "weight": 1 }), UNKNOWN, "weight"),
+        (json!({ "role": "user", "content": "", "weight": 0 }), UNKNOWN, "weight"),
         (
             json!({ "role": "user", "content": [{ "type": "file" }] }),
             UNSUPPORTED,
