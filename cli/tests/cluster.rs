@@ -22,6 +22,7 @@ mod kills;
 mod language_models;
 mod library;
 mod login;
+mod model_settings;
 mod monitoring;
 mod neighbours;
 mod newcomer;

@@ -4,7 +4,10 @@ use crate::{
     Error, Result,
     training::{
         InputReader,
-        language::source::{ModelSource, deferred_fingerprint},
+        language::{
+            report_unapplied,
+            source::{ADAPTER_CONFIG, ModelSource, deferred_fingerprint},
+        },
     },
 };
 use matrixai_inference::Encoder;
@@ -12,8 +15,9 @@ use matrixai_kernels::gpu::exact::ComputeDevice;
 use matrixai_model::encoder::EncoderConfig;
 use matrixai_protocol::Hash;
 use matrixai_texts::{
-    encoder::{self, EncoderTokenizer, MODULES, SENTENCE_CONFIG},
+    encoder::{self, ENCODE_CONFIG, EncoderTokenizer, MODULES, SENTENCE_CONFIG},
     tokenizer::{CONFIG, ModelTextFiles, TOKENIZER, TOKENIZER_CONFIG},
+    unapplied,
 };
 use std::{fmt, io};
 
@@ -28,7 +32,8 @@ pub struct PretrainedEncoder {
 
 impl PretrainedEncoder {
     /// Opens a model, or returns `None` if it is not a BERT encoder. The network is not used for a
-    /// GGUF file, or for a model whose cached config shows that it is not an encoder.
+    /// GGUF file, or for a model whose cached config shows that it is not an encoder. The reader's
+    /// observer is told about the encoder's settings that are not applied.
     ///
     /// # Errors
     /// Fails if the model cannot be found, or if it is an encoder with unsupported settings.
@@ -52,7 +57,18 @@ impl PretrainedEncoder {
         if let Some(name) = encoder::pooling_file(&texts).map_err(invalid)? {
             texts.extend(source.text(&name)?.map(|text| (name, text)));
         }
+        if let Some(json) = source.text(ENCODE_CONFIG)? {
+            encoder::add_encode_config(&mut texts, json).map_err(invalid)?;
+        }
         let config = encoder::encoder_config(&texts).map_err(invalid)?;
+        report_unapplied(&unapplied::of_encoder(&texts), reader);
+        if source.text(ADAPTER_CONFIG)?.is_some() {
+            let description = format!(
+                "The adapter in {source}/{ADAPTER_CONFIG} is not applied, because an embedding \
+                 model cannot have one. Merge it into the weights with `peft`."
+            );
+            report_unapplied(&[description], reader);
+        }
         Ok(Some(Self { source, config, texts }))
     }
 

@@ -13,7 +13,7 @@ use crate::{
     training::{
         InputReader,
         language::{
-            Pretrained,
+            Pretrained, report_unapplied,
             source::{
                 ADAPTER_CONFIG, ADAPTER_WEIGHTS, LocalFile, ModelSource, fingerprint_of,
                 map_weights,
@@ -30,7 +30,7 @@ use matrixai_protocol::{
     language::{BaseModel, LanguageSpec, Lora, ModelFile},
     sha256,
 };
-use matrixai_texts::tokenizer::ModelTextFiles;
+use matrixai_texts::{tokenizer::ModelTextFiles, unapplied};
 use std::sync::Arc;
 
 /// A language model or an embedding model whose files are on this machine and have been hashed.
@@ -55,14 +55,20 @@ impl InferenceSource {
     pub fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
         if let Some(listed) = reader.listed.as_ref().filter(|_| is_reference(name)) {
             ModelSource::open(name, None, reader)?.check_revision(revision)?;
+            let settings = match listed.pinned.shape {
+                ModelShape::Decoder(_) => unapplied::of_decoder(&listed.texts),
+                ModelShape::Encoder(_) => unapplied::of_encoder(&listed.texts),
+            };
+            report_unapplied(&settings, reader);
             return Ok(Self::listed(listed));
         }
         if let Some(encoder) = PretrainedEncoder::open(name, revision, reader)? {
             let shape = ModelShape::Encoder(encoder.config().clone());
             return Self::new(shape, &encoder.source, None, &encoder.texts);
         }
-        let Pretrained { base, decoder, adapter, texts, .. } =
-            Pretrained::open(Some(name), revision, None, reader)?;
+        let saved = Pretrained::open(Some(name), revision, None, reader)?;
+        saved.report_unapplied_settings(reader);
+        let Pretrained { base, decoder, adapter, texts, .. } = saved;
         let adapter =
             adapter.map(|(source, lora)| source.tensors(ADAPTER_WEIGHTS).map(|file| (lora, file)));
         Self::new(ModelShape::Decoder(decoder), &base, adapter.transpose()?, &texts)

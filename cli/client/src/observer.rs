@@ -78,6 +78,11 @@ pub enum Notice {
         /// The model's name.
         model: String,
     },
+    /// A model's files have settings that would change its output, but that are not applied.
+    SettingsNotApplied {
+        /// Sentences that name the file and the settings, and say what applies instead.
+        description: String,
+    },
     /// The cluster answers again after a [`Notice::Outage`].
     Reconnected,
     /// Commands were committed, but the coordinator's signed acknowledgement of them could not be
@@ -161,6 +166,7 @@ impl fmt::Display for Notice {
             Self::HubOffline { model } => {
                 write!(f, "Using the cached copy of {model} without contacting the Hub.")
             }
+            Self::SettingsNotApplied { description } => f.write_str(description),
             Self::Reconnected => f.write_str("The cluster answers again."),
             Self::AcknowledgementNotSaved { index, file, reason } => write!(
                 f,

@@ -2,7 +2,10 @@
 
 use super::{memory, resources};
 use crate::inputs;
-use matrixai_client::{Error, Result, training::language::Pretrained};
+use matrixai_client::{
+    Error, Result,
+    training::{InputReader, language::Pretrained},
+};
 use matrixai_devices::DeviceChoice;
 use matrixai_inference::{
     AdapterId, EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine,
@@ -60,7 +63,9 @@ pub(crate) fn sampling(temperature: f64, top_p: f64, seed: u64) -> Result<Sampli
 /// Generates a deterministic, low-temperature sample from the model in `directory`. An empty prompt
 /// starts a new text.
 pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> {
-    let mut generator = Generator::open(
+    // The sample has its own sampling settings, so notices about the model's are not shown.
+    let mut generator = Generator::open_with(
+        &InputReader::new(""),
         &Path::new(".").join(directory).to_string_lossy(),
         None,
         (Some(DeviceChoice::Cpu), None),
@@ -79,10 +84,20 @@ impl Generator {
     pub(crate) fn open(
         name: &str,
         revision: Option<&str>,
+        resources: (Option<DeviceChoice>, Option<u16>),
+    ) -> Result<Self> {
+        Self::open_with(&inputs::reader(), name, revision, resources)
+    }
+
+    fn open_with(
+        reader: &InputReader,
+        name: &str,
+        revision: Option<&str>,
         (device, threads): (Option<DeviceChoice>, Option<u16>),
     ) -> Result<Self> {
-        let saved = Pretrained::open(Some(name), revision, None, &inputs::reader())?;
+        let saved = Pretrained::open(Some(name), revision, None, reader)?;
         let tokenizer = saved.tokenizer()?;
+        saved.report_unapplied_settings(reader);
         resources::check_weights_fit(&saved)?;
         let decoder = saved.decoder().clone();
         let context = decoder.positions.min(SEQUENCE_MAX) as usize;

@@ -117,6 +117,7 @@ fn load_decoder(
 ) -> Result<(ServedModel, EngineLimits)> {
     let saved = Pretrained::open(Some(&args.model), args.revision.as_deref(), None, reader)?;
     let tokenizer = saved.tokenizer()?;
+    saved.report_unapplied_settings(reader);
     let weight_bytes = resources::check_weights_fit(&saved)?;
     // A value of zero means that the operating system does not report free memory.
     let spare_bytes = match matrixai_worker::free_bytes() {

@@ -29,10 +29,12 @@ use std::path::Path;
 
 /// The files of a model's directory that are published besides its weights, configuration and
 /// tokenizer. Everything else stays out, above all the proof, which holds the training data.
-const MODEL_EXTRAS: [&str; 5] = [
+const MODEL_EXTRAS: [&str; 7] = [
     "model.safetensors.index.json",
     "modules.json",
     "sentence_bert_config.json",
+    "config_sentence_transformers.json",
+    "additional_chat_templates/tool_use.jinja",
     "1_Pooling/config.json",
     "LICENSE",
 ];

@@ -32,4 +32,5 @@ pub use metadata::{ModelMetadata, local_output_directory, metadata_file_names, o
 pub use options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 pub use preparation::LanguageJob;
 pub use pretrained::Pretrained;
+pub(crate) use pretrained::report_unapplied;
 pub use rental::RentalPlan;

@@ -9,7 +9,7 @@ use super::{
     source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource, deferred_fingerprint, map_weights},
 };
 use crate::{
-    Error, Result,
+    Error, Notice, Result,
     catalog::{lookup::is_reference, model::ListedModel},
     training::InputReader,
 };
@@ -26,13 +26,15 @@ use matrixai_protocol::{
     language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX},
 };
 use matrixai_texts::{
+    PLAIN_TEMPLATE,
     adapter::{self, AdapterConfig},
     config::ModelConfig,
     gguf::text_files,
     tokenizer::{
         CONFIG, GENERATION_CONFIG, ModelTextFiles, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE,
-        TOKENIZER, TOKENIZER_CONFIG,
+        TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE, add_tool_template, chat_templates,
     },
+    unapplied,
 };
 use std::{
     fmt, io,
@@ -123,6 +125,10 @@ impl Pretrained {
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
+        if let Some(template) = tokenizer_source.text(TOOL_TEMPLATE)? {
+            add_tool_template(&mut texts, &template)
+                .map_err(|error| unusable(tokenizer_source, error))?;
+        }
         if !texts.contains_key(TOKENIZER) {
             base.check_not_only_gguf()?;
         }
@@ -156,6 +162,20 @@ impl Pretrained {
         let tokenizer = ModelTokenizer::new(&self.texts)
             .map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
+    }
+
+    /// Tells the reader's observer about the settings in the model's files that generation does not
+    /// apply.
+    pub fn report_unapplied_settings(&self, reader: &InputReader) {
+        let mut settings = unapplied::of_decoder(&self.texts);
+        // Opening the model has already checked the header.
+        if matches!(self.base, ModelSource::Gguf(..))
+            && let Ok(files) = self.base.mapped_weights()
+            && let Ok(metadata) = GgufMetadata::parse(files[0].bytes())
+        {
+            settings.extend(unapplied::of_gguf(&metadata));
+        }
+        report_unapplied(&settings, reader);
     }
 
     /// Returns the model's architecture.
@@ -219,7 +239,8 @@ impl Pretrained {
     }
 
     /// Adds the adapter in `directory` to the model that [`open_model`](Self::open_model) returned.
-    /// The tokenizer and the chat template in that directory are not read.
+    /// The tokenizer and the chat template in that directory are not used, and the reader's observer
+    /// is told if that template differs from the model's.
     ///
     /// # Errors
     /// Fails if the directory does not hold a LoRA adapter with this model's dimensions.
@@ -230,6 +251,19 @@ impl Pretrained {
         reader: &InputReader,
     ) -> Result<AdapterId> {
         let (source, config) = saved_adapter(directory, reader)?;
+        let mut texts = ModelTextFiles::new();
+        for name in [TOKENIZER_CONFIG, TEMPLATE] {
+            texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
+        }
+        let ([own, _], [used, _]) = (chat_templates(&texts), chat_templates(&self.texts));
+        if own.is_some_and(|own| own != used.as_deref().unwrap_or(PLAIN_TEMPLATE)) {
+            let description = format!(
+                "The chat template of {source} is not applied, because all adapters use that of \
+                 {}. Serve the adapter with --model to use its own.",
+                self.base
+            );
+            report_unapplied(&[description], reader);
+        }
         add_adapter(model, &source, &lora_of(&source, &config, &self.decoder)?)
     }
 
@@ -302,6 +336,13 @@ fn gguf_config(base: &ModelSource) -> Result<(ModelConfig, ModelTextFiles)> {
     let metadata = GgufMetadata::parse(files[0].bytes()).map_err(invalid)?;
     let texts = text_files(&metadata, decoder.vocabulary).map_err(|error| unusable(base, error))?;
     Ok((ModelConfig { decoder, dropout: false }, texts))
+}
+
+/// Tells the reader's observer about settings that are not applied, given their descriptions.
+pub(crate) fn report_unapplied(settings: &[impl ToString], reader: &InputReader) {
+    for description in settings.iter().map(ToString::to_string) {
+        reader.observer.notice(Notice::SettingsNotApplied { description });
+    }
 }
 
 fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
