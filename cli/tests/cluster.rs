@@ -4,6 +4,7 @@
 mod addresses;
 mod arrays;
 mod auditing;
+mod batches;
 mod blocks;
 mod by_hand;
 mod catalog;

@@ -13,12 +13,15 @@
 //!
 //! An error about an option names it by its flag in `matrixai train`, such as `--steps`.
 
+mod data_file;
 mod input;
 pub mod language;
 mod options;
 pub mod table;
 
+pub use data_file::{DecodedFile, extension};
 pub use input::{AmbiguityResolver, InputReader, TableDecoder};
+pub use matrixai_texts::report::InputSummary;
 pub use options::RentalOptions;
 
 use crate::{Error, Result, text};

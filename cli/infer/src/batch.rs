@@ -12,6 +12,7 @@
 //! The first two files are a pure function of the next four, so verification derives them again.
 
 use crate::{
+    input::{BatchInput, EMPTY_PROMPT_BODY},
     journal::{Journal, replace},
     market::PinnedBundle,
     served::frontend_at,
@@ -21,7 +22,9 @@ use matrixai_answers::ModelShape;
 use matrixai_client::{
     Error, Result,
     inference::{InferenceSource, files_hash},
-    text, transfer,
+    text,
+    training::InputSummary,
+    transfer,
 };
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{
@@ -80,6 +83,9 @@ struct Manifest {
     template_time: i64,
     /// The vault of the batch's jobs, by which they are found again.
     vault: [u8; 16],
+    /// A description of how the user's file was read. Batches of earlier releases have none.
+    #[serde(default)]
+    input: Option<InputSummary>,
 }
 
 /// The numbers of a batch's requests and tokens.
@@ -90,6 +96,8 @@ pub struct BatchTotals {
     /// The requests that were refused or have failed, and those that have no answer yet.
     pub failed: usize,
     pub unanswered: usize,
+    /// The answered requests with a choice that ends because it has reached its token limit.
+    pub truncated: usize,
     pub prompt_tokens: u64,
     pub completion_tokens: u64,
 }
@@ -124,7 +132,7 @@ pub fn is_batch_directory(directory: &Path) -> bool {
 
 impl Batch {
     /// Prepares a new batch without writing anything. `input` turns the route that suits the model
-    /// into the text of the batch.
+    /// into the requests of the batch.
     ///
     /// # Errors
     /// Fails if the model's tokenizer is unsupported, or the input has too few or too many requests.
@@ -132,14 +140,16 @@ impl Batch {
         directory: &Path,
         source: &InferenceSource,
         settings: BatchSettings,
-        input: impl FnOnce(&str) -> Result<String>,
+        input: impl FnOnce(&'static str) -> Result<BatchInput>,
     ) -> Result<Self> {
         let (now, vault) = (Local::now(), transfer::random()?);
         let (created, template_time) = (now.timestamp(), now.naive_local().and_utc().timestamp());
-        let manifest = Manifest { format: FORMAT, settings, created, template_time, vault };
+        let mut manifest =
+            Manifest { format: FORMAT, settings, created, template_time, vault, input: None };
         let frontend = manifest.frontend(source.shape(), source.texts())?;
-        let input = input(frontend.default_url())?;
-        let entries = prepare(&frontend, &manifest.settings, &input)?;
+        let requests = input(frontend.default_url())?;
+        manifest.input = Some(requests.summary());
+        let (input, entries) = prepare_new(&frontend, &manifest.settings, requests)?;
         // Machines reserve memory for one whole context, so theirs is only as long as is needed.
         let lengths = sequences(&entries).map(|of| of.prompt.len() + of.tokens_max as usize);
         let pinned = PinnedBundle::new(source.describe(lengths.max().unwrap_or(1)), vault)?;
@@ -201,6 +211,12 @@ impl Batch {
     #[must_use]
     pub const fn settings(&self) -> &BatchSettings {
         &self.manifest.settings
+    }
+
+    /// Returns the format of the input, the columns that were used and ignored, and its first prompt.
+    #[must_use]
+    pub const fn input(&self) -> Option<&InputSummary> {
+        self.manifest.input.as_ref()
     }
 
     #[must_use]
@@ -284,6 +300,15 @@ impl Batch {
         (self.entries.len(), self.entries.iter().filter(|entry| entry.prepared.is_err()).count())
     }
 
+    /// Returns the line number and the error message of the first invalid request.
+    #[must_use]
+    pub fn first_error(&self) -> Option<String> {
+        let Entry { line, prepared } = self.entries.iter().find(|entry| entry.prepared.is_err())?;
+        let result = line.result("", Err(prepared.as_ref().err()?.clone()));
+        let result: serde_json::Value = result.parse().ok()?;
+        Some(format!("line {}: {}", line.number, result["error"]["message"].as_str()?))
+    }
+
     /// Returns all sequences in the order of their positions.
     pub(crate) fn sequences(&self) -> impl Iterator<Item = &v1::InferenceRequest> {
         sequences(&self.entries)
@@ -342,6 +367,8 @@ impl Batch {
             });
             if let Ok(body) = &response {
                 totals.answered += 1;
+                let mut choices = body["choices"].as_array().into_iter().flatten();
+                totals.truncated += usize::from(choices.any(|of| of["finish_reason"] == "length"));
                 totals.prompt_tokens += body["usage"]["prompt_tokens"].as_u64().unwrap_or(0);
                 totals.completion_tokens +=
                     body["usage"]["completion_tokens"].as_u64().unwrap_or(0);
@@ -389,6 +416,28 @@ impl Manifest {
     }
 }
 
+/// Returns the text and the entries of a new batch. A long prompt gets the rest of the context
+/// instead of the default token limit, which the user has not chosen.
+fn prepare_new(
+    frontend: &ModelFrontend,
+    settings: &BatchSettings,
+    mut input: BatchInput,
+) -> Result<(String, Vec<Entry>)> {
+    let prepared = |text: String| prepare(frontend, settings, &text).map(|entries| (text, entries));
+    let (text, entries) = prepared(input.text())?;
+    let refused = entries.iter().filter(|entry| entry.prepared.is_err());
+    let refused: Vec<usize> = refused.map(|entry| entry.line.number).collect();
+    let room = |url: &str, body: &str| {
+        let request = frontend.prepare((url, body.as_bytes()), &settings.name, 0).ok()?;
+        settings.context.checked_sub(request.sequences.first()?.prompt.len())
+    };
+    if input.fit_default_limit(&refused, room) {
+        prepared(input.text())
+    } else {
+        Ok((text, entries))
+    }
+}
+
 fn sequences(entries: &[Entry]) -> impl Iterator<Item = &v1::InferenceRequest> {
     entries.iter().flat_map(|entry| &entry.prepared).flat_map(|request| &request.sequences)
 }
@@ -401,8 +450,10 @@ fn prepare(frontend: &ModelFrontend, settings: &BatchSettings, input: &str) -> R
         let seed = sha256(&[&settings.seed.to_le_bytes(), &(line.number as u64).to_le_bytes()]);
         let seed = u64::from_le_bytes(*seed.first_chunk().unwrap_or(&[0; 8]));
         let request = line.request.as_ref().map_err(ApiError::clone);
-        let mut prepared = request
-            .and_then(|(url, body)| frontend.prepare((url, body.as_bytes()), &settings.name, seed));
+        let mut prepared = request.and_then(|(url, body)| match body.as_str() {
+            EMPTY_PROMPT_BODY => Err(ApiError::new(400, "empty_prompt", "The row has no prompt.")),
+            _ => frontend.prepare((url, body.as_bytes()), &settings.name, seed),
+        });
         for sequence in prepared.iter_mut().flat_map(|request| &mut request.sequences) {
             sequence.position = positions.next().ok_or_else(|| {
                 Error::usage(format!(

@@ -36,12 +36,12 @@ mod training;
 mod verify;
 
 pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
-pub use input::{PromptOptions, read_input};
+pub use input::{BatchInput, PromptOptions, read_input};
 pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
 pub use plan::{Placement, Plan, SHARE_E6, Workload};
 pub use router::{Router, RouterSettings};
-pub use run::{BatchRun, MarketTotals};
+pub use run::{BatchRun, LatestJob, MarketTotals};
 pub use served::{ServedRouter, frontend_of};
 pub use training::{CONTRADICTED, TrainingStages};
 pub use verify::{Recomputation, verify};

@@ -55,6 +55,18 @@ pub struct MarketTotals {
     pub checking_cpu_us: u64,
 }
 
+/// The state of the job that was last submitted for a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LatestJob {
+    /// The batch has no job yet, or its model is in stages and runs only while a process drives it.
+    Absent,
+    Open,
+    /// The job's owner has stopped it.
+    Stopped,
+    /// The job has closed for any other reason, such as a spent budget.
+    Ended,
+}
+
 /// One process's work on a batch.
 #[derive(Debug)]
 pub struct BatchRun<'a> {
@@ -71,6 +83,20 @@ impl<'a> BatchRun<'a> {
         Self { buyer, terms, submitted: Vec::new(), router: None }
     }
 
+    /// Returns the state of the batch's latest job.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable.
+    pub async fn latest_job(&self, batch: &Batch) -> Result<LatestJob> {
+        Ok(match self.buyer.jobs_of(&batch.pinned.vault).await?.last() {
+            None => LatestJob::Absent,
+            Some(job) if is_serving(job) => LatestJob::Absent,
+            Some(job) if JobState::of(job).is_open() => LatestJob::Open,
+            Some(job) if job.closed == "buyer" => LatestJob::Stopped,
+            Some(_) => LatestJob::Ended,
+        })
+    }
+
     /// Collects the answers of the batch's earlier jobs. With `progress`, it follows those that are
     /// open until they close. Returns whether one is still open.
     ///
@@ -83,8 +109,7 @@ impl<'a> BatchRun<'a> {
     ) -> Result<bool> {
         let mut is_open = false;
         for mut job in self.buyer.jobs_of(&batch.pinned.vault).await? {
-            let is_serving = job.array.as_ref().and_then(|of| of.program.as_ref()?.work())
-                == Some(Work::Serving);
+            let is_serving = is_serving(&job);
             if is_serving && JobState::of(&job).is_open() {
                 self.buyer.cancel(&job.id).await?;
                 job = self.buyer.client.job(&job.id).await?;
@@ -267,4 +292,9 @@ impl<'a> BatchRun<'a> {
         }
         Ok(totals)
     }
+}
+
+/// Whether a job runs a stage of a model, which a router feeds with sequences.
+fn is_serving(job: &v1::Job) -> bool {
+    job.array.as_ref().and_then(|of| of.program.as_ref()?.work()) == Some(Work::Serving)
 }

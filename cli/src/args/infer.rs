@@ -4,7 +4,7 @@ use clap::{Args, value_parser};
 use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
-const PROMPTS: &str = "Tables and text files of prompts";
+const PROMPTS: &str = "Files of prompts";
 pub(super) const MACHINES: &str = "Machines";
 
 #[derive(Debug, Args)]
@@ -16,12 +16,13 @@ pub(crate) struct InferArgs {
     /// Branch, tag or commit of the Hugging Face model [default: main].
     #[arg(long, requires = "model")]
     pub(crate) revision: Option<String>,
-    /// Requests in OpenAI's batch format (.jsonl), a table of prompts (CSV, Parquet, Excel), or a
-    /// text file with one prompt on each line.
+    /// Requests in OpenAI's batch format, a text file with one prompt on each line, or any file that
+    /// `train` reads (JSON, CSV, Parquet, Excel), whose prompts are asked without their answers.
     #[arg(long, value_name = "FILE", requires = "model")]
     pub(crate) input: Option<PathBuf>,
     /// Directory for output.jsonl, errors.jsonl and the proof. Without --input, the batch in this
-    /// directory is continued.
+    /// directory is continued. If its job has ended, the missing answers are ordered only after
+    /// confirmation, or with --budget, --own-machines or --yes.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) out: PathBuf,
     /// Seed from which the requests without a seed get theirs.
@@ -31,13 +32,14 @@ pub(crate) struct InferArgs {
     /// length, up to 32768.
     #[arg(long, value_name = "TOKENS", requires = "input", value_parser = value_parser!(u32).range(2..))]
     pub(crate) context: Option<u32>,
-    /// Column with the prompts; by default `prompt`, `input`, `question`, `instruction` or `text`.
+    /// Take the prompts from this column alone. By default they are built as in `train`, from
+    /// columns such as `system`, `instruction`, `prompt`, `input`, `messages` or `text`.
     #[arg(long, value_name = "NAME", requires = "input", help_heading = PROMPTS)]
     pub(crate) column: Option<String>,
-    /// System message for every prompt.
+    /// System message for every prompt. It replaces those of the file.
     #[arg(long, value_name = "TEXT", requires = "input", help_heading = PROMPTS)]
     pub(crate) system: Option<String>,
-    /// Maximum number of tokens in each answer [default: 256].
+    /// Maximum number of tokens in each answer [default: 256, or the rest of the context].
     #[arg(long = "max-tokens", value_name = "N", requires = "input", help_heading = PROMPTS)]
     pub(crate) tokens_max: Option<u32>,
     /// Sampling temperature, from 0 to 2; 0 always takes the most probable token [default: 0].
@@ -59,8 +61,8 @@ pub(crate) struct InferArgs {
     /// and up to 16 for a large batch.
     #[arg(long, value_name = "N", conflicts_with = "here", value_parser = value_parser!(u32).range(1..=64), help_heading = MACHINES)]
     pub(crate) machines: Option<u32>,
-    /// Exit once the job is submitted. For a batch that is running, write the answers so far and
-    /// exit.
+    /// Exit once the job is submitted. Without --input, --budget and --own-machines, only write
+    /// the answers so far, and order nothing.
     #[arg(long, conflicts_with = "here", help_heading = MACHINES)]
     pub(crate) detach: bool,
 }

@@ -1,27 +1,26 @@
 //! `infer`: answers a batch of requests on rented machines or on this one.
 
+mod report;
+
 use super::{CliContext, ssh::termination_signal};
 use crate::{
     args::InferArgs,
-    inputs,
-    language::{line, market, resources, served::default_name},
-    output,
+    confirm, inputs,
+    language::{market, resources, served::default_name},
 };
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_client::{
     Error, Result,
-    format::count,
     inference::InferenceSource,
-    money,
     training::{InputReader, language::Pretrained},
 };
 use matrixai_infer::{
-    Batch, BatchRun, BatchSettings, BatchTotals, MarketTerms, MarketTotals, Placement, Plan,
-    PromptOptions, Workload, answer_here, is_batch_directory, load_here, read_input,
+    Batch, BatchRun, BatchSettings, LatestJob, MarketTerms, Placement, Plan, PromptOptions,
+    Workload, answer_here, is_batch_directory, load_here, read_input,
 };
-use matrixai_protocol::money::rounded;
-use serde_json::json;
 use std::path::Path;
+
+pub(crate) use report::describe;
 
 /// The public name of a batch's jobs, which must not reveal the names of its files.
 pub(crate) const JOB_NAME: &str = "infer";
@@ -31,7 +30,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
     let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
     let mut reader = reader_for(context, &mut terms, given).await?;
     let (mut batch, source) = open(args, &reader)?;
-    if source.is_none() && !args.here && !batch.missing().is_empty() {
+    if source.is_none() && !args.here && !only_collects(args) && !batch.missing().is_empty() {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);
         reader = reader_for(context, &mut terms, Some(model)).await?;
     }
@@ -59,20 +58,34 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         let buyer = market::buyer(context).await?;
         let mut run = BatchRun::new(&buyer, &terms);
         let work = async {
+            let mut may_order = true;
             if is_batch_directory(&args.out) && !args.market.plan {
                 batch.save()?;
+                let before = run.latest_job(&batch).await?;
                 let following = Some(&progress as &dyn Fn(&Batch)).filter(|_| !args.detach);
-                if until_interrupted(run.catch_up(&mut batch, following)).await? {
+                if until_interrupted(run.catch_up(&mut batch, following)).await?
+                    || only_collects(args)
+                {
                     return Ok(true);
                 }
+                may_order = allows_order(args, before, run.latest_job(&batch).await?);
             }
             let workload = Workload::of(&batch.missing());
             if workload.sequences == 0 {
                 return if args.market.plan {
-                    Err(Error::usage("no request is left to answer"))
+                    let cause =
+                        batch.first_error().map(|of| format!(" ({of})")).unwrap_or_default();
+                    Err(Error::usage(format!("no request is left to answer{cause}")))
                 } else {
                     batch.save().map(|()| true)
                 };
+            }
+            if !may_order {
+                return Err(Error::refused(
+                    "the batch's job has ended with answers missing, and nothing more was ordered",
+                )
+                .with_hint(": repeat the command with --budget or --yes to order the rest")
+                .named("unanswered"));
             }
             let source = source.map_or_else(|| reopen(&batch, args, &reader), Ok)?;
             if Placement::needs_stages(&buyer, &terms, &batch.pinned().model).await? {
@@ -84,8 +97,8 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
                     "a model in stages needs this process, so --detach is not possible",
                 ));
             }
-            let lines = describe(&batch);
-            if !args.market.approve(context, lines, (&plan, batch.pinned(), &source))? {
+            let work = (describe(&batch), batch.input());
+            if !args.market.approve_input(context, work, (&plan, batch.pinned(), &source))? {
                 return Ok(false);
             }
             match args.detach {
@@ -111,7 +124,29 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         (Err(_), Err(first)) => return Err(first.clone()),
         (totals, _) => totals?,
     };
-    report(context, &args.out, (totals, on_market), verdict)
+    report::print(context, (args, &batch), (totals, on_market), verdict)
+}
+
+/// Whether the options ask for answers, by naming the requests or the means to pay for them.
+fn names_an_order(args: &InferArgs) -> bool {
+    args.input.is_some() || args.market.budget.is_some() || args.market.own_machines
+}
+
+/// Whether the command only writes the answers that a batch has so far.
+fn only_collects(args: &InferArgs) -> bool {
+    args.detach && !args.market.plan && !names_an_order(args)
+}
+
+/// Whether the missing answers may be ordered, given the batch's latest job before and after this
+/// process has collected its answers. Scripts also run `infer --out` just to collect, and the
+/// limit or the stop that ended a job must not be undone without the user's consent.
+fn allows_order(args: &InferArgs, before: LatestJob, after: LatestJob) -> bool {
+    match (before, after) {
+        (_, LatestJob::Absent) => true,
+        // The stop is more recent than this command's options.
+        (LatestJob::Open, LatestJob::Stopped) => false,
+        _ => names_an_order(args) || args.market.yes || confirm::should_prompt(false),
+    }
 }
 
 /// Returns the reader that can open a model. Only a listing needs the cluster for that.
@@ -201,90 +236,4 @@ async fn until_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T
         result = work => result,
         _ = interrupted => Err(Error::refused("the command was interrupted").named("interrupted")),
     }
-}
-
-/// Returns the lines of a plan that describe the model and the requests.
-pub(crate) fn describe(batch: &Batch) -> Vec<String> {
-    vec![line("Model", &batch.settings().name), line("Requests", &describe_requests(batch))]
-}
-
-fn describe_requests(batch: &Batch) -> String {
-    match (batch.requests(), batch.progress().0) {
-        ((all, 0), 0) => all.to_string(),
-        ((all, invalid), 0) => {
-            format!("{all}, of which {invalid} cannot be answered (see errors.jsonl afterwards)")
-        }
-        ((all, _), done) => format!("{all}, with {} already", count(done as u64, "answer")),
-    }
-}
-
-fn report(
-    context: &CliContext,
-    out: &Path,
-    (totals, market): (BatchTotals, Option<MarketTotals>),
-    verdict: Result<()>,
-) -> Result<()> {
-    let (output, errors) = (out.join("output.jsonl"), out.join("errors.jsonl"));
-    let mut value = json!(totals);
-    (value["output"], value["errors"]) =
-        (json!(output.display().to_string()), json!(errors.display().to_string()));
-    let BatchTotals { requests, answered, failed, unanswered, prompt_tokens, completion_tokens } =
-        totals;
-    let mut lines = vec![line(
-        "Answered",
-        &format!("{answered} of {}, in {}", count(requests as u64, "request"), output.display()),
-    )];
-    lines.extend(
-        (failed > 0).then(|| line("Failed", &format!("{failed}, in {}", errors.display()))),
-    );
-    lines.push(line(
-        "Tokens",
-        &format!("{prompt_tokens} in prompts, {completion_tokens} in answers"),
-    ));
-    if let Some(market) = market.filter(|market| !market.jobs.is_empty()) {
-        (value["market"], value["market"]["cost"]) =
-            (json!(market), json!(money::mai(market.cost)));
-        let MarketTotals { checks, equal, unchecked, .. } = market;
-        let unchecked = if unchecked > 0 {
-            format!("; no machine could check {unchecked}")
-        } else {
-            String::new()
-        };
-        lines.extend((checks > 0).then(|| {
-            line(
-                "Checks",
-                &format!("{equal} of {checks} confirmed by machines of other owners{unchecked}"),
-            )
-        }));
-        lines.extend(
-            market
-                .rejected
-                .iter()
-                .map(|id| line("Rejected", &format!("the answers of machine {id:.8}"))),
-        );
-        let verb = if market.open_jobs.is_empty() { "" } else { "at most " };
-        if market.royalty > 0 {
-            let (royalty, tokens) = (rounded(market.royalty), market.billed_tokens);
-            value["market"]["royalty"] = json!(money::mai(market.royalty));
-            value["market"]["billed_tokens"] = json!(tokens);
-            lines.push(line(
-                "Royalty",
-                &format!("{verb}{royalty} MAI, with {tokens} tokens billed"),
-            ));
-        }
-        lines.push(line("Cost", &format!("{verb}{} MAI", rounded(market.cost))));
-        let running = |id: &String| {
-            line("Running", &format!("job {id:.8}, which `matrixai stop {id:.8}` ends"))
-        };
-        lines.extend(market.open_jobs.iter().map(running));
-    }
-    let next = if unanswered > 0 { "infer --out" } else { "proof verify" };
-    lines.push(line("Next", &format!("matrixai {next} {:?}", out.display().to_string())));
-    let all_failed = || {
-        Error::refused(format!("no request could be answered; {} says why", errors.display()))
-            .named("bad_input")
-    };
-    let verdict =
-        verdict.and_then(|()| if failed == requests { Err(all_failed()) } else { Ok(()) });
-    context.print_result(value, verdict, || output::sanitise(&lines.join("\n")))
 }

@@ -168,7 +168,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                     } else {
                         job
                     };
-                    return training::save_results(context, &client, &job, &folder, &[]).await;
+                    return training::save_results(context, &client, &job, &folder, None).await;
                 }
                 artifact::write(&path, &model::download_safetensors(&client, &job).await?)?;
                 if JobState::of(&job).is_open() {

@@ -10,12 +10,12 @@ use matrixai_client::{
     Client, Error, JobState, Result,
     format::short_id,
     money::mai,
-    training::language::{LanguageFile, Pretrained, output_directory},
+    training::language::{LanguageFile, LanguageJob, Pretrained, output_directory},
 };
 use matrixai_proto::v1;
 use matrixai_views as views;
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The options that determine what the command line does with a planned job.
 #[derive(Debug, Clone, Copy, Default)]
@@ -89,6 +89,7 @@ pub(crate) async fn run(
             "total_limit": mai(plan.reserved),
             "name": job.name,
             "summary": summary,
+            "input": job.input(),
             "examples": job.tokens().training_len(),
             "tokens": job.tokens().tokens(),
         });
@@ -100,7 +101,7 @@ pub(crate) async fn run(
     directory.iter().try_for_each(|directory| job.metadata().check(directory))?;
     confirm::announce(&summary, submission.yes)?;
     let id = job.submit(&client, &signer, &plan).await?;
-    follow_job(context, &client, &id, directory.as_deref(), job.uploads()).await
+    follow_job(context, &client, &id, directory.as_deref(), Some(&job)).await
 }
 
 /// Runs a training whose adapter stays in this process: in stages, or on a listed model's host.
@@ -126,13 +127,13 @@ async fn run_attached(
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only
-/// prints the job id. `uploads` are the local weight files that were uploaded with the job.
+/// prints the job id. `prepared` is the job as it was submitted, if it trains a language model.
 pub(crate) async fn follow_job(
     context: &CliContext,
     client: &Client,
     id: &[u8],
     directory: Option<&Path>,
-    uploads: &[PathBuf],
+    prepared: Option<&LanguageJob>,
 ) -> Result<()> {
     let (full_id, short) = (hex::encode(id), short_id(id));
     let Some(directory) = directory else {
@@ -147,7 +148,7 @@ pub(crate) async fn follow_job(
         directory.display()
     ));
     let job = progress::watch_progress(client, id).await?;
-    save_results(context, client, &job, directory, uploads).await
+    save_results(context, client, &job, directory, prepared).await
 }
 
 /// Writes the model and proof of a finished training job, and prints the receipt.
@@ -156,7 +157,7 @@ pub(crate) async fn save_results(
     client: &Client,
     job: &v1::Job,
     directory: &Path,
-    uploads: &[PathBuf],
+    prepared: Option<&LanguageJob>,
 ) -> Result<()> {
     if JobState::of(job) != JobState::Settled {
         let refusal =
@@ -167,8 +168,12 @@ pub(crate) async fn save_results(
             || result::receipt_text(job),
         );
     }
+    let uploads = prepared.map_or(&[][..], LanguageJob::uploads);
     let mut proven = proof::make(client, job, directory, directory, uploads).await?;
     proven.value["model_path"] = json!(directory);
+    if let Some(prepared) = prepared {
+        proven.value["input"] = json!(prepared.input());
+    }
     let diverged = views::diverged_at_step(job).map(|step| {
         let text = format!(
             "training diverged at step {step}, so the model is the previous checkpoint: lower \

@@ -111,6 +111,7 @@ pub(super) fn conclude(
         "seconds": steps.time.as_secs_f64(),
         "held_back_loss": steps.validation_loss,
         "summary": prepared.summary(),
+        "input": prepared.input(),
     });
     if steps.diverged {
         let reason = format!(

@@ -9,6 +9,7 @@ use matrixai_answers::ModelShape;
 use matrixai_client::{Client, Error, Result, Signer, format, inference::InferenceSource, money};
 use matrixai_infer::{Buyer, MarketTerms, Notifier, PinnedBundle, Plan};
 use matrixai_protocol::language::SEQUENCE_MAX;
+use matrixai_texts::report::InputSummary;
 use matrixai_transport::Dialer;
 use serde_json::json;
 use std::sync::Arc;
@@ -63,7 +64,17 @@ impl ModelMarketArgs {
     pub(crate) fn approve(
         &self,
         context: &CliContext,
-        mut lines: Vec<String>,
+        lines: Vec<String>,
+        order: (&Plan, &PinnedBundle, &InferenceSource),
+    ) -> Result<bool> {
+        self.approve_input(context, (lines, None), order)
+    }
+
+    /// Works like [`Self::approve`] for work on a data file, whose summary is added to the JSON.
+    pub(crate) fn approve_input(
+        &self,
+        context: &CliContext,
+        (mut lines, input): (Vec<String>, Option<&InputSummary>),
         (plan, pinned, source): (&Plan, &PinnedBundle, &InferenceSource),
     ) -> Result<bool> {
         lines.push(line("Upload", &format::bytes(source.upload_bytes())));
@@ -77,7 +88,7 @@ impl ModelMarketArgs {
             )
             .map(|()| true);
         }
-        let value = json!({
+        let mut value = json!({
             "machines": plan.placement.machine_count(),
             "stages": plan.placement.stage_count(),
             "tokens": plan.workload.tokens,
@@ -88,6 +99,9 @@ impl ModelMarketArgs {
             "royalty_limit": money::mai(plan.royalty_limit),
             "budget": money::mai(plan.budget),
         });
+        if let Some(input) = input {
+            value["input"] = json!(input);
+        }
         output::show(context.format, &value, || lines.join("\n"));
         Ok(false)
     }

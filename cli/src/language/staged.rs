@@ -93,7 +93,8 @@ pub(super) async fn run(
     let workload = Workload { sequences, tokens: PASSES_PER_TOKEN * tokens_max, tokens_max };
     let plan = Plan::of(&buyer, &terms, &pinned.model, workload).await?;
     check_pass_size(run, &plan)?;
-    if !market.approve(context, vec![prepared.summary()], (&plan, &pinned, &source))? {
+    let work = (vec![prepared.summary()], Some(prepared.input()));
+    if !market.approve_input(context, work, (&plan, &pinned, &source))? {
         return Ok(());
     }
     pinned.upload(&buyer, &source).await?;

@@ -89,7 +89,9 @@ async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> 
     }
     let workload = Workload::of(&batch.missing());
     if workload.sequences == 0 {
-        return Err(Error::usage("the file has no request that the model can answer"));
+        let cause = batch.first_error().map(|of| format!(" ({of})")).unwrap_or_default();
+        let text = format!("the file has no request that the model can answer{cause}");
+        return Err(Error::usage(text));
     }
     let plan = Plan::of(buyer, &terms, model, workload).await?;
     Ok(PlannedBatch { out: args.out, batch, source, terms, plan })

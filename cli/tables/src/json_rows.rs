@@ -23,6 +23,10 @@ pub struct JsonRows {
     /// The names of a workbook's non-empty sheets that were not read. Only the first non-empty
     /// sheet is read.
     pub other_sheets: Vec<String>,
+    /// The number and the cells of a sheet's first non-empty row, which supplies the objects' keys.
+    /// A Parquet file has none.
+    #[serde(default)]
+    pub first_row: Option<(usize, Vec<String>)>,
 }
 
 impl JsonRows {
@@ -96,6 +100,7 @@ impl JsonRows {
                 rows.next().unwrap_or_default().iter().map(workbook::format_cell).collect();
             let header_line = cells.start().map_or(0, |(top, _)| top as usize) + first + 1;
             (0..header_line).try_for_each(|_| self.push(""))?;
+            self.first_row = Some((header_line, names.clone()));
             for row in rows {
                 let values = names
                     .iter()

@@ -1,7 +1,10 @@
 //! The fields of one JSON object, with a record of which ones were used. Whatever a reader does not
 //! use is reported, so a field cannot be dropped by oversight.
 
-use crate::{json::Json, report::Names};
+use crate::{
+    json::Json,
+    report::{DataReport, Names},
+};
 use std::cell::Cell;
 
 #[derive(Debug)]
@@ -36,6 +39,25 @@ impl<'a> Fields<'a> {
         Some(Self(entries.iter().map(field).collect()))
     }
 
+    /// Iterates over all fields in the order of the file.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Field<'a>> {
+        self.0.iter()
+    }
+
+    /// Makes readers see the field at this index under another key.
+    pub(crate) fn rename(&mut self, index: usize, key: &str) {
+        key.clone_into(&mut self.0[index].key);
+    }
+
+    /// Hides fields from the readers. They are still reported as unused.
+    pub(crate) fn hide(&mut self, is_hidden: impl Fn(usize, &str) -> bool) {
+        for (index, field) in self.0.iter_mut().enumerate() {
+            if is_hidden(index, &field.key) {
+                field.key.clear();
+            }
+        }
+    }
+
     /// Iterates over the fields with these keys, in the order of the keys.
     pub(crate) fn all(&self, keys: &[&str]) -> impl Iterator<Item = &Field<'a>> {
         keys.iter().flat_map(|key| self.0.iter().filter(move |field| field.key == *key))
@@ -60,6 +82,12 @@ impl<'a> Fields<'a> {
         names
     }
 
+    /// Adds the fields of an example to the report's used or unread names.
+    pub(crate) fn report(&self, report: &mut DataReport) {
+        self.0.iter().filter(|field| field.is_used()).for_each(|field| report.used.add(field.name));
+        self.report_unused(None, &mut report.unread);
+    }
+
     /// Adds the non-blank, unused fields to `unread`. `parent` names the object, unless it is the
     /// example itself.
     pub(crate) fn report_unused(&self, parent: Option<&str>, unread: &mut Names) {
@@ -78,5 +106,14 @@ impl<'a> Field<'a> {
     pub(crate) fn take(&self) -> &'a Json {
         self.used.set(true);
         self.value
+    }
+
+    /// Records that the field's value has been discarded after all.
+    pub(crate) fn discard(&self) {
+        self.used.set(false);
+    }
+
+    pub(crate) fn is_used(&self) -> bool {
+        self.used.get()
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::{
     error::{ExamplePosition, Result, TextError},
-    fields::{Field, Fields, normalise_key},
+    fields::{Field, Fields},
     json::Json,
     messages::{self, decoded, is_message},
     records::{ASSISTANT, Chat, ChatMessage, Passage, SYSTEM, USER},
@@ -17,21 +17,23 @@ use crate::{
 /// The maximum number of messages in a chat. Locating its answers takes time quadratic in this
 /// number.
 const MESSAGES_MAX: usize = 512;
-/// The field names that hold a chat. All names in this file are normalised as by [`normalise_key`].
-const CHAT_KEYS: &[&str] = &["messages", "conversations"];
+/// The field names that hold a chat. All names in this file are normalised as by
+/// [`crate::fields::normalise_key`].
+pub(crate) const CHAT_KEYS: &[&str] = &["messages", "conversations"];
 /// These names mean a chat only if they hold a list. Other datasets use them for plain text.
 const OTHER_CHAT_KEYS: &[&str] =
     &["conversation", "chat", "dialog", "dialogue", "turns", "contents"];
-const SYSTEM_KEYS: &[&str] = &["system", "systemprompt", "systemmessage", "systeminstruction"];
+pub(crate) const SYSTEM_KEYS: &[&str] =
+    &["system", "systemprompt", "systemmessage", "systeminstruction"];
 const HISTORY_KEYS: &[&str] = &["history", "chathistory"];
 /// The fields that form the question, which are joined in this order.
-const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
+pub(crate) const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
 const CONTEXT_KEYS: &[&str] = &["input", "context"];
 /// These fields supply the question only if no other field does, because `user` may also be a user
 /// id.
-const OTHER_PROMPT_KEYS: &[&str] =
+pub(crate) const OTHER_PROMPT_KEYS: &[&str] =
     &["query", "problem", "instructions", "inputs", "human", "user", "text"];
-const COMPLETION_KEYS: &[&str] = &[
+pub(crate) const COMPLETION_KEYS: &[&str] = &[
     "completion",
     "answer",
     "response",
@@ -44,7 +46,9 @@ const COMPLETION_KEYS: &[&str] = &[
     "gpt",
     "bot",
 ];
-const TEXT_KEYS: &[&str] = &["text"];
+pub(crate) const TEXT_KEYS: &[&str] = &["text"];
+/// The fields that identify a row, in order of preference.
+pub(crate) const ID_KEYS: &[&str] = &["customid", "id"];
 pub(crate) const SUPPORTED_FIELDS: &str =
     "`messages`, `conversations`, `prompt` and `completion`, `instruction` and `output`, or `text`";
 
@@ -56,11 +60,23 @@ const NO_WEIGHT: &str = "with a weight of 0";
 /// An example, or the reason why it has nothing to train on.
 type Outcome = std::result::Result<Passage, &'static str>;
 
-/// Whether a table with these columns holds chats.
-pub(crate) fn are_chat_columns<'a>(names: impl Iterator<Item = &'a str>) -> bool {
-    let keys: Vec<String> = names.map(normalise_key).collect();
-    let has = |wanted: &[&str]| keys.iter().any(|key| wanted.contains(&key.as_str()));
-    has(COMPLETION_KEYS) && [PROMPT_KEYS, CONTEXT_KEYS, OTHER_PROMPT_KEYS].into_iter().any(has)
+/// Whether a field with this normalised name can hold a prompt, a chat or a text.
+pub(crate) fn is_prompt_key(key: &str) -> bool {
+    [CHAT_KEYS, OTHER_CHAT_KEYS, PROMPT_KEYS, CONTEXT_KEYS, OTHER_PROMPT_KEYS]
+        .iter()
+        .any(|keys| keys.contains(&key))
+}
+
+/// Whether this normalised name has a meaning in an example.
+pub(crate) fn is_known_key(key: &str) -> bool {
+    is_prompt_key(key)
+        || [SYSTEM_KEYS, HISTORY_KEYS, COMPLETION_KEYS, ID_KEYS].iter().any(|of| of.contains(&key))
+}
+
+/// Returns the field that holds an example's list of messages.
+pub(crate) fn message_list<'f, 'a>(fields: &'f Fields<'a>) -> Option<&'f Field<'a>> {
+    let is_list = |field: &&Field<'_>| matches!(&*decoded(field.value), Json::List(items) if !items.is_empty());
+    fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list))
 }
 
 /// Reads one example. If it has nothing to train on, the reason is added to `report` and the result
@@ -97,9 +113,7 @@ fn of_fields(
     {
         return Ok(Err(NO_WEIGHT));
     }
-    let is_list = |field: &&Field<'_>| matches!(&*decoded(field.value), Json::List(items) if !items.is_empty());
-    let listed =
-        fields.first_non_blank(CHAT_KEYS).or_else(|| fields.all(OTHER_CHAT_KEYS).find(is_list));
+    let listed = message_list(fields);
     let has_prompt =
         [PROMPT_KEYS, CONTEXT_KEYS].iter().any(|keys| fields.first_non_blank(keys).is_some());
     // A row that lacks its answer must not fall back to a `text` that repeats its question.
@@ -134,12 +148,17 @@ fn of_fields(
     };
     // A training example that is left out is reported as a whole, and not field by field.
     if outcome.is_ok() {
-        fields.report_unused(None, &mut report.unread);
+        fields.report(report);
     }
     Ok(outcome)
 }
 
-fn chat(fields: &Fields<'_>, listed: Option<&Field<'_>>, report: &mut DataReport) -> Result<Chat> {
+/// Assembles the chat of an example, including its answers. `listed` is its [`message_list`].
+pub(crate) fn chat(
+    fields: &Fields<'_>,
+    listed: Option<&Field<'_>>,
+    report: &mut DataReport,
+) -> Result<Chat> {
     let mut all = Vec::new();
     for field in fields.first_non_blank(HISTORY_KEYS).into_iter().chain(listed) {
         all.extend(messages::list(field.name, field.take(), report)?);

@@ -1,5 +1,5 @@
 //! Text processing for language models: model and adapter configs, tokenizers, chat templates and
-//! files of training examples.
+//! files of training examples or prompts.
 //!
 //! The crate turns text into a decoder's dimensions and token ids, and uses no files, clock or
 //! network. None of it is part of a proof.
@@ -8,6 +8,7 @@
 pub mod adapter;
 mod answers;
 pub mod config;
+pub mod content;
 pub mod conversation;
 pub mod datafile;
 pub mod encoder;
@@ -17,11 +18,14 @@ pub mod examples;
 mod fields;
 mod formats;
 pub mod gguf;
+mod header;
 mod jinja;
 mod json;
 mod messages;
+pub mod prompts;
 pub mod records;
 pub mod report;
+mod rows;
 pub mod scratch;
 pub mod stories;
 pub mod stream;

@@ -230,7 +230,7 @@ pub(crate) fn text(name: &str, value: &Json, report: &mut DataReport) -> Result<
         }
         Json::Object(_) if is_part(value) => part_text(name, value, report),
         _ if value.contains_key(BINARY_KEY) => Err(TextError::new(format!(
-            "`{}` holds binary data, and only text can be trained on",
+            "`{}` holds binary data, and only text is supported",
             quoted(name)
         ))),
         Json::List(_) | Json::Object(_) => {
@@ -285,7 +285,7 @@ fn part_text(name: &str, part: &Json, report: &mut DataReport) -> Result<String>
     if kind.map_or(content.is_none(), |kind| !TEXT_PART_TYPES.contains(&kind)) {
         let kind = kind.map_or_else(|| fields.names().to_string(), quoted);
         return Err(TextError::new(format!(
-            "`{}` has a part of the type {kind}, and only text parts can be trained on",
+            "`{}` has a part of the type {kind}, and only text parts are supported",
             quoted(name)
         )));
     }

@@ -68,6 +68,15 @@ impl ChatMessage {
     }
 }
 
+impl Chat {
+    /// Returns the messages before the chat's final answer.
+    #[must_use]
+    pub fn prompt(&self) -> &[ChatMessage] {
+        let last = self.messages.iter().rposition(|message| message.role != ASSISTANT);
+        &self.messages[..last.map_or(0, |last| last + 1)]
+    }
+}
+
 impl TextRecord {
     #[must_use]
     pub const fn is_chat(&self) -> bool {

@@ -1,19 +1,30 @@
-//! Records the parts of a data file that are not trained on as written. The summary of a training
-//! job lists all of them.
+//! Records how a data file was read, and which of its parts are not used as written. The plans of
+//! trainings and batches show all of this.
 
-use crate::error::{ExamplePosition, quoted};
+use crate::{
+    error::{ExamplePosition, quoted},
+    records::{ChatMessage, USER},
+};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The maximum number of positions listed per tally. Further positions are only counted, and names
 /// beyond `NAMES_MAX` are only indicated.
 const POSITIONS_MAX: usize = 5;
 const NAMES_MAX: usize = 64;
+/// The maximum numbers of messages that are shown of a prompt, and of characters of each.
+const SHOWN_MESSAGES_MAX: usize = 4;
+const SHOWN_CHARS_MAX: usize = 200;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataReport {
+    /// The name of the file's format.
+    pub format: &'static str,
+    /// Fields that are used in some example.
+    pub used: Names,
     /// Fields that have a value in some example, but are not used.
     pub unread: Names,
-    /// Fields whose lists or objects are trained on as JSON text.
+    /// Fields whose lists or objects are read as JSON text.
     pub as_json: Names,
     /// The examples that were skipped because they have nothing to train on, by reason.
     pub left_out: Vec<(&'static str, Tally)>,
@@ -21,6 +32,24 @@ pub struct DataReport {
     pub shortened: Tally,
     /// Chats in which a message has no content.
     pub with_empty_message: Tally,
+    /// Distinct sentences about the reading of the whole file.
+    pub notes: Vec<String>,
+    /// The beginning of the first prompt or text.
+    pub first_prompt: Option<String>,
+}
+
+/// A description of how a data file was read, for a plan, a result and their JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InputSummary {
+    /// The name of the file's format, such as `CSV`.
+    pub format: String,
+    /// The columns or fields that are used, and those that have values but are not read.
+    pub columns: Vec<String>,
+    pub ignored_columns: Vec<String>,
+    /// The first prompt or text. Long messages are shortened, and those of a chat have their roles.
+    pub first_prompt: Option<String>,
+    pub notes: Vec<String>,
 }
 
 /// A list of distinct names for the data report, in the order of their first occurrence.
@@ -38,6 +67,24 @@ pub struct Tally {
 }
 
 impl DataReport {
+    /// Adds a sentence about the reading of the file, unless the report has it already.
+    pub fn note(&mut self, sentence: &str) {
+        if !self.notes.iter().any(|note| note == sentence) {
+            self.notes.push(sentence.to_owned());
+        }
+    }
+
+    #[must_use]
+    pub fn summary(&self) -> InputSummary {
+        InputSummary {
+            format: self.format.to_owned(),
+            columns: self.used.to_list(),
+            ignored_columns: self.unread.to_list(),
+            first_prompt: self.first_prompt.clone(),
+            notes: self.notes.clone(),
+        }
+    }
+
     pub(crate) fn leave_out(&mut self, reason: &'static str, position: ExamplePosition) {
         match self.left_out.iter_mut().find(|(known, _)| *known == reason) {
             Some((_, tally)) => tally.add(position),
@@ -46,7 +93,28 @@ impl DataReport {
     }
 }
 
+impl InputSummary {
+    /// Returns the labels and texts of the lines of a plan. No text can control a terminal.
+    #[must_use]
+    pub fn lines(&self) -> Vec<(&'static str, String)> {
+        let list = |names: &[String]| (!names.is_empty()).then(|| names.join(", "));
+        let mut lines = vec![("Format", self.format.clone())];
+        lines.extend(list(&self.columns).map(|names| ("Columns", names)));
+        lines.extend(list(&self.ignored_columns).map(|names| ("", format!("not read: {names}"))));
+        lines.extend(self.notes.iter().map(|note| ("", note.clone())));
+        let literal = |text: &String| text.replace('\\', "\\\\").replace('"', "\\\"");
+        lines.extend(
+            self.first_prompt.iter().map(|of| ("Prompt 1", format!("\"{}\"", literal(of)))),
+        );
+        lines.into_iter().map(|(label, text)| (label, escaped(&text))).collect()
+    }
+}
+
 impl Names {
+    pub(crate) fn to_list(&self) -> Vec<String> {
+        self.names.iter().cloned().chain(self.has_more.then(|| "and more".to_owned())).collect()
+    }
+
     pub fn add(&mut self, name: &str) {
         let name = quoted(name);
         if self.names.contains(&name) {
@@ -96,4 +164,34 @@ impl fmt::Display for Tally {
             if self.count > self.first.len() { ", …" } else { "" }
         )
     }
+}
+
+/// Returns the beginning of a text.
+pub(crate) fn excerpt(text: &str) -> String {
+    let end = text.char_indices().nth(SHOWN_CHARS_MAX);
+    end.map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+/// Returns a prompt for display: a user's only message, or the last messages with their roles.
+pub(crate) fn transcript(messages: &[ChatMessage]) -> String {
+    if let [ChatMessage { role: USER, content, .. }] = messages {
+        return excerpt(content);
+    }
+    let omitted = messages.len().saturating_sub(SHOWN_MESSAGES_MAX);
+    let shown =
+        messages[omitted..].iter().map(|of| format!("{}: {}", of.role, excerpt(&of.content)));
+    (omitted > 0).then(|| "…".to_owned()).into_iter().chain(shown).collect::<Vec<_>>().join("\n")
+}
+
+/// Replaces control characters, line separators and bidirectional overrides by escape sequences.
+fn escaped(text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }

@@ -8,6 +8,7 @@ mod families;
 mod formats;
 mod gguf;
 mod key_order;
+mod prompts;
 mod templates;
 
 use crate::{

@@ -67,9 +67,21 @@ def test_a_prompt_keeps_its_quotes_separators_and_line_breaks(cluster: Cluster, 
     prompts = ['a,"b";\tc', " two\nlines\n", "", "wö\u2028rld", "007", "{}"]
     batch = cluster.infer(model, prompts, tmp_path, here=True, threads=1, max_tokens=1, system="-")
     lines = (tmp_path / "proof/input.jsonl").read_text().split("\n")
-    chats = [json.loads(line)["body"]["messages"] for line in lines if line]
-    assert [[message["content"] for message in chat] for chat in chats] == [["-", prompt] for prompt in prompts]
+    chats = filter(None, [json.loads(line)["body"].get("messages") for line in lines if line])
+    assert [[message["content"] for message in chat] for chat in chats] == [["-", one] for one in prompts if one]
     assert [answer.custom_id for answer in batch.results()] == list("012345")
+    assert [answer.error_code for answer in batch.results()] == ["", "", "empty_prompt", "", "", ""]
+
+
+def test_a_training_file_is_asked_without_its_answers(
+    live: Live, cluster: Cluster, model: Path, tmp_path: Path
+) -> None:
+    batch = cluster.infer(model, live.home / "chats.jsonl", tmp_path / "whole", here=True, threads=1)
+    assert (texts(batch), batch.truncated) == (["blue", "green"], 0)
+    found = batch.input
+    assert found is not None and (found.format, found.first_prompt) == ("JSON Lines", "sky")
+    assert (found.columns, found.ignored_columns) == (("prompt",), ("completion",))
+    assert cluster.infer(model, ["sky"], tmp_path / "cut", here=True, threads=1, max_tokens=1).truncated == 1
 
 
 def test_a_bad_request_fails_alone_and_keeps_its_place(cluster: Cluster, model: Path, tmp_path: Path) -> None:
@@ -127,6 +139,7 @@ def test_rented_machines_answer_and_check_each_other(buyer: Cluster, model: Path
     plan = buyer.plan_inference(model, list(COLOURS), max_tokens=8, machines=2, budget="0.5")
     assert (plan.machines, plan.stages, plan.budget) == (2, 1, Decimal("0.5"))
     assert 0 < plan.expected_cost <= plan.budget
+    assert plan.input is not None and plan.input.first_prompt == "sky"
     batch = buyer.infer(model, list(COLOURS), tmp_path, max_tokens=8, machines=2, budget="0.5", timeout=DEADLINE_S)
     assert texts(batch) == ["blue", "green"]
     assert (batch.checks, batch.equal, batch.unchecked, batch.rejected) == (2, 2, 0, ())

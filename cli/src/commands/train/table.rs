@@ -62,7 +62,7 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
     plan.refusal.map_or(Ok(()), Err)?;
     confirm::announce(&plan.summary, args.market.yes)?;
     let id = job.submit(&client, &signer).await?;
-    cluster::follow_job(context, &client, &id, directory.as_deref(), &[]).await
+    cluster::follow_job(context, &client, &id, directory.as_deref(), None).await
 }
 
 /// Implements `job plan FILE` for a job that trains on a table.

@@ -3,8 +3,11 @@
 
 use crate::{
     ExamplePosition,
-    datafile::{self, DataFile},
+    content::{self, DataContent},
+    datafile::DataFile,
     records::{Chat, ChatMessage, Passage},
+    report::DataReport,
+    rows,
 };
 
 fn file(json: &str) -> DataFile {
@@ -47,7 +50,10 @@ fn every_format_gives_the_same_conversation() {
         r#"{"system":{"0":"S"},"history":{"0":[["Q1","A1"]]},"prompt":{"0":"Q2"},"completion":{"0":42}}"#,
     ] {
         let read = file(json);
-        assert_eq!((passages(&read), read.report), (wanted.to_vec(), Default::default()), "{json}");
+        assert_eq!(passages(&read), wanted, "{json}");
+        let losses =
+            DataReport { format: "", used: Default::default(), first_prompt: None, ..read.report };
+        assert_eq!(losses, DataReport::default(), "{json}");
     }
     for table in [
         "system,history,prompt,completion\nS,\"[[\"\"Q1\"\",\"\"A1\"\"]]\",Q2,42\n",
@@ -79,7 +85,10 @@ fn examples_report_their_position_in_any_encoding() {
             ExamplePosition::Line(3),
         ),
         (
-            DataFile::of_rows("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n"),
+            DataFile::of(&DataContent::Rows(matrixai_tables::JsonRows {
+                lines: "\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n".to_owned(),
+                ..Default::default()
+            })),
             ExamplePosition::Row(2),
         ),
     ] {
@@ -92,10 +101,10 @@ fn examples_report_their_position_in_any_encoding() {
         [Passage::Text("one, two".to_owned())]
     );
     assert!(
-        datafile::is_table("Prompt\tCompletion\na\tb")
-            && !datafile::is_table("A question, and an answer.\n")
+        rows::is_table("Prompt\tCompletion\na\tb", None)
+            && !rows::is_table("A question, and an answer.\n", None)
     );
-    assert!(datafile::is_json(" [\n {\n \"text\"") && !datafile::is_json("[1] {a note}"));
+    assert!(content::is_json(" [\n {\n \"text\"") && !content::is_json("[1] {a note}"));
 }
 
 #[test]

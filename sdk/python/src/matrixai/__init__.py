@@ -4,7 +4,7 @@ The package runs the `matrixai` program, which handles all keys, signatures and 
 new job, such as why it is waiting and what it may cost, are logged as warnings to the logger "matrixai".
 """
 
-from ._answers import Answer, InferencePlan, Verification
+from ._answers import Answer, InferencePlan, InputSummary, Verification
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog, Listing
 from ._cluster import Cluster
@@ -37,6 +37,7 @@ __all__ = [
     "Duration",
     "InferenceOptions",
     "InferencePlan",
+    "InputSummary",
     "Job",
     "JobFailed",
     "JobOptions",

@@ -8,6 +8,21 @@ from typing import Any
 
 
 @dataclass(frozen=True)
+class InputSummary:
+    """A description of how the input of a batch was read."""
+
+    format: str
+    """The name of the format, such as "CSV" or "JSON Lines"."""
+    columns: tuple[str, ...]
+    """The columns or fields from which the requests are built."""
+    ignored_columns: tuple[str, ...]
+    """The columns or fields that have values but are not read."""
+    first_prompt: str | None
+    """The first prompt. Long messages are shortened, and those of a chat have their roles."""
+    notes: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class InferencePlan:
     """The expected machines, time and cost of a batch. Amounts are in MAI and include fees."""
 
@@ -22,6 +37,8 @@ class InferencePlan:
     price_per_million_tokens: Decimal
     budget: Decimal
     """The given budget, or the one that the program recommends."""
+    input: InputSummary | None = None
+    """How the input was read, or None with a program of an earlier release."""
 
 
 @dataclass(frozen=True)
@@ -79,7 +96,17 @@ def plan_of(value: Any) -> InferencePlan:
         expected_cost=Decimal(value["expected_cost"]),
         price_per_million_tokens=Decimal(value["price_per_million_tokens"]),
         budget=Decimal(value["budget"]),
+        input=input_of(value),
     )
+
+
+def input_of(value: Any) -> InputSummary | None:
+    """Converts the `input` in the output of `infer`."""
+    found = value.get("input")
+    if found is None:
+        return None
+    columns, ignored, notes = (tuple(found[name]) for name in ("columns", "ignored_columns", "notes"))
+    return InputSummary(found["format"], columns, ignored, found["first_prompt"], notes)
 
 
 def answer_of(value: Any) -> Answer:

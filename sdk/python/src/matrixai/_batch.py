@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from . import _infer_options, _options
-from ._answers import Answer, Verification, answer_of, verification_of
+from ._answers import Answer, InputSummary, Verification, answer_of, input_of, verification_of
 from ._errors import LocalError, UsageError
 from ._infer_options import MachineOptions
 from ._job import Job
@@ -129,6 +129,10 @@ class BatchStatus(Batch):
     """The number of sampled answers that no machine could check."""
     rejected: tuple[str, ...]
     """The ids of the machines whose answers were discarded."""
+    truncated: int = 0
+    """The number of answers that end because they have reached their token limit."""
+    input: InputSummary | None = None
+    """How the input was read, or None for a batch that an earlier release has begun."""
 
 
 def existing(directory: FilePath, program: Program) -> Batch:
@@ -162,4 +166,6 @@ def run(batch: Batch, args: Sequence[str], here: bool, detach: bool, timeout: fl
         equal=market.get("equal", 0),
         unchecked=market.get("unchecked", 0),
         rejected=tuple(market.get("rejected", ())),
+        truncated=value.get("truncated", 0),
+        input=input_of(value),
     )

@@ -49,11 +49,11 @@ class InferenceOptions(MachineOptions, total=False):
     context: int
     """The maximum number of tokens in a prompt and its answer together."""
     column: str
-    """The column of a table that holds the prompts."""
+    """The only column from which the prompts are taken. By default they are built as for training."""
     system: str
     """The system message for every prompt. Other users of this computer can see it in the process list."""
     max_tokens: int
-    """The maximum number of tokens in each answer to a prompt. The default is 256."""
+    """The maximum number of tokens in each answer to a prompt. The default is 256, or the rest of the context."""
     temperature: float
     """The sampling temperature for prompts. The default is 0, which always takes the most probable token."""
 

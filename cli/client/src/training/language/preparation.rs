@@ -19,6 +19,7 @@ use matrixai_protocol::{
 use matrixai_texts::{
     PLAIN_TEMPLATE, config,
     examples::Tokenized,
+    report::InputSummary,
     scratch::{self, ModelSizeOptions},
     tokenizer::{CONFIG, ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER},
 };
@@ -51,6 +52,7 @@ pub struct LanguageJob {
     /// All initial weight files, including those available on the Hub.
     pub(super) initial_weights: InitialWeightFiles,
     pub(super) summary: Vec<String>,
+    pub(super) input: InputSummary,
     pub(super) metadata: ModelMetadata,
 }
 
@@ -180,6 +182,7 @@ impl LanguageJob {
             tokens,
             initial_weights,
             summary,
+            input: corpus.report.summary(),
         })
     }
 
@@ -198,6 +201,11 @@ impl LanguageJob {
     /// Returns the config and tokenizer files that are saved with the trained weights.
     pub const fn metadata(&self) -> &ModelMetadata {
         &self.metadata
+    }
+
+    /// Returns the format of the data, the columns that are used and ignored, and the first prompt.
+    pub const fn input(&self) -> &InputSummary {
+        &self.input
     }
 
     /// Describes the model, the data and the steps in a few lines of text.

@@ -71,7 +71,9 @@ pub(super) fn data_lines(
         "{trained_on} with {inputs} tokens{answers}; {} for validation",
         tokens.validation_len()
     );
-    let mut lines = vec![line("Data", &corpus.title), line("Examples", &sizes)];
+    let mut lines = vec![line("Data", &corpus.title)];
+    lines.extend(corpus.report.summary().lines().iter().map(|(label, text)| line(label, text)));
+    lines.push(line("Examples", &sizes));
     for (number, noun, description) in [
         (examples.truncated, "example", format!("truncated to {sequence} tokens (--sequence)")),
         (examples.split, "paragraph", format!("split into pieces of at most {sequence} tokens")),
@@ -109,10 +111,8 @@ pub(super) fn data_lines(
             }),
         );
     }
-    for (names, description) in
-        [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")]
-    {
-        lines.extend((!names.is_empty()).then(|| line("", &format!("{description}: {names}"))));
+    if !report.as_json.is_empty() {
+        lines.push(line("", &format!("trained on as JSON text: {}", report.as_json)));
     }
     lines
 }
