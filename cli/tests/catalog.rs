@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod metered;
+mod publishing;
 
 use crate::{
     harness::{Cluster, minor, person::Person},

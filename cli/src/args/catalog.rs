@@ -10,7 +10,8 @@ pub(crate) enum CatalogSubcommand {
     /// Put a model, a data set or an application on sale.
     ///
     /// A listing never changes, and its name cannot be used again. Publish a new version or a new
-    /// price under a new name.
+    /// price under a new name. The command refuses a model that does not load, empty files, and
+    /// hosts that do not exist.
     Publish(Box<PublishListingArgs>),
     /// List what is on sale.
     List {
@@ -80,7 +81,7 @@ pub(crate) struct PublishListingArgs {
     #[arg(long, requires = "hosts")]
     pub(crate) by_use: bool,
     /// Query that names the machines, owners or pools that may run the listing, e.g.
-    /// 'pool == "lab"'. The owners of these machines can copy it.
+    /// 'pool == "lab"'. Ids may be shortened. The owners of these machines can copy it.
     #[arg(long, value_name = "QUERY", requires = "by_use")]
     pub(crate) hosts: Option<String>,
     /// Also accept hosts that run renters' programs outside containers, where such a program may be

@@ -75,17 +75,21 @@ async fn publish(context: &CliContext, args: PublishListingArgs) -> Result<()> {
         Publication::prepare((&client, &signer), terms, &args.path, &inputs::reader()).await?;
     let (size, price) = (format::bytes(publication.bytes()), draft.price_text());
     let mut text = format!("This sells {size} at {price}, on terms that cannot be changed later.");
-    if args.by_use {
-        text += "\nThe owner of a machine that runs it can copy it, and so can the coordinators' \
-                 operators.\nChecking its results takes hosts of three owners, and a pool counts as \
-                 one.";
+    let hosts = publication.hosts();
+    if let Some(hosts) = hosts {
+        text += &format!(
+            "\n{hosts}\nThe owner of a machine that runs it can copy it, and so can the \
+             coordinators' operators."
+        );
     }
     if args.allow_training {
         text += "\nA buyer who trains on it can work out weights from the gradients.";
     }
     confirm::announce(&text, args.yes)?;
     let listing = publication.submit(&client, &signer).await?;
-    output::show(context.format, &listing.json(), || format!("published {}", listing.reference()));
+    let mut value = listing.json();
+    value["matching_hosts"] = json!(hosts);
+    output::show(context.format, &value, || format!("published {}", listing.reference()));
     Ok(())
 }
 

@@ -1,15 +1,11 @@
 //! Selects, validates and uploads the contents of a new listing, and publishes it.
 
-use super::verdict;
+use super::{HostCount, contents, hosts, verdict};
 use crate::{
     Client, Error, Result, Signer, TransferDirection,
     array::directory,
     inference::InferenceSource,
-    text,
-    training::{
-        InputReader,
-        language::{metadata_file_names, source::ADAPTER_CONFIG},
-    },
+    training::{InputReader, language::metadata_file_names},
     transfer::{
         self, Readers, TransferProgress, Uploader,
         packing::{self, Source, UploadEntry},
@@ -21,9 +17,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::array::{BUNDLE_BYTES_MAX, Vault};
 use matrixai_state::{Refusal, catalog::ListingKind, decode};
-use matrixai_texts::adapter::AdapterConfig;
 use matrixai_views::CatalogListing;
-use matrixai_vm::{MODULE_BYTES_MAX, Module};
 use prost::Message as _;
 use std::path::Path;
 
@@ -44,6 +38,7 @@ pub struct Publication {
     terms: v1::PublishListing,
     vault: Vault,
     contents: Contents,
+    hosts: Option<HostCount>,
 }
 
 #[derive(Debug)]
@@ -55,10 +50,12 @@ enum Contents {
 
 impl Publication {
     /// Prepares a listing of the file or directory at `path`. The manifest, size and vault of
-    /// `terms` are filled in. The call blocks while it hashes a model.
+    /// `terms` are filled in, and shortened ids of its hosts are expanded. The call blocks while it
+    /// loads and hashes a model.
     ///
     /// # Errors
-    /// Fails if the terms are invalid, the name is in use, or the contents do not suit the terms.
+    /// Fails if the terms are invalid, the name is in use, the hosts do not exist, or a buyer could
+    /// not use the contents.
     pub async fn prepare(
         (client, signer): (&Client, &Signer),
         terms: v1::PublishListing,
@@ -66,7 +63,7 @@ impl Publication {
         reader: &InputReader,
     ) -> Result<Self> {
         let vault = transfer::random()?;
-        let terms = v1::PublishListing { vault: vault.into(), manifest: vec![0; 32], ..terms };
+        let mut terms = v1::PublishListing { vault: vault.into(), manifest: vec![0; 32], ..terms };
         let refused = |refusal: Refusal| Error::refused(refusal.to_string()).named(refusal.name());
         decode::command(v1::Command { kind: Some(Kind::PublishListing(terms.clone().into())) })
             .map_err(refused)?;
@@ -74,28 +71,34 @@ impl Publication {
         if client.listing(&id, &[]).await.is_ok() {
             return Err(refused(Refusal::ListingExists));
         }
+        let mut hosts = None;
+        if terms.by_use {
+            let (query, count) = hosts::resolve(client, &terms.hosts).await?;
+            (terms.hosts, hosts) = (query, Some(count));
+        }
         let path = reader
             .resolve(path)
             .canonicalize()
             .map_err(|error| Error::local(&format!("read {}", path.display()), error))?;
         let contents = match (ListingKind::named(&terms.kind), terms.by_use) {
-            (Some(ListingKind::Model), true) => Contents::Model(
-                InferenceSource::open(&path.to_string_lossy(), None, reader)?.into(),
-            ),
+            (Some(ListingKind::Model), true) => {
+                contents::check_model_for_use(&path, reader)?;
+                Contents::Model(
+                    InferenceSource::open(&path.to_string_lossy(), None, reader)?.into(),
+                )
+            }
             (Some(ListingKind::Model), false) => {
-                check_base_is_public(&path)?;
+                contents::check_model_for_download(&path, reader)?;
                 Contents::Files(files(client, &terms.name, &path, is_model_file)?)
             }
             (kind, by_use) => {
-                if by_use && kind == Some(ListingKind::Application) {
-                    Module::new(&text::bytes_of(&path, MODULE_BYTES_MAX)?).map_err(|error| {
-                        Error::usage(format!(
-                            "an application that is sold by use must be a WASI module: {error}"
-                        ))
-                    })?;
-                }
                 let is_visible = |path: &str| !path.split('/').any(|name| name.starts_with('.'));
-                Contents::Files(files(client, &terms.name, &path, is_visible)?)
+                let files = files(client, &terms.name, &path, is_visible)?;
+                contents::check_files(&path, &files)?;
+                if kind == Some(ListingKind::Application) {
+                    contents::check_application(&path, by_use)?;
+                }
+                Contents::Files(files)
             }
         };
         if let (Contents::Model(source), true) = (&contents, terms.allows_training) {
@@ -108,7 +111,12 @@ impl Publication {
                 verdict::check_model(&job, &source.describe(1))?;
             }
         }
-        Ok(Self { terms, vault, contents })
+        Ok(Self { terms, vault, contents, hosts })
+    }
+
+    /// Returns the numbers of hosts and of their owners, if the listing is sold by use.
+    pub const fn hosts(&self) -> Option<HostCount> {
+        self.hosts
     }
 
     /// Returns the number of bytes to upload.
@@ -205,17 +213,4 @@ fn check_trainable(model: &v1::InferenceModel) -> Result<()> {
         return Ok(());
     };
     Err(Error::usage(reason).with_hint(": publish it without --allow-training"))
-}
-
-/// Refuses an adapter whose base model is a local path, which no buyer would have.
-fn check_base_is_public(directory: &Path) -> Result<()> {
-    let config = text::read(&directory.join(ADAPTER_CONFIG), text::TEXT_FILE_BYTES_MAX).ok();
-    let base = config.and_then(|json| AdapterConfig::parse(&json).ok()?.base);
-    if base.is_some_and(|base| base.starts_with(['/', '.'])) {
-        return Err(Error::usage(
-            "the adapter's base model is a local path, which buyers do not have",
-        )
-        .with_hint(": merge the adapter with `matrixai train --merge`, or sell it with --by-use"));
-    }
-    Ok(())
 }

@@ -35,7 +35,7 @@ const GGUF_WEIGHTS: &str = "model.gguf";
 /// The maximum number of GGUF files that an error lists.
 const LISTED_FILES_MAX: usize = 32;
 /// The first bytes of a file that Git LFS has not downloaded.
-const LFS_POINTER: &[u8] = b"version https://git-lfs";
+pub(crate) const LFS_POINTER: &[u8] = b"version https://git-lfs";
 
 #[derive(Debug)]
 pub(crate) enum ModelSource {
