@@ -9,6 +9,7 @@ mod formats;
 mod gguf;
 mod key_order;
 mod settings;
+mod prompts;
 mod templates;
 
 use crate::{
