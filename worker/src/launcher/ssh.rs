@@ -115,9 +115,11 @@ pub(crate) fn run_server() -> io::Result<()> {
 /// Serves SFTP on this process's standard input and output.
 ///
 /// # Errors
-/// Fails if the async runtime cannot be started.
+/// Fails if a stream fails or a packet is too long.
 pub(crate) fn run_sftp_server() -> io::Result<()> {
-    block_on(matrixai_ssh::serve_sftp())
+    // `io::stdout` would search the binary replies for line ends.
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    matrixai_ssh::serve_sftp(io::stdin().lock(), output)
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {

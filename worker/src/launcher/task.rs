@@ -210,6 +210,9 @@ impl TaskExecutor {
     fn spawn(&mut self, command: &mut Command) -> io::Result<Child> {
         self.interactive = None;
         let Some(settings) = self.setup.interaction else { return command.spawn() };
+        if self.container.is_some() && !settings.runs_command {
+            matrixai_ssh::make_working_directory_home(command);
+        }
         let (holder, task) = InteractiveTask::start(settings)?;
         self.interactive = Some(task);
         Ok(holder)

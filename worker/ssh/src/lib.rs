@@ -4,8 +4,12 @@
 //! The server offers terminals, commands, SFTP and forwarded connections to one client, over a
 //! stream that its caller has already authorised. It therefore asks for no password or key, and it
 //! isolates nothing: it must be started with the rights that its client is meant to have.
+//! `tests/openssh` compares its behaviour with that of OpenSSH's `sshd`.
 
+mod accounts;
 mod client;
+mod forwarding;
+mod home;
 mod host_key;
 mod process;
 mod server;
@@ -14,8 +18,14 @@ mod sftp;
 mod terminal;
 
 pub use client::{SshClient, TerminalRequest};
+pub use home::make_working_directory_home;
 pub use host_key::HostKey;
 pub use process::{JobCommand, ProcessSettings, SessionProgram};
 pub use server::serve;
 pub use sftp::serve_sftp;
 pub use terminal::WindowSize;
+
+/// Returns an error's text as strerror(3) gives it, without the number that Rust appends.
+fn describe(error: &std::io::Error) -> String {
+    error.to_string().split(" (os error").next().unwrap_or_default().to_owned()
+}

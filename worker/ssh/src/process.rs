@@ -1,9 +1,13 @@
 //! Starts the program of an SSH session, with pipes or on a terminal.
 
-use crate::terminal::{PseudoTerminal, WindowSize};
+use crate::{
+    accounts::Accounts,
+    terminal::{PseudoTerminal, TerminalSettings},
+};
+use rustix::process::getuid;
 use std::{
     ffi::{OsStr, OsString},
-    io,
+    fs, io,
     os::unix::ffi::OsStrExt as _,
     path::Path,
     process::Stdio,
@@ -14,14 +18,21 @@ use tokio::{
     process::{Child, Command},
 };
 
-/// The shell that runs commands, as in `system(3)`.
-const COMMAND_SHELL: &str = "/bin/sh";
-/// The interactive shells to try after the one in the variable `SHELL`.
-const INTERACTIVE_SHELLS: [&str; 2] = ["/bin/bash", "/usr/bin/bash"];
+/// The shells to try if neither the variable `SHELL` nor `/etc/passwd` names one, and the last
+/// resort.
+const PREFERRED_SHELLS: [&str; 2] = ["/bin/bash", "/usr/bin/bash"];
+const POSIX_SHELL: &str = "/bin/sh";
+/// The programs in `/etc/passwd` that are not a user's choice: `useradd` and base images set them
+/// for accounts to which nobody is expected to log in.
+const PLACEHOLDER_SHELLS: [&str; 4] = ["sh", "ash", "nologin", "false"];
+/// The variables by which programs recognise an SSH session. The stream has no addresses of its
+/// own.
+const CONNECTION_VARIABLES: [(&str, &str); 2] =
+    [("SSH_CONNECTION", "127.0.0.1 65535 127.0.0.1 22"), ("SSH_CLIENT", "127.0.0.1 65535 22")];
 
 /// How a server starts programs. They start in the server's own working directory.
 pub struct ProcessSettings {
-    /// The complete environment of shells and commands.
+    /// The task's environment. Shells and commands also get the variables that sshd sets.
     pub environment: Vec<(OsString, OsString)>,
     /// The command line of a program that calls [`serve_sftp`](crate::serve_sftp).
     pub sftp_command: Vec<OsString>,
@@ -66,7 +77,7 @@ impl std::fmt::Debug for ProcessSettings {
 pub enum SessionProgram {
     /// An interactive shell.
     Shell,
-    /// A command line for `/bin/sh -c`.
+    /// A command line for the user's shell.
     Command(Vec<u8>),
     /// The SFTP server.
     Sftp,
@@ -85,18 +96,21 @@ pub(crate) struct SessionProcess {
 }
 
 impl ProcessSettings {
-    /// Starts a program with the additional `variables`, on a terminal if `size` is given.
+    /// Starts a program with the additional `variables`, on a terminal if `terminal` is given.
     pub(crate) fn start(
         &self,
         program: &SessionProgram,
         variables: &[(String, String)],
-        size: Option<WindowSize>,
+        terminal: Option<&TerminalSettings>,
     ) -> io::Result<SessionProcess> {
         let mut command = self.command(program, variables);
         let name = command.as_std().get_program().display().to_string();
         let failed = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
-        if let Some(size) = size {
-            let terminal = PseudoTerminal::open_for(&mut command, size)?;
+        if let Some(settings) = terminal {
+            let terminal = PseudoTerminal::open_for(&mut command, settings)?;
+            if !matches!(program, SessionProgram::Job) {
+                command.env("SSH_TTY", terminal.path()?);
+            }
             let (input, output) = terminal.streams()?;
             return Ok(SessionProcess {
                 child: command.spawn().map_err(failed)?,
@@ -117,12 +131,26 @@ impl ProcessSettings {
         })
     }
 
+    /// Returns a note for an interactive shell whose `~` is not the directory in which it starts.
+    pub(crate) fn home_note(&self) -> Option<String> {
+        let (start, home) = (std::env::current_dir().ok()?, Path::new(self.variable("HOME")?));
+        (fs::canonicalize(home).ok()? != start).then(|| {
+            format!(
+                "In this task, ~ is {} for the shell, but {} for scp and sftp.\r\n",
+                home.display(),
+                start.display()
+            )
+        })
+    }
+
     fn command(&self, program: &SessionProgram, variables: &[(String, String)]) -> Command {
+        let (accounts, id) = (Accounts::read(), getuid().as_raw());
+        let shell = self.shell(accounts.user(id).map(|user| Path::new(&user.shell)));
         let words: Vec<&OsStr> = match program {
             // A login shell would read `/etc/profile`, which replaces the image's `PATH`.
-            SessionProgram::Shell => vec![self.interactive_shell()],
+            SessionProgram::Shell => vec![shell.as_os_str()],
             SessionProgram::Command(line) => {
-                vec![COMMAND_SHELL.as_ref(), "-c".as_ref(), OsStr::from_bytes(line)]
+                vec![shell.as_os_str(), "-c".as_ref(), OsStr::from_bytes(line)]
             }
             SessionProgram::Sftp => self.sftp_command.iter().map(OsString::as_os_str).collect(),
             SessionProgram::Job => self
@@ -134,21 +162,61 @@ impl ProcessSettings {
         };
         let mut command = Command::new(words.first().copied().unwrap_or_default());
         command.args(words.iter().skip(1)).env_clear();
-        // The SFTP server uses the host's libraries, which variables such as `LD_PRELOAD` of an
-        // image would break.
-        if !matches!(program, SessionProgram::Sftp) {
-            command
-                .env("SHELL", self.interactive_shell())
-                .envs(self.environment.iter().cloned())
-                .envs(variables.iter().cloned());
+        match program {
+            // The SFTP server uses the host's libraries, which variables such as `LD_PRELOAD` of an
+            // image would break.
+            SessionProgram::Sftp => return command,
+            SessionProgram::Job => {}
+            SessionProgram::Shell | SessionProgram::Command(_) => {
+                let unnamed = if id == 0 { "root".to_owned() } else { id.to_string() };
+                let user = accounts.user_name(id).unwrap_or(&unnamed);
+                command.arg0(shell.file_name().unwrap_or_default());
+                command.envs([("USER", user), ("LOGNAME", user)]).envs(CONNECTION_VARIABLES);
+            }
         }
+        command.envs(self.environment.iter().cloned()).env("SHELL", shell);
+        command.envs(variables.iter().cloned());
         command
     }
 
-    fn interactive_shell(&self) -> &OsStr {
-        let chosen = self.environment.iter().filter(|(name, _)| name == "SHELL");
-        let mut shells =
-            chosen.map(|(_, path)| path.as_os_str()).chain(INTERACTIVE_SHELLS.map(OsStr::new));
-        shells.find(|path| Path::new(path).is_file()).unwrap_or(COMMAND_SHELL.as_ref())
+    /// Returns the user's shell. `listed` is the one in `/etc/passwd`.
+    fn shell<'a>(&'a self, listed: Option<&'a Path>) -> &'a Path {
+        let listed =
+            listed.filter(|path| !PLACEHOLDER_SHELLS.iter().any(|name| path.ends_with(name)));
+        let chosen = self.variable("SHELL").map(Path::new).into_iter().chain(listed);
+        let mut shells = chosen.chain(PREFERRED_SHELLS.map(Path::new));
+        shells.find(|path| path.is_file()).unwrap_or(Path::new(POSIX_SHELL))
+    }
+
+    fn variable(&self, name: &str) -> Option<&OsStr> {
+        self.environment.iter().rfind(|(own, _)| own == name).map(|(_, value)| value.as_os_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(name: &str, value: &Path) -> ProcessSettings {
+        let environment = vec![(name.into(), value.into())];
+        ProcessSettings { environment, sftp_command: Vec::new(), job_command: None }
+    }
+
+    #[test]
+    fn the_variable_precedes_passwd_whose_placeholders_are_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let [fish, zsh, nologin, missing] =
+            ["fish", "zsh", "nologin", "missing"].map(|name| dir.path().join(name));
+        [&fish, &zsh, &nologin].iter().for_each(|path| fs::write(path, "").unwrap());
+        assert_eq!(settings("SHELL", &fish).shell(Some(&zsh)), fish);
+        let unset = settings("SHELL", &missing);
+        assert_eq!(unset.shell(Some(&zsh)), zsh);
+        assert_eq!(unset.shell(Some(&nologin)), unset.shell(None));
+    }
+
+    #[test]
+    fn a_shell_is_told_if_its_home_is_not_its_starting_directory() {
+        assert_eq!(settings("HOME", &std::env::current_dir().unwrap()).home_note(), None);
+        assert!(settings("HOME", Path::new("/")).home_note().unwrap().contains("~ is / for"));
     }
 }

@@ -1,24 +1,23 @@
 //! The SSH server for one connection. It accepts channels, and serves each on a task of its own.
 
 use crate::{
+    forwarding::{ListenAddress, RemoteForwardings, connect, forward},
     host_key::HostKey,
     process::ProcessSettings,
-    session::{self, JOB_COMMAND, READ_BYTES, SFTP},
+    session::{self, JOB_COMMAND, SFTP},
 };
 use russh::{
-    Channel, ChannelId, ChannelOpenFailure, Error, Pty,
+    Channel, ChannelId, Error, Pty,
     server::{Auth, ChannelOpenHandle, Config, Handler, Msg, Session, run_stream},
 };
-use std::{
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{io, path::PathBuf, sync::Arc};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, copy_bidirectional_with_sizes},
-    net::{TcpStream, UnixStream},
+    io::{AsyncRead, AsyncWrite},
+    net::UnixStream,
 };
+
+/// The start of the identification string of `matrixai ssh`.
+const OWN_CLIENT: &[u8] = b"SSH-2.0-russh";
 
 /// Serves an SSH connection until the client disconnects.
 ///
@@ -33,13 +32,18 @@ pub async fn serve(
     config.keys = vec![host_key.0];
     // The stream's owner detects a lost client, and an idle shell must stay open.
     config.inactivity_timeout = None;
-    let running = run_stream(Arc::new(config), stream, Connection(Arc::new(settings))).await;
+    let connection =
+        Connection { settings: Arc::new(settings), forwardings: RemoteForwardings::default() };
+    let running = run_stream(Arc::new(config), stream, connection).await;
     running.map_err(io::Error::other)?.await.map_err(io::Error::other)
 }
 
 /// The handler of a connection. The library also passes a session's requests to its channel, where
 /// `session.rs` acts on them, so this handler only confirms them.
-struct Connection(Arc<ProcessSettings>);
+struct Connection {
+    settings: Arc<ProcessSettings>,
+    forwardings: RemoteForwardings,
+}
 
 impl Handler for Connection {
     type Error = Error;
@@ -52,10 +56,13 @@ impl Handler for Connection {
         &mut self,
         channel: Channel<Msg>,
         reply: ChannelOpenHandle,
-        _: &mut Session,
+        session: &mut Session,
     ) -> Result<(), Error> {
         reply.accept().await;
-        tokio::spawn(session::serve(channel, Arc::clone(&self.0)));
+        // `matrixai ssh` exits as a shell does, and reads only exit statuses.
+        let signals_to =
+            (!session.remote_sshid().starts_with(OWN_CLIENT)).then(|| session.handle());
+        tokio::spawn(session::serve(channel, Arc::clone(&self.settings), signals_to));
         Ok(())
     }
 
@@ -83,6 +90,54 @@ impl Handler for Connection {
         let path = PathBuf::from(path);
         tokio::spawn(forward(channel, reply, UnixStream::connect(path)));
         Ok(())
+    }
+
+    async fn tcpip_forward(
+        &mut self,
+        host: &str,
+        port: &mut u32,
+        session: &mut Session,
+    ) -> Result<bool, Error> {
+        let bound = self.forwardings.listen_tcp(session.handle(), host, *port).await;
+        Ok(bound.map(|bound| *port = bound).is_ok())
+    }
+
+    async fn cancel_tcpip_forward(
+        &mut self,
+        host: &str,
+        port: u32,
+        _: &mut Session,
+    ) -> Result<bool, Error> {
+        Ok(self.forwardings.cancel(&ListenAddress::Tcp(host.to_owned(), port)).await)
+    }
+
+    async fn streamlocal_forward(
+        &mut self,
+        path: &str,
+        session: &mut Session,
+    ) -> Result<bool, Error> {
+        Ok(self.forwardings.listen_unix(session.handle(), path).is_ok())
+    }
+
+    async fn cancel_streamlocal_forward(
+        &mut self,
+        path: &str,
+        _: &mut Session,
+    ) -> Result<bool, Error> {
+        Ok(self.forwardings.cancel(&ListenAddress::Unix(path.to_owned())).await)
+    }
+
+    /// A client matches replies to requests by their order, so this request must be answered too.
+    async fn x11_request(
+        &mut self,
+        channel: ChannelId,
+        _single_connection: bool,
+        _protocol: &str,
+        _cookie: &str,
+        _screen: u32,
+        session: &mut Session,
+    ) -> Result<(), Error> {
+        session.channel_failure(channel)
     }
 
     async fn pty_request(
@@ -138,32 +193,4 @@ impl Handler for Connection {
             session.channel_failure(channel)
         }
     }
-}
-
-/// Connects from the server's own network, so a client reaches exactly what the task can reach.
-async fn connect(host: String, port: u32) -> io::Result<TcpStream> {
-    let port = u16::try_from(port).map_err(io::Error::other)?;
-    // Loopback is not left to the resolver, whose configuration an image may lack.
-    let loopback =
-        [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), (Ipv6Addr::LOCALHOST, port).into()];
-    let stream = match host.as_str() {
-        "localhost" => TcpStream::connect(&loopback[..]).await?,
-        host => TcpStream::connect((host, port)).await?,
-    };
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-async fn forward<S: AsyncRead + AsyncWrite + Unpin>(
-    channel: Channel<Msg>,
-    reply: ChannelOpenHandle,
-    connecting: impl Future<Output = io::Result<S>>,
-) {
-    let Ok(mut target) = connecting.await else {
-        return reply.reject(ChannelOpenFailure::ConnectFailed).await;
-    };
-    reply.accept().await;
-    // An error closes both ends, which is all that can be reported.
-    let mut channel = channel.into_stream();
-    copy_bidirectional_with_sizes(&mut channel, &mut target, READ_BYTES, READ_BYTES).await.ok();
 }
