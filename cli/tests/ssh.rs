@@ -8,8 +8,10 @@ use std::{
     io::{BufRead as _, BufReader, Lines, Read as _, Write as _},
     net::{TcpListener, TcpStream},
     os::unix::fs::{PermissionsExt as _, symlink},
+    os::unix::net::UnixListener,
     process::{Child, ChildStdout, Command, Stdio},
 };
+use tar::EntryType;
 
 const OWN: &str = "programs = 'owner'\n";
 /// A task that serves the image's `/srv` on its own loopback interface.
@@ -183,6 +185,95 @@ fn openssh_copies_files_and_checks_the_host_key_over_tls() {
     let key_of = |job: &str| me.json("ssh --config", job)["host_key"].as_str().unwrap().to_owned();
     me.write("config", &config.replace(&key_of("box"), &key_of(&other_job)));
     assert!(openssh("ssh", &["box", "true"]).1.contains("Host key verification failed"));
+}
+
+/// Runs a script on the user's computer, and returns its exit status and all of its output.
+fn script(user: &Person, script: &str) -> (Option<i32>, String) {
+    let output = user.command("sh").args(["-c", script]).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn a_workspace_has_one_home_directory_with_the_images_files() {
+    if needs::lacks_containers(&["ssh", "scp"]) {
+        return;
+    }
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, OWN);
+    let layer = [
+        ("etc", EntryType::Directory, &b""[..]),
+        ("etc/passwd", EntryType::Regular, b"root:x:0:0::/root:/bin/sh\n"),
+        ("root", EntryType::Directory, b""),
+        ("root/.bashrc", EntryType::Regular, b"activate\n"),
+    ];
+    images::save_with(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }), &[&layer]);
+    me.stdout_of("rent -d --name box --image box.tar --budget 0 --keep project", "");
+    me.write("config", &me.stdout_of("ssh --config box", ""));
+    me.write("one", "copied\n");
+    let copy = "scp -F config one 'box:~/project/' && scp -F config one 'box:~root/two'";
+    assert_eq!(script(&me, copy), (Some(0), String::new()));
+    let inspect =
+        "echo $USER ~ ~root $(pwd) $MATRIXAI_CHECKPOINT; cat ~/project/one ~/two ~/.bashrc";
+    assert_eq!(
+        me.stdout_of("ssh box --", inspect),
+        "root /work /work /work /work/project\ncopied\ncopied\nactivate\n"
+    );
+}
+
+#[test]
+fn an_earlier_section_of_the_users_config_forwards_neither_agent_nor_display() {
+    if needs::program("ssh").is_none() {
+        return;
+    }
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let mut me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, OWN);
+    me.stdout_of("run -d --name box -- sleep 600", "");
+    // OpenSSH offers an agent if it can connect to its socket. This one closes each connection.
+    let agent = me.directory.join("agent");
+    let listener = UnixListener::bind(&agent).unwrap();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    me.env.push(("SSH_AUTH_SOCK", agent.display().to_string()));
+    me.env.push(("HOME", me.directory.display().to_string()));
+    me.env.push(("DISPLAY", ":987".to_owned()));
+    let connect = || script(&me, "ssh -vv -F .ssh/config box 'exit 7'");
+    let connects_safely = || {
+        let (status, log) = connect();
+        let forwards = log.contains("request auth-agent-req") || log.contains("request x11-req");
+        assert!(status == Some(7) && !forwards, "{log}");
+    };
+
+    let unaffected = me.run("ssh --config box", "");
+    let block = unaffected.stdout;
+    assert_eq!(unaffected.stderr, "");
+    me.write(".ssh/config", &format!("Host *\n  ForwardAgent yes\n{block}"));
+    connects_safely();
+
+    let other_agent = format!("ForwardAgent yes\n  IdentityAgent {}", agent.display());
+    for (setting, symptom) in [
+        (other_agent.as_str(), "access to your SSH agent"),
+        ("ForwardX11 yes", "access to your X11 display"),
+        ("ProxyCommand false", "Executing proxy command: exec false"),
+    ] {
+        me.write(".ssh/config", &format!("Host *\n  {setting}\n"));
+        let printed = me.run("ssh --config box", "");
+        let name = setting.split(' ').next().unwrap();
+        assert!(printed.stdout == block && printed.stderr.contains(name), "{printed:?}");
+        me.write(".ssh/config", &format!("Host *\n  {setting}\n{block}"));
+        let (status, log) = connect();
+        assert!(status == Some(255) && log.contains(symptom), "{log}");
+
+        let installed = me.run("ssh --install-config box", "");
+        assert!(installed.status == 0 && !installed.stderr.contains(name), "{installed:?}");
+        connects_safely();
+    }
+
+    // The name now belongs to another job, whose block replaces the installed one.
+    me.stdout_of("stop box", "");
+    let job = me.stdout_of("run -d --name box -- sleep 600", "");
+    me.stdout_of("ssh --install-config", job.trim());
+    assert_eq!(script(&me, "ssh -F .ssh/config box 'echo $MATRIXAI_JOB'"), (Some(0), job));
 }
 
 #[test]

@@ -18,15 +18,19 @@ pub(crate) struct SshArgs {
     /// Give COMMAND a terminal, as full-screen programs need.
     #[arg(short, long, conflicts_with_all = ["config", "stdio"])]
     pub(crate) tty: bool,
-    /// Print a Host block for ~/.ssh/config, with which ssh, scp, sftp and rsync reach the task
-    /// under the job's name.
+    /// Print a Host block for OpenSSH, with which ssh, scp, sftp and rsync reach the task under the
+    /// job's name.
     #[arg(long, conflicts_with_all = ["command", "stdio"])]
     pub(crate) config: bool,
+    /// Write that block to ~/.ssh/matrixai, and include it on the first line of ~/.ssh/config, so
+    /// that no other section overrides it. It replaces an earlier block of the same name.
+    #[arg(long, conflicts_with_all = ["command", "config", "stdio", "tty"])]
+    pub(crate) install_config: bool,
     /// Connect the standard input and output to the task's SSH server, as OpenSSH's ProxyCommand.
     #[arg(long, conflicts_with = "command")]
     pub(crate) stdio: bool,
-    /// Command to run with /bin/sh -c; its words are joined with spaces. Without it, you get an
-    /// interactive shell.
+    /// Command to run in the task's shell; its words are joined with spaces. Without it, you
+    /// get an interactive shell.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

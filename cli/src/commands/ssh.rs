@@ -2,7 +2,9 @@
 //! it.
 
 mod config;
+mod effective;
 mod expiry;
+mod install;
 mod terminal;
 
 use super::{CliContext, progress::describe_end};
@@ -41,9 +43,13 @@ const SIGNALLED: u8 = 128;
 pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode> {
     let (task, job) = find_task(context, &args.target).await?;
     if args.config {
-        return config::print(context, &task, &job).map(|()| ExitCode::SUCCESS);
+        return config::print(context, &task, &job).await.map(|()| ExitCode::SUCCESS);
+    }
+    if args.install_config {
+        return config::install(context, &task, &job).await.map(|()| ExitCode::SUCCESS);
     }
     if args.stdio {
+        effective::refuse_forwarding(&short_id(&job.id)).await?;
         return proxy(task, &job).await.map(|()| ExitCode::SUCCESS);
     }
     let command = (!args.command.is_empty()).then(|| args.command.join(OsStr::new(" ")).into_vec());

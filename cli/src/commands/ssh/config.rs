@@ -1,33 +1,114 @@
-//! Prints the `Host` block with which OpenSSH reaches a task (ssh_config(5)).
+//! Prints or installs the `Host` block with which OpenSSH reaches a task (ssh_config(5)).
 
+use super::{effective::EffectiveConfig, install};
 use crate::{commands::CliContext, output, task_stream::RemoteTask};
 use matrixai_client::{Error, Result, format::short_id};
 use matrixai_proto::v1;
 use serde_json::json;
-use std::path::{Path, absolute};
+use std::{
+    fs,
+    path::{Path, absolute},
+};
 
 /// The maximum length of a host's name, as in DNS.
 const NAME_BYTES_MAX: usize = 63;
 
-/// Implements `ssh --config JOB`.
-pub(super) fn print(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<()> {
-    let (host, host_key) = (host_name(job, task.task), task.host_key().to_openssh());
-    let command = proxy_command(context, task)?;
-    // The stream is authorised by the account's key, so OpenSSH needs no key of its own, and the
-    // machine gets no access to the user's agent or display.
-    let block = format!(
-        "Host {host}
-  ProxyCommand {command}
+/// A task's section of OpenSSH's configuration.
+#[derive(Debug)]
+struct HostBlock {
+    host: String,
+    host_key: String,
+    proxy: String,
+    text: String,
+}
+
+impl HostBlock {
+    fn new(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<Self> {
+        let (host, host_key) = (host_name(job, task.task), task.host_key().to_openssh());
+        let proxy = proxy_command(context, task)?;
+        // The stream is authorised by the account's key, so OpenSSH needs no key of its own, and
+        // the machine gets no access to the user's agent or display. `IdentityAgent none` leaves no
+        // agent to forward even if an earlier section has `ForwardAgent yes`.
+        let text = format!(
+            "Host {host}
+  ProxyCommand {proxy}
   HostKeyAlias matrixai-task
   KnownHostsCommand /bin/echo matrixai-task {host_key}
   UserKnownHostsFile /dev/null
   StrictHostKeyChecking yes
   UpdateHostKeys no
+  IdentityAgent none
   ForwardAgent no
   ForwardX11 no"
-    );
-    let value = json!({ "host": host, "host_key": host_key, "config": block });
-    output::show(context.format, &value, || block);
+        );
+        Ok(Self { host, host_key, proxy, text })
+    }
+
+    fn to_json(&self) -> serde_json::Value {
+        json!({ "host": self.host, "host_key": self.host_key, "config": self.text })
+    }
+
+    /// Returns the settings that OpenSSH would use if the block were appended to the user's file.
+    async fn effective_if_appended(&self) -> Option<EffectiveConfig> {
+        let own = fs::read(install::user_config()?).ok()?;
+        let file = tempfile::NamedTempFile::new().ok()?;
+        fs::write(&file, [&own[..], b"\n", self.text.as_bytes(), b"\n"].concat()).ok()?;
+        EffectiveConfig::of_host(file.path(), &self.host).await
+    }
+
+    /// Warns about the user's settings that override the block or expose a local service.
+    fn warn(&self, effective: &EffectiveConfig, remedy: &str) {
+        let (host, overrides) = (&self.host, effective.overrides(&self.proxy));
+        if !overrides.is_empty() {
+            output::note(&format!(
+                "Warning: ~/.ssh/config already sets {} for {host}, and OpenSSH uses the first \
+                 value that it finds. {remedy}",
+                overrides.join(" and ")
+            ));
+        }
+        if effective.has_remote_forwarding() {
+            output::note(&format!(
+                "Warning: ~/.ssh/config sets RemoteForward for {host}, so the machine's owner can \
+                 connect to that service of yours. To prevent this, add `!{host}` to the `Host` \
+                 line of that section."
+            ));
+        }
+    }
+}
+
+/// Implements `ssh --config JOB`.
+pub(super) async fn print(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<()> {
+    let block = HostBlock::new(context, task, job)?;
+    if let Some(effective) = block.effective_if_appended().await {
+        let remedy = "Use --install-config instead of appending this block to that file.";
+        block.warn(&effective, remedy);
+    }
+    output::show(context.format, &block.to_json(), || block.text.clone());
+    Ok(())
+}
+
+/// Implements `ssh --install-config JOB`.
+pub(super) async fn install(context: &CliContext, task: &RemoteTask, job: &v1::Job) -> Result<()> {
+    let block = HostBlock::new(context, task, job)?;
+    let config = install::user_config()
+        .ok_or_else(|| Error::usage("HOME must be set, because it locates ~/.ssh/config"))?;
+    let (host, file) = (&block.host, install::install(&config, &block.host, &block.text)?);
+    if fs::read(&config).is_ok_and(|own| install::names_host(&String::from_utf8_lossy(&own), host))
+    {
+        output::note(&format!(
+            "Warning: ~/.ssh/config has another section for {host}, which the new block overrides. \
+             Delete {} to use that section again.",
+            file.display()
+        ));
+    }
+    if let Some(effective) = EffectiveConfig::of_host(&config, host).await {
+        block.warn(&effective, "Remove that setting from the files in ~/.ssh/matrixai.");
+    }
+    let mut value = block.to_json();
+    value["file"] = file.display().to_string().into();
+    output::show(context.format, &value, || {
+        format!("Wrote {}. `ssh {host}` now connects to the task.", file.display())
+    });
     Ok(())
 }
 
