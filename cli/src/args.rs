@@ -75,6 +75,9 @@ pub(crate) struct Cli {
     pub(crate) key: PathBuf,
     #[arg(skip)]
     pub(crate) defaulted: Defaulted,
+    // An invalid query is a refusal with exit status 1, so the parser must not report it itself.
+    #[arg(skip)]
+    pub(crate) query_error: Option<matrixai_client::Error>,
     /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write
     /// acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the
     /// contacted coordinator has).

@@ -13,6 +13,7 @@ mod local_cluster;
 mod open;
 mod output;
 mod proof;
+mod queries;
 mod result;
 mod serve;
 mod share;
@@ -96,6 +97,9 @@ fn report_parse_error(error: &clap::Error, json: bool) -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
+    if let Some(error) = cli.query_error {
+        return Err(error);
+    }
     if cli.wide {
         output::set_wide();
     }

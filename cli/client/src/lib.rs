@@ -47,6 +47,7 @@ pub mod model;
 pub mod money;
 mod observer;
 pub mod proof;
+pub mod query;
 pub mod receipt;
 pub mod sizes;
 mod state;

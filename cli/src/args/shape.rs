@@ -80,7 +80,8 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
     let mut command = command(wants_help);
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
         let defaulted = defaulted_options(&matches);
-        Ok(Cli { defaulted, ..Cli::from_arg_matches_mut(&mut matches)? })
+        let query_error = crate::queries::check_options(&command, &matches).err();
+        Ok(Cli { defaulted, query_error, ..Cli::from_arg_matches_mut(&mut matches)? })
     });
     read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }

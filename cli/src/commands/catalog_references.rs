@@ -49,6 +49,7 @@ pub(crate) async fn resolve_options(
 pub(super) async fn job_file_text(context: &CliContext, path: &Path) -> Result<String> {
     let text = training::job_file_text(path)?;
     let Ok(mut table) = text.parse::<toml::Table>() else { return Ok(text) };
+    crate::queries::check_job_file(&table)?;
     let mut pending: Vec<_> = table.iter_mut().map(|(key, value)| (key.as_str(), value)).collect();
     let mut is_changed = false;
     while let Some((key, value)) = pending.pop() {

@@ -122,8 +122,12 @@ pub fn refused(status: &Status) -> Error {
             certificate",
         );
     }
-    Error::refused(format!("refused ({:?}): {}", status.code(), status.message()))
-        .named(status_name(status))
+    let message = match status.code() {
+        // The coordinator's message already says which argument is invalid.
+        tonic::Code::InvalidArgument => status.message().to_owned(),
+        code => format!("refused ({code:?}): {}", status.message()),
+    };
+    Error::refused(message).named(status_name(status))
 }
 
 /// Returns the status code in the snake case of refusal names, such as `not_found` for `NotFound`.
