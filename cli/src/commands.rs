@@ -57,6 +57,7 @@ pub(crate) mod top;
 pub(crate) mod train;
 pub(crate) mod verify;
 mod waiting;
+mod workspace;
 
 use crate::{
     error, keys,

@@ -44,4 +44,5 @@ mod tables;
 mod texts;
 mod upgrade;
 mod verified;
+mod workspace_views;
 mod workspaces;

@@ -252,7 +252,9 @@ pub(crate) fn show(context: &CliContext, job: &v1::Job) -> Result<()> {
 /// Returns an error if an array job failed or was cancelled.
 fn check_succeeded(job: &v1::Job) -> Result<()> {
     let failed = job.array.as_ref().is_some_and(|array| array.failed > 0);
-    let mut reason = describe_end(job);
+    let workspace_end = views::Workspace::of(job).and_then(views::Workspace::end_text);
+    let failed = failed && workspace_end.is_none();
+    let mut reason = workspace_end.unwrap_or_else(|| describe_end(job));
     if failed {
         let end = if reason.ends_with('.') { "" } else { "." };
         reason.push_str(&format!(
@@ -293,7 +295,10 @@ fn status_text(job: &v1::Job) -> String {
     let head = ["machine", "tasks", "busy", "tasks/s", "assigned", "leases lost"];
     let took =
         if job.closed_ms > 0 { format!(" ({:.1} s)", views::seconds(job)) } else { String::new() };
-    let mut details = checkpoint::line(job, &array) + &distrusted_machines(&array);
+    let mut details = match views::Workspace::of(job) {
+        Some(workspace) => format!("\n{}", workspace.save_text(matrixai_client::format::bytes)),
+        None => checkpoint::line(job, &array) + &distrusted_machines(&array),
+    };
     details.extend(views::royalty_text(job).map(|text| format!("\n{text}")));
     format!("{}{took}{details}\n\n{}", array_progress(job), output::table(&head, &rows))
 }

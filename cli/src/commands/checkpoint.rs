@@ -1,6 +1,7 @@
 //! Describes a job's latest checkpoint for `job status`.
 
 use matrixai_proto::v1;
+pub(super) use matrixai_views::age;
 
 /// Returns the checkpoint line, with a leading newline. It is empty for a job that does not
 /// checkpoint or has ended without a remaining checkpoint.
@@ -17,16 +18,6 @@ pub(super) fn line(job: &v1::Job, array: &v1::Array) -> String {
         }
         Some(_) if job.closed_ms == 0 => "\nno checkpoint yet".to_owned(),
         _ => String::new(),
-    }
-}
-
-/// Formats an age in the largest unit of time in which its value is at least two.
-pub(super) fn age(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
     }
 }
 

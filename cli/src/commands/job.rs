@@ -6,7 +6,7 @@ use super::{
     catalog_references::job_file_text,
     cluster, fetch, infer_file, listing, outputs, plan,
     progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
-    retry, spot_check,
+    retry, spot_check, workspace,
 };
 use crate::{
     args::JobCommand,
@@ -110,7 +110,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if job.array.is_some() {
                 let job = client.with_bundle_fields(job).await;
-                output::show(context.format, &views::array(&job), || array_progress(&job));
+                let details = workspace::describe(&client, &job).await.unwrap_or_default();
+                let text = || format!("{}\n{details}", array_progress(&job));
+                output::show(context.format, &views::array(&job), text);
                 return Ok(());
             }
             let (live, mut value) = (client.training_progress(&job).await, result::receipt(&job));

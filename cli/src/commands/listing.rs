@@ -2,26 +2,32 @@
 
 use super::{CliContext, checkpoint::age, progress::displayed_state};
 use crate::{output, result};
-use matrixai_client::{Client, JobState, Result, format::short_id};
+use futures::{StreamExt as _, stream};
+use matrixai_client::{
+    Client, JobState, Result,
+    format::{bytes, short_id},
+};
 use matrixai_proto::v1;
-use matrixai_views::{self as views, ModelJob};
+use matrixai_views::{self as views, ModelJob, Workspace};
 use serde_json::Value;
 
 /// The maximum number of jobs that a coordinator returns in one listing.
 const LISTED_MAX: u32 = 1_000;
+/// The number of bundles that are downloaded at once.
+const BUNDLE_CONCURRENCY: usize = 8;
 
 /// Implements `ps`: lists the signing account's unfinished jobs, or all of them.
 pub(crate) async fn ps(context: &CliContext, all: bool) -> Result<()> {
     let client = context.client().await?;
     let owner = client.own_account(&context.signer()?).await?;
-    let mut jobs = client.list_jobs(owner, LISTED_MAX).await?;
+    let mut jobs = client.list_jobs(owner.clone(), LISTED_MAX).await?;
     jobs.retain(|job| all || !JobState::of(job).is_over());
     if jobs.is_empty() && !all {
         output::hint(
             "none of your jobs is running or waiting: `matrixai ps -a` also lists finished ones",
         );
     }
-    show(context, &client, &jobs, None).await
+    show(context, &client, &read_commands(&client, jobs, &owner).await, None).await
 }
 
 /// Implements `job list`.
@@ -53,7 +59,16 @@ pub(crate) async fn list(
     if limit > 0 {
         jobs.truncate(limit as usize);
     }
-    show(context, &client, &jobs, Some(&owner)).await
+    show(context, &client, &read_commands(&client, jobs, &owner).await, Some(&owner)).await
+}
+
+/// Reads the bundles of the owner's interactive jobs, which tell `run -it` from a workspace.
+async fn read_commands(client: &Client, jobs: Vec<v1::Job>, owner: &[u8]) -> Vec<v1::Job> {
+    let read = |job: v1::Job| async move {
+        let is_undecided = job.owner == owner && Workspace::of(&job).is_some();
+        if is_undecided { client.with_bundle_fields(job).await } else { job }
+    };
+    stream::iter(jobs).map(read).buffered(BUNDLE_CONCURRENCY).collect().await
 }
 
 /// Prints jobs. If `me` (the reader's account) is given, an owner column is added.
@@ -78,7 +93,7 @@ async fn show(
                 short_id(&job.id),
                 job.name.clone(),
                 displayed_state(job).to_owned(),
-                job.array.as_ref().map_or_else(|| training_column(job), tasks_column),
+                done_column(job),
                 format!("{} ago", age(now_ms.saturating_sub(job.submitted_ms) / 1_000)),
                 took.unwrap_or_else(|| "–".to_owned()),
             ];
@@ -96,6 +111,18 @@ async fn show(
     Ok(())
 }
 
+/// Summarises the progress of any kind of job.
+fn done_column(job: &v1::Job) -> String {
+    match (&job.array, Workspace::of(job)) {
+        (None, _) => training_column(job),
+        (_, Some(workspace)) => workspace.summary(bytes),
+        (Some(array), _) if ModelJob::of(array).is_some_and(|of| of.is_serving) => {
+            ModelJob::serving_verb(job).to_owned()
+        }
+        (Some(array), _) => tasks_column(array),
+    }
+}
+
 /// Names the latest checkpoint of a training job.
 fn training_column(job: &v1::Job) -> String {
     match job.spec.as_ref().filter(|spec| spec.step_sync.is_some()) {
@@ -107,9 +134,8 @@ fn training_column(job: &v1::Job) -> String {
 /// Formats the numbers of succeeded and failed tasks of an array job.
 fn tasks_column(array: &v1::Array) -> String {
     let succeeded = array.done.saturating_sub(array.failed);
-    if let Some(of) = ModelJob::of(array) {
-        let answers = format!("{succeeded} of {} answers", array.tasks);
-        return if of.is_serving { of.kind().to_owned() } else { answers };
+    if ModelJob::of(array).is_some() {
+        return format!("{succeeded} of {} answers", array.tasks);
     }
     let of = if array.open {
         format!("{succeeded}, open")
@@ -122,6 +148,17 @@ fn tasks_column(array: &v1::Array) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_has_ended_is_not_serving() {
+        let array = Some(v1::Array {
+            program: Some(v1::Program { kind: "serving".to_owned(), ..Default::default() }),
+            verification: Some(v1::VerificationSummary::default()),
+            ..Default::default()
+        });
+        let job = |closed_ms| v1::Job { closed_ms, array: array.clone(), ..Default::default() };
+        assert_eq!([done_column(&job(0)), done_column(&job(5))], ["serving", "served"]);
+    }
 
     #[test]
     fn failed_tasks_are_not_counted_as_done() {

@@ -3,6 +3,7 @@
 use super::{
     CliContext, array, order,
     progress::{distrusted_machines, progress},
+    workspace,
 };
 use crate::{inputs, output, result};
 use matrixai_client::{
@@ -18,7 +19,7 @@ use matrixai_client::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
-use matrixai_views::ModelJob;
+use matrixai_views::{self as views, ModelJob, Workspace};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -36,8 +37,16 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         return Ok(());
     }
     let reply = client.explain_array(&request).await?;
-    if !JobState::of(&job).is_open() {
-        array::print(context, &client.with_bundle_fields(job).await);
+    let is_open = JobState::of(&job).is_open();
+    let needs_bundle = !is_open || Workspace::of(&job).is_some();
+    let job = if needs_bundle { client.with_bundle_fields(job).await } else { job };
+    let description = workspace::describe(&client, &job).await;
+    let description = description.map(|details| format!("{}\n{details}", progress(&job)));
+    if !is_open {
+        match description {
+            Some(text) => output::show(context.format, &views::array(&job), || text),
+            None => array::print(context, &job),
+        }
         failure_lines(&reply).iter().for_each(|line| output::note(line));
         return Ok(());
     }
@@ -49,12 +58,15 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         "reason": reply.reason, "waits_for": reply.waits_for, "before": reply.before, "machines": machines(&reply),
         "groups": groups.collect::<Vec<_>>(), "places": places(&reply), "failed": failures(&reply),
     });
-    let mut checks = String::new();
+    let mut heading = description.map(|text| format!("{text}\n\n")).unwrap_or_default();
+    if let Some(workspace) = Workspace::of(&job) {
+        value["workspace"] = workspace.json();
+    }
     if let Some(array) = &job.array
         && let Some(of) = ModelJob::of(array)
     {
         (value["work"], value["verification"]) = (of.kind().into(), of.checks_json());
-        checks = format!("{}{}\n\n", progress(&job), distrusted_machines(array));
+        heading = format!("{}{}\n\n", progress(&job), distrusted_machines(array));
     }
     output::show(context.format, &value, || {
         let groups = reply
@@ -73,7 +85,7 @@ pub(crate) async fn explain(context: &CliContext, job: &str) -> Result<()> {
         let failures_text: String =
             failure_lines(&reply).iter().map(|line| format!("{line}\n")).collect();
         format!(
-            "{checks}{reason}{before}{failures_text}\n{}",
+            "{heading}{reason}{before}{failures_text}\n{}",
             output::table(&COLUMNS, &[row(&reply)])
         )
     });

@@ -2,7 +2,7 @@
 
 use super::{
     CliContext,
-    ssh::{READ_BYTES, connect, find_task, task_ended, termination_signal},
+    ssh::{READ_BYTES, connect, ending, find_task, task_ended, termination_signal},
 };
 use crate::{
     args::{PortArgs, PortPair, TaskArgs},
@@ -48,6 +48,7 @@ impl ForwardedPort {
 pub(crate) async fn run(context: &CliContext, args: PortArgs) -> Result<()> {
     let ports = listen_on(&args.ports).await?;
     let (task, job) = find_task(context, &args.target).await?;
+    let cluster = task.client.clone();
     let (client, mut driver) = connect(task, &job).await?;
     let interrupted = termination_signal()?;
     let values = ports.iter().map(|port| json!({ "local": port.address, "remote": port.remote }));
@@ -57,7 +58,10 @@ pub(crate) async fn run(context: &CliContext, args: PortArgs) -> Result<()> {
     output::hint("Ctrl-C stops forwarding, and leaves the job running.");
     tokio::select! {
         error = forward_all(&client, &ports) => return Err(error),
-        ended = driver.ended() => return ended.and(Err(task_ended(&job))),
+        ended = driver.ended() => {
+            let error = ended.err().unwrap_or_else(|| task_ended(&job));
+            return Err(ending::explain(&cluster, &job.id, error).await);
+        }
         _ = interrupted => {}
     }
     client.disconnect().await;

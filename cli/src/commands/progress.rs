@@ -11,7 +11,7 @@ use matrixai_client::{
     format::{self, count, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::{ModelJob, ProgressSummary, VerifiedJob};
+use matrixai_views::{ModelJob, ProgressSummary, VerifiedJob, Workspace};
 use std::{
     io::IsTerminal as _,
     time::{Duration, Instant},
@@ -160,12 +160,18 @@ pub(super) fn displayed_state(job: &v1::Job) -> &str {
     match &job.array {
         Some(array) if JobState::of(job).is_open() && array.held => "held",
         Some(array) if JobState::of(job) == JobState::Running && array.leased == 0 => "waiting",
-        _ => &job.state,
+        _ => Workspace::of(job).map_or(job.state.as_str(), Workspace::state),
     }
 }
 
 /// Summarises an array job's progress in one line.
 pub(crate) fn array_progress(job: &v1::Job) -> String {
+    if let Some(workspace) = Workspace::of(job) {
+        // The cause of a workspace's end is explained in a sentence of its own.
+        let is_waiting = workspace.end().is_none() && !job.reason.is_empty();
+        let reason = if is_waiting { format!(": {}", job.reason) } else { String::new() };
+        return format!("{} {}; workspace{reason}", short_id(&job.id), displayed_state(job));
+    }
     let array = job.array.clone().unwrap_or_default();
     let failed =
         if array.failed > 0 { format!(", {} failed", array.failed) } else { String::new() };
@@ -180,7 +186,9 @@ pub(crate) fn array_progress(job: &v1::Job) -> String {
             let checks = checks.map(|text| format!(" ({text})")).unwrap_or_default();
             format!("{} of {} tasks{failed}{checks}{remaining}", array.done, array.tasks)
         }
-        Some(of) if of.is_serving => format!("serving a model ({})", of.checks_text()),
+        Some(of) if of.is_serving => {
+            format!("{} a model ({})", ModelJob::serving_verb(job), of.checks_text())
+        }
         Some(of) => format!(
             "inference, {} of {} answers ({}){remaining}",
             array.done,

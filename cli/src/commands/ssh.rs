@@ -2,7 +2,8 @@
 //! it.
 
 mod config;
-mod expiry;
+pub(super) mod ending;
+pub(super) mod expiry;
 mod terminal;
 
 use super::{CliContext, progress::describe_end};
@@ -65,7 +66,11 @@ pub(super) async fn attach_to_new_job(
     };
     match attached.await {
         Err(error) if error.name() == "job_closed" => {
-            let job = context.client().await?.job(job).await?;
+            let client = context.client().await?;
+            if let Some(text) = ending::describe(&client, job, false).await {
+                return Err(Error::refused(text).named("job_closed"));
+            }
+            let job = client.job(job).await?;
             let logs = format!("; `matrixai logs {}` may say more", short_id(&job.id));
             Err(Error::refused(describe_end(&job)).named("job_closed").with_hint(logs))
         }
@@ -73,8 +78,27 @@ pub(super) async fn attach_to_new_job(
     }
 }
 
-/// Connects the standard streams to a program in the task, and returns its exit status.
+/// Runs a session, and explains its end if the job has ended meanwhile.
 async fn attach(
+    task: RemoteTask,
+    job: &v1::Job,
+    program: SessionProgram,
+    has_terminal: bool,
+) -> Result<u8> {
+    let cluster = task.client.clone();
+    match run_session(task, job, program, has_terminal).await {
+        // The end of a job may reach the program as a signal before it closes the connection.
+        Ok(status) if status > SIGNALLED => {
+            ending::report(&cluster, &job.id, true).await;
+            Ok(status)
+        }
+        Ok(status) => Ok(status),
+        Err(error) => Err(ending::explain(&cluster, &job.id, error).await),
+    }
+}
+
+/// Connects the standard streams to a program in the task, and returns its exit status.
+async fn run_session(
     task: RemoteTask,
     job: &v1::Job,
     program: SessionProgram,
@@ -124,7 +148,9 @@ pub(super) async fn find_task(
     };
     refuse_model_job(array, "it has no shell and no ports")?;
     if !JobState::of(&job).is_open() {
-        let text = format!("job {short} is {}, so it has no running task", job.state);
+        let text = ending::describe(&client, &id, false).await;
+        let text = text
+            .unwrap_or_else(|| format!("job {short} is {}, so it has no running task", job.state));
         return Err(Error::refused(text).named("job_closed"));
     }
     Ok((RemoteTask { client, signer, dialer: context.dialer.clone(), job: id, task: *task }, job))
@@ -171,7 +197,10 @@ async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
         }
     };
     tokio::select! {
-        () = copy => {}
+        () = copy => {
+            // OpenSSH waits for this process, so the final save is not awaited.
+            ending::report(&cluster, &job.id, false).await;
+        }
         _ = interrupted => {}
         never = expiry::warn_before_the_end(&cluster, job), if io::stderr().is_terminal() => {
             match never {}

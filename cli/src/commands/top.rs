@@ -7,6 +7,7 @@ use super::CliContext;
 use crate::output::{self, Format};
 use matrixai_client::{Client, Error, JobState, Result, ask};
 use matrixai_proto::v1;
+use matrixai_views::Workspace;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use screen::ViewState;
 use serde_json::json;
@@ -171,7 +172,11 @@ impl ClusterView {
         });
         let jobs = self.jobs.iter().map(|job| {
             let (done, of) = screen::progress(job);
-            json!({ "id": hex::encode(&job.id), "name": job.name, "state": job.state, "done": done, "of": of })
+            let mut value = json!({ "id": hex::encode(&job.id), "name": job.name, "state": job.state, "done": done, "of": of });
+            if let Some(workspace) = Workspace::of(job) {
+                value["workspace"] = workspace.json();
+            }
+            value
         });
         json!({
             "leader": self.status.leader, "term": self.status.term, "applied": self.status.applied,

@@ -19,6 +19,16 @@ pub fn ut(micro: &str) -> f64 {
     micro.parse::<u64>().map_or(0.0, |micro| micro as f64 / 1e6)
 }
 
+/// Formats an age in the largest unit of time in which its value is at least two.
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// Maps each row to its JSON view.
 pub fn list<T>(rows: &[T], view: impl Fn(&T) -> Value) -> Vec<Value> {
     rows.iter().map(view).collect()

@@ -25,6 +25,11 @@ impl<'a> ModelJob<'a> {
         if self.is_serving { Work::Serving.kind() } else { Work::Inference.kind() }
     }
 
+    /// Returns the verb for a serving job's progress, which is "served" once `job` has ended.
+    pub const fn serving_verb(job: &v1::Job) -> &'static str {
+        if job.closed_ms == 0 { "serving" } else { "served" }
+    }
+
     /// Summarises the checks, as in `8 sampled, 6 equal, 2 unchecked`.
     pub fn checks_text(self) -> String {
         let v1::VerificationSummary { checks, equal, open, unchecked, .. } = *self.checks;

@@ -6,7 +6,7 @@ use super::{
     common::{list, mai, ut},
     inference::ModelJob,
 };
-use crate::verified::VerifiedJob;
+use crate::{verified::VerifiedJob, workspace::Workspace};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ pub fn job(job: &v1::Job) -> Value {
             array_fields(job),
             checks(job),
             royalties(job),
+            workspace(job),
         ]),
         None => merge([common_fields(job), training(job), language(job), step_fields(job)]),
     }
@@ -27,7 +28,7 @@ pub fn job(job: &v1::Job) -> Value {
 
 /// Returns the JSON view of an array job, without the training fields.
 pub fn array(job: &v1::Job) -> Value {
-    merge([common_fields(job), array_fields(job), checks(job), royalties(job)])
+    merge([common_fields(job), array_fields(job), checks(job), royalties(job), workspace(job)])
 }
 
 /// Merges the fields of several JSON objects into one.
@@ -88,6 +89,11 @@ fn checks(job: &v1::Job) -> Value {
     let verified = job.array.as_ref().and_then(VerifiedJob::of).map(VerifiedJob::checks_json);
     let checks = model_job.map(ModelJob::checks_json).or(verified);
     checks.map_or(Value::Null, |checks| json!({ "verification": checks }))
+}
+
+/// Returns the field that only a workspace has.
+fn workspace(job: &v1::Job) -> Value {
+    Workspace::of(job).map_or(Value::Null, |workspace| json!({ "workspace": workspace.json() }))
 }
 
 fn member(member: &v1::ArrayMember) -> Value {

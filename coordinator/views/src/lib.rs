@@ -19,11 +19,13 @@ mod machine;
 mod market;
 mod pool;
 mod progress;
+mod rental_end;
 mod verified;
+mod workspace;
 
 pub use account::account;
 pub use catalog::{CatalogListing, royalty_cost, royalty_text};
-pub use common::{list, mai, sorted, ut};
+pub use common::{age, list, mai, sorted, ut};
 pub use inference::ModelJob;
 pub use job::{
     accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,
@@ -32,7 +34,9 @@ pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
 pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
+pub use rental_end::next_rental_end;
 pub use verified::VerifiedJob;
+pub use workspace::{Workspace, WorkspaceEnd, WorkspaceSettings};
 
 #[cfg(test)]
 mod tests;

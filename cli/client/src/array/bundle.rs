@@ -9,6 +9,7 @@ use crate::{
 use futures::future::{try_join_all, try_join3};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::array::{BUNDLE_BYTES_MAX, Work};
+use matrixai_views::{Workspace, WorkspaceSettings};
 use prost::Message as _;
 
 /// The program kind that JSON output reports for a job with a bundle.
@@ -128,14 +129,17 @@ impl Client {
     }
 
     /// Fills in a job's command line from its bundle for display, if the reader may access the
-    /// bundle.
+    /// bundle. A workspace has no command line, and is returned unchanged.
     pub async fn with_bundle_fields(&self, mut job: v1::Job) -> v1::Job {
+        let may_be_workspace = Workspace::of(&job).is_some();
         let has_command = |of: &v1::Array| bundle_hash(of).is_some() && of.verification.is_none();
         let Some(array) = job.array.as_mut().filter(|array| has_command(array)) else {
             return job;
         };
         let bundle = self.fetch_bundle(array).await;
-        let Some(program) = &mut array.program else { return job };
+        let has_command = bundle.as_ref().is_ok_and(|of| WorkspaceSettings::of(of).is_none());
+        let program = array.program.as_mut().filter(|_| has_command || !may_be_workspace);
+        let Some(program) = program else { return job };
         if program.kind != Work::Wasm.kind() {
             COMMAND_KIND.clone_into(&mut program.kind);
         }

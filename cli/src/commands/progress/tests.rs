@@ -129,6 +129,8 @@ fn a_job_that_runs_a_model_shows_its_kind_and_its_checks() {
             "ababababab running; serving a model (3 sampled, 2 equal, 1 machine rejected)"
         ]
     );
+    let ended = v1::Job { closed_ms: 1, array: Some(array("serving")), ..Default::default() };
+    assert!(progress(&ended).contains("; served a model ("));
     assert_eq!(
         distrusted_machines(&array("inference")),
         "\nThe answers of machine cdcdcdcdcd were rejected."

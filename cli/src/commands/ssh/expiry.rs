@@ -2,7 +2,7 @@
 
 use matrixai_client::{Client, Result, duration::format_approx, format::short_id};
 use matrixai_proto::v1;
-use matrixai_protocol::array::{NOTICE_S_MAX, STORING_S};
+use matrixai_views::next_rental_end;
 use std::{convert::Infallible, io::Write as _, time::Duration};
 
 /// The interval between two checks, because a rental can be extended or preempted at any time.
@@ -34,23 +34,14 @@ pub(super) async fn warn_before_the_end(client: &Client, job: &v1::Job) -> Infal
 }
 
 /// Returns the first of the job's rentals to end, and the seconds until it stops its tasks.
-async fn remaining_time(client: &Client, job: &v1::Job) -> Result<Option<(Vec<u8>, u64)>> {
+pub(crate) async fn remaining_time(
+    client: &Client,
+    job: &v1::Job,
+) -> Result<Option<(Vec<u8>, u64)>> {
     let request = v1::ExplainArrayRequest { job: job.id.clone() };
     let leases = client.explain_array(&request).await?.leases;
     let rentals = client.list_orders(job.owner.clone(), false).await?.agreements;
-    // The ledger stops a task early enough for its grace period and for storing its outputs, but
-    // within the rental's last quarter.
-    let notice_s = job.array.as_ref().map_or(0, |array| array.grace_s.min(NOTICE_S_MAX));
-    let lead_time_s = u64::from(notice_s + STORING_S);
-    let stop_ms = |rental: &v1::Agreement| {
-        rental.end_ms.saturating_sub(lead_time_s.min(rental.duration_s / 4) * 1_000)
-    };
-    let in_use = rentals.into_iter().filter(|rental| {
-        rental.buyer == job.owner
-            && rental.closed.is_empty()
-            && leases.iter().any(|lease| lease.machine == rental.machine)
-    });
-    let Some(rental) = in_use.min_by_key(stop_ms) else { return Ok(None) };
-    let left_s = stop_ms(&rental).saturating_sub(client.ledger_ms().await?) / 1_000;
-    Ok(Some((rental.id, left_s)))
+    let Some((rental, stop_ms)) = next_rental_end(job, &leases, &rentals) else { return Ok(None) };
+    let left_s = stop_ms.saturating_sub(client.ledger_ms().await?) / 1_000;
+    Ok(Some((rental.id.clone(), left_s)))
 }

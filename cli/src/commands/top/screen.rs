@@ -7,6 +7,7 @@ use matrixai_client::{
     format::{self, short_id},
 };
 use matrixai_proto::v1;
+use matrixai_views::Workspace;
 use ratatui::{
     Frame,
     crossterm::event::KeyCode,
@@ -95,12 +96,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, cluster: &ClusterView, view: &mut View
         view.focus == Focus::Machines,
         &mut view.machines,
     );
-    let widths = [
-        Constraint::Length(11),
-        Constraint::Fill(1),
-        Constraint::Length(12),
-        Constraint::Length(18),
-    ];
+    let widths =
+        [Constraint::Length(11), Constraint::Fill(1), Constraint::Length(12), Constraint::Fill(3)];
     let cells = cluster.jobs.iter().map(|job| (job_cells(job), job_colour(job)));
     draw_list(
         frame,
@@ -212,6 +209,10 @@ fn machine_colour(machine: &v1::Machine) -> Color {
 }
 
 fn job_cells(job: &v1::Job) -> Vec<String> {
+    if let Some(workspace) = Workspace::of(job) {
+        let (state, summary) = (workspace.state().to_owned(), workspace.summary(format::bytes));
+        return vec![short_id(&job.id), job.name.clone(), state, summary];
+    }
     let (done, of) = progress(job);
     let part = (done * 100)
         .checked_div(of)

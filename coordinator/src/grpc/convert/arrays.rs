@@ -44,9 +44,18 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         fault: fault.to_owned(),
         private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
-        array: Some(array_details(state, row, whole)),
+        array: Some(array_details(state, row, whole || is_interactive_container(state, row))),
         ..v1::Job::default()
     }
+}
+
+/// Whether a job may be a workspace. Lists have all details of such a job, because they show its
+/// last save, and those details are small.
+fn is_interactive_container(state: &State, row: &ArrayRow) -> bool {
+    row.spec.tasks == 1
+        && !row.copies
+        && state.custody(row.id).is_some_and(|custody| custody.container)
+        && state.resubmit_command(row).interactive
 }
 
 fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
