@@ -16,7 +16,11 @@ pub(super) async fn plan(
     signer: &Signer,
     request: ArrayRequest,
 ) -> Result<JobPlan> {
-    let dry_run = client.dry_run(signer, prepare(client, request)?).await?;
+    describe(client, signer, prepare(client, request)?).await
+}
+
+async fn describe(client: &Client, signer: &Signer, array: PreparedArray) -> Result<JobPlan> {
+    let dry_run = client.dry_run(signer, array).await?;
     let summary = DryRunReport::of(&dry_run).summary();
     dry_run.placement.map(|_| JobPlan { name: Some(dry_run.array.command.name), summary })
 }
@@ -39,11 +43,30 @@ pub(super) async fn retry(
     job: &[u8],
     budget: Option<u128>,
 ) -> Result<Vec<u8>> {
+    submit(client, signer, prepare_retry(client, signer, job, budget).await?).await
+}
+
+/// Returns the plan of the job that [`retry`] would start.
+pub(super) async fn plan_retry(
+    client: &Client,
+    signer: &Signer,
+    job: &[u8],
+    budget: Option<u128>,
+) -> Result<JobPlan> {
+    describe(client, signer, prepare_retry(client, signer, job, budget).await?).await
+}
+
+async fn prepare_retry(
+    client: &Client,
+    signer: &Signer,
+    job: &[u8],
+    budget: Option<u128>,
+) -> Result<PreparedArray> {
     let mut array = client.prepare_retry(signer, &client.job(job).await?).await?;
     if let Some(budget) = budget {
         array.rent_within(mai(budget))?;
     }
-    submit(client, signer, array).await
+    Ok(array)
 }
 
 async fn submit(client: &Client, signer: &Signer, array: PreparedArray) -> Result<Vec<u8>> {

@@ -8,7 +8,9 @@ use crate::{
     tablefile::ChildDecoder,
 };
 use clap::Parser;
-use matrixai_client::{Error, Result, Signer, inference::InferenceSource, training::InputReader};
+use matrixai_client::{
+    Error, Result, Signer, catalog::is_reference, inference::InferenceSource, training::InputReader,
+};
 use matrixai_infer::{
     Batch, BatchRun, Buyer, MarketTerms, Placement, Plan, Workload, is_batch_directory,
 };
@@ -70,6 +72,14 @@ async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> 
     args.out = below_home(args.out);
     args.input = args.input.map(below_home);
     args.model = args.model.map(|model| below_home(model.into()).display().to_string());
+    if let Some(model) = args.model.as_mut().filter(|model| is_reference(model.as_str())) {
+        let path = buyer.client.resolve_listing(&buyer.signer, model, true).await?;
+        *model = path.display().to_string();
+    }
+    if let Some(input) = args.input.as_mut().filter(|input| is_reference(input.as_path())) {
+        let reference = input.display().to_string();
+        *input = buyer.client.resolve_listing(&buyer.signer, &reference, false).await?;
+    }
     if is_batch_directory(&args.out) {
         let text =
             format!("{} holds a batch already: choose another directory", args.out.display());

@@ -167,6 +167,20 @@ impl LocalAgent for LocalKeyHolder {
             .await
     }
 
+    async fn plan_retry(&self, job: Vec<u8>, budget: Option<u128>) -> Result<JobPlan, AgentError> {
+        self.with_client(async move |client, signer| {
+            arrays::plan_retry(client, signer, &job, budget).await
+        })
+        .await
+    }
+
+    async fn buy_listing(&self, listing: Vec<u8>) -> Result<(), AgentError> {
+        self.with_client(async move |client, signer| {
+            client.buy_listing(signer, &client.listing(&listing, &[]).await?).await
+        })
+        .await
+    }
+
     async fn retry_array(&self, job: Vec<u8>, budget: Option<u128>) -> Result<Vec<u8>, AgentError> {
         self.with_client(async move |client, signer| {
             arrays::retry(client, signer, &job, budget).await

@@ -94,6 +94,35 @@ def test_a_listing_shows_its_text_and_its_royalties(market: Network, visit: Call
     seller.looks("job-royalties")
 
 
+def test_a_listing_is_bought_on_its_page(market: Network, visit: Callable[..., Visitor]) -> None:
+    author, desk = market.computer("cartographer"), market.computer("reader")
+    author.run("account", "new")
+    (author.folder / "maps.txt").write_text("Name a river.\n")
+    listing = author.run("catalog", "publish", "data", "maps.txt", "--name=maps", "--licence=MIT", "--price=2", "--yes")
+    stranger = visit(f"{market.web}/catalog/{listing['id']}")
+    stranger.sees(f"matrixai catalog buy {listing['reference']}", "#usage")
+
+    buyer = visit(desk.open())
+    for link in ["Open my account", "Jobs", "New job", "A batch of prompts"]:
+        buyer.press(link)
+        buyer.sees("Balance", "#who")
+    buyer.sees("catalog:OWNER/NAME")
+    buyer.field("Model").fill(listing["reference"])
+    buyer.field("Your prompts").fill("prompts.txt")
+    buyer.press("Show the plan")
+    buyer.sees("you have not bought it")
+
+    for link in ["Network", "Catalog", "maps"]:
+        buyer.press(link)
+    buyer.unfold("Buy this listing")
+    buyer.sees("costs 2 MAI plus the network's fee of 1 %", "#buy")
+    buyer.looks("catalog-buy")
+    before = float(desk.run("account", "show")["balance"])
+    buyer.press("Pay 2 MAI")
+    buyer.sees("You own this listing", "#usage")
+    assert before - float(desk.run("account", "show")["balance"]) == pytest.approx(2.02)
+
+
 def test_a_plain_program_is_told_to_name_an_image(market: Network, visit: Callable[..., Visitor]) -> None:
     desk = market.computer("novice")
     (desk.folder / "project").mkdir()
@@ -145,4 +174,5 @@ def test_a_pool_is_one_seller_on_the_market(market: Network, visit: Callable[...
     seller.looks("pools")
     seller.press(LONGEST_NAME)
     seller.sees(MARKUP, "#terms")
+    seller.sees("--image alpine", "#usage")
     seller.looks("pool")

@@ -80,9 +80,9 @@ class Visitor:
         self.press("Sign", "dialog")
 
     def looks(self, name: str) -> None:
-        """At 1280 and 390 px, light and dark: nothing scrolls sideways, and axe-core finds nothing. With
+        """At 1280 and 375 px, light and dark: nothing scrolls sideways, and axe-core finds nothing. With
         MATRIXAI_PICTURES naming a folder, each is saved there."""
-        for width, scheme in [(390, "light"), (390, "dark"), (1280, "dark"), (1280, "light")]:
+        for width, scheme in [(375, "light"), (375, "dark"), (1280, "dark"), (1280, "light")]:
             self.page.set_viewport_size({"width": width, "height": 800})
             self.page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
             if pictures := os.environ.get("MATRIXAI_PICTURES"):
@@ -90,6 +90,6 @@ class Visitor:
                 self.page.screenshot(path=Path(pictures, f"{name}-{width}-{scheme}.png"), full_page=True)
             assert self.page.evaluate("document.documentElement.scrollWidth") <= width, f"{name} at {width} px"
             # Colours do not depend on the width, nor the layout on the colours.
-            if (width == 390) == (scheme == "dark"):
+            if (width == 375) == (scheme == "dark"):
                 found = Axe().run(self.page)
                 assert found.violations_count == 0, f"{name}, {width} px, {scheme}: {found.generate_report()}"

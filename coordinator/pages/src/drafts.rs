@@ -98,6 +98,15 @@ pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<Htt
     submit_once(context, &form, async move |agent| agent.start_array(request).await).await
 }
 
+/// Handles `POST /jobs/ID/plan-retry`, which describes what retrying an array job would cost.
+pub(crate) async fn plan_retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+    let agent = signing::local_agent(context)?;
+    let (form, job) = (signing::form(body).await?, context.id("job").await?);
+    let budget = (!form.text("budget").is_empty()).then(|| form.amount("budget")).transpose()?;
+    let planned = agent.plan_retry(job.clone(), budget).await?;
+    Ok(response::page(context, &new_job::retry_plan(&job, budget, &planned)))
+}
+
 /// Handles `POST /jobs/ID/retry`, which retries an array job.
 pub(crate) async fn retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
     signing::local_agent(context)?;

@@ -56,6 +56,13 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// Uploads the files of an array job and submits it. Returns the job's id.
     async fn start_array(&self, request: ArrayRequest) -> Result<Vec<u8>, AgentError>;
 
+    /// Plans the job that [`Self::retry_array`] would start. Fails if it would be refused.
+    async fn plan_retry(&self, job: Vec<u8>, budget: Option<u128>) -> Result<JobPlan, AgentError>;
+
+    /// Checks the files of a listing that is sold for download, and pays for it unless the account
+    /// has done so before.
+    async fn buy_listing(&self, listing: Vec<u8>) -> Result<(), AgentError>;
+
     /// Reruns the unsuccessful tasks of an array job as a new job, and returns its id. With a
     /// `budget` in minor units, the new job rents a machine.
     async fn retry_array(&self, job: Vec<u8>, budget: Option<u128>) -> Result<Vec<u8>, AgentError>;

@@ -11,7 +11,7 @@ use crate::{
 use matrixai_protocol::money;
 
 /// Renders the form's fields. `any_machine` is false if the form selects one machine.
-pub(crate) fn fields(budget: &str, any_machine: bool) -> Html {
+pub(crate) fn fields(model: &str, budget: &str, any_machine: bool) -> Html {
     let machines = stack([
         input(
             "Machines (chosen automatically if empty)",
@@ -36,8 +36,8 @@ pub(crate) fn fields(budget: &str, any_machine: bool) -> Html {
     ]);
     stack([
         input(
-            "Model: a name on Hugging Face, a directory or a GGUF file",
-            ("model", ""),
+            "Model: a name on Hugging Face, a directory, a GGUF file or catalog:OWNER/NAME",
+            ("model", model),
             "required placeholder=\"HuggingFaceTB/SmolLM2-135M-Instruct\"",
         ),
         input(

@@ -39,6 +39,7 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         web::post(), "/key/{deed}" => signing::key,
         web::post(), "/jobs/plan" => drafts::plan,
         web::post(), "/jobs/start" => drafts::start,
+        web::post(), "/jobs/{id}/plan-retry" => drafts::plan_retry,
         web::post(), "/jobs/{id}/retry" => drafts::retry,
         web::post(), "/jobs/{id}/predict" => predictions::predict,
         web::post(), "/jobs/{id}/generate" => generation::generate,
@@ -46,6 +47,7 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         web::put(), "/drafts/{draft}" => drafts::upload,
     }
     visits! {
+        web::post(), "/catalog/{id}/buy" => pages::catalog::buy,
         get_or_head(), "/jobs/{id}/result" => downloads::result,
         get_or_head(), "/jobs/{id}/tasks/{task}/{file}" => downloads::task_file,
         get_or_head(), "/predictions/{draft}" => predictions::download,

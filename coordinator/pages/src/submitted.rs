@@ -7,6 +7,7 @@ mod reading;
 use crate::form::Form;
 use matrixai_proto::v1;
 use matrixai_protocol::reruns::TOLERANCE_ONE;
+use matrixai_views::WorkspaceSettings;
 
 /// The parts of a bundle that pages show. Environment variables are left out, since they may hold
 /// tokens.
@@ -14,6 +15,8 @@ use matrixai_protocol::reruns::TOLERANCE_ONE;
 pub(crate) struct Submitted {
     pub(crate) command: String,
     pub(crate) image: String,
+    /// The settings of a workspace, or `None` for a job with a command.
+    pub(crate) workspace: Option<WorkspaceSettings>,
     requirements: String,
     outputs: Vec<String>,
     has_files: bool,
@@ -22,8 +25,10 @@ pub(crate) struct Submitted {
 
 impl Submitted {
     fn new(bundle: v1::Bundle) -> Self {
+        let workspace = WorkspaceSettings::of(&bundle);
         let container = bundle.container.unwrap_or_default();
         Self {
+            workspace,
             command: shlex::try_join(bundle.argv.iter().map(String::as_str)).unwrap_or_default(),
             image: container.image.map(|image| image.name).unwrap_or_default(),
             requirements: container

@@ -77,7 +77,7 @@ function showBelow(form, page) {
   document.getElementById(card.id)?.remove();
   const shown = document.importNode(card, true);
   shown.dataset.added = "";
-  (form.closest(".halves") ?? form.closest(".card")).after(shown);
+  (form.closest(".halves") ?? form.closest(".card, #actions")).after(shown);
   form.addEventListener("input", () => shown.remove(), { once: true });
   shown.tabIndex = -1;
   shown.focus();

@@ -1,16 +1,20 @@
 //! The catalog of models, data sets and applications, and the page of one listing.
 
 use crate::{
-    components::{self, card, definition_list, heading, stack, table},
+    components::{self, card, collapsible, definition_list, heading, paragraph, stack, table},
+    form::percent_encode,
     html::{Html, html},
     layout::{Page, Section},
     problem::Result,
     request_context::RequestContext,
+    response, signing,
     site::ask,
-    units, widgets,
+    units,
+    widgets::{self, ButtonStyle},
 };
+use actix_web::HttpResponse;
 use matrixai_proto::v1::{self, market_client::MarketClient};
-use matrixai_views::CatalogListing;
+use matrixai_views::{CatalogListing, fee_percent, mai};
 
 const LEAD: &str = "Authors sell models, data sets and applications here, either for download or \
                     by use on machines that they choose.";
@@ -37,7 +41,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
 
 pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     let listing = hex::decode(context.path_param("id")).unwrap_or_default();
-    let request = v1::GetCatalogEntryRequest { listing, account: Vec::new() };
+    let request = v1::GetCatalogEntryRequest { listing, account: context.own_id() };
     let listing =
         CatalogListing::from(ask!(context.site, MarketClient.get_catalog_entry, request)?);
     let CatalogListing { entry, terms } = &listing;
@@ -52,8 +56,9 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
     ]);
     let readers = links(context, &terms.applications).await?;
     let usage = match entry.withdrawn_ms {
-        0 => widgets::command(&listing.usage()),
-        _ => components::paragraph(&"The seller has withdrawn this listing."),
+        0 if terms.by_use => by_use(&listing),
+        0 => purchase(context, &listing).await?,
+        _ => paragraph(&"The seller has withdrawn this listing."),
     };
     let content = stack([
         heading(&terms.name, &untrusted(&terms.description)),
@@ -61,6 +66,61 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
         card("usage", "Use this listing", &usage),
     ]);
     Ok(Page::new(Section::Network, terms.name.clone(), content))
+}
+
+/// Handles `POST /catalog/ID/buy`. The ledger charges an account only once for a listing, so the
+/// request may be repeated.
+pub(crate) async fn buy(context: &RequestContext) -> Result<HttpResponse> {
+    let listing = hex::decode(context.path_param("id")).unwrap_or_default();
+    let page = format!("/catalog/{}", hex::encode(&listing));
+    signing::local_agent(context)?.buy_listing(listing).await?;
+    Ok(response::redirect(&context.request, &page))
+}
+
+/// Renders the ways to use a listing that is sold by use.
+fn by_use(listing: &CatalogListing) -> Html {
+    let form = (listing.terms.kind == "model").then(|| {
+        html(
+            "<p><a class=\"button\" href=\"/jobs/new?kind=inference&amp;model={}\">Answer a batch \
+             of prompts</a></p>",
+            &[&percent_encode(&listing.reference())],
+        )
+    });
+    stack([
+        paragraph(&"You do not buy this listing in advance. Each job pays for its own use."),
+        form.unwrap_or_default(),
+        widgets::command(&listing.usage()),
+    ])
+}
+
+/// Renders the ways to buy and download a listing.
+///
+/// The browser's wallet cannot buy, because the command that it would sign has no price, so it
+/// could neither show the cost nor apply its daily limit.
+async fn purchase(context: &RequestContext, listing: &CatalogListing) -> Result<Html> {
+    let download = widgets::command(&listing.usage());
+    if listing.entry.readable {
+        return Ok(stack([paragraph(&"You own this listing. Download it with:"), download]));
+    }
+    let (price, fee) = (mai(&listing.terms.price), fee_percent(context.fee_bp().await?));
+    let terms = paragraph(&format!(
+        "The listing costs {price} MAI plus the network's fee of {fee}. There are no refunds."
+    ));
+    let buy = match (&context.site.agent, &context.account) {
+        (None, _) => stack([
+            terms,
+            widgets::command(&format!("matrixai catalog buy {}", listing.reference())),
+        ]),
+        (Some(_), None) => widgets::sign_up_prompt(context, "buy this listing"),
+        (Some(_), Some(_)) => {
+            let action = format!("/catalog/{}/buy", hex::encode(&listing.entry.id));
+            let button = format!("Pay {price} MAI plus the fee");
+            let form =
+                widgets::form(&action, &[], &Html::default(), (ButtonStyle::Primary, &button));
+            collapsible("buy", "Buy this listing", &stack([terms, form]))
+        }
+    };
+    Ok(stack([buy, paragraph(&"This command buys the listing and downloads it:"), download]))
 }
 
 /// Renders the names of listings as links, separated by commas.

@@ -11,6 +11,7 @@ mod stop;
 mod training;
 mod usage;
 mod verified;
+mod workspace;
 
 use super::{jobs, new_job::DEFAULT_BUDGET, orders};
 use crate::{
@@ -28,26 +29,32 @@ use crate::{
     widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
-use matrixai_views::VerifiedJob;
+use matrixai_views::{VerifiedJob, Workspace};
 
 pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
-    let job = ask!(
+    let mut job = ask!(
         context.site,
         JobsClient.get_job,
         v1::GetJobRequest { job: context.id("job").await? }
     )?;
+    Submitted::mark_commands(context, std::slice::from_mut(&mut job)).await;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
     let can_read = trained_model::can_read(context, &job);
     let agreements = agreements(context, &job).await?;
     let rented = !jobs::rentals_of(&job, &agreements).is_empty();
     let submitted = Submitted::fetch(context, &job).await;
     let mut changes = open || stop::is_winding_down(&job, context.status.now_ms);
-    let (details, result) = match &job.array {
-        Some(array) => {
+    let (details, result) = match (&job.array, Workspace::of(&job)) {
+        (Some(array), Some(of)) => {
+            let settings = submitted.as_ref().and_then(|of| of.workspace.as_ref());
+            changes |= of.is_saving();
+            (workspace::content(context, (&job, array), (of, settings), &agreements).await?, false)
+        }
+        (Some(array), None) => {
             array::content(context, &job, array, (can_read, &agreements, submitted.as_deref()))
                 .await?
         }
-        None => {
+        (None, _) => {
             let has_model = trained_model::exists(&job);
             let evaluation =
                 if can_read { evaluation::get_or_start(context, &job).await } else { None };
@@ -67,7 +74,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             "<h1>{}</h1><p class=\"lead\">{} {}</p>",
             &[
                 &components::job_name(&job),
-                &badge(&job.state),
+                &badge(jobs::displayed_state(&job)),
                 &components::prose(&status_text(&job)),
             ],
         ),
@@ -96,9 +103,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     Ok(Page::new(Section::Jobs, title, content).refresh_often(changes))
 }
 
-/// Returns all of the account's agreements if the visitor owns this array job, and none otherwise.
+/// Returns all of the owner's agreements if the visitor owns this array job, or if it is a
+/// workspace, whose page says when its rental ends. Otherwise it returns none.
 async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::Agreement>> {
-    if job.array.is_none() || !context.is_own(&job.owner) {
+    if job.array.is_none() || !(context.is_own(&job.owner) || Workspace::of(job).is_some()) {
         return Ok(Vec::new());
     }
     let all = ask!(
@@ -111,6 +119,11 @@ async fn agreements(context: &RequestContext, job: &v1::Job) -> Result<Vec<v1::A
 
 /// Describes the job's status in one sentence.
 fn status_text(job: &v1::Job) -> String {
+    if let Some(workspace) = Workspace::of(job) {
+        let is_running = job.array.as_ref().is_some_and(|array| array.leased > 0);
+        let activity = if is_running { "running" } else { "waiting for a machine" };
+        return workspace.end_text().unwrap_or_else(|| format!("The workspace is {activity}."));
+    }
     match job.state.as_str() {
         _ if !job.reason.is_empty() => return sentence(&job.reason),
         "waiting" => "The job is waiting for machines.",
@@ -140,13 +153,21 @@ fn actions(
         (hex::encode(&job.id), context.is_own(&job.owner), context.site.agent.is_some());
     let open = job.closed_ms == 0;
     let stop = (open && own).then(|| {
+        let workspace = Workspace::of(job);
         let cost = match job.array {
+            Some(_) if workspace.is_some_and(Workspace::keeps_directory) => {
+                "The kept directory is saved once more. All other files are deleted."
+            }
+            Some(_) if workspace.is_some() => {
+                "The workspace keeps no directory, so all of its files are deleted."
+            }
             Some(_) => "The output that the tasks have produced so far is kept.",
             None if job.steps.is_some() => {
                 "Verified segments are paid for. The remaining funds are refunded."
             }
             None => "Completed rounds are verified and paid for. The remaining funds are refunded.",
         };
+        let label = if workspace.is_some() { "Stop the workspace" } else { "Stop the job" };
         collapsible(
             "stop",
             "Stop",
@@ -156,15 +177,20 @@ fn actions(
                     context,
                     "stop-job",
                     ("job", &job.id),
-                    (ButtonStyle::Danger, "Stop the job"),
+                    (ButtonStyle::Danger, label),
                 ),
             ]),
         )
     });
     // Only the buyer's directory knows which answers of a batch are missing.
     let program = job.array.as_ref().filter(|array| array.verification.is_none());
-    let unfinished =
-        own && !open && program.is_some_and(|array| array.failed > 0 || array.done < array.tasks);
+    // An interactive job needs its owner's terminal, so a page cannot start it again.
+    let is_interactive =
+        program.and_then(|array| array.again.as_ref()).is_some_and(|again| again.interactive);
+    let unfinished = own
+        && !open
+        && !is_interactive
+        && program.is_some_and(|array| array.failed > 0 || array.done < array.tasks);
     let again =
         if stop::is_stopped(job) { "Run the unfinished tasks" } else { "Retry failed tasks" };
     let retry = match agent {
@@ -175,7 +201,10 @@ fn actions(
             } else {
                 Html::default()
             };
-            widgets::form(&format!("/jobs/{id}/retry"), &[], &budget, (ButtonStyle::Primary, again))
+            // A retry that costs money shows its plan first.
+            let is_paid = rented || program.is_some_and(|array| array.royalties.is_some());
+            let action = format!("/jobs/{id}/{}", if is_paid { "plan-retry" } else { "retry" });
+            widgets::form(&action, &[], &budget, (ButtonStyle::Primary, again))
         }
         false => collapsible(
             "retry",
@@ -213,7 +242,7 @@ fn actions(
     };
     // The form for a module has no inputs or limits, so it cannot describe every such job.
     let is_wasm = program.and_then(VerifiedJob::of).is_some_and(|of| of.is_wasm);
-    let edit = (can_edit && !is_wasm).then(|| {
+    let edit = (can_edit && !is_wasm && !is_interactive).then(|| {
         html(
             "<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>",
             &[&id],

@@ -7,12 +7,13 @@ use crate::{
     problem::Result,
     request_context::RequestContext,
     site::ask,
+    submitted::Submitted,
     units,
     widgets::{self, current_value, input, select},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use matrixai_protocol::money;
-use matrixai_views::{ModelJob, steps_before};
+use matrixai_views::{ModelJob, Workspace, steps_before};
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
@@ -42,7 +43,8 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         true => "You have not started any jobs yet.",
         false => "No job has been submitted yet.",
     };
-    let found = ask!(context.site, JobsClient.list_jobs, request)?;
+    let mut found = ask!(context.site, JobsClient.list_jobs, request)?;
+    Submitted::mark_commands(context, &mut found.jobs).await;
     let owner_filter = context
         .account
         .as_ref()
@@ -126,7 +128,7 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
             &[
                 &hex::encode(&job.id),
                 &components::job_name(job),
-                &badge(&job.state),
+                &badge(displayed_state(job)),
                 &progress_text(job),
                 &cost(job, rentals),
                 &components::timestamp(job.submitted_ms),
@@ -143,12 +145,20 @@ pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str
     table("Jobs", &columns, &jobs.iter().map(row).collect(), empty_text)
 }
 
+/// Returns the state that a job's badge shows.
+pub(super) fn displayed_state(job: &v1::Job) -> &str {
+    Workspace::of(job).map_or(job.state.as_str(), Workspace::state)
+}
+
 fn progress_text(job: &v1::Job) -> String {
+    if let Some(workspace) = Workspace::of(job) {
+        return workspace.summary(units::bytes);
+    }
     if let Some(array) = &job.array
         && let Some(of) = ModelJob::of(array)
     {
         let position = match of.is_serving {
-            true => "serving a model".to_owned(),
+            true => format!("{} a model", ModelJob::serving_verb(job)),
             false => format!("{} of {}", array.done, units::count(array.tasks, "answer")),
         };
         return format!("{position} ({})", of.checks_text());
@@ -216,6 +226,20 @@ fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_has_ended_is_not_serving() {
+        let array = Some(v1::Array {
+            program: Some(v1::Program { kind: "serving".to_owned(), ..Default::default() }),
+            verification: Some(v1::VerificationSummary::default()),
+            ..Default::default()
+        });
+        let job = |closed_ms| v1::Job { closed_ms, array: array.clone(), ..Default::default() };
+        assert_eq!(
+            [progress_text(&job(0)), progress_text(&job(5))],
+            ["serving a model (0 sampled)", "served a model (0 sampled)"]
+        );
+    }
 
     #[test]
     fn a_job_costs_its_rentals_and_their_replacements() {

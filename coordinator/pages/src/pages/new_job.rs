@@ -58,7 +58,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         JobFormKind::Table | JobFormKind::Language => {
             training_fields(job_kind, agent, machine.is_empty())
         }
-        JobFormKind::Inference => inference_form::fields(DEFAULT_BUDGET, machine.is_empty()),
+        JobFormKind::Inference => {
+            inference_form::fields(query.text("model"), DEFAULT_BUDGET, machine.is_empty())
+        }
     };
     let on = can.map(|can| {
         note(&html(
@@ -142,10 +144,7 @@ async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
 
 /// Renders a job's plan and the button that starts it. `draft` holds the submitted fields.
 pub(crate) fn plan(draft: &Form, planned: &JobPlan, line: &str) -> Page {
-    let start = match draft.amount("budget") {
-        Ok(budget) => format!("Start for at most {} MAI", money::at_most(budget)),
-        Err(_) => "Start".to_owned(),
-    };
+    let start = start_label(draft.amount("budget").ok());
     // The first form's nonce identifies the files that were uploaded with it.
     let hidden: Vec<(&str, &str)> = draft
         .fields()
@@ -168,9 +167,32 @@ pub(crate) fn plan(draft: &Form, planned: &JobPlan, line: &str) -> Page {
         widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
         collapsible("line", "Equivalent command", &widgets::command(line)),
     ]);
+    plan_page(&plan)
+}
+
+/// Renders the plan for retrying a job, and the button that starts the retry. `budget` is in minor
+/// units.
+pub(crate) fn retry_plan(job: &[u8], budget: Option<u128>, planned: &JobPlan) -> Page {
+    let (action, start) = (format!("/jobs/{}/retry", hex::encode(job)), start_label(budget));
+    let budget = budget.map(money::exact).unwrap_or_default();
+    let button = (ButtonStyle::Primary, start.as_str());
+    plan_page(&stack([
+        render_summary(&planned.summary),
+        widgets::form(&action, &[("budget", &budget)], &Html::default(), button),
+    ]))
+}
+
+fn start_label(budget: Option<u128>) -> String {
+    match budget {
+        Some(budget) => format!("Start for at most {} MAI", money::at_most(budget)),
+        None => "Start".to_owned(),
+    }
+}
+
+fn plan_page(plan: &Html) -> Page {
     let content = stack([
         heading("Job plan", &"Nothing has been started or paid for yet."),
-        card("plan", "Summary", &plan),
+        card("plan", "Summary", plan),
     ]);
     Page::new(Section::Jobs, "Job plan", content).without_refresh()
 }

@@ -2,6 +2,7 @@
 
 use super::hardware;
 use crate::{
+    capability::Capabilities,
     components::{self, badge, card, definition_list, heading, stack, table, two_columns},
     html::{Html, html},
     layout::{Page, Section},
@@ -62,9 +63,10 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
         ("Fees paid", true),
     ];
     let rows = found.members.iter().map(member_row).collect();
+    let (purpose, command) = example(name, &found.members);
     let usage = stack([
-        components::paragraph(&"Run a program on the pool:"),
-        widgets::command(&format!("matrixai run --budget 1 --where 'pool == \"{name}\"' -- nproc")),
+        components::paragraph(&purpose),
+        widgets::command(&command),
         components::paragraph(&"Add one of your machines to it:"),
         widgets::command(&format!("matrixai pool join {name} MACHINE")),
     ]);
@@ -79,6 +81,21 @@ pub(crate) async fn detail_page(context: &RequestContext) -> Result<Page> {
         card("usage", "Use this pool", &usage),
     ]);
     Ok(Page::new(Section::Network, title, content))
+}
+
+/// Returns the purpose and the text of a command that the pool's machines can run for a renter.
+fn example(name: &str, members: &[v1::PoolMember]) -> (&'static str, String) {
+    let machines = members.iter().filter_map(|member| member.machine.as_ref());
+    let all: Vec<Capabilities> = machines.map(Capabilities::for_renters).collect();
+    let query = format!("--where 'pool == \"{name}\"'");
+    if all.is_empty() || all.iter().any(|can| can.containers) {
+        let command = format!("matrixai run --budget 1 {query} --image alpine -- nproc");
+        ("Run a container on the pool:", command)
+    } else if all.iter().any(|can| can.programs) {
+        ("Run a program on the pool:", format!("matrixai run --budget 1 {query} -- nproc"))
+    } else {
+        ("Train a model on the pool:", format!("matrixai train --data FILE {query}"))
+    }
 }
 
 /// Renders a link to a pool's page.
@@ -158,4 +175,26 @@ fn member_row(member: &v1::PoolMember) -> Html {
             &units::mai(&member.fees),
         ],
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_is_work_that_the_members_run_for_renters() {
+        let command = |containers: &str, programs: &str| {
+            let mut machine = v1::Machine { programs: programs.to_owned(), ..Default::default() };
+            containers.clone_into(&mut machine.features.get_or_insert_default().containers);
+            example("lab", &[v1::PoolMember { machine: Some(machine), ..Default::default() }]).1
+        };
+        assert_eq!(
+            [command("renters", "owner"), command("none", "renters"), command("owner", "owner")],
+            [
+                "matrixai run --budget 1 --where 'pool == \"lab\"' --image alpine -- nproc",
+                "matrixai run --budget 1 --where 'pool == \"lab\"' -- nproc",
+                "matrixai train --data FILE --where 'pool == \"lab\"'",
+            ]
+        );
+    }
 }

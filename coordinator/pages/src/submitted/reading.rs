@@ -3,10 +3,26 @@
 use super::Submitted;
 use crate::{output, request_context::RequestContext};
 use matrixai_proto::v1;
-use matrixai_protocol::{array::BUNDLE_BYTES_MAX, sha256};
+use matrixai_protocol::{
+    array::{BUNDLE_BYTES_MAX, Work},
+    sha256,
+};
+use matrixai_views::Workspace;
 use std::sync::Arc;
 
 impl Submitted {
+    /// Marks those of the visitor's jobs that the ledger records like a workspace, but that run a
+    /// command (`run -it`). [`Workspace::of`] returns `None` for them afterwards.
+    pub(crate) async fn mark_commands(context: &RequestContext, jobs: &mut [v1::Job]) {
+        for job in jobs.iter_mut().filter(|job| Workspace::of(job).is_some()) {
+            if Self::fetch(context, job).await.is_some_and(|of| of.workspace.is_none())
+                && let Some(program) = job.array.as_mut().and_then(|array| array.program.as_mut())
+            {
+                Work::Command(Vec::new()).kind().clone_into(&mut program.kind);
+            }
+        }
+    }
+
     /// Fetches the command of an array job that the visitor owns. Returns `None` if it cannot be
     /// read, or if the job runs a model and therefore has no command.
     pub(crate) async fn fetch(context: &RequestContext, job: &v1::Job) -> Option<Arc<Self>> {

@@ -99,13 +99,6 @@ pub(super) async fn content(
     } else {
         String::new()
     };
-    let timeline = definition_list(&[
-        ("Job", &components::full_id(&job.id)),
-        ("Owner", &components::account_link(&job.owner)),
-        ("Submitted", &timestamp(job.submitted_ms)),
-        ("Started", &timestamp(job.matched_ms)),
-        ("Finished", &timestamp(job.closed_ms)),
-    ]);
     let checked = note(&html(
         "These results were not verified. Run <code>matrixai job verify</code> to rerun some \
          tasks on other machines and compare the results.",
@@ -116,10 +109,12 @@ pub(super) async fn content(
         true => {
             let before =
                 if failed == 0 { String::new() } else { format!("; {failed} had failed before") };
+            // The ledger gives a reason only if it has cancelled the job itself.
+            let cause = if job.reason.is_empty() { "by the job's owner" } else { "with the job" };
             (
                 "Stopped",
                 array.tasks.saturating_sub(succeeded).saturating_sub(failed),
-                format!("by the job's owner{before}"),
+                format!("{cause}{before}"),
             )
         }
         false => ("Failed", failed, "after all retries".to_owned()),
@@ -164,7 +159,7 @@ pub(super) async fn content(
         card("members", "Machines", &members(array)),
         components::two_columns(
             &card("terms", "Task settings", &task_settings(array, job.private, submitted)),
-            &card("times", "Timeline", &timeline),
+            &card("times", "Timeline", &timeline(job)),
         ),
         match (model_job, verified) {
             (Some(_), _) | (_, Some(_)) => Html::default(),
@@ -172,6 +167,16 @@ pub(super) async fn content(
         },
     ]);
     Ok((content, has_files))
+}
+
+pub(super) fn timeline(job: &v1::Job) -> Html {
+    definition_list(&[
+        ("Job", &components::full_id(&job.id)),
+        ("Owner", &components::account_link(&job.owner)),
+        ("Submitted", &timestamp(job.submitted_ms)),
+        ("Started", &timestamp(job.matched_ms)),
+        ("Finished", &timestamp(job.closed_ms)),
+    ])
 }
 
 /// Returns the run time of the reported tasks, plus the whole seconds that machines have worked
@@ -183,7 +188,7 @@ fn ran_ms(array: &v1::Array, leases: &[v1::TaskLease], now_ms: u64) -> u64 {
 
 /// Lists the rentals that are being billed while none of the owner's machines can run the job, each
 /// with a form to end it.
-fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Html {
+pub(super) fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Html {
     let running = agreements.iter().filter(|rental| {
         rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer)
     });
@@ -211,7 +216,7 @@ fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Htm
 
 /// Explains why tasks are waiting, in the words of `job explain`. `may_rent` says whether a newly
 /// rented machine could run them.
-fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
+pub(super) fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
     let waiting = outlook.groups.iter().filter(|group| {
         group.state == "waits" && !group.reason.is_empty() && group.reason != outlook.reason
     });

@@ -53,13 +53,15 @@ fn checks(job: ModelJob<'_>) -> Html {
 }
 
 fn answers(job: ModelJob<'_>) -> Html {
-    let text = if job.is_serving {
-        "This job sends its answers to the `matrixai serve` or `matrixai infer` process that \
-         started it. For a batch, these commands compute the missing answers and check the proof:"
-    } else {
-        "The answers are collected into the directory that was named when the batch was started. \
-         These commands collect them, compute any that are missing, and check the proof:"
-    };
+    if job.is_serving {
+        let text = "A serving job sends its answers directly to the program that started it, so \
+                    there are none to collect here. That program is `matrixai serve`, or a batch \
+                    whose model is split into stages.";
+        return card("output", "Answers", &paragraph(&components::prose(text)));
+    }
+    let text = "The answers are collected into the directory that was named when the batch was \
+                started. These commands collect them, compute any that are missing, and check the \
+                proof:";
     let content = stack([
         paragraph(&components::prose(text)),
         widgets::command("matrixai infer --out DIRECTORY"),
@@ -93,5 +95,7 @@ mod tests {
         }
         assert!(!public.contains("matrixai infer"));
         assert!(page(true).into_string().contains("matrixai infer --out DIRECTORY"));
+        let server = cards(ModelJob { is_serving: true, checks: &checks }, true).into_string();
+        assert!(server.contains("matrixai serve") && !server.contains("DIRECTORY"), "{server}");
     }
 }
