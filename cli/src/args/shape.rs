@@ -56,10 +56,11 @@ pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
     let mut command = command(wants_help, fixed_width());
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
         let (cluster, key) = (has_default(&matches, "cluster"), has_default(&matches, "key"));
+        let query_error = crate::queries::check_options(&command, &matches).err();
         let cli = Cli::from_arg_matches_mut(&mut matches)?;
         let Description { needs_cluster, uses_current_context, .. } = cli.verb.description();
         let defaulted = Defaulted { cluster, key, needs_cluster, uses_current_context };
-        Ok(Cli { defaulted, ..cli })
+        Ok(Cli { defaulted, query_error, ..cli })
     });
     read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }
