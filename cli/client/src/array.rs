@@ -29,7 +29,6 @@ mod model_jobs;
 mod offers;
 mod omitted;
 mod output;
-mod owners;
 mod plan;
 mod prepare;
 mod pricing;
@@ -40,6 +39,7 @@ mod schedule;
 mod spec;
 mod streaming;
 mod verified;
+mod verifiers;
 
 pub use append::NewTasks;
 pub use budget::MarketShortage;
@@ -61,6 +61,7 @@ pub use spec::{
     ResourceVariant, Verify, is_budget, parse_fuel,
 };
 pub use streaming::{OutputEvent, StreamOptions};
+pub use verifiers::ensure_checked;
 
 #[cfg(doc)]
 use crate::Client;

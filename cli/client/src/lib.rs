@@ -10,6 +10,7 @@
 //! | Connect and sign | [`Client::builder`], [`keys`], [`Signer`] |
 //! | Run a program | [`array`](mod@array) |
 //! | Train a model | [`training`] |
+//! | Search for offers | [`market`] |
 //! | Sell and buy models, data and programs | [`catalog`] |
 //! | Find and follow a job | [`Client::resolve_id`], [`Client::follow`], [`JobState`] |
 //! | Save and verify results | [`proof`], [`receipt`], [`model`] |
@@ -43,6 +44,7 @@ pub mod format;
 pub mod ids;
 pub mod inference;
 pub mod keys;
+pub mod market;
 pub mod model;
 pub mod money;
 mod observer;

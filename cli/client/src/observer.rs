@@ -137,6 +137,8 @@ pub enum Notice {
     },
     /// A job whose standard input was a pipe will be rerun with an empty one.
     StdinNotStored,
+    /// The cluster's rules are too old to restrict a job's verifiers to a query.
+    VerifiersUnrestricted,
     /// A file of the project directory was not uploaded, because it could no longer be opened.
     FileSkipped {
         /// The path relative to the tasks' working directory.
@@ -197,6 +199,10 @@ impl fmt::Display for Notice {
             Self::StdinNotStored => f.write_str(
                 "the standard input of this job was a pipe, and is \
                 not stored: the task now gets an empty one",
+            ),
+            Self::VerifiersUnrestricted => f.write_str(
+                "this cluster is too old to restrict verifiers, so machines outside --where and \
+                 --verifiers may read the job: ask the operator to upgrade the cluster",
             ),
             Self::FileSkipped { path, reason } => write!(f, "not sent: {path} ({reason})"),
         }

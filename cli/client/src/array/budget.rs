@@ -1,7 +1,7 @@
 //! Derives an order's price limit and duration from an amount of money and the current
 //! offers.
 
-use super::offers::{self, IMAGE_HINT};
+use super::offers::{self, IMAGE_HINT, RENTAL_S_MIN};
 use crate::{Client, Error, Result, ask, money::units};
 use matrixai_proto::v1;
 use matrixai_protocol::money::rent_within_budget;
@@ -9,9 +9,7 @@ use matrixai_protocol::money::rent_within_budget;
 const AND: &str = " && ";
 const HOUR_S: u128 = 3_600;
 
-/// The minimum billed time of a per-second rental and, below, the maximum duration of an order, in
-/// seconds.
-const RENTAL_S_MIN: u64 = 60;
+/// The maximum duration of an order, in seconds.
 const RENTAL_S_MAX: u64 = 30 * 86_400;
 
 /// The reason why a budget rents no machine. As an [`Error`], it has the name `no_machines`.
@@ -82,20 +80,20 @@ pub(super) async fn fit_order_to_budget(
         ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?.fee_bp;
     let per_machine = budget_per_machine(units(&order.total_limit), order.machines, fee_bp);
     let max_price = per_machine.saturating_mul(HOUR_S) / u128::from(RENTAL_S_MIN);
-    let query = offers::query_up_to(order, max_price.min(offers::price_limit(order)));
-    let listings = offers::search(client, buyer, order, &query).await?.listings;
-    let offers: Vec<v1::Offer> = listings.into_iter().filter_map(|row| row.offer).collect();
+    let limit = offers::price_up_to(max_price.min(offers::price_limit(order)));
+    let found = offers::search(client, buyer, order, &[&order.query, &limit]).await?;
+    let offers: Vec<v1::Offer> = found.machines.into_iter().map(|of| of.offer).collect();
     if let Some((price, duration_s)) = terms(&offers, order.machines, per_machine, order.duration_s)
     {
         (order.price_limit, order.duration_s) = (price.to_string(), duration_s);
         return Ok(Ok(()));
     }
-    if offers::search(client, buyer, order, "").await?.total == 0 {
+    if offers::count_matching(client, buyer, order, "").await? == 0 {
         return Ok(Err(MarketShortage::NoOffers));
     }
     // Add one condition at a time to find the one that excludes the last machine.
     for (prefix, last) in conditions(&order.query) {
-        if offers::search(client, buyer, order, prefix).await?.total == 0 {
+        if offers::count_matching(client, buyer, order, prefix).await? == 0 {
             if offers::needs_image(client, buyer, order).await? {
                 return Ok(Err(MarketShortage::ContainersOnly));
             }
@@ -143,8 +141,7 @@ fn terms(
 ) -> Option<(u128, u64)> {
     let (mut price, mut min_s, mut max_s, mut taken) =
         (1, RENTAL_S_MIN.min(longest_s), longest_s.min(RENTAL_S_MAX), 0);
-    // Offers of interruptible rentals match only orders that ask for such rentals.
-    for offer in offers.iter().filter(|offer| offer.reserve_price.is_empty()) {
+    for offer in offers {
         let max_price = units(&offer.price_per_hour).max(price);
         let lasts_s =
             u64::try_from(per_machine.saturating_mul(HOUR_S) / max_price).unwrap_or(u64::MAX);

@@ -6,6 +6,7 @@ use super::{
     bundle, listings,
     prepare::PreparedArray,
     pricing::{complete_order, matching_offers},
+    verifiers,
 };
 use crate::{Client, ErrorKind, Result};
 use matrixai_proto::{envelope::Signer, v1};
@@ -46,12 +47,14 @@ impl Client {
         let (mut offers, mut shortage) = (None, None);
         let placement: Result<v1::ExplainArrayReply> = async {
             listings::apply_terms(self, &mut array).await?;
+            verifiers::diversify(self, &account, &mut array).await?;
             if let Some(order) = &mut array.command.rent {
-                complete_order(self, &account, order, array.command.reruns.is_some())
+                complete_order(self, &account, order)
                     .await?
                     .inspect_err(|reason| shortage = Some(reason.clone()))?;
                 offers = Some(matching_offers(self, &account, order).await?);
             }
+            verifiers::check(self, &account, &array).await?;
             let mut placements =
                 self.preview_placement(&account, vec![array.command.clone()]).await?;
             Ok(placements.pop().unwrap_or_default())

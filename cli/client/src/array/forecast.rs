@@ -6,6 +6,7 @@ use super::{
     prepare::PreparedArray,
     pricing::{RentalForecast, complete_order},
     spec::is_budget,
+    verifiers,
 };
 use crate::{Client, Result, ask};
 use matrixai_proto::{envelope::Signer, v1};
@@ -60,18 +61,21 @@ impl Client {
             listings::apply_terms(self, array).await?;
         }
         let mut trial_commands = Vec::new();
-        for command in arrays.iter_mut().map(|array| &mut array.command) {
-            let (mut rent, is_verified) = (command.rent.clone(), command.reruns.is_some());
+        for array in &mut arrays {
+            verifiers::diversify(self, &account, array).await?;
+            let (mut rent, is_verified) =
+                (array.command.rent.clone(), array.command.reruns.is_some());
             if let Some(order) = &mut rent
-                && !matches!(complete_order(self, &account, order, is_verified).await, Ok(Ok(())))
+                && !matches!(complete_order(self, &account, order).await, Ok(Ok(())))
             {
                 // No matching machine is offered, which the rental forecast shows.
                 rent = None;
             }
             if rent.as_ref().is_some_and(|order| is_verified || is_budget(order)) {
-                command.rent.clone_from(&rent);
+                array.command.rent.clone_from(&rent);
             }
-            trial_commands.push(v1::SubmitArray { rent, ..command.clone() });
+            verifiers::check(self, &account, array).await?;
+            trial_commands.push(v1::SubmitArray { rent, ..array.command.clone() });
         }
         let placements = self.preview_placement(&account, trial_commands).await?;
         let mut forecasts = Vec::with_capacity(arrays.len());

@@ -1,6 +1,6 @@
 //! Submits array jobs in two steps, so that the caller can confirm their cost in between.
 
-use super::{bundle, listings, prepare::PreparedArray, pricing::complete_order};
+use super::{bundle, listings, prepare::PreparedArray, pricing::complete_order, verifiers};
 use crate::{
     Client, Error, Result, ask,
     rpc::{LINKED_REFUSED, refusal},
@@ -34,8 +34,8 @@ impl Client {
     /// their rentals from the current offers.
     ///
     /// # Errors
-    /// Fails if the cluster is too old for a job, or if a job with a budget or the market price
-    /// finds no machine.
+    /// Fails if the cluster is too old for a job, if a job with a budget or the market price finds
+    /// no machine, if a job's query leaves no verifier, or if a required check is impossible.
     pub async fn plan_arrays(
         &self,
         signer: &Signer,
@@ -45,10 +45,16 @@ impl Client {
         for array in &mut arrays {
             listings::apply_terms(self, array).await?;
         }
-        for command in arrays.iter_mut().map(|array| &mut array.command) {
-            let Some(order) = &mut command.rent else { continue };
+        for array in &mut arrays {
+            if array.command.rent.is_none() && array.command.reruns.is_none() {
+                continue;
+            }
             let buyer = self.own_account(signer).await?;
-            complete_order(self, &buyer, order, command.reruns.is_some()).await??;
+            verifiers::diversify(self, &buyer, array).await?;
+            if let Some(order) = &mut array.command.rent {
+                complete_order(self, &buyer, order).await??;
+            }
+            verifiers::check(self, &buyer, array).await?;
         }
         Ok(ArrayPlan { arrays })
     }

@@ -9,7 +9,7 @@ use super::{
     spec::{ArraySpec, RentalSpec, ResourceVariant},
     verified,
 };
-use crate::{Error, Observer, Result, convert};
+use crate::{Error, Observer, Result, convert, market::VerifierQuery};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
@@ -28,8 +28,19 @@ pub struct PreparedArray {
     /// The bundle to upload; `None` if it is already stored or the job has none.
     pub(super) unsent: Option<PendingBundle>,
     requirements: Requirements,
+    /// The user's queries. A job that `job verify` repeats on the account's machines has none.
+    verifiers: VerifierQuery,
+    requires_check: bool,
     /// The most that the job's listings can cost, in minor units, once the job has been planned.
     pub(super) royalty_limit: u128,
+}
+
+/// The conditions for the verifiers of a verified program.
+#[derive(Debug, Clone)]
+pub(super) struct VerifierTerms {
+    pub(super) query: VerifierQuery,
+    /// The conditions that any rented machine must meet to run the program, without the user's.
+    pub(super) requirements: String,
 }
 
 impl PreparedArray {
@@ -41,14 +52,56 @@ impl PreparedArray {
             artifacts,
             unsent: None,
             requirements: Requirements::default(),
+            verifiers: VerifierQuery::default(),
+            requires_check: false,
             royalty_limit: 0,
         }
     }
 
     /// Replaces the job's machine query, adding the conditions that the job's resource requests
-    /// imply.
+    /// imply. The query also binds the job's verifiers, unless they have their own.
     pub fn set_query(&mut self, query: &str) {
         self.requirements.apply(&mut self.command, query);
+        self.bind_verifiers(VerifierQuery::new(Some(query), self.verifiers.explicit()));
+    }
+
+    /// Replaces the query that the verifiers of a verified program must match. It has no effect on
+    /// any other job.
+    pub fn set_verifiers(&mut self, query: &str) {
+        self.bind_verifiers(VerifierQuery::new(self.verifiers.placement(), Some(query)));
+    }
+
+    fn bind_verifiers(&mut self, query: VerifierQuery) {
+        if self.command.reruns.is_some() {
+            query.text().clone_into(&mut self.command.verifier_query);
+        }
+        self.verifiers = query;
+    }
+
+    /// Makes planning refuse the job if no machine could rerun its tasks, like
+    /// [`ArraySpec::require_check`].
+    ///
+    /// # Errors
+    /// Fails if the job is not a verified program.
+    pub fn require_check(&mut self) -> Result<()> {
+        let reason = "--require-check applies only to a job that was run with --verify or --wasm";
+        self.command.reruns.as_mut().ok_or_else(|| Error::usage(reason))?.checks_unrented = true;
+        self.requires_check = true;
+        Ok(())
+    }
+
+    /// Returns whether the job's results count only if other machines have checked them.
+    pub const fn requires_check(&self) -> bool {
+        self.requires_check
+    }
+
+    /// Returns the conditions for the job's verifiers, or `None` unless it is a verified program.
+    /// The verifiers of a listing are its hosts, whatever the user's queries say.
+    pub(super) fn verifier_terms(&self) -> Option<VerifierTerms> {
+        let is_listed = self.command.listings.is_some();
+        let query = if is_listed { VerifierQuery::default() } else { self.verifiers.clone() };
+        let requirements = self.requirements.of_verifiers();
+        self.command.reruns.map(|_| VerifierTerms { query, requirements })
     }
 
     /// Rents the best-value machine for a job from
@@ -57,7 +110,8 @@ impl PreparedArray {
     /// # Errors
     /// Fails if `budget` is not a decimal amount.
     pub fn rent_within(&mut self, budget: String) -> Result<()> {
-        Requirements::rent_for(&mut self.command, budget)
+        self.requirements = Requirements::rent_for(&mut self.command, budget)?;
+        Ok(())
     }
 
     /// Makes a container job that uploads its project directory and names no outputs save every
@@ -241,6 +295,8 @@ pub(super) fn assemble(
     let mut array = PreparedArray {
         royalty_limit: 0,
         requirements: Requirements::of(spec, &command)?,
+        verifiers: VerifierQuery::new(None, spec.verifiers.as_deref()),
+        requires_check: spec.require_check,
         command,
         artifacts,
         unsent,

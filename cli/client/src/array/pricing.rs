@@ -3,10 +3,12 @@
 use super::{
     budget::{MarketShortage, fit_order_to_budget},
     offers::{self, IMAGE_HINT},
-    owners,
     spec::{MARKET_PRICE, is_budget},
 };
-use crate::{Client, Error, Result, ask, format::count, money::units};
+use crate::{
+    Client, Error, Result, ask, duration::format_exact, format::count, market::OfferedMachine,
+    money::units,
+};
 use matrixai_proto::v1;
 use matrixai_protocol::money::reserved_amount;
 
@@ -26,17 +28,13 @@ pub struct RentalForecast {
 
 impl RentalForecast {
     pub(super) async fn of(client: &Client, buyer: &[u8], order: &v1::PlaceOrder) -> Result<Self> {
-        let reply = offers::search(client, buyer, order, &order.query).await?;
-        let row = |listing: v1::Listing| {
-            let cores = listing
-                .machine
-                .and_then(|machine| machine.inventory)
-                .map_or(0, |inventory| inventory.cores);
-            (cores, units(&listing.offer.unwrap_or_default().price_per_hour))
+        let found = offers::search(client, buyer, order, &[&order.query]).await?;
+        let row = |of: &OfferedMachine| {
+            (of.machine.inventory.as_ref().map_or(0, |inventory| inventory.cores), of.price())
         };
-        let best = reply.listings.into_iter().take(order.machines.max(1) as usize).map(row);
+        let best = found.machines.iter().take(order.machines.max(1) as usize).map(row);
         let offered = best.filter(|(_, price)| *price <= offers::price_limit(order)).collect();
-        Ok(Self { order: order.clone(), offered, all: reply.total })
+        Ok(Self { order: order.clone(), offered, all: found.total })
     }
 
     /// Returns how many tasks the offered machines would run at once, judging by their cores.
@@ -71,7 +69,12 @@ impl Client {
             order.price_limit = highest_price.to_string();
             return Ok(());
         }
-        let reason = match offers::search(self, buyer, order, "").await?.total {
+        if offers::count_matching(self, buyer, order, &order.query).await? > 0 {
+            let time = format_exact(order.duration_s);
+            return Err(Error::refused(format!("no matching machine is offered for {time}"))
+                .with_hint(": choose another time with --for"));
+        }
+        let reason = match offers::count_matching(self, buyer, order, "").await? {
             0 => "no machine is offered now".to_owned(),
             all => format!(
                 "none of the {} on the market matches `{}`",
@@ -87,17 +90,13 @@ impl Client {
     }
 }
 
-/// Sets the expiry of an array job's order, and fills in the owners, price and duration that depend
+/// Sets the expiry of an array job's order, and fills in the price and duration that depend
 /// on the market. The inner error is returned if a budget rents no machine.
 pub(super) async fn complete_order(
     client: &Client,
     buyer: &[u8],
     order: &mut v1::PlaceOrder,
-    is_verified: bool,
 ) -> Result<Result<(), MarketShortage>> {
-    if is_verified {
-        owners::diversify(client, buyer, order).await?;
-    }
     order.expires_ms = client.ledger_ms().await?.saturating_add(ORDER_WAIT_MS);
     if is_budget(order) {
         fit_order_to_budget(client, buyer, order).await
@@ -120,11 +119,11 @@ pub(super) async fn matching_offers(
         let held = reserved_amount(*price, order.duration_s, fee_bp);
         remaining.checked_sub(held).map(|rest| remaining = rest).is_some()
     };
-    let priced = |(machine, offer): (v1::Machine, v1::Offer)| {
-        let lasts = (offer.duration_min_s..=offer.duration_max_s).contains(&order.duration_s);
-        lasts.then(|| (machine, units(&offer.price_per_hour)))
+    let priced = |of: OfferedMachine| {
+        let price = of.price();
+        of.allows(order.duration_s).then_some((of.machine, price))
     };
-    Ok(offers::eligible(client, buyer, order)
+    Ok(offers::affordable(client, buyer, order, &[&order.query])
         .await?
         .into_iter()
         .filter_map(priced)

@@ -1,11 +1,8 @@
 //! The machine requirements that a job's options imply, and the order for the machines rented for
 //! the job.
 
-use super::{
-    spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget},
-    verified::OWNERS_WANTED,
-};
-use crate::{Error, Result, money::parse_mai, sizes};
+use super::spec::{ArraySpec, BEST_VALUE, MARKET_PRICE, RENTERS, RentalSpec, is_budget};
+use crate::{Error, Result, market::OWNERS_WANTED, money::parse_mai, sizes};
 use matrixai_proto::v1;
 use matrixai_protocol::array::{GPU_E2, GangNetwork, Work};
 
@@ -14,6 +11,8 @@ const DEFAULT_RENTAL_S: u64 = 3_600;
 /// With a budget, only machines billed by the second qualify, because they cost nothing once the
 /// job has ended.
 const BY_SECOND: &str = "billing == \"second\"";
+/// The condition that a worker runs verified programs.
+const VERIFIES: &str = "verified_programs == \"yes\"";
 
 impl RentalSpec {
     /// Builds the order, without a query. With a budget, the final price and duration are derived
@@ -60,21 +59,32 @@ impl Requirements {
             spec.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
         for_all.extend(command.interactive.then(|| "streams == \"yes\"".to_owned()));
         // Older coordinators refuse this condition, and would otherwise run the job unverified.
-        for_all.extend(command.reruns.map(|_| "verified_programs == \"yes\"".to_owned()));
+        for_all.extend(command.reruns.map(|_| VERIFIES.to_owned()));
         Ok(Self::with(for_all, command))
     }
 
-    /// Gives a resubmitted job an order for the best-value machine within `budget` MAI.
+    /// Gives a resubmitted job an order for the best-value machine within `budget` MAI, and returns
+    /// the requirements of that order.
     ///
     /// # Errors
     /// Fails if `budget` is not a valid amount.
-    pub(super) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
+    pub(super) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<Self> {
         command.rent = Some(RentalSpec::with_budget(budget).order()?);
         // The earlier job's machine query already contains the conditions that apply to all
         // machines.
         let query = command.query.clone();
-        Self::with(Vec::new(), command).apply(command, &query);
-        Ok(())
+        let requirements = Self::with(Vec::new(), command);
+        requirements.apply(command, &query);
+        Ok(requirements)
+    }
+
+    /// Returns the query for a rented machine that only reruns tasks.
+    pub(super) fn of_verifiers(&self) -> String {
+        let mut all = [self.for_all.as_slice(), &self.for_rented].concat();
+        if !all.iter().any(|condition| condition == VERIFIES) {
+            all.push(VERIFIES.to_owned());
+        }
+        all.join(" && ")
     }
 
     fn with(for_all: Vec<String>, command: &v1::SubmitArray) -> Self {
@@ -112,7 +122,7 @@ impl Requirements {
         command.query = with(query, &self.for_all);
         if let Some(order) = &mut command.rent {
             if command.reruns.is_some() && order.machines == 1 && is_budget(order) {
-                order.machines = OWNERS_WANTED;
+                order.machines = OWNERS_WANTED as u32;
             }
             // A rental waits for its machine as long as the job does. In an order, 0 means the
             // default.

@@ -35,6 +35,8 @@ impl Client {
             .prepare_subset(&job.id, job.name.clone(), array.clone(), positions.clone())
             .await?;
         retry.command.again.clone_from(&job.id);
+        // The ledger returns the query that bound the original's verifiers.
+        retry.set_verifiers(&retry.command.verifier_query.clone());
         if array.checkpoint.is_some() {
             retry.command.checkpoints_of.clone_from(&job.id);
             retry.command.checkpoint_tasks = if array.gang { Vec::new() } else { positions };

@@ -52,6 +52,13 @@ pub struct ArraySpec {
     /// The difference up to which two decimal numbers in the results of a rerun are equal, relative
     /// to the larger of their magnitudes and 1.
     pub tolerance: Option<f64>,
+    /// A query that the machines must match that rerun the tasks. The default is `query`, and
+    /// `"true"` admits any machine.
+    pub verifiers: Option<String>,
+    /// Whether the job is refused if no machine could rerun its tasks. After the job has ended,
+    /// [`ensure_checked`](super::ensure_checked) tells whether one did.
+    #[serde(default)]
+    pub require_check: bool,
     /// Environment variables for the tasks, as a table of names and values.
     #[serde(default)]
     pub env: BTreeMap<String, String>,

@@ -208,6 +208,28 @@ fn a_rental_query_includes_the_jobs_requirements() {
 }
 
 #[test]
+fn only_the_users_queries_bind_the_verifiers_of_a_program() {
+    let prepared = |keys: &str| {
+        let text = format!("name = 'n'\ncommand = ['true']\nrent = {{ budget = '2' }}\n{keys}");
+        read(Path::new("a.toml"), &text).map(|mut arrays| arrays.remove(0))
+    };
+    let mut array = prepared("verify = true\nwhere = 'cores > 1'").unwrap();
+    assert_eq!(array.command.verifier_query, "cores > 1");
+    array.set_query("cores > 2");
+    assert_eq!(array.command.verifier_query, "cores > 2");
+    array.set_verifiers("true");
+    array.set_query("cores > 3");
+    assert_eq!(array.command.verifier_query, "true");
+
+    let array = prepared("verify = true\nverifiers = 'gpus > 0'\nrequire_check = true").unwrap();
+    assert!(array.command.verifier_query == "gpus > 0" && array.requires_check());
+    assert_eq!(prepared("where = 'cores > 1'").unwrap().command.verifier_query, "");
+    for keys in ["verifiers = 'true'", "require_check = true"] {
+        assert!(prepared(keys).unwrap_err().message().contains("add --verify"), "{keys}");
+    }
+}
+
+#[test]
 fn a_job_file_takes_shares_and_fuel_as_the_command_line_does() {
     let read = |line: &str| toml::from_str::<ArraySpec>(&format!("name = 'a'\n{line}")).ok();
     for line in ["verify = 0.25", "verify = '25%'"] {

@@ -15,8 +15,6 @@ use matrixai_protocol::{
 use matrixai_vm::{ENTRIES_MAX, MEMORY_BYTES_MAX, MODULE_BYTES_MAX, Module};
 use std::{fs::File, io::Read as _, path::Path, sync::Arc};
 
-/// The number of owners that a verdict needs: the prover's, the verifier's and the tie-breaker's.
-pub(super) const OWNERS_WANTED: u32 = 3;
 /// The default fuel of a task, which lasts for about an hour.
 const FUEL_DEFAULT: u64 = 10_000_000_000_000;
 /// The memory that a task gets by default besides that for its files, in bytes.
@@ -35,6 +33,11 @@ pub(super) fn terms(spec: &ArraySpec) -> Result<Option<v1::RerunTerms>> {
         return Err(Error::usage("--tolerance applies only to reruns: add --verify"));
     }
     if !is_wasm && !is_asked {
+        if spec.require_check || spec.verifiers.is_some() {
+            return Err(Error::usage(
+                "--verifiers and --require-check apply only to reruns: add --verify or --wasm",
+            ));
+        }
         return Ok(None);
     }
     if !spec.runs_program() {
@@ -53,7 +56,8 @@ pub(super) fn terms(spec: &ArraySpec) -> Result<Option<v1::RerunTerms>> {
         return Err(Error::usage("--tolerance must be at least 0 and below 1, such as 1e-6"));
     }
     let tolerance_e15 = (tolerance * TOLERANCE_ONE as f64).round() as u64;
-    Ok(Some(v1::RerunTerms { share_e6, tolerance_e15, checks_unrented: is_asked }))
+    let checks_unrented = is_asked || spec.require_check;
+    Ok(Some(v1::RerunTerms { share_e6, tolerance_e15, checks_unrented }))
 }
 
 fn check_options(spec: &ArraySpec) -> Result<()> {

@@ -61,6 +61,8 @@ pub struct InferenceOrder {
     /// A query that each machine must match, such as `cores >= 8`.
     #[serde(rename = "where")]
     pub query: Option<String>,
+    /// A query that each verifier must match. The default is `query`, and `true` admits any machine.
+    pub verifiers: Option<String>,
     /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
     pub own_machines: bool,
 }

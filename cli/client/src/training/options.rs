@@ -1,7 +1,7 @@
 //! The options for renting a training job's machines, which are also the `[order]` section of a
 //! language model's job file.
 
-use crate::duration;
+use crate::{duration, market::VerifierQuery};
 use serde::{Deserialize, Deserializer};
 
 /// The machines, spending limits and DiLoCo settings of a training job. Every field is optional.
@@ -21,6 +21,8 @@ pub struct RentalOptions {
     /// A query that each machine must match, such as `cores >= 8`.
     #[serde(rename = "where")]
     pub query: Option<String>,
+    /// A query that each verifier must match. The default is `query`, and `true` admits any machine.
+    pub verifiers: Option<String>,
     /// The number of rounds, after each of which the machines synchronise their weights.
     pub rounds: Option<u32>,
     /// The assumed bandwidth of the machines in Mbit/s, for a language model only. The default
@@ -35,6 +37,11 @@ pub struct RentalOptions {
 }
 
 impl RentalOptions {
+    /// Returns the conditions for the job's verifiers.
+    pub fn verifier_query(&self) -> VerifierQuery {
+        VerifierQuery::new(self.query.as_deref(), self.verifiers.as_deref())
+    }
+
     /// Returns the flag of an option that is set and applies only to training in rounds.
     pub(super) fn rounds_flag(&self) -> Option<&'static str> {
         (self.rounds.map(|_| "--rounds"))

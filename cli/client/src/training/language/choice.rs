@@ -37,18 +37,18 @@ pub(super) struct Choice {
 }
 
 /// Chooses among step-synchronous training on any number of machines and, if `rounds` is given,
-/// training in rounds. Each planner comes with the machines that meet its requirements. Returns
-/// `None` if neither has enough machines.
+/// training in rounds. Each planner comes with the machines that meet its requirements, and that
+/// for rounds also with those that may verify. Returns `None` if neither has enough machines.
 pub(super) fn choose(
     (steps, step_offers): (&StepPlanner<'_>, &[Candidate]),
-    rounds: Option<(&RoundsPlanner<'_>, &[Candidate])>,
+    rounds: Option<(&RoundsPlanner<'_>, &[Candidate], &[Candidate])>,
     machines: Option<u32>,
     limits: &SpendingLimits,
 ) -> Option<Choice> {
     let in_steps = |machines| steps.propose(step_offers, machines);
     let in_rounds = |machines| {
-        let (planner, offers) = rounds?;
-        planner.propose_to_match(offers, machines, steps.examples())
+        let (planner, offers, verifiers) = rounds?;
+        planner.propose_to_match(offers, verifiers, machines, steps.examples())
     };
     let counts = |most: u32| machines.map_or(2..=most, |machines| machines..=machines);
     let alone = Proposal::best(in_steps(1).into_iter().chain(in_rounds(1)), limits);

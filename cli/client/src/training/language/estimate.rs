@@ -145,6 +145,7 @@ mod tests {
         let offered = (0..).zip(offered).map(|(owner, &(price, seconds))| {
             let speed = (work.segment(1000, 4) / seconds / 2.0) as u64;
             Candidate {
+                id: vec![owner],
                 owner: vec![owner],
                 price,
                 speed,
@@ -154,10 +155,11 @@ mod tests {
                 round_trip_s: 0.0,
             }
         });
+        let offered: Vec<Candidate> = offered.collect();
         let Estimate { seconds, price_seconds } = Estimate::of(
             &spec,
             &work,
-            &MachineSelection::select(offered.collect(), Some(2)).unwrap(),
+            &MachineSelection::select(offered.clone(), &offered, Some(2)).unwrap(),
             link_mbit,
         );
         (seconds, price_seconds as f64)

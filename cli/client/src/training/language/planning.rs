@@ -6,7 +6,7 @@ use super::{
     preparation::LanguageJob,
     proposal::SpendingLimits,
     rental::RentalPlan,
-    requirements::{Requirement, cheapest_per_machine, disk_gib, listed_owners, no_machines},
+    requirements::{Requirement, disk_gib, no_machines},
     rounds::RoundsPlanner,
     selection::{Candidate, MachineSelection},
     steps::StepPlanner,
@@ -14,16 +14,15 @@ use super::{
     work::{self, TrainingCost},
 };
 use crate::{
-    Client, Error, Result, ask, money,
+    Client, Error, Result, ask,
+    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners},
+    money,
     training::{RentalOptions, split_speed},
 };
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::spec::TrainingSpec;
 use std::sync::LazyLock;
 
-/// The number of market offers from which training machines are selected, taken in order of price
-/// per unit of speed.
-const OFFERS_CONSIDERED: u32 = 100;
 /// The longest round-trip time, in microseconds, of a machine on the coordinators' own network.
 /// Home connections take several times as long.
 const NEARBY_ROUND_TRIP_US: u64 = 2_000;
@@ -45,9 +44,27 @@ struct Market<'a> {
 
 /// The machines that meet the requirements of one mode.
 struct Supply {
-    disk_gib: u64,
+    demand: Demand,
     requirements: Vec<Requirement>,
+    offered: Vec<OfferedMachine>,
+    /// The offered machines as candidates for training.
     offers: Vec<Candidate>,
+    /// For rounds, the machines that may verify the job without being members.
+    verifiers: Vec<Candidate>,
+}
+
+/// The requirements that are known only once a job has been planned.
+#[derive(Debug, Clone)]
+struct Demand {
+    disk_gib: u64,
+    /// The rental times of the plans so far that some offer did not allow, in seconds.
+    durations_s: Vec<u64>,
+}
+
+impl Demand {
+    fn of(spec: &TrainingSpec) -> Self {
+        Self { disk_gib: disk_gib(spec), durations_s: Vec::new() }
+    }
 }
 
 impl LanguageJob {
@@ -56,9 +73,9 @@ impl LanguageJob {
     /// soonest is chosen. Planning changes nothing on the cluster.
     ///
     /// # Errors
-    /// Fails with the name `no_machines` if too few suitable machines are offered, and with
-    /// `total_too_low` if the spending limit does not cover the expected time. Also fails if the
-    /// job exceeds a cluster's limits.
+    /// Fails with the name `no_machines` if too few suitable machines are offered or the queries
+    /// leave no verifier, and with `total_too_low` if the spending limit does not cover the
+    /// expected time. Also fails if the job exceeds a cluster's limits.
     pub async fn plan(
         &self,
         client: &Client,
@@ -70,6 +87,7 @@ impl LanguageJob {
         let market = Market { client, buyer: client.own_account(buyer).await?, options };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
+        options.verifier_query().warn_if_ignored(client).await?;
         let limits = SpendingLimits {
             total: options.total_limit.as_deref().map(money::parse_mai).transpose()?,
             duration_s: options.duration_s,
@@ -153,9 +171,9 @@ pub(super) fn requested_mode(
     }
 }
 
-// The disk space that a job needs depends on its rounds or segments, and these depend on the
-// machines. Both plans therefore start with a low demand, and search again whenever the planned job
-// needs more. The demand only grows and a job's size is limited, so the loops end.
+// The disk space and the rental time that a job needs depend on its machines. Both plans therefore
+// start with a low demand, and search again whenever the planned job needs more. The disk space only
+// grows and is limited, and each further duration excludes an offer, so the loops end.
 impl Market<'_> {
     /// Plans training in rounds on machines of similar speed.
     async fn plan_rounds(
@@ -164,17 +182,17 @@ impl Market<'_> {
         reason: Vec<String>,
         limits: &SpendingLimits,
     ) -> Result<RentalPlan> {
-        let mut supply = self.supply(planner.spec, disk_gib(planner.spec)).await?;
+        let mut supply = self.supply(planner.spec, Demand::of(planner.spec)).await?;
         loop {
-            let selection = MachineSelection::select(supply.offers.clone(), self.options.machines);
+            let (offers, machines) = (supply.offers.clone(), self.options.machines);
+            let selection = MachineSelection::select(offers, &supply.verifiers, machines);
             let Some(selection) = selection else { return Err(self.shortage(&supply).await?) };
             let proposal = planner.propose(selection)?;
-            let needed_gib = disk_gib(&proposal.spec);
-            if needed_gib <= supply.disk_gib {
-                let choice = Choice { proposal, reason, predicted: PredictedTimes::default() };
-                return RentalPlan::of(choice, &supply.order_query(), limits);
+            let choice =
+                Choice { proposal, reason: reason.clone(), predicted: PredictedTimes::default() };
+            if let Some(plan) = self.conclude(choice, &mut supply, limits).await? {
+                return Ok(plan);
             }
-            supply = self.supply(planner.spec, needed_gib).await?;
         }
     }
 
@@ -186,54 +204,112 @@ impl Market<'_> {
         rounds: Option<&RoundsPlanner<'_>>,
         limits: &SpendingLimits,
     ) -> Result<RentalPlan> {
-        let mut for_steps = self.supply(steps.spec, disk_gib(steps.spec)).await?;
+        let mut for_steps = self.supply(steps.spec, Demand::of(steps.spec)).await?;
         let mut for_rounds = match rounds {
-            Some(planner) => Some(self.supply(planner.spec, disk_gib(planner.spec)).await?),
+            Some(planner) => Some(self.supply(planner.spec, Demand::of(planner.spec)).await?),
             None => None,
         };
         loop {
             let choice = choice::choose(
                 (steps, &for_steps.offers),
-                rounds.zip(for_rounds.as_ref().map(|supply| &supply.offers[..])),
+                rounds
+                    .zip(for_rounds.as_ref())
+                    .map(|(planner, supply)| (planner, &supply.offers[..], &supply.verifiers[..])),
                 self.options.machines,
                 limits,
             );
             let Some(choice) = choice.filter(|choice| choice.predicted.step_s.is_some()) else {
                 return Err(self.shortage(&for_steps).await?);
             };
-            let spec = &choice.proposal.spec;
             let supply = match &mut for_rounds {
-                Some(supply) if !spec.sync.is_step() => supply,
+                Some(supply) if !choice.proposal.spec.sync.is_step() => supply,
                 _ => &mut for_steps,
             };
-            if disk_gib(spec) <= supply.disk_gib {
-                return RentalPlan::of(choice, &supply.order_query(), limits);
+            if let Some(plan) = self.conclude(choice, supply, limits).await? {
+                return Ok(plan);
             }
-            *supply = self.supply(spec, disk_gib(spec)).await?;
         }
     }
 
-    async fn supply(&self, spec: &TrainingSpec, disk_gib: u64) -> Result<Supply> {
-        let requirements = Requirement::all(spec, disk_gib, self.options)?;
-        let listings = self.search(&requirements).await?;
-        let offers = cheapest_per_machine(&listings).into_iter().filter_map(candidate).collect();
-        Ok(Supply { disk_gib, requirements, offers })
+    /// Returns the plan of a choice if all of the supply meets its demand. Otherwise the supply is
+    /// narrowed, and the choice has to be made again.
+    async fn conclude(
+        &self,
+        choice: Choice,
+        supply: &mut Supply,
+        limits: &SpendingLimits,
+    ) -> Result<Option<RentalPlan>> {
+        let (spec, mut demand) = (choice.proposal.spec.clone(), supply.demand.clone());
+        if disk_gib(&spec) > demand.disk_gib {
+            demand.disk_gib = disk_gib(&spec);
+        } else {
+            let verifiers = self.options.verifier_query();
+            let plan = RentalPlan::of(choice, &supply.order_query(), verifiers, limits)?;
+            let duration_s = plan.order.duration_s;
+            if supply.offered.iter().all(|offered| offered.allows(duration_s)) {
+                return Ok(Some(plan));
+            }
+            demand.durations_s.push(duration_s);
+        }
+        *supply = self.supply(&spec, demand).await?;
+        Ok(None)
     }
 
-    /// Returns other owners' offers that meet the requirements.
-    async fn search(&self, requirements: &[Requirement]) -> Result<Vec<v1::Listing>> {
-        let others = format!("owner != \"{}\"", hex::encode(&self.buyer));
-        let query = match requirements {
-            [] => others,
-            _ => format!("{} && {others}", Requirement::query(requirements)),
+    async fn supply(&self, spec: &TrainingSpec, demand: Demand) -> Result<Supply> {
+        let mut requirements = Requirement::all(spec, demand.disk_gib, self.options)?;
+        requirements.extend(demand.durations_s.iter().copied().map(Requirement::Duration));
+        let offered = self.search(&requirements).await?;
+        let offers = offered.iter().filter_map(candidate).collect();
+        let mut verifiers = Vec::new();
+        if !spec.sync.is_step() {
+            let query = self.options.verifier_query();
+            let eligible = self.search_verifiers(&requirements, query.text()).await?;
+            verifiers.extend(eligible.iter().filter_map(candidate));
+        }
+        Ok(Supply { demand, requirements, offered, offers, verifiers })
+    }
+
+    /// Returns the best-value offers that meet the requirements, cheapest first.
+    async fn search(&self, requirements: &[Requirement]) -> Result<Vec<OfferedMachine>> {
+        let conditions = requirements.iter().map(Requirement::alone);
+        let search = OfferSearch::new(&self.buyer, Ranking::Value, conditions);
+        let mut offered = self.client.search_offers(&search).await?.machines;
+        offered.sort_by_key(|of| (of.price(), of.offer.made_ms));
+        Ok(offered)
+    }
+
+    /// Returns the offers that match `query` and could verify a job with these requirements.
+    async fn search_verifiers(
+        &self,
+        requirements: &[Requirement],
+        query: &str,
+    ) -> Result<Vec<OfferedMachine>> {
+        let needed = requirements.iter().filter(|each| each.binds_verifiers()).cloned();
+        self.search(&needed.chain([Requirement::Query(query.to_owned())]).collect::<Vec<_>>()).await
+    }
+
+    /// Returns the refusal of a job whose machines have one owner, if only the user's queries keep
+    /// other owners from verifying it.
+    async fn lack_of_verifiers(&self, supply: &Supply) -> Result<Option<Error>> {
+        let query = self.options.verifier_query();
+        let Some(member) = supply.offered.first().filter(|_| count_owners(&supply.offered) == 1)
+        else {
+            return Ok(None);
         };
-        let search = v1::SearchOffersRequest {
-            query,
-            per_page: OFFERS_CONSIDERED,
-            buyer: self.buyer.clone(),
-            ..Default::default()
-        };
-        Ok(ask!(self.client, market_client::MarketClient.search_offers, search.clone())?.listings)
+        let is_step = supply.requirements.contains(&Requirement::StepSync);
+        if !member.has_verifier_in(&self.search_verifiers(&supply.requirements, "").await?) {
+            return Ok(None);
+        }
+        if is_step && query.placement().is_some() {
+            let reason = "with --sync step the machines verify each other, so --where must admit \
+                          two owners, but it admits only one";
+            return Ok(Some(Error::refused(reason).named("no_machines").with_hint(
+                ": widen --where, or use --sync rounds and name other verifiers with \
+                 `--verifiers QUERY`",
+            )));
+        }
+        let eligible = self.search_verifiers(&supply.requirements, query.text()).await?;
+        Ok((!is_step && !member.has_verifier_in(&eligible)).then(|| query.refusal()))
     }
 
     /// Applies the requirements one after another, and returns a refusal that describes the first
@@ -244,10 +320,12 @@ impl Market<'_> {
         let mut offered = self.search(&[]).await?;
         for (index, requirement) in supply.requirements.iter().enumerate() {
             let passing = self.search(&supply.requirements[..=index]).await?;
-            if listed_owners(&passing).len() < owners {
-                return Ok(requirement.shortage(owners, &offered, &passing));
+            if count_owners(&passing) < owners {
+                let is_users = matches!(requirement, Requirement::Query(_));
+                let lack = if is_users { self.lack_of_verifiers(supply).await? } else { None };
+                return Ok(lack.unwrap_or_else(|| requirement.shortage(owners, &offered, &passing)));
             }
-            let machines = cheapest_per_machine(&passing).len();
+            let machines = passing.len();
             if machines < needed {
                 let condition = Requirement::query([requirement]);
                 return Ok(no_machines(format!(
@@ -256,6 +334,10 @@ impl Market<'_> {
                 )));
             }
             offered = passing;
+        }
+        let query = self.options.verifier_query();
+        if self.options.machines == Some(1) && query.is_restricted() {
+            return Ok(query.refusal());
         }
         Ok(no_machines(match self.options.machines {
             Some(0) => "a training job needs at least 1 machine".to_owned(),
@@ -270,20 +352,20 @@ impl Supply {
     }
 }
 
-fn candidate(listing: &v1::Listing) -> Option<Candidate> {
-    let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
+fn candidate(offered: &OfferedMachine) -> Option<Candidate> {
+    let machine = &offered.machine;
     let speed = split_speed(machine)?;
     let has_local_cpu = machine
         .inventory
         .as_ref()
         .is_some_and(|inventory| work::is_local_cpu(&inventory.cpu_model));
     let is_gpu = machine.features.as_ref().is_some_and(|features| features.models_on_gpu);
-    let price = money::units(&offer.price_per_hour);
     let round_trip_us =
         if machine.round_trip_us == 0 { DEFAULT_ROUND_TRIP_US } else { machine.round_trip_us };
     (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
-        owner: offer.party().to_vec(),
-        price,
+        id: machine.id.clone(),
+        owner: offered.owner().to_vec(),
+        price: offered.price(),
         speed: speed.ops_per_s,
         gain: match is_gpu {
             true => work::GPU_GAIN,

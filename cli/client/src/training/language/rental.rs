@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     Error, Result, duration,
-    format::{count, speed},
+    format::{count, short_id, speed},
+    market::VerifierQuery,
     money::{mai, parse_mai},
 };
 use matrixai_proto::v1;
@@ -20,6 +21,8 @@ use matrixai_protocol::spec::TrainingSpec;
 /// `RENTAL_S_MIN` seconds. If the rental expires, the training job ends early.
 const DURATION_FACTOR: u64 = 3;
 const RENTAL_S_MIN: u64 = 600;
+/// The maximum number of machines that a line of the summary names.
+const NAMED_MAX: usize = 4;
 
 /// The mode, machines, time and cost of a language model's training job, as planned by
 /// [`LanguageJob::plan`](super::LanguageJob::plan).
@@ -37,6 +40,8 @@ pub struct RentalPlan {
     pub reserved: u128,
     /// The predicted times of the alternatives that the planner compared.
     pub predicted: PredictedTimes,
+    /// The conditions for the machines that verify the job.
+    pub verifiers: VerifierQuery,
     reason: Vec<String>,
     selection: MachineSelection,
 }
@@ -44,7 +49,12 @@ pub struct RentalPlan {
 impl RentalPlan {
     /// Builds the order for the chosen proposal. `query` holds the job's requirements, apart from
     /// the speed.
-    pub(super) fn of(choice: Choice, query: &str, limits: &SpendingLimits) -> Result<Self> {
+    pub(super) fn of(
+        choice: Choice,
+        query: &str,
+        verifiers: VerifierQuery,
+        limits: &SpendingLimits,
+    ) -> Result<Self> {
         let Choice { proposal, reason, predicted } = choice;
         let expected_s = proposal.expected.seconds as u64;
         let worst_s = expected_s.max(proposal.worst_s as u64);
@@ -76,7 +86,51 @@ impl RentalPlan {
             start_deadline_s: 0,
             query: format!("{query} && speed.fgemm >= {}", selection.required_speed),
         };
-        Ok(Self { spec, order, expected_s, expected_cost, reserved, predicted, reason, selection })
+        Ok(Self {
+            spec,
+            order,
+            expected_s,
+            expected_cost,
+            reserved,
+            predicted,
+            verifiers,
+            reason,
+            selection,
+        })
+    }
+
+    /// Returns the id and the hourly price in minor units of each machine that would train now.
+    pub fn machines(&self) -> Vec<(&[u8], u128)> {
+        self.selection.members.iter().map(|member| (member.id.as_slice(), member.price)).collect()
+    }
+
+    /// Returns the same for the further machines that may be paid to verify the job.
+    pub fn verifying_machines(&self) -> Vec<(&[u8], u128)> {
+        self.selection.non_members.iter().map(|other| (other.id.as_slice(), other.price)).collect()
+    }
+
+    /// Names the machines that would be paid.
+    fn payee_lines(&self) -> Vec<String> {
+        let list = |machines: Vec<(&[u8], u128)>| {
+            let named = machines.iter().take(NAMED_MAX);
+            let named: Vec<String> =
+                named.map(|(id, price)| format!("{} at {}", short_id(id), mai(*price))).collect();
+            let more = machines.len() - named.len();
+            let more = if more > 0 { format!(", and {more} more") } else { String::new() };
+            format!("{} MAI an hour{more}", named.join(", "))
+        };
+        let mut lines = vec![summary::line("Trainers", &list(self.machines()))];
+        let others = self.verifying_machines();
+        let mut verifiers =
+            if others.is_empty() { "the trainers themselves".to_owned() } else { list(others) };
+        if !self.spec.sync.is_step() {
+            verifiers += &match self.verifiers.is_restricted() {
+                true => format!(", or other offered machines with `{}`", self.verifiers.text()),
+                false => ", or any other offered machine".to_owned(),
+            };
+        }
+        lines.push(summary::line("Verifiers", &verifiers));
+        lines
     }
 
     /// Explains why the planner chose this mode and number of machines. Returns `None` if the
@@ -114,7 +168,7 @@ impl RentalPlan {
             ),
             "          `train --here` keeps data and model on this machine".to_owned(),
         ];
-        reason.chain(work).chain(terms).collect()
+        reason.chain(work).chain(self.payee_lines()).chain(terms).collect()
     }
 
     /// Describes the machines and the proof of a step-synchronous job.

@@ -2,13 +2,13 @@
 //! that does not meet them.
 
 use crate::{
-    Error, Result,
+    Error, Result, duration,
     format::count,
-    money::{mai, parse_mai, units},
+    market::{self, OfferedMachine, Owned},
+    money::{mai, parse_mai},
     training::{RentalOptions, split_speed},
 };
 use matrixai_language::rounds::delta;
-use matrixai_proto::v1;
 use matrixai_protocol::{spec::TrainingSpec, steps::UNVERIFIED_SEGMENTS_MAX};
 use std::collections::BTreeSet;
 
@@ -27,8 +27,13 @@ pub(super) enum Requirement {
     DiskGib(u64),
     /// The maximum price per hour, in minor units of money.
     Price(u128),
+    /// The offer allows a rental of this many seconds.
+    Duration(u64),
     /// The buyer's own query.
     Query(String),
+    /// The buyer's query for verifiers, which binds all members of a step-synchronous job, because
+    /// they verify each other.
+    Verifier(String),
     /// The worker supports step-synchronous training.
     StepSync,
     /// The worker supports decoder features and GGUF files.
@@ -53,14 +58,17 @@ impl Requirement {
         let mut all =
             vec![Self::Measured, Self::Fma, Self::MemoryGib(memory_gib), Self::DiskGib(disk_gib)];
         all.extend(options.price_limit.as_deref().map(parse_mai).transpose()?.map(Self::Price));
-        all.extend(options.query.clone().map(Self::Query));
+        let queries = options.verifier_query();
+        all.extend(queries.placement().map(|query| Self::Query(query.to_owned())));
+        let binds_members = spec.sync.is_step() && queries.is_restricted();
+        let verifiers = queries.explicit().filter(|_| binds_members);
+        all.extend(verifiers.map(|query| Self::Verifier(query.to_owned())));
         all.extend(language.needs_current_workers().then_some(Self::DecoderFeatures));
         all.extend(spec.sync.is_step().then_some(Self::StepSync));
         Ok(all)
     }
 
-    /// Returns a market query for all of these requirements. The buyer's query comes first, so that
-    /// the column in a syntax error is close to the one that the buyer wrote.
+    /// Returns a market query for all of these requirements. The buyer's query comes first.
     pub(super) fn query<'a>(requirements: impl IntoIterator<Item = &'a Self>) -> String {
         let mut sorted: Vec<&Self> = requirements.into_iter().collect();
         sorted.sort_by_key(|requirement| !matches!(requirement, Self::Query(_)));
@@ -68,19 +76,36 @@ impl Requirement {
     }
 
     /// Whether the order's query must state this requirement. The ledger adds the conditions on the
-    /// worker itself, and the order's minimum speed implies a measurement.
+    /// worker and the duration itself, and the order's minimum speed implies a measurement.
     pub(super) const fn belongs_in_order(&self) -> bool {
-        !matches!(self, Self::Measured | Self::Fma | Self::StepSync | Self::DecoderFeatures)
+        !matches!(
+            self,
+            Self::Measured | Self::Fma | Self::StepSync | Self::DecoderFeatures | Self::Duration(_)
+        )
+    }
+
+    /// Whether a machine must meet this requirement to verify a job in rounds without being a member.
+    pub(super) const fn binds_verifiers(&self) -> bool {
+        !matches!(self, Self::DiskGib(_) | Self::Duration(_) | Self::Query(_) | Self::Verifier(_))
+    }
+
+    /// Returns the requirement as a query of its own, in which the buyer's text is unchanged.
+    pub(super) fn alone(&self) -> String {
+        match self {
+            Self::Query(query) | Self::Verifier(query) => query.clone(),
+            _ => self.condition(),
+        }
     }
 
     fn condition(&self) -> String {
         match self {
+            Self::Duration(seconds) => market::allows_duration(*seconds),
             Self::Measured => "speed.fgemm > 0".to_owned(),
             Self::Fma => "fma == \"yes\"".to_owned(),
             Self::MemoryGib(gib) => format!("ram >= {gib}GiB"),
             Self::DiskGib(gib) => format!("disk >= {gib}GiB"),
             Self::Price(price) => format!("price <= {}", mai(*price)),
-            Self::Query(query) => format!("({query})"),
+            Self::Query(query) | Self::Verifier(query) => format!("({query})"),
             Self::DecoderFeatures => "decoder_features == \"yes\"".to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
         }
@@ -91,15 +116,12 @@ impl Requirement {
     pub(super) fn shortage(
         &self,
         needed: usize,
-        offered: &[v1::Listing],
-        passing: &[v1::Listing],
+        offered: &[OfferedMachine],
+        passing: &[OfferedMachine],
     ) -> Error {
-        let owners = listed_owners(passing);
+        let owners: BTreeSet<&[u8]> = passing.iter().map(Owned::owner).collect();
         // Only a machine of a further owner would relieve the shortage.
-        let others = offered.iter().filter_map(|listing| {
-            let offer = listing.offer.as_ref().filter(|offer| !owners.contains(offer.party()))?;
-            Some((offer, listing.machine.as_ref()?))
-        });
+        let others = offered.iter().filter(|of| !owners.contains(of.owner()));
         let all = count(offered.len() as u64, "offered machine");
         let nearest = |superlative: &str, value: String| match owners.len() {
             0 => format!("the {superlative} of the {all} {value}"),
@@ -120,7 +142,7 @@ impl Requirement {
         };
         let reason = match self {
             Self::Measured => {
-                let unmeasured = offered.iter().filter_map(|listing| listing.machine.as_ref());
+                let unmeasured = offered.iter().map(|of| &of.machine);
                 let unmeasured = unmeasured
                     .filter(|machine| split_speed(machine).is_none_or(|speed| speed.provisional));
                 let waiting = match unmeasured.count() {
@@ -136,8 +158,7 @@ impl Requirement {
             }
             Self::Fma => format!("the job needs CPUs with fused multiply-add (FMA); {too_few}"),
             Self::MemoryGib(gib) => {
-                let sizes = others.filter_map(|(_, machine)| machine.inventory.as_ref());
-                let largest = sizes.map(|inventory| inventory.ram_bytes).max().unwrap_or(0);
+                let largest = others.map(OfferedMachine::ram_bytes).max().unwrap_or(0);
                 // Rounding down keeps a size that is slightly too small from looking sufficient.
                 let has =
                     format!("has {} GiB", (largest as f64 / GIB as f64 * 10.0).floor() / 10.0);
@@ -145,21 +166,30 @@ impl Requirement {
             }
             Self::DiskGib(gib) => {
                 // An offer that states no disk space includes the whole disk.
-                let sizes = others.filter_map(|(offer, machine)| match offer.disk_gib {
-                    0 => Some(machine.inventory.as_ref()?.disk_bytes / GIB),
-                    offered => Some(offered.into()),
-                });
+                let sizes =
+                    others.filter_map(|OfferedMachine { offer, machine }| match offer.disk_gib {
+                        0 => Some(machine.inventory.as_ref()?.disk_bytes / GIB),
+                        offered => Some(offered.into()),
+                    });
                 let largest = sizes.max().unwrap_or(0);
                 let has = format!("has {largest} GiB");
                 format!("the job needs {gib} GiB of disk space; {}", nearest("largest", has))
             }
             Self::Price(price) => {
-                let lowest = others.map(|(offer, _)| units(&offer.price_per_hour)).min();
+                let lowest = others.map(OfferedMachine::price).min();
                 let costs = format!("costs {} MAI", mai(lowest.unwrap_or(0)));
                 let nearest = nearest("cheapest", costs);
                 format!("the job may pay {} MAI an hour for a machine; {nearest}", mai(*price))
             }
             Self::Query(query) => format!("the job needs machines with `{query}`; {too_few}"),
+            Self::Verifier(query) => format!(
+                "with --sync step the machines verify each other, so all must match both --where \
+                 and `--verifiers QUERY`, unlike with --sync rounds; with `{query}`, {too_few}"
+            ),
+            Self::Duration(seconds) => format!(
+                "the job rents its machines for {}, which --for changes; {too_few}",
+                duration::format_approx(*seconds)
+            ),
             Self::DecoderFeatures => {
                 format!("the job needs workers of a version that supports this model; {too_few}")
             }
@@ -177,19 +207,6 @@ pub(super) fn no_machines(reason: String) -> Error {
     Error::refused(reason)
         .with_hint(": see `matrixai market list`, or train on this machine with --here")
         .named("no_machines")
-}
-
-/// Returns the distinct owners of these offers.
-pub(super) fn listed_owners(listings: &[v1::Listing]) -> BTreeSet<&[u8]> {
-    listings.iter().filter_map(|listing| Some(listing.offer.as_ref()?.party())).collect()
-}
-
-/// Returns each machine's cheapest offer, since a machine can be rented only once.
-pub(super) fn cheapest_per_machine(listings: &[v1::Listing]) -> Vec<&v1::Listing> {
-    let (mut all, mut machines) = (Vec::from_iter(listings), BTreeSet::new());
-    all.sort_by_key(|listing| listing.offer.as_ref().map(|offer| units(&offer.price_per_hour)));
-    all.retain(|listing| listing.offer.as_ref().is_some_and(|of| machines.insert(&of.machine)));
-    all
 }
 
 /// Returns the disk space that each member of a job needs, in GiB.
@@ -212,25 +229,25 @@ pub(super) fn disk_gib(spec: &TrainingSpec) -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use matrixai_proto::v1;
 
     /// Builds an offer whose memory and disk in GiB, and whose price in MAI, are all `size`.
-    fn listing(owner: u8, size: u32) -> v1::Listing {
+    fn offer(owner: u8, size: u32) -> OfferedMachine {
         let inventory = v1::Inventory { ram_bytes: u64::from(size) * GIB, ..Default::default() };
-        v1::Listing {
-            offer: Some(v1::Offer {
+        OfferedMachine {
+            offer: v1::Offer {
                 owner: vec![owner],
                 disk_gib: size,
                 price_per_hour: parse_mai(&size.to_string()).unwrap().to_string(),
                 ..Default::default()
-            }),
-            machine: Some(v1::Machine { inventory: Some(inventory), ..Default::default() }),
-            ..Default::default()
+            },
+            machine: v1::Machine { inventory: Some(inventory), ..Default::default() },
         }
     }
 
     #[test]
     fn a_shortage_names_the_requirement_and_the_nearest_offer() {
-        let offered = [listing(1, 8), listing(1, 6), listing(2, 4)];
+        let offered = [offer(1, 8), offer(1, 6), offer(2, 4)];
         for (requirement, passing, expected) in [
             (
                 Requirement::MemoryGib(19),

@@ -77,10 +77,11 @@ impl RoundsPlanner<'_> {
     pub(super) fn propose_to_match(
         &self,
         offered: &[Candidate],
+        verifiers: &[Candidate],
         machines: u32,
         examples: f64,
     ) -> Option<Proposal> {
-        let selection = MachineSelection::select(offered.to_vec(), Some(machines))?;
+        let selection = MachineSelection::select(offered.to_vec(), verifiers, Some(machines))?;
         let (steps, machines) = (examples / f64::from(self.spec.batch), f64::from(machines));
         let (short, long) = LONG_RUN_STEPS;
         let length = ((steps / machines - short) / (long - short)).clamp(0.0, 1.0);

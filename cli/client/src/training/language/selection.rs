@@ -24,6 +24,7 @@ const REPLACEMENT_PRICE_FACTOR: u128 = 2;
 /// An offered machine that could take part in the training job.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Candidate {
+    pub(super) id: Vec<u8>,
     /// The machine's owner, or the operator of the owner's pool, which counts as one owner.
     pub(super) owner: Vec<u8>,
     /// The machine's price per hour, in minor units of money.
@@ -74,14 +75,18 @@ pub(super) struct MachineSelection {
 
 impl MachineSelection {
     /// Selects machines for rounds. Returns `None` if too few are offered or no machine of a second
-    /// owner could verify them.
-    pub(super) fn select(mut offered: Vec<Candidate>, machines: Option<u32>) -> Option<Self> {
+    /// owner could verify them. `verifiers` are the machines that may verify without being members.
+    pub(super) fn select(
+        mut offered: Vec<Candidate>,
+        verifiers: &[Candidate],
+        machines: Option<u32>,
+    ) -> Option<Self> {
         offered.sort_by_key(|candidate| candidate.price);
         if let Some(machines) = machines {
-            return Self::best(&offered, machines as usize);
+            return Self::best(&offered, verifiers, machines as usize);
         }
         let selections: Vec<Self> = (1..=DEFAULT_MACHINES_MAX)
-            .filter_map(|machines| Self::best(&offered, machines as usize))
+            .filter_map(|machines| Self::best(&offered, verifiers, machines as usize))
             .collect();
         let fastest = selections.iter().map(Self::speed).fold(0.0, f64::max);
         selections.into_iter().rfind(|selection| selection.speed() >= SPEED_FRACTION_MIN * fastest)
@@ -93,28 +98,34 @@ impl MachineSelection {
 
     /// Returns the selection that minimises cost times duration, so twice the speed may cost twice
     /// as much.
-    fn best(offered: &[Candidate], machines: usize) -> Option<Self> {
+    fn best(offered: &[Candidate], verifiers: &[Candidate], machines: usize) -> Option<Self> {
         let score = |selection: &Self| {
             selection.price_sum.max(1) as f64 / (selection.speed() * selection.speed())
         };
-        let selections = offered
-            .iter()
-            .filter_map(|slowest| Self::cheapest_with_speed(offered, machines, slowest.speed));
+        let selections = offered.iter().filter_map(|slowest| {
+            Self::cheapest_with_speed(offered, verifiers, machines, slowest.speed)
+        });
         selections.min_by(|a, b| score(a).total_cmp(&score(b)))
     }
 
     /// Selects the cheapest machines of at least `speed`, one per owner, as the market would.
-    fn cheapest_with_speed(offered: &[Candidate], machines: usize, speed: u64) -> Option<Self> {
-        let (mut members, mut others) = (Vec::<&Candidate>::new(), Vec::new());
-        for candidate in offered {
-            let is_new = members.iter().all(|member| member.owner != candidate.owner);
-            let takes_part = is_new && candidate.speed >= speed && members.len() < machines;
-            if takes_part { &mut members } else { &mut others }.push(candidate);
-        }
+    fn cheapest_with_speed(
+        offered: &[Candidate],
+        verifiers: &[Candidate],
+        machines: usize,
+        speed: u64,
+    ) -> Option<Self> {
+        let mut owners = BTreeSet::new();
+        let fast = offered.iter().filter(|of| of.speed >= speed && owners.insert(&of.owner));
+        let members: Vec<&Candidate> = fast.take(machines).collect();
         let most_expensive = *members.last().filter(|_| members.len() == machines)?;
-        let verifier = offered.iter().find(|candidate| candidate.owner != most_expensive.owner)?;
-        let price_limit = most_expensive.price.max(verifier.price);
-        others.retain(|candidate| candidate.price <= price_limit);
+        let independent =
+            members.iter().copied().chain(verifiers).filter(|of| of.owner != most_expensive.owner);
+        let price_limit = independent.map(|of| of.price).min()?.max(most_expensive.price);
+        let others = verifiers.iter().filter(|of| {
+            of.price <= price_limit && members.iter().all(|member| member.id != of.id)
+        });
+        let non_members = others.cloned().collect();
         let slowest = members.iter().map(|member| member.speed).min()?;
         Some(Self {
             machines: machines as u32,
@@ -123,7 +134,7 @@ impl MachineSelection {
             price_sum: members.iter().map(|member| member.price).sum(),
             price_limit,
             members: members.into_iter().cloned().collect(),
-            non_members: others.into_iter().cloned().collect(),
+            non_members,
         })
     }
 
@@ -203,7 +214,8 @@ mod tests {
 
     /// Builds offers from (owner, price, speed).
     fn candidates(offered: &[(u8, u128, u64)]) -> Vec<Candidate> {
-        let candidate = |&(owner, price, speed): &(u8, u128, u64)| Candidate {
+        let candidate = |(id, &(owner, price, speed)): (u8, &(u8, u128, u64))| Candidate {
+            id: vec![id],
             owner: vec![owner],
             price,
             speed,
@@ -212,12 +224,12 @@ mod tests {
             is_nearby: false,
             round_trip_s: 0.0,
         };
-        offered.iter().map(candidate).collect()
+        (0..).zip(offered).map(candidate).collect()
     }
 
     /// Selects for rounds, and returns (machine count, slowest speed, price limit).
     fn chosen(offered: &[(u8, u128, u64)], machines: Option<u32>) -> Option<(u32, u64, u128)> {
-        MachineSelection::select(candidates(offered), machines)
+        MachineSelection::select(candidates(offered), &candidates(offered), machines)
             .map(|selection| (selection.machines, selection.slowest, selection.price_limit))
     }
 
@@ -272,6 +284,18 @@ mod tests {
         let offered = [(1, 10, 100), (1, 10, 100), (1, 10, 100), (2, 30, 100)];
         assert_eq!(chosen(&offered, None), Some((2, 100, 30)));
         assert_eq!(chosen(&offered, Some(3)), None);
+    }
+
+    #[test]
+    fn a_single_member_needs_a_machine_that_may_verify() {
+        let all = candidates(&[(1, 10, 100), (2, 5, 100), (3, 30, 100)]);
+        let select = |verifiers: &[Candidate]| {
+            let selection = MachineSelection::select(all[..1].to_vec(), verifiers, None)?;
+            Some((selection.price_limit, selection.non_members))
+        };
+        assert_eq!(select(&all[..1]), None);
+        assert_eq!(select(&all[2..]), Some((30, all[2..].to_vec())));
+        assert_eq!(select(&all), Some((10, all[1..2].to_vec())));
     }
 
     #[test]

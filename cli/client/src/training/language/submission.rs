@@ -33,7 +33,7 @@ impl LanguageJob {
         spec.language.get_or_insert_default().papers = papers.into();
         let command = v1::SubmitTraining {
             name: self.name.clone(),
-            verifier_query: String::new(),
+            verifier_query: plan.verifiers.text().to_owned(),
             spec: Some(spec),
             order: Some(plan.order.clone()),
             vault: readers.vault(),

@@ -7,7 +7,9 @@ use super::{
     summary::{self, Summary, TrainingEstimate},
 };
 use crate::{
-    Client, Error, Result, text,
+    Client, Error, Result,
+    market::VerifierQuery,
+    text,
     training::InputReader,
     transfer::{Readers, Uploader},
 };
@@ -38,6 +40,8 @@ pub struct TableJob {
     pub spec: v1::TrainingSpec,
     /// The terms of the order that rents the machines.
     pub order: v1::OrderTerms,
+    /// A query that each verifier must match. The default is the order's query.
+    pub verifiers: Option<String>,
     /// The encoded dataset.
     pub(super) data: Vec<u8>,
     /// The description of the table; `None` for a plain file of integers.
@@ -115,7 +119,12 @@ impl TableJob {
     pub fn summary(&self) -> Option<String> {
         let estimate =
             TrainingEstimate { expected_s: self.expected_s, ..TrainingEstimate::default() };
-        self.table.as_ref().map(|table| table.text(&self.order, &estimate))
+        self.table.as_ref().map(|table| table.text(&self.order, &self.verifier_query(), &estimate))
+    }
+
+    /// Returns the conditions for the job's verifiers.
+    pub fn verifier_query(&self) -> VerifierQuery {
+        VerifierQuery::new(Some(&self.order.query), self.verifiers.as_deref())
     }
 
     /// Runs the workers' checks on the specification and the data.
@@ -137,7 +146,7 @@ impl TableJob {
         Uploader { client, signer, readers }.put(&self.data).await?;
         let command = v1::SubmitTraining {
             name: self.name.clone(),
-            verifier_query: String::new(),
+            verifier_query: self.verifier_query().text().to_owned(),
             spec: Some(self.spec.clone()),
             order: Some(self.order.clone()),
             vault: readers.vault(),
@@ -272,7 +281,7 @@ pub(super) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
         data,
         spec,
         order,
-
+        verifiers: file.order.verifiers.clone(),
         table: None,
         expected_s,
     })
@@ -293,7 +302,7 @@ fn from_dataset(file: &JobFile, dataset: PreparedTable, style: SettingStyle) -> 
         data: dataset.bytes,
         spec,
         order,
-
+        verifiers: file.order.verifiers.clone(),
         table: Some(table),
         expected_s,
     })

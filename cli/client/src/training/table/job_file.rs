@@ -141,6 +141,8 @@ pub(super) struct OrderSection {
     /// machine matches.
     #[serde(default, rename = "where")]
     pub(super) query: String,
+    /// A query that each verifier must match. The default is `where`, and `true` admits any machine.
+    pub(super) verifiers: Option<String>,
 }
 
 impl DataSection {

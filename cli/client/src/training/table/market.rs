@@ -4,10 +4,16 @@
 //! that belongs to neither its prover's owner nor the buyer. A training job therefore needs at
 //! least two owners, however few machines it rents.
 
-use super::estimate::Rate;
+use super::{
+    estimate::Rate,
+    job::TableJob,
+    options::TableJobOptions,
+    spec::{DEFAULT_MACHINES, MIN_DURATION_S},
+};
 use crate::{
-    Client, Error, Result, Signer, ask,
+    Client, Error, Result, Signer, ask, convert,
     format::count,
+    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners},
     money::{mai, units, wire_mai},
     text,
     training::split_speed,
@@ -16,9 +22,9 @@ use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
 use std::{collections::BTreeSet, time::Duration};
 
-pub(super) const OWNERS_MIN: u32 = 2;
-/// The number of market offers that are examined for the prediction, cheapest first.
-const OFFERS_MAX: u32 = 100;
+const OWNERS_MIN: u32 = 2;
+/// The number of enrolled machines that are examined for the prediction.
+const MACHINES_MAX: u32 = 100;
 /// How long to wait for a coordinator. The wait is short, because a table can also be planned
 /// without a cluster.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
@@ -34,7 +40,9 @@ const PARAMETER_BYTES: u64 = 16;
 pub struct MarketSnapshot {
     /// The offers whose machines satisfy the order's query.
     fitting: Offers,
-    /// Offers regardless of the query, since a machine that only replays need not fit it.
+    /// The offers whose machines may verify the job.
+    verifiers: Offers,
+    /// The offers regardless of any query.
     all: Offers,
     /// The owner and memory in bytes of each machine of other accounts that is in good standing;
     /// `None` if there are more machines than a coordinator lists.
@@ -54,20 +62,58 @@ struct Offers {
 
 #[derive(Debug, Clone)]
 pub(super) struct Candidate {
-    pub(super) offer: v1::Offer,
+    pub(super) offered: OfferedMachine,
     pub(super) rate: Rate,
-    ram_bytes: u64,
 }
 
 impl MarketSnapshot {
     /// Fetches the offers that match an order's query, and the buyer's balance. Returns `None` if
     /// no coordinator answers within five seconds, because a job can also be planned without a
-    /// market.
+    /// market. [`Self::for_job`] is more precise once the job is known.
     ///
     /// # Errors
     /// Fails if the coordinator rejects the query.
     pub async fn fetch(client: &Client, signer: &Signer, query: &str) -> Result<Option<Self>> {
-        let request = async { Self::query(client, client.own_account(signer).await?, query).await };
+        Self::within_wait(async {
+            Self::query(client, client.own_account(signer).await?, [query, query], None).await
+        })
+        .await
+    }
+
+    /// Fetches the market for [`TableJobOptions::fit_to_market`], before the table has been read. The
+    /// offers allow the options' rental time, or else the shortest default one.
+    ///
+    /// # Errors
+    /// Fails if the coordinator rejects the query.
+    pub async fn for_options(
+        client: &Client,
+        signer: &Signer,
+        options: &TableJobOptions,
+    ) -> Result<Option<Self>> {
+        let query = options.rental.query.as_deref().unwrap_or_default();
+        let duration_s = Some(options.rental.duration_s.unwrap_or(MIN_DURATION_S));
+        Self::within_wait(async {
+            Self::query(client, client.own_account(signer).await?, [query, query], duration_s).await
+        })
+        .await
+    }
+
+    /// Fetches the offers that could train or verify a job for its whole duration, and the buyer's
+    /// balance. Returns `None` if no coordinator answers within five seconds.
+    ///
+    /// # Errors
+    /// Fails if the coordinator rejects one of the job's queries.
+    pub async fn for_job(client: &Client, signer: &Signer, job: &TableJob) -> Result<Option<Self>> {
+        let (verifiers, duration_s) = (job.verifier_query(), Some(job.order.duration_s));
+        Self::within_wait(async {
+            verifiers.warn_if_ignored(client).await?;
+            let queries = [job.order.query.as_str(), verifiers.text()];
+            Self::query(client, client.own_account(signer).await?, queries, duration_s).await
+        })
+        .await
+    }
+
+    async fn within_wait(request: impl Future<Output = Result<Self>>) -> Result<Option<Self>> {
         match tokio::time::timeout(ANSWER_WAIT, request).await {
             Ok(Ok(market)) => Ok(Some(market)),
             Ok(Err(error)) if error.name() == "invalid_argument" => Err(error),
@@ -75,12 +121,18 @@ impl MarketSnapshot {
         }
     }
 
-    async fn query(client: &Client, buyer: Vec<u8>, query: &str) -> Result<Self> {
-        let fitting = Offers::query(client, &buyer, query).await?;
-        let all = if query.is_empty() {
-            fitting.clone()
-        } else {
-            Offers::query(client, &buyer, "").await?
+    async fn query(
+        client: &Client,
+        buyer: Vec<u8>,
+        [placement, verifiers]: [&str; 2],
+        duration_s: Option<u64>,
+    ) -> Result<Self> {
+        let fitting = Offers::query(client, &buyer, placement, duration_s).await?;
+        // A verifier is paid for its replays, so the duration of its offer does not matter.
+        let all = Offers::query(client, &buyer, "", None).await?;
+        let verifiers = match verifiers {
+            "" => all.clone(),
+            query => Offers::query(client, &buyer, query, None).await?,
         };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
@@ -90,7 +142,7 @@ impl MarketSnapshot {
             Err(error) if error.name() == "not_found" => 0,
             Err(error) => return Err(error),
         };
-        let request = v1::ListMachinesRequest { per_page: OFFERS_MAX, ..Default::default() };
+        let request = v1::ListMachinesRequest { per_page: MACHINES_MAX, ..Default::default() };
         let listed = ask!(client, market_client::MarketClient.list_machines, request)?;
         let is_complete = listed.total as usize <= listed.machines.len();
         let counts = |machine: &v1::Machine| {
@@ -102,6 +154,7 @@ impl MarketSnapshot {
         };
         Ok(Self {
             fitting,
+            verifiers,
             all,
             enrolled: is_complete
                 .then(|| listed.machines.into_iter().filter(counts).map(row).collect()),
@@ -111,16 +164,31 @@ impl MarketSnapshot {
     }
 
     /// The number of owners whose offers fit the query, if all offers are known.
-    pub(super) fn owners(&self) -> Option<u32> {
-        let owners: BTreeSet<_> =
-            self.fitting.candidates.iter().map(|candidate| candidate.offer.party()).collect();
-        self.fitting.is_complete.then_some(owners.len() as u32)
+    fn owners(&self) -> Option<u32> {
+        let owners = count_owners(self.fitting.candidates.iter().map(|of| &of.offered));
+        self.fitting.is_complete.then_some(owners as u32)
     }
 
     /// The machines that the order would get now: the cheapest of each owner. There may be fewer
     /// than it needs.
     pub(super) fn machines(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Vec<&Candidate> {
         self.fitting.matching(spec, order).take(order.machines as usize).collect()
+    }
+
+    /// Checks that a job's verifier query leaves a machine that could verify it.
+    ///
+    /// # Errors
+    /// Fails with the name `no_machines` if the job would get machines of only one owner, and the
+    /// query excludes every machine of the other owners.
+    pub fn check_verifiers(&self, job: &TableJob) -> Result<()> {
+        let (spec, order, query) = (convert::spec(&job.spec)?, &job.order, job.verifier_query());
+        // The members of a job verify each other.
+        let [only] = self.machines(&spec, order)[..] else { return Ok(()) };
+        let is_possible = |offers: &Offers| offers.can_verify(only, &spec, order);
+        if query.is_restricted() && !is_possible(&self.verifiers) && is_possible(&self.all) {
+            return Err(query.refusal());
+        }
+        Ok(())
     }
 
     /// Predicts a refusal for lack of machines or money, using the ledger's name for it.
@@ -160,15 +228,18 @@ impl MarketSnapshot {
     /// Describes the obstacle that currently keeps an order from producing a proven model, if there
     /// is one.
     pub(super) fn obstacle(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Option<String> {
-        let (then, offers, needed) = match self.machines(spec, order).len()
-            < order.machines as usize
-        {
-            true => ("It would wait", &self.fitting, order.machines),
-            false => ("Nobody could check it, so it would stay unproven", &self.all, OWNERS_MIN),
+        let members = self.machines(spec, order);
+        let (then, offers, needed) = match members[..] {
+            _ if members.len() < order.machines as usize => {
+                ("It would wait", &self.fitting, order.machines)
+            }
+            [only] if !self.verifiers.can_verify(only, spec, order) => {
+                ("Nobody could check it, so it would stay unproven", &self.verifiers, OWNERS_MIN)
+            }
+            _ => return None,
         };
-        let (taking, price) =
-            (offers.matching(spec, order).count() as u64, wire_mai(&order.price_limit));
-        (offers.is_complete && taking < needed.into()).then(|| {
+        let (taking, price) = (members.len() as u64, wire_mai(&order.price_limit));
+        offers.is_complete.then(|| {
             format!(
                 "{then}: it needs machines of {} besides you, but machines of only {} are offered \
                  for up to {price} MAI an hour.",
@@ -176,6 +247,17 @@ impl MarketSnapshot {
                 count(taking, "owner")
             )
         })
+    }
+}
+
+impl TableJobOptions {
+    /// Lowers the default number of machines to the number of owners on a small market, so that the
+    /// job does not wait for machines that do not exist.
+    pub fn fit_to_market(&mut self, market: &MarketSnapshot) {
+        // A query may select one owner on purpose, because the verifier need not be a member.
+        let least = if self.rental.query.is_some() { 1 } else { OWNERS_MIN };
+        let owners = market.owners().filter(|count| (least..DEFAULT_MACHINES).contains(count));
+        self.rental.machines = self.rental.machines.or(owners);
     }
 }
 
@@ -205,35 +287,32 @@ pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> 
 }
 
 impl Offers {
-    async fn query(client: &Client, buyer: &[u8], query: &str) -> Result<Self> {
-        let (query, sort) = (query.to_owned(), "price".to_owned());
-        let request = v1::SearchOffersRequest {
-            buyer: buyer.to_vec(),
-            query,
-            sort,
-            per_page: OFFERS_MAX,
-            ..Default::default()
+    async fn query(
+        client: &Client,
+        buyer: &[u8],
+        query: &str,
+        duration_s: Option<u64>,
+    ) -> Result<Self> {
+        let search = OfferSearch { duration_s, ..OfferSearch::new(buyer, Ranking::Price, [query]) };
+        let found = client.search_offers(&search).await?;
+        let measured = |offered: OfferedMachine| {
+            let speed = split_speed(&offered.machine).filter(|speed| !speed.provisional)?;
+            let rate = Rate { ops_per_s: speed.ops_per_s, price_per_hour: offered.price() };
+            Some(Candidate { offered, rate })
         };
-        let reply = ask!(client, market_client::MarketClient.search_offers, request)?;
-        let usable = |listing: v1::Listing| {
-            let machine = listing.machine?;
-            let ops_per_s = split_speed(&machine).filter(|speed| !speed.provisional)?.ops_per_s;
-            let offer = listing
-                .offer
-                .filter(|offer| offer.owner != buyer && offer.reserve_price.is_empty())?;
-            let rate = Rate { ops_per_s, price_per_hour: units(&offer.price_per_hour) };
-            Some(Candidate {
-                offer,
-                rate,
-                ram_bytes: machine.inventory.map_or(0, |has| has.ram_bytes),
-            })
-        };
-        let mut candidates: Vec<Candidate> =
-            reply.listings.into_iter().filter_map(usable).collect();
+        let mut candidates: Vec<_> = found.machines.into_iter().filter_map(measured).collect();
         // Sort the offers in the order that the ledger uses when it matches them.
-        candidates
-            .sort_by_key(|candidate| (candidate.rate.price_per_hour, candidate.offer.made_ms));
-        Ok(Self { candidates, is_complete: reply.total <= OFFERS_MAX })
+        candidates.sort_by_key(|of| (of.rate.price_per_hour, of.offered.offer.made_ms));
+        Ok(Self { candidates, is_complete: found.is_complete })
+    }
+
+    /// Returns whether the ledger could elect one of these machines to verify a member.
+    fn can_verify(&self, member: &Candidate, spec: &TrainingSpec, order: &v1::OrderTerms) -> bool {
+        self.candidates.iter().any(|Candidate { offered, rate }| {
+            offered.owner() != member.offered.owner()
+                && rate.price_per_hour <= units(&order.price_limit)
+                && offered.ram_bytes() >= memory_bytes(spec)
+        })
     }
 
     /// Iterates over each owner's first offer that would match the order.
@@ -245,11 +324,11 @@ impl Offers {
         let (memory_bytes, price_limit, duration_s) =
             (memory_bytes(spec), units(&order.price_limit), order.duration_s);
         let mut owners = BTreeSet::new();
-        self.candidates.iter().filter(move |Candidate { offer, rate, ram_bytes }| {
-            (offer.duration_min_s..=offer.duration_max_s).contains(&duration_s)
+        self.candidates.iter().filter(move |Candidate { offered, rate }| {
+            offered.allows(duration_s)
                 && rate.price_per_hour <= price_limit
-                && *ram_bytes >= memory_bytes
-                && owners.insert(offer.party().to_vec())
+                && offered.ram_bytes() >= memory_bytes
+                && owners.insert(offered.owner().to_vec())
         })
     }
 }

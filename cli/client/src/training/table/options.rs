@@ -1,9 +1,5 @@
 //! The options for training on a table without a job file.
 
-use super::{
-    market::{MarketSnapshot, OWNERS_MIN},
-    spec::DEFAULT_MACHINES,
-};
 use crate::{Error, Result, training::RentalOptions};
 use matrixai_tables::{DateOrder, PredictionTask};
 use serde_json::{Map, Value, json};
@@ -45,13 +41,6 @@ pub struct TableJobOptions {
 }
 
 impl TableJobOptions {
-    /// Lowers the default number of machines to the number of owners on a small market, so that the
-    /// job does not wait for machines that do not exist.
-    pub fn fit_to_market(&mut self, market: &MarketSnapshot) {
-        let owners = market.owners().filter(|count| (OWNERS_MIN..DEFAULT_MACHINES).contains(count));
-        self.rental.machines = self.rental.machines.or(owners);
-    }
-
     /// Builds the job file that is equivalent to these options, without the table's path and label.
     pub(super) fn to_job_file(&self) -> Result<toml::Table> {
         let section = |entries: Value| {
@@ -76,6 +65,7 @@ impl TableJobOptions {
             "order": section(json!({
                 "machines": rental.machines, "price_limit": rental.price_limit,
                 "duration_s": rental.duration_s, "where": rental.query,
+                "verifiers": rental.verifiers,
                 "total_limit": rental.total_limit.as_deref().unwrap_or(DEFAULT_TOTAL_LIMIT),
             })),
         });

@@ -66,6 +66,7 @@ impl TableJob {
         })?;
         let (spec, order) = (convert::spec(&self.spec)?, &self.order);
         let refusal = market::check_terms(&self.name, order)
+            .and_then(|()| market.map_or(Ok(()), |market| market.check_verifiers(self)))
             .and_then(|()| market.map_or(Ok(()), |market| market.check(&spec, order)))
             .err();
         let candidates = market
@@ -97,7 +98,7 @@ impl TableJob {
             ),
             (None, Some(_)) => obstacle,
         };
-        let summary = std::iter::once(table.text(order, &forecast))
+        let summary = std::iter::once(table.text(order, &self.verifier_query(), &forecast))
             .chain(remark)
             .collect::<Vec<_>>()
             .join("\n");
@@ -114,10 +115,10 @@ impl TableJob {
 }
 
 impl PlannedMachine {
-    fn of(Candidate { offer, rate, .. }: &Candidate) -> Self {
+    fn of(Candidate { offered, rate }: &Candidate) -> Self {
         Self {
-            id: offer.machine.clone(),
-            owner: offer.owner.clone(),
+            id: offered.offer.machine.clone(),
+            owner: offered.offer.owner.clone(),
             price_per_hour: rate.price_per_hour,
             ops_per_s: rate.ops_per_s,
         }

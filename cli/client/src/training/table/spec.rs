@@ -7,7 +7,7 @@ use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 
 /// The default number of machines and, below, the minimum default rental time.
 pub(super) const DEFAULT_MACHINES: u32 = 3;
-const MIN_DURATION_S: u64 = 600;
+pub(super) const MIN_DURATION_S: u64 = 600;
 /// The factor by which the default rental time exceeds the estimated training time.
 const DURATION_MARGIN: u64 = 5;
 /// The assumed speed of a typical machine, in operations per second, and, below, the fixed overhead

@@ -2,6 +2,7 @@
 
 use crate::{
     duration::format_approx,
+    market::VerifierQuery,
     money::{mai, wire_mai},
 };
 use matrixai_proto::v1;
@@ -32,11 +33,19 @@ pub(super) struct TrainingEstimate {
 
 impl Summary {
     /// Renders the table and the model, followed by machines, time and cost.
-    pub(super) fn text(&self, order: &v1::OrderTerms, estimate: &TrainingEstimate) -> String {
+    pub(super) fn text(
+        &self,
+        order: &v1::OrderTerms,
+        verifiers: &VerifierQuery,
+        estimate: &TrainingEstimate,
+    ) -> String {
         let mut lines = self.lines.clone();
         let mut line = |head: &str, text: &str| lines.push(labelled_line(head, text));
         line("machines", &format!("{}, each with a different owner", order.machines));
         estimate.machines.iter().for_each(|machine| line("", machine));
+        if verifiers.is_restricted() {
+            line("verifiers", &format!("other owners' machines with `{}`", verifiers.text()));
+        }
         let [expected, longest] = [estimate.expected_s, order.duration_s].map(format_approx);
         line("time", &format!("about {expected} once machines are found, {longest} at most"));
         if let Some(cost) = estimate.expected_cost {

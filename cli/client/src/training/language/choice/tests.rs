@@ -34,6 +34,7 @@ fn job(shape: [u32; 6], lora: bool, steps: u32, batch: u32) -> TrainingSpec {
 fn market(cores: &[f64], is_nearby: bool) -> Vec<Candidate> {
     let candidate = |(owner, cores): (u8, &f64)| Candidate {
         is_gpu: false,
+        id: vec![owner],
         owner: vec![owner],
         price: (1.2e6 * cores) as u128,
         speed: (45e9 * cores) as u64,
@@ -61,7 +62,7 @@ fn plan(
     let work = TrainingCost::of(spec.language().unwrap(), 0.63);
     let rounds = RoundsPlanner { spec, may_split_batch: false, work, options: &options };
     let steps = step_planner(&step_spec, machines).unwrap();
-    choose((&steps, offers), Some((&rounds, offers)), machines, limits)
+    choose((&steps, offers), Some((&rounds, offers, offers)), machines, limits)
 }
 
 fn chosen(spec: &TrainingSpec, offers: &[Candidate], machines: Option<u32>) -> (&'static str, u32) {
