@@ -6,7 +6,11 @@ use crate::{
     plan::{BILLED_S_MIN, Plan},
 };
 use matrixai_answers::hashes::{reported_answers, request_hash};
-use matrixai_client::{Error, JobState, Result, ask, format::short_id};
+use matrixai_client::{
+    Error, JobState, Result, ask,
+    format::short_id,
+    market::{Owned, any_machine},
+};
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{
     Hash,
@@ -61,7 +65,13 @@ pub(crate) async fn submit(
     if !terms.uses_own_machines {
         checks.share_e6 = plan.workload.share_e6();
         let expires_ms = buyer.client.ledger_ms().await? + ORDER_WAIT_S * 1_000;
-        let order = v1::PlaceOrder { expires_ms, ..order_for(machines, budget, plan.fee_bp)? };
+        let rented = [machines.as_slice(), &plan.checking.verifiers].concat();
+        let order = v1::PlaceOrder { expires_ms, ..order_for(&rented, budget, plan.fee_bp)? };
+        // Any machine of the account could otherwise take tasks, even one that the user's query
+        // excludes. That query itself cannot be used, because only offers have a price.
+        if terms.verifiers.placement().is_some() || !plan.checking.verifiers.is_empty() {
+            job.query = any_machine(machines.iter().map(Owned::id));
+        }
         // The job must not wait for the account's next machines once its own rentals are over.
         job.within_s = (order.duration_s + 2 * ORDER_WAIT_S) as u32;
         job.rent = Some(order);
@@ -97,7 +107,7 @@ fn order_for(machines: &[Candidate], budget: u128, fee_bp: u32) -> Result<v1::Pl
         price_limit: prices.clone().max().unwrap_or(0).max(1).to_string(),
         total_limit: reserved(duration_s).max(1).to_string(),
         duration_s,
-        query: machines.iter().map(Candidate::condition).collect::<Vec<_>>().join(" || "),
+        query: any_machine(machines.iter().map(Owned::id)),
         away_s: AWAY_S,
         ..Default::default()
     })

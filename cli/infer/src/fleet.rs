@@ -74,6 +74,8 @@ pub(crate) enum FleetEvent {
 #[derive(Debug)]
 struct Rental {
     machine: Candidate,
+    /// Whether the machine was rented for checks and may not match the query for serving.
+    only_verifies: bool,
     /// The sender that keeps the stream of a machine open that is rented only for checks.
     for_checks: Option<mpsc::UnboundedSender<v1::ServingRequest>>,
 }
@@ -238,11 +240,16 @@ impl Fleet {
         let spare = self
             .open
             .iter_mut()
-            .find(|(_, of)| of.for_checks.is_some() && of.machine.ram_bytes >= memory_bytes);
+            .filter(|(_, of)| of.for_checks.is_some() && !of.only_verifies)
+            .find(|(_, of)| of.machine.ram_bytes >= memory_bytes);
         let (job, requests) = match spare.and_then(|(job, of)| Some((*job, of.for_checks.take()?)))
         {
             Some(spare) => spare,
-            None => self.rent(memory_bytes, planned.as_deref(), &[]).await?,
+            None => {
+                let mut candidates = self.buyer.candidates(&self.terms, memory_bytes).await?;
+                candidates.retain(|of| self.plan.verifying_owner.as_ref() != Some(&of.owner));
+                self.rent(candidates, memory_bytes, planned.as_deref()).await?
+            }
         };
         let machine = &self.open[&job].machine;
         let malformed = |_| Error::refused("the cluster has described a machine wrongly");
@@ -268,20 +275,18 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts a job on the best machine with this much memory whose owner is not excluded, and
-    /// opens its stream. Machines of new owners come first, because they can check the others.
+    /// Starts a job on the best of the candidates that has this much memory, and opens its stream.
+    /// Machines of new owners come first, because they can check the others.
     async fn rent(
         &mut self,
+        mut candidates: Vec<Candidate>,
         memory_bytes: u64,
         planned: Option<&[u8]>,
-        excluded: &[Vec<u8>],
     ) -> Result<([u8; 20], mpsc::UnboundedSender<v1::ServingRequest>)> {
-        let mut candidates = self.buyer.candidates(&self.terms, memory_bytes).await?;
         let used = || self.open.values().map(|rental| &rental.machine);
         candidates.retain(|of| {
             of.ram_bytes >= memory_bytes
                 && !self.distrusted.contains(&of.id)
-                && !excluded.contains(&of.owner)
                 && used().all(|other| other.id != of.id)
         });
         let is_planned =
@@ -353,17 +358,20 @@ impl Fleet {
         job: [u8; 20],
         machine: Candidate,
     ) -> mpsc::UnboundedSender<v1::ServingRequest> {
-        self.open.insert(job, Rental { machine, for_checks: None });
+        self.open.insert(job, Rental { machine, only_verifies: false, for_checks: None });
         let ((sender, requests), buyer, events) =
             (mpsc::unbounded_channel(), self.buyer.clone(), self.events.clone());
         let allowance = self.terms.listing.clone().map(|listing| {
             Allowance::new(job, (listing, self.plan.fee_bp), Rc::clone(&self.budget))
         });
+        let budget = Rc::clone(&self.budget);
         tokio::task::spawn_local(async move {
             let take = |reply| drop(events.send(FleetEvent::Reply(job, reply)));
             if let Err(reason) =
                 link::run(&buyer, job.into(), allowance.as_ref(), requests, take).await
             {
+                let is_unpaid = budget.borrow().ends(&job);
+                let reason = if is_unpaid { budget::UNPAID.to_owned() } else { reason };
                 events.send(FleetEvent::Lost(job, reason)).ok();
             }
         });
@@ -383,12 +391,16 @@ impl Fleet {
             if agreement.end_ms >= now_ms + RENEW_BEFORE_MS {
                 continue;
             }
-            let Some(rental) = self.open.get(agreement.order.as_slice()) else { continue };
+            let Some((job, rental)) = self.open.get_key_value(agreement.order.as_slice()) else {
+                continue;
+            };
             // A rental that cannot be renewed ends, and its machine is then replaced if possible.
-            if let Ok(duration_s) = self
-                .claim_rent(rental.machine.price(), 2 * RENEWAL_INTERVAL.as_secs(), TERM_S)
-                .await
-            {
+            let least_s = 2 * RENEWAL_INTERVAL.as_secs();
+            let claimed = self.claim_rent(rental.machine.price(), least_s, TERM_S).await;
+            if claimed.as_ref().is_err_and(budget::is_final) {
+                self.budget.borrow_mut().unrenewed.insert(*job);
+            } else if let Ok(duration_s) = claimed {
+                self.budget.borrow_mut().unrenewed.remove(job);
                 let renewal = v1::RenewAgreement {
                     agreement: agreement.id.clone(),
                     duration_s,
@@ -446,8 +458,21 @@ impl Fleet {
 
     /// Rents a machine for a waiting check, unless one that the ledger can elect is starting.
     async fn find_verifier(&mut self, memory_bytes: u64, involved: &[Vec<u8>]) -> Result<()> {
+        // A machine that serves matches `--where`, but need not match `--verifiers`.
+        let query = self.terms.among_hosts(self.terms.verifiers.text());
+        let has_own_query = self.terms.verifiers.explicit().is_some();
+        let eligible = match has_own_query && self.terms.verifiers.is_restricted() {
+            true => Some(self.buyer.held_machines(&query).await?),
+            false => None,
+        };
         let suits = |of: &Rental| {
-            of.machine.ram_bytes >= memory_bytes && !involved.contains(&of.machine.owner)
+            let is_eligible = of.only_verifies
+                || eligible
+                    .as_ref()
+                    .is_none_or(|all| all.iter().any(|other| other.id == of.machine.id));
+            is_eligible
+                && of.machine.ram_bytes >= memory_bytes
+                && !involved.contains(&of.machine.owner)
         };
         for job in self.jobs_where(suits) {
             if JobState::of(&self.buyer.client.job(&job).await?).is_open() {
@@ -456,8 +481,12 @@ impl Fleet {
             self.release(job, true).await?;
         }
         // Without a verifier the check ends as unchecked, which the ledger records.
-        if let Ok((job, requests)) = self.rent(memory_bytes, None, involved).await {
-            self.open.entry(job).and_modify(|rental| rental.for_checks = Some(requests));
+        let mut candidates = self.buyer.offered(&[&query], memory_bytes).await?;
+        candidates.retain(|machine| !involved.contains(&machine.owner));
+        if let Ok((job, requests)) = self.rent(candidates, memory_bytes, None).await
+            && let Some(rental) = self.open.get_mut(&job)
+        {
+            (rental.for_checks, rental.only_verifies) = (Some(requests), has_own_query);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
+    market::{OfferSearch, Owned, Ranking, VerifierQuery, all_of},
     money::units,
     training::{InputReader, language::Pretrained},
     transfer::{self, Readers},
@@ -25,8 +26,7 @@ const REPORT_GRACE_S: u32 = 2;
 const AT_ONCE_MAX: u64 = 16;
 /// The speed in operations per second that is assumed for a machine that has not been benchmarked.
 const SPEED_DEFAULT: u64 = 10_000_000_000;
-/// The maximum numbers of offers and of the account's jobs that are examined.
-const OFFERS_MAX: u32 = 100;
+/// The maximum number of the account's jobs that are examined.
 const JOBS_MAX: u32 = 1_000;
 
 /// Opens a stream to the only task of a job, waiting for it to start.
@@ -60,8 +60,10 @@ pub struct MarketTerms {
     pub name: String,
     /// The most that may be spent, in minor units, including fees.
     pub budget: Option<u128>,
-    /// A query that each machine must match.
+    /// A query that each answering machine must match, including conditions that the client adds.
     pub query: Option<String>,
+    /// The user's own queries, which bind the verifiers.
+    pub verifiers: VerifierQuery,
     pub machines: Option<u32>,
     pub stages: Option<u32>,
     /// Whether to use the machines that the account owns, borrows or rents already, and rent none.
@@ -93,6 +95,12 @@ impl MarketTerms {
         let wanted = self.query.take().map(|query| format!(" && ({query})")).unwrap_or_default();
         self.query = Some(format!("({}){wanted}", listing.terms.hosts));
         Ok(reader.with_listed_model(client.open_listed_model(listing).await?))
+    }
+
+    /// Restricts a query to the hosts of the model's listing, if it has one.
+    pub(crate) fn among_hosts(&self, query: &str) -> String {
+        let hosts = self.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
+        all_of(&[hosts, query])
     }
 }
 
@@ -187,6 +195,7 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
             verifier_wait_s: VERIFIER_WAIT_S,
         }),
         query: terms.query.clone().filter(|_| terms.uses_own_machines).unwrap_or_default(),
+        verifier_query: terms.verifiers.text().to_owned(),
         no_copies: requests == 0,
         // An answer takes seconds, so nothing is gained by waiting for a machine or for its tasks.
         no_notice: true,
@@ -207,15 +216,27 @@ pub(crate) struct Candidate {
     pub(crate) speed: u64,
     /// The machine's offer, or `None` if the buyer may use it without renting it.
     pub(crate) offer: Option<v1::Offer>,
+    /// Whether the buyer rents the machine already.
+    pub(crate) is_rented: bool,
+}
+
+impl Owned for Candidate {
+    fn id(&self) -> &[u8] {
+        &self.id
+    }
+
+    fn owner(&self) -> &[u8] {
+        &self.owner
+    }
 }
 
 impl Candidate {
     fn of(machine: v1::Machine, offer: Option<v1::Offer>) -> Self {
         let measured = machine.speeds.iter().find(|of| of.kernel == "fgemm" && of.ops_per_s > 0);
         let speed = measured.map_or(SPEED_DEFAULT, |of| of.ops_per_s);
-        let owner = machine.party().to_vec();
+        let (owner, is_rented) = (machine.party().to_vec(), !machine.agreement.is_empty());
         let ram_bytes = machine.inventory.map_or(0, |inventory| inventory.ram_bytes);
-        Self { id: machine.id, key: machine.key, owner, ram_bytes, speed, offer }
+        Self { id: machine.id, key: machine.key, owner, ram_bytes, speed, offer, is_rented }
     }
 
     /// Returns the machine's price in minor units per hour.
@@ -236,34 +257,38 @@ impl Buyer {
         terms: &MarketTerms,
         ram_bytes: u64,
     ) -> Result<Vec<Candidate>> {
+        let query = terms.query.as_deref().unwrap_or_default();
         if terms.uses_own_machines {
-            return self.own_machines(terms).await;
+            return self.held_machines(query).await;
         }
-        let wanted = terms.query.iter().map(|query| format!(" && ({query})")).collect::<String>();
-        let request = v1::SearchOffersRequest {
-            buyer: self.account.clone(),
-            query: format!("inference == \"yes\" && ram >= {}GiB{wanted}", ram_bytes >> 30),
-            sort: "price-per-speed".to_owned(),
-            per_page: OFFERS_MAX,
-            ..Default::default()
-        };
-        let listings =
-            ask!(self.client, market_client::MarketClient.search_offers, request)?.listings;
-        let is_eligible =
-            |offer: &v1::Offer| offer.reserve_price.is_empty() && offer.owner != self.account;
-        let candidate =
-            |of: v1::Listing| Some(Candidate::of(of.machine?, Some(of.offer.filter(is_eligible)?)));
-        Ok(listings.into_iter().filter_map(candidate).collect())
+        self.offered(&[query], ram_bytes).await
     }
 
-    async fn own_machines(&self, terms: &MarketTerms) -> Result<Vec<Candidate>> {
-        let arrays = vec![job_of(terms, [0; 16], [0; 32], 0)];
+    /// Returns the offered machines that match all queries, best value first. Those with less than
+    /// about `ram_bytes` may be left out.
+    pub(crate) async fn offered(&self, queries: &[&str], ram_bytes: u64) -> Result<Vec<Candidate>> {
+        let able = format!("inference == \"yes\" && ram >= {}GiB", ram_bytes >> 30);
+        let conditions = queries.iter().copied().chain([able.as_str()]);
+        let search = OfferSearch::new(&self.account, Ranking::Value, conditions);
+        let found = self.client.search_offers(&search).await?.machines;
+        Ok(found.into_iter().map(|of| Candidate::of(of.machine, Some(of.offer))).collect())
+    }
+
+    /// Returns the machines that the account owns, borrows or rents and that match a query, fastest
+    /// first.
+    pub(crate) async fn held_machines(&self, query: &str) -> Result<Vec<Candidate>> {
+        let terms = MarketTerms { name: "plan".to_owned(), ..MarketTerms::default() };
+        let job = job_of(&terms, [0; 16], [0; 32], 0);
+        let arrays = vec![v1::SubmitArray { query: query.to_owned(), ..job }];
         let request = v1::PlanArraysRequest { account: self.account.clone(), arrays };
         let planned = ask!(self.client, jobs_client::JobsClient.plan_arrays, request)?;
         if let Some(refusal) = planned.refusal.filter(|outcome| outcome.code != 0) {
             return Err(matrixai_client::rpc::refusal(&refusal));
         }
         let places: Vec<_> = planned.plans.into_iter().flat_map(|plan| plan.places).collect();
+        if places.is_empty() {
+            return Ok(Vec::new());
+        }
         let usable = |machine: &v1::Machine| places.iter().any(|place| place.machine == machine.id);
         let machines = self.client.list_machines().await?.into_iter().filter(usable);
         let mut all: Vec<_> = machines.map(|machine| Candidate::of(machine, None)).collect();

@@ -1,26 +1,29 @@
 //! Chooses the machines for a model, splits its layers among them if necessary, and estimates the
 //! time and the cost.
 
-use crate::market::{Buyer, Candidate, MarketTerms};
+use crate::{
+    checking::{Checking, short_ids},
+    market::{Buyer, Candidate, MarketTerms},
+    shortage::{EarlierRentals, shortage},
+};
 use matrixai_answers::{ModelShape, PinnedModel};
 use matrixai_client::{
     Error, Result,
     catalog::{CatalogListing, royalty_limit},
     duration,
     format::{self, count, short_id},
+    market::{OWNERS_WANTED, count_owners, owners_first, sole_verifying_owner},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
     money::{at_most, reserved_amount, rounded},
     spec::E6,
 };
-use std::{cmp::Reverse, collections::BTreeSet, ops::Range};
+use std::{cmp::Reverse, ops::Range};
 
 /// The maximum number of stages, and of machines that a batch rents by default.
 pub(crate) const STAGES_MAX: usize = 16;
 const MACHINES_DEFAULT_MAX: usize = 16;
-/// The number of owners that a dispute needs.
-const OWNERS_WANTED: usize = 3;
 /// The time in seconds for which a further machine must have work, which is twice the shortest
 /// billed time.
 const MACHINE_WORK_S: f64 = 120.0;
@@ -101,8 +104,12 @@ pub struct Plan {
     pub(crate) fee_bp: u32,
     /// The price of a listed model, with its unit.
     listed_price: Option<String>,
-    /// The number of owners whose machines can answer or check.
-    checking_owners: usize,
+    pub(crate) checking: Checking,
+    /// The only owner that may verify, whose machines must therefore not answer.
+    pub(crate) verifying_owner: Option<Vec<u8>>,
+    /// The account's other machines that may answer a part of a batch.
+    helpers: Vec<Candidate>,
+    earlier: EarlierRentals,
 }
 
 impl Placement {
@@ -160,10 +167,10 @@ impl Placement {
         let seconds = work.tokens as f64 * operations(model, &model.all_layers())
             / EFFICIENCY
             / all.first()?.speed as f64;
-        let least = OWNERS_WANTED.min(owners(&all));
+        let least = OWNERS_WANTED.min(count_owners(&all));
         let useful = ((seconds / MACHINE_WORK_S) as usize).clamp(least, MACHINES_DEFAULT_MAX);
         let default = if all[0].offer.is_some() { useful } else { all.len() };
-        let machines = choose(&all, wanted.map_or(default, |wanted| wanted as usize));
+        let machines = owners_first(&all, wanted.map_or(default, |wanted| wanted as usize));
         Some(Self { machines, stages: vec![model.all_layers()] })
     }
 
@@ -175,7 +182,7 @@ impl Placement {
         let costs = StageCosts::of(model);
         counts.take_while(|count| *count <= all.len()).find_map(|count| {
             costs
-                .best_order(choose(all, count))
+                .best_order(owners_first(all, count))
                 .or_else(|| costs.best_order(by_memory[..count].to_vec()))
         })
     }
@@ -190,6 +197,13 @@ impl Placement {
             if own < total && !self.is_staged() { share * own / (total - own) } else { 0.0 }
         };
         self.machines.iter().map(of_owner).fold(0.0, f64::max)
+    }
+
+    /// Returns the time in seconds for a workload's answers and their checks.
+    fn expected_s(&self, model: &PinnedModel, workload: Workload) -> u64 {
+        let share = f64::from(workload.share_e6()) / f64::from(E6);
+        let checked = (1.0 + share).max(self.checking_time(share));
+        (workload.tokens as f64 * checked / self.tokens_per_s(model)).ceil() as u64
     }
 
     fn tokens_per_s(&self, model: &PinnedModel) -> f64 {
@@ -213,8 +227,8 @@ impl Plan {
     /// for one stage.
     ///
     /// # Errors
-    /// Fails if too few machines can hold the model, or if the budget cannot pay for the shortest
-    /// rental of them.
+    /// Fails if too few machines can hold the model, if the user's query leaves no verifier, or if
+    /// the budget cannot pay for the shortest rental of the machines.
     pub async fn of(
         buyer: &Buyer,
         terms: &MarketTerms,
@@ -228,32 +242,63 @@ impl Plan {
         }
         let is_staged = !model.pieces.is_empty() && terms.stages != Some(1);
         let needed = model.memory_bytes(&model.all_layers());
-        let all = buyer
-            .candidates(terms, if is_staged { needed / STAGES_MAX as u64 } else { needed })
-            .await?;
-        let placement = match is_staged {
-            true => Placement::staged(model, &all, terms.stages),
-            false => Placement::whole(model, all.clone(), terms.machines, workload),
+        let ram_bytes = if is_staged { needed / STAGES_MAX as u64 } else { needed };
+        let all = buyer.candidates(terms, ram_bytes).await?;
+        let mut verifying_owner = None;
+        if let Some(query) = terms.verifiers.explicit().filter(|_| !terms.uses_own_machines) {
+            let eligible = buyer.offered(&[&terms.among_hosts(query)], ram_bytes).await?;
+            verifying_owner = sole_verifying_owner(&all, &eligible);
+        }
+        let place = |all: &[Candidate]| {
+            let may_answer = |of: &&Candidate| verifying_owner.as_ref() != Some(&of.owner);
+            let all: Vec<Candidate> = all.iter().filter(may_answer).cloned().collect();
+            match is_staged {
+                true => Placement::staged(model, &all, terms.stages),
+                false => Placement::whole(model, all, terms.machines, workload),
+            }
         };
-        let placement = placement.ok_or_else(|| shortage(terms, model, &all))?;
+        let Some(mut placement) = place(&all) else {
+            let is_reserved = |of: &Candidate| verifying_owner.as_ref() == Some(&of.owner);
+            let others: Vec<Candidate> = all.into_iter().filter(|of| !is_reserved(of)).collect();
+            return Err(shortage(buyer, terms, model, &others).await?);
+        };
+        // A short offer would end the whole order early, so it is taken only if no other will do.
+        let wanted_s = (BUDGET_FACTOR * placement.expected_s(model, workload)).max(BUDGET_S_MIN);
+        if placement.machines.iter().flat_map(|of| &of.offer).any(|of| of.duration_max_s < wanted_s)
+        {
+            let lasts = format!("rent_max >= {wanted_s}");
+            let queries = [terms.query.as_deref().unwrap_or_default(), &lasts];
+            let lasting = place(&buyer.offered(&queries, ram_bytes).await?);
+            let owners = count_owners(&placement.machines).min(2);
+            placement =
+                lasting.filter(|of| count_owners(&of.machines) >= owners).unwrap_or(placement);
+        }
+        let is_batch = workload.sequences > 0 && model.training.is_none();
+        let is_array_job = is_batch && !is_staged;
+        let stage_bytes = placement.stages.iter().map(|layers| model.memory_bytes(layers)).max();
+        let (provers, stage_bytes) = (&placement.machines, stage_bytes.unwrap_or(needed));
+        let checking = Checking::of(buyer, terms, provers, stage_bytes, is_array_job).await?;
+        let (mut helpers, mut earlier) = (Vec::new(), EarlierRentals::default());
+        if !terms.uses_own_machines {
+            earlier = EarlierRentals::of(buyer).await?;
+            if is_array_job
+                && terms.verifiers.placement().is_none()
+                && checking.verifiers.is_empty()
+            {
+                helpers = buyer.held_machines(&terms.among_hosts("")).await?;
+                helpers.retain(|machine| machine.ram_bytes >= needed);
+            }
+        }
         let fee_bp = buyer.client.policy().await?.fee_bp;
-        let cost = |seconds| reserved_amount(placement.price_per_hour(), seconds, fee_bp);
-        let tokens_per_s = placement.tokens_per_s(model);
-        let share = f64::from(workload.share_e6()) / f64::from(E6);
-        let checked = (1.0 + share).max(placement.checking_time(share));
-        let expected_s = (workload.tokens as f64 * checked / tokens_per_s).ceil() as u64;
-        let offers = placement.machines.iter().flat_map(|machine| &machine.offer);
+        let rented: Vec<&Candidate> = provers.iter().chain(&checking.verifiers).collect();
+        let price_per_hour = rented.iter().map(|machine| machine.price()).sum();
+        let cost = |seconds| reserved_amount(price_per_hour, seconds, fee_bp);
+        let (tokens_per_s, expected_s) =
+            (placement.tokens_per_s(model), placement.expected_s(model, workload));
+        let offers = rented.iter().flat_map(|machine| &machine.offer);
         let least_s = offers.map(|offer| offer.duration_min_s).fold(BILLED_S_MIN, u64::max);
         let royalty = |tokens| royalty_limit(terms.listing.as_slice(), tokens, fee_bp);
         let royalty_limit = royalty(workload.tokens_max);
-        let is_batch = workload.sequences > 0 && model.training.is_none();
-        // A batch is checked by its own machines, whereas a fleet rents verifiers when it needs them.
-        let fitting = all.into_iter().filter(|of| is_staged || of.ram_bytes >= needed);
-        let checking_owners = if is_batch && !is_staged {
-            owners(&placement.machines)
-        } else {
-            owners(&fitting.collect::<Vec<_>>())
-        };
         // A training repeats the step in which it loses a machine, and pays its royalty again.
         let repeats =
             if is_batch { 0 } else { royalty(REPEATED_TOKENS + workload.tokens_max / 10) };
@@ -265,7 +310,7 @@ impl Plan {
         // Each machine's share is rounded up separately.
         let least = cost(least_s + 1) + royalty_limit;
         if budget < least {
-            let machines = count(placement.machines.len() as u64, "machine");
+            let machines = count(rented.len() as u64, "machine");
             let royalty = if royalty_limit > 0 { " with the royalty" } else { "" };
             let text = format!(
                 "the shortest rental of {machines}{royalty} needs a budget of {} MAI",
@@ -287,8 +332,19 @@ impl Plan {
             price_per_million,
             fee_bp,
             listed_price: terms.listing.as_ref().map(CatalogListing::price_text),
-            checking_owners,
+            checking,
+            verifying_owner,
+            helpers,
+            earlier,
         })
+    }
+
+    /// Returns the id and the hourly price in minor units of each machine that is rented from the
+    /// start. Those that answer come before those that only verify.
+    #[must_use]
+    pub fn rentals(&self) -> Vec<(&[u8], u128)> {
+        let all = self.placement.machines.iter().chain(&self.checking.verifiers);
+        all.filter(|of| of.offer.is_some()).map(|of| (of.id.as_slice(), of.price())).collect()
     }
 
     /// Returns whether the model is sold by use.
@@ -301,7 +357,8 @@ impl Plan {
     #[must_use]
     pub fn describe(&self, model: &PinnedModel) -> Vec<(&'static str, String)> {
         let Placement { machines, stages } = &self.placement;
-        let (owners, is_rented) = (owners(machines), machines.iter().any(|of| of.offer.is_some()));
+        let (owners, is_rented) =
+            (count_owners(machines), machines.iter().any(|of| of.offer.is_some()));
         // The workload of a training counts each token several times, so its rates are not shown.
         let answers = model.training.is_none();
         let only_answering = |text: String| if answers { text } else { String::new() };
@@ -315,6 +372,12 @@ impl Plan {
                 format!("layers {} to {} on {id}, in {memory}", layers.start + 1, layers.end),
             ));
         }
+        lines.extend((stages.len() == 1).then(|| ("", short_ids(machines))));
+        if !self.helpers.is_empty() {
+            let ids = short_ids(&self.helpers);
+            lines.push(("", format!("and {ids}, which you have already, at no further cost")));
+        }
+        lines.extend(self.earlier.describe().map(|text| ("Note", text)));
         if self.workload.sequences > 0 {
             let (time, tokens) = (duration::format_approx(self.expected_s), self.workload.tokens);
             let tokens = only_answering(format!(" for about {tokens} tokens"));
@@ -341,7 +404,8 @@ impl Plan {
             ));
             return lines;
         }
-        let hourly = rounded(reserved_amount(self.placement.price_per_hour(), 3_600, self.fee_bp));
+        let price_per_hour = self.rentals().iter().map(|(_, price)| price).sum();
+        let hourly = rounded(reserved_amount(price_per_hour, 3_600, self.fee_bp));
         let per_million = rounded(self.price_per_million);
         let per_token = format!(", or {per_million} MAI per million tokens at full load");
         lines.push(("Price", format!("{hourly} MAI an hour{}", only_answering(per_token))));
@@ -354,68 +418,21 @@ impl Plan {
         ));
         let share_e6 =
             if self.workload.sequences > 0 { self.workload.share_e6() } else { SHARE_E6 };
-        let share = format!(
-            "{:.0} % of the {}, by machines of other owners",
-            f64::from(share_e6) / 1e4,
-            if answers { "answers" } else { "steps" }
-        );
-        lines.push((
-            "Checks",
-            match self.checking_owners {
-                1 => "none, because all machines have one owner".to_owned(),
-                2 => format!("{share}; no third owner can decide a dispute"),
-                _ => share,
-            },
-        ));
+        let sampled = match answers {
+            true if self.helpers.iter().any(|of| !of.is_rented) => {
+                "answers, except those of machines that you own"
+            }
+            true => "answers",
+            false => "steps",
+        };
+        let share = format!("{:.0} % of the {sampled}", f64::from(share_e6) / 1e4);
+        lines.extend(self.checking.describe(&share, self.fee_bp));
         lines.push((
             "Readers",
             "you, the machines' owners and the coordinators' operators".to_owned(),
         ));
         lines
     }
-}
-
-fn shortage(terms: &MarketTerms, model: &PinnedModel, all: &[Candidate]) -> Error {
-    let needed = format::bytes(model.memory_bytes(&model.all_layers()));
-    let place = if terms.uses_own_machines { "of yours" } else { "on the market" };
-    if let Some(query) = terms.query.as_ref().filter(|_| terms.listing.is_some()) {
-        let text = format!(
-            "no machine {place} has {needed} of memory and is a host of this listing: {query}"
-        );
-        return Error::refused(text).named("no_machines");
-    }
-    let matching = if terms.query.is_some() { " that matches --where" } else { "" };
-    let text = match (all.iter().map(|machine| machine.ram_bytes).max(), terms.stages) {
-        (None, _) => format!("no machine {place}{matching} can run language models"),
-        (_, Some(stages)) if stages > model.all_layers().end => {
-            format!("the model has only {}", count(model.all_layers().end.into(), "layer"))
-        }
-        (_, Some(stages)) if stages as usize > all.len() => {
-            format!(
-                "{stages} stages need as many machines, but only {} {place} can run them",
-                all.len()
-            )
-        }
-        (Some(largest), _) => format!(
-            "the model needs {needed} of memory, and does not fit on the {} {place}, of which the \
-             largest has {}",
-            count(all.len() as u64, "machine"),
-            format::bytes(largest)
-        ),
-    };
-    Error::refused(text).named("no_machines").with_hint("; --here runs the model on this computer")
-}
-
-fn owners(machines: &[Candidate]) -> usize {
-    machines.iter().map(|machine| &machine.owner).collect::<BTreeSet<_>>().len()
-}
-
-/// Takes the first `count` machines, except that the best of each of three owners comes first.
-fn choose(all: &[Candidate], count: usize) -> Vec<Candidate> {
-    let mut seen = BTreeSet::new();
-    let (first, rest): (Vec<_>, Vec<_>) =
-        all.iter().partition(|machine| seen.len() < OWNERS_WANTED && seen.insert(&machine.owner));
-    first.into_iter().chain(rest).take(count).cloned().collect()
 }
 
 /// Returns the number of operations that a range of layers needs for one token.
@@ -509,13 +526,6 @@ mod tests {
         assert_eq!(split(&[slow.clone(), machine(0, 2, 9), slow]), Some(vec![0..5, 5..7, 7..12]));
         assert_eq!(split(&[machine(0, 6, 1), machine(0, 5, 1)]), None);
         assert_eq!(split(&vec![machine(0, 12, 1); 13]), None);
-    }
-
-    #[test]
-    fn three_owners_come_before_better_value() {
-        let all = [1, 1, 2, 1, 3, 4].map(|owner| machine(owner, 0, 1));
-        let owners = |count| choose(&all, count).iter().map(|of| of.owner[0]).collect::<Vec<_>>();
-        assert_eq!((owners(2), owners(5)), (vec![1, 2], vec![1, 2, 3, 1, 1]));
     }
 
     #[test]

@@ -2,14 +2,14 @@
 //! replicas under load, and releases them when they are idle.
 
 use crate::{
-    budget::is_final,
+    budget::{UNPAID, is_final, loss_notice},
     fleet::{Fleet, FleetCommand, FleetEvent, SlotId},
     market::{Buyer, MarketTerms, Notifier, PinnedBundle},
     pipeline::{Pipeline, Sequence, StageMachine},
     plan::Plan,
 };
 use matrixai_answers::PinnedModel;
-use matrixai_client::{Error, Result, format::short_id, transfer};
+use matrixai_client::{Error, Result, transfer};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, philox::Draw, sha256, spec::E6};
 use matrixai_server::RemoteEvent;
@@ -350,10 +350,9 @@ impl Routing {
         else {
             return;
         };
-        let machine = short_id(&server.machine.id);
-        (self.notify)(&format!("Machine {machine} is being replaced, because {reason}."));
-        self.tell_fleet(FleetCommand::Release(server.machine.job, true));
-        self.losses += 1;
+        (self.notify)(&loss_notice(&server.machine.id, reason));
+        self.tell_fleet(FleetCommand::Release(server.machine.job, reason != UNPAID));
+        self.losses += u32::from(reason != UNPAID);
         if self.losses >= LOSSES_MAX {
             self.losses = 0;
             let text = format!(

@@ -145,6 +145,7 @@ impl<'a> BatchRun<'a> {
         plan: &Plan,
     ) -> Result<Vec<u8>> {
         batch.save()?;
+        self.terms.save_queries(batch)?;
         batch.pinned.upload(self.buyer, source).await?;
         let rent = plan.budget.saturating_sub(plan.royalty_limit);
         let job = array_job::submit(self.buyer, batch, self.terms, plan, rent).await?;
@@ -216,6 +217,7 @@ impl<'a> BatchRun<'a> {
         progress: &dyn Fn(&Batch),
     ) -> Result<()> {
         batch.save()?;
+        self.terms.save_queries(batch)?;
         batch.pinned.upload(self.buyer, source).await?;
         let settings = RouterSettings {
             batch: STAGE_BATCH,

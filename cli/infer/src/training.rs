@@ -4,7 +4,7 @@
 //! next, so a lost machine costs only the current pass.
 
 use crate::{
-    budget::is_final,
+    budget::{UNPAID, is_final, loss_notice},
     fleet::{Fleet, FleetCommand, FleetEvent},
     market::{Buyer, MarketTerms, Notifier, PinnedBundle},
     pass::{PassResults, TrainingPass},
@@ -13,7 +13,7 @@ use crate::{
     router::{LOADING_MAX, LOSSES_MAX, RETRY_AFTER, UNAVAILABLE_MAX},
 };
 use matrixai_answers::{PinnedModel, training::NOT_FINITE};
-use matrixai_client::{Error, Result, format::short_id, transfer};
+use matrixai_client::{Error, Result, transfer};
 use matrixai_language::{
     steps::pipeline::{PipelineTrainer, Sequence},
     transformer::{ExamplePlace, StepOutcome},
@@ -286,10 +286,9 @@ impl TrainingStages {
     /// Releases a stage's machine, if it has one, and asks for another.
     fn replace(&mut self, stage: usize, reason: &str) -> Result<()> {
         let Some(LoadedStage { machine, .. }) = self.stages[stage].take() else { return Ok(()) };
-        let id = short_id(&machine.id);
-        (self.notify)(&format!("Machine {id} is being replaced, because {reason}."));
-        self.tell_fleet(FleetCommand::Release(machine.job, true));
-        self.losses += 1;
+        (self.notify)(&loss_notice(&machine.id, reason));
+        self.tell_fleet(FleetCommand::Release(machine.job, reason != UNPAID));
+        self.losses += u32::from(reason != UNPAID);
         if self.losses >= LOSSES_MAX {
             let text = format!(
                 "{LOSSES_MAX} machines in a row have failed, the last one because {reason}"

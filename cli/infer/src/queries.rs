@@ -1,0 +1,65 @@
+//! Keeps a batch's `--where` and `--verifiers` in its directory, so that a command which continues
+//! the batch without them does not send its prompts to other machines.
+
+use crate::{batch::Batch, journal::replace, market::MarketTerms};
+use matrixai_client::{Error, Result, market::VerifierQuery, text};
+use std::path::Path;
+
+const QUERIES: &str = "queries.json";
+const QUERIES_BYTES_MAX: u64 = 64 << 10;
+
+impl MarketTerms {
+    /// Takes the queries that these terms lack from the batch in `directory`, if it has any. This
+    /// must precede [`Self::admit_listing`].
+    ///
+    /// # Errors
+    /// Fails if the saved queries cannot be read.
+    pub fn continuing(self, directory: &Path) -> Result<Self> {
+        let path = directory.join(QUERIES);
+        if !path.exists() {
+            return Ok(self);
+        }
+        let saved: VerifierQuery =
+            serde_json::from_slice(&text::bytes_of(&path, QUERIES_BYTES_MAX)?).map_err(
+                |error| Error::usage(format!("{} is malformed: {error}", path.display())),
+            )?;
+        let verifiers = VerifierQuery::new(
+            self.verifiers.placement().or(saved.placement()),
+            self.verifiers.explicit().or(saved.explicit()),
+        );
+        Ok(Self { query: verifiers.placement().map(str::to_owned), verifiers, ..self })
+    }
+
+    /// Saves the user's queries with a batch, unless there are none.
+    pub(crate) fn save_queries(&self, batch: &Batch) -> Result<()> {
+        if self.verifiers == VerifierQuery::default() {
+            return Ok(());
+        }
+        let saved = serde_json::to_vec_pretty(&self.verifiers).map_err(std::io::Error::from);
+        let written = saved.and_then(|bytes| replace(&batch.path(QUERIES), &bytes));
+        written.map(drop).map_err(|error| batch.failed(error))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_continued_batch_keeps_the_queries_that_are_not_given_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let continued = |placement, verifiers| {
+            let verifiers = VerifierQuery::new(placement, verifiers);
+            let terms = MarketTerms { verifiers, ..MarketTerms::default() };
+            terms.continuing(directory.path()).map(|of| (of.query, of.verifiers.text().to_owned()))
+        };
+        assert_eq!(continued(None, None).unwrap(), (None, String::new()));
+        let saved = serde_json::to_vec(&VerifierQuery::new(Some("a"), Some("b"))).unwrap();
+        std::fs::write(directory.path().join(QUERIES), saved).unwrap();
+        assert_eq!(continued(None, None).unwrap(), (Some("a".into()), "b".into()));
+        assert_eq!(continued(Some("c"), None).unwrap(), (Some("c".into()), "b".into()));
+        std::fs::write(directory.path().join(QUERIES), "[").unwrap();
+        assert!(continued(None, None).is_err());
+    }
+}

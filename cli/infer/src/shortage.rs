@@ -1,0 +1,160 @@
+//! Explains why a plan finds too few machines, and which of them the buyer's own jobs hold.
+
+use crate::market::{Buyer, Candidate, MarketTerms};
+use matrixai_answers::PinnedModel;
+use matrixai_client::{
+    Error, JobState, Result,
+    format::{self, count, short_id},
+    market::is_named_by,
+};
+use matrixai_proto::v1;
+
+/// The maximum numbers of the account's jobs that are examined, and that a sentence names.
+const JOBS_MAX: u32 = 1_000;
+const NAMED_MAX: usize = 8;
+
+/// The machines that the buyer's open jobs rent, which no further job can rent.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EarlierRentals {
+    /// The id of each job, with that of one of its machines.
+    rentals: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+impl EarlierRentals {
+    pub(crate) async fn of(buyer: &Buyer) -> Result<Self> {
+        let jobs = buyer.client.list_jobs(buyer.account.clone(), JOBS_MAX).await?;
+        let open: Vec<&v1::Job> = jobs.iter().filter(|job| JobState::of(job).is_open()).collect();
+        if open.is_empty() {
+            return Ok(Self::default());
+        }
+        let (by_job, mut rentals) = (buyer.rentals().await?, Vec::new());
+        for job in open {
+            let current =
+                by_job.get(&job.id).into_iter().flatten().filter(|of| of.closed.is_empty());
+            rentals.extend(current.map(|agreement| (job.id.clone(), agreement.machine.clone())));
+        }
+        Ok(Self { rentals })
+    }
+
+    /// Says how many machines the jobs rent and how to free them, unless they rent none.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let mut jobs: Vec<String> = self.rentals.iter().map(|(job, _)| short_id(job)).collect();
+        jobs.dedup();
+        let machines = count(self.rentals.len() as u64, "machine");
+        let subject = match jobs.len() {
+            0 => return None,
+            1 => "1 earlier job of yours still rents".to_owned(),
+            several => format!("{several} earlier jobs of yours still rent"),
+        };
+        let frees = if jobs.len() > NAMED_MAX { "frees some of" } else { "frees" };
+        let them = if self.rentals.len() == 1 { "it" } else { "them" };
+        jobs.truncate(NAMED_MAX);
+        Some(format!("{subject} {machines}, and `matrixai stop {}` {frees} {them}", jobs.join(" ")))
+    }
+}
+
+/// Returns the refusal of a plan for which `all`, the machines that its terms allow, do not suffice.
+pub(crate) async fn shortage(
+    buyer: &Buyer,
+    terms: &MarketTerms,
+    model: &PinnedModel,
+    all: &[Candidate],
+) -> Result<Error> {
+    let needed = format::bytes(model.memory_bytes(&model.all_layers()));
+    // The search for `all` may have left out small machines.
+    let free = if all.is_empty() { &buyer.candidates(terms, 0).await? } else { all };
+    let (mut rented, mut earlier) = (Vec::new(), EarlierRentals::default());
+    if !terms.uses_own_machines {
+        rented = buyer.client.list_machines().await?;
+        rented.retain(|machine| !machine.agreement.is_empty());
+        earlier = EarlierRentals::of(buyer).await?;
+    }
+    let (text, advice) = match &terms.listing {
+        Some(listing) => {
+            rented.retain(|machine| is_named_by(&listing.terms.hosts, machine));
+            earlier.rentals.retain(|(_, id)| rented.iter().any(|host| host.id == *id));
+            (of_hosts(terms, &needed, free, rented.len()), "")
+        }
+        None => {
+            let text = of_machines(terms, (&needed, model.all_layers().end), free, rented.len());
+            (text, "; --here runs the model on this computer")
+        }
+    };
+    let earlier = earlier.describe().map(|text| format!("; {text}")).unwrap_or_default();
+    Ok(Error::refused(text + &earlier).named("no_machines").with_hint(advice))
+}
+
+/// Describes the lack of a listing's hosts, of which `free` are too small and `rented` are busy.
+fn of_hosts(terms: &MarketTerms, needed: &str, free: &[Candidate], rented: usize) -> String {
+    let place = if terms.uses_own_machines { "of yours" } else { "on the market" };
+    let query = terms.query.as_deref().unwrap_or_default();
+    let busy =
+        format!("{} of this listing {} rented", count(rented as u64, "host"), is_or_are(rented));
+    match (free.iter().map(|host| host.ram_bytes).max(), rented) {
+        (None, 0) => format!("no machine {place} is a host of this listing: {query}"),
+        (None, _) => format!("{busy}, and no other is available"),
+        (Some(largest), _) => format!(
+            "the model needs {needed} of memory, but the largest available host of this listing has \
+             {}{}",
+            format::bytes(largest),
+            if rented > 0 { format!(", and {busy}") } else { String::new() }
+        ),
+    }
+}
+
+/// Describes the lack of machines for a model of this size and number of layers.
+fn of_machines(
+    terms: &MarketTerms,
+    (needed, layers): (&str, u32),
+    free: &[Candidate],
+    rented: usize,
+) -> String {
+    let place = if terms.uses_own_machines { "of yours" } else { "on the market" };
+    let matching = if terms.query.is_some() { " that matches --where" } else { "" };
+    let text = match (free.iter().map(|machine| machine.ram_bytes).max(), terms.stages) {
+        (None, _) if rented > 0 => format!("no free machine{matching} can run language models"),
+        (None, _) => format!("no machine {place}{matching} can run language models"),
+        (_, Some(stages)) if stages > layers => {
+            return format!("the model has only {}", count(layers.into(), "layer"));
+        }
+        (_, Some(stages)) if stages as usize > free.len() => format!(
+            "{stages} stages need as many machines, but only {} {place} can run them",
+            free.len()
+        ),
+        (Some(largest), _) => format!(
+            "the model needs {needed} of memory, and does not fit on the {} {place}, of which the \
+             largest has {}",
+            count(free.len() as u64, "machine"),
+            format::bytes(largest)
+        ),
+    };
+    match rented {
+        0 => text,
+        _ => {
+            format!("{text}; {} {} rented now", count(rented as u64, "machine"), is_or_are(rented))
+        }
+    }
+}
+
+const fn is_or_are(number: usize) -> &'static str {
+    if number == 1 { "is" } else { "are" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_absent_and_small_hosts_are_told_apart() {
+        let terms = MarketTerms { query: Some("pool == \"a\"".into()), ..MarketTerms::default() };
+        let small = [Candidate { ram_bytes: 1 << 20, ..Candidate::default() }];
+        let text = |free, rented| of_hosts(&terms, "2 MiB", free, rented);
+        assert_eq!(text(&[], 3), "3 hosts of this listing are rented, and no other is available");
+        assert_eq!(
+            text(&[], 0),
+            "no machine on the market is a host of this listing: pool == \"a\""
+        );
+        assert!(text(&small, 0).starts_with("the model needs 2 MiB of memory, but the largest"));
+        assert!(text(&small, 1).ends_with(", and 1 host of this listing is rented"));
+    }
+}
