@@ -14,13 +14,20 @@ pub(crate) mod resources;
 pub(crate) mod served;
 mod staged;
 
-use matrixai_client::training::language::Pretrained;
+use matrixai_client::{money::mai, training::language::Pretrained};
+use serde_json::{Value, json};
 
 pub(crate) use generator::generate_sample;
 
 /// Formats a line of a report, aligned like the summary of a training job.
 pub(crate) fn line(label: &str, text: &str) -> String {
     format!("{label:<10}{text}")
+}
+
+/// Returns the machines of a plan, which are given by id and hourly price, as JSON.
+fn places(machines: &[(&[u8], u128)]) -> Value {
+    let place = |(id, price): &(&[u8], u128)| json!({ "machine": hex::encode(id), "price_per_hour": mai(*price) });
+    machines.iter().map(place).collect()
 }
 
 /// Formats the lines of a report that suggest how to use the model in `directory`.

@@ -50,6 +50,7 @@ fn another_account_sees_nothing_until_it_is_invited() {
         "job status",
         "job tasks",
         "job output",
+        "job events",
         "job logs",
         "job explain",
         "job fetch",

@@ -80,6 +80,10 @@ pub(crate) struct ModelMarketArgs {
     /// Query that each machine must match, e.g. 'cores >= 8'.
     #[arg(long = "where", value_name = "QUERY")]
     pub(crate) query: Option<String>,
+    /// Query that each verifier must match; by default that of --where, because verifiers read the
+    /// job's data. 'true' allows any machine.
+    #[arg(long, value_name = "QUERY", conflicts_with = "own_machines", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) verifiers: Option<String>,
     /// Use the machines that you own, borrow or rent already, and rent none. Their answers are not
     /// checked.
     #[arg(long, conflicts_with = "budget")]

@@ -46,6 +46,13 @@ pub(crate) enum JobCommand {
         /// Rent the best-value machine and spend at most this many MAI, like `run --budget`.
         #[arg(long, value_name = "MAI")]
         budget: Option<String>,
+        /// Query that each verifier must match; by default that of the earlier job. 'true' allows
+        /// any machine.
+        #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        verifiers: Option<String>,
+        /// Refuse or fail a verified program that no machine can check, like `run --require-check`.
+        #[arg(long)]
+        require_check: bool,
         /// Wait until the job ends, and exit with status 0 only if every task succeeded.
         #[arg(long)]
         wait: bool,
@@ -68,6 +75,10 @@ pub(crate) enum JobCommand {
         /// the job file.
         #[arg(long = "where", value_name = "QUERY")]
         query: Option<String>,
+        /// Query that each verifier must match; overrides the job file. By default verifiers must
+        /// match the query of the job's machines, and 'true' allows any machine.
+        #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        verifiers: Option<String>,
         /// Wait until the job ends and print its receipt.
         #[arg(long)]
         wait: bool,
@@ -94,7 +105,10 @@ pub(crate) enum JobCommand {
     /// Follow a job's progress until it ends.
     Watch { job: String },
     /// Print the history of a job's events since its submission.
-    Logs { job: String },
+    ///
+    /// `matrixai logs` prints the output of its tasks.
+    #[command(alias = "logs")]
+    Events { job: String },
     /// Hold array jobs: running tasks finish, but no new tasks start until `job release`.
     Hold {
         #[arg(required = true, value_name = "JOB")]
@@ -123,6 +137,9 @@ pub(crate) enum JobCommand {
     /// A training job is retrained on this machine, and every checkpoint and the proof's Merkle
     /// root are compared. For an array job, other machines rerun a random sample of tasks and the
     /// outputs are compared.
+    ///
+    /// To check a saved model, batch or WASI receipt offline, use `matrixai proof verify`. To check
+    /// that a signed block contains a training job's receipt, use `matrixai verify`.
     Verify {
         job: String,
         /// Number of tasks to rerun, for an array job.
@@ -224,6 +241,14 @@ pub(crate) struct RunArgs {
     /// 1e-6. For numbers above 1, the difference is relative.
     #[arg(long, value_name = "DIFFERENCE", help_heading = VERIFICATION_HEADING)]
     pub(crate) tolerance: Option<f64>,
+    /// Query that each verifier must match; by default that of --where, because verifiers read the
+    /// job's data. 'true' allows any machine.
+    #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = VERIFICATION_HEADING)]
+    pub(crate) verifiers: Option<String>,
+    /// Refuse the job if no machine could rerun its tasks. A command that waits for the job also
+    /// exits with status 1 if a sampled task found no verifier.
+    #[arg(long, help_heading = VERIFICATION_HEADING)]
+    pub(crate) require_check: bool,
     /// Run the tasks in this container image: a name such as python:3.12, a `docker save` archive,
     /// or an OCI directory. If a command is given, the current directory is uploaded too, except
     /// for files listed in .gitignore.

@@ -32,6 +32,10 @@ pub(crate) struct MarketOptions {
     /// Query that each machine must match, e.g. 'cores >= 8'.
     #[arg(long = "where", value_name = "QUERY")]
     pub(crate) query: Option<String>,
+    /// Query that each verifier must match; by default that of --where, because verifiers read the
+    /// job's data. 'true' allows any machine.
+    #[arg(long, value_name = "QUERY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) verifiers: Option<String>,
     /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by
     /// default chosen from their speed and bandwidth. This and the --outer options imply --sync
     /// rounds.
@@ -76,6 +80,7 @@ impl MarketOptions {
             price_limit: self.price_limit.clone(),
             duration_s: self.duration_s,
             query: self.query.clone(),
+            verifiers: self.verifiers.clone(),
             rounds: self.rounds,
             link_mbit: self.link,
             outer_rate: self.outer_rate,

@@ -17,7 +17,9 @@ use crate::{
 };
 use matrixai_client::{
     Client, Error, JobState, Result,
-    array::{NewTasks, PreparedArray, bundle_hash, is_budget, succeeded, task_index},
+    array::{
+        NewTasks, PreparedArray, bundle_hash, ensure_checked, is_budget, succeeded, task_index,
+    },
     duration,
     format::{count, short_id},
     ids::IdKind,
@@ -120,7 +122,8 @@ async fn submit_as(
     };
     let jobs = waiting::interruptible(context, &client, &ids, waiting, async {}).await?;
     // Print the results of all jobs before the first failure ends the process.
-    let verdict = jobs.iter().try_for_each(check_succeeded);
+    let checked = || jobs.iter().zip(&arrays).try_for_each(|(job, array)| judge_checks(job, array));
+    let verdict = jobs.iter().try_for_each(check_succeeded).and_then(|()| checked());
     if context.format == Format::Json {
         return context.print_result(all_values(&jobs), verdict, String::new);
     }
@@ -215,7 +218,11 @@ pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
     let royalties = (array.royalty_limit() > 0).then(|| {
         format!("The royalties add at most {} MAI, fees included.", mai(array.royalty_limit()))
     });
-    reruns.into_iter().chain(royalties).collect()
+    let verifiers = reruns.as_ref().filter(|_| command.listings.is_none());
+    let verifiers = verifiers.filter(|_| !command.verifier_query.is_empty());
+    let verifiers =
+        verifiers.map(|_| format!("Verifiers must match `{}`.", command.verifier_query));
+    reruns.into_iter().chain(verifiers).chain(royalties).collect()
 }
 
 /// Describes how machines are billed when a rental ends early.
@@ -247,6 +254,22 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
 /// cancelled.
 pub(crate) fn show(context: &CliContext, job: &v1::Job) -> Result<()> {
     context.print_result(views::array(job), check_succeeded(job), || status_text(job))
+}
+
+/// Returns an error if a job that requires a check has ended without one. For any other verified
+/// program that lacked a verifier, it only prints a warning.
+pub(super) fn judge_checks(job: &v1::Job, array: &PreparedArray) -> Result<()> {
+    if array.requires_check() {
+        return ensure_checked(job);
+    }
+    let checks = job.array.as_ref().and_then(|array| array.reruns.as_ref()?.checks.as_ref());
+    if checks.is_some_and(|checks| checks.unchecked > 0) && JobState::of(job).is_success() {
+        output::note(
+            "The job counts as successful although it was not fully checked. With --require-check, \
+             it is refused or fails instead.",
+        );
+    }
+    Ok(())
 }
 
 /// Returns an error if an array job failed or was cancelled.

@@ -140,7 +140,7 @@ impl DryRunReport {
         }
         let owners = BTreeSet::from_iter(matching_offers.iter().map(|(of, _)| of.party()));
         if command.reruns.is_some() && owners.len() == 1 {
-            let warning = "The rented machines belong to one owner or pool, so they cannot verify each other.";
+            let warning = "The rented machines belong to one owner or pool, so they cannot verify each other. With --require-check, such a job is refused.";
             self.lines.push(warning.to_owned());
         }
         if matching_offers.len() > NAMED_MAX {

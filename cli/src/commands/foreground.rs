@@ -157,6 +157,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
             ));
         }
     }
+    let checked = array::judge_checks(&job, &arrays[0]);
     let fetched = if downloads_outputs {
         Some(fetch::download_outputs(context, &client, &job).await?)
     } else {
@@ -164,7 +165,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     };
     warn_about_old_worker(&client, id, &arrays[0]).await?;
     let failed = first_failed(&client, &job).await?;
-    let status = status_of(&job, failed.as_ref());
+    let status = if checked.is_ok() { status_of(&job, failed.as_ref()) } else { FAILED };
     if context.format == Format::Json {
         let mut value = array::all_values(&[client.with_bundle_fields(job.clone()).await]);
         if let Some(fetched) = fetched {
@@ -174,7 +175,8 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         value["results"] = records::results(&client, id).await?;
         output::json(&value);
     }
-    if let Some(reason) = describe_failure(&job, failed.as_ref()) {
+    let unchecked = checked.err().map(|error| error.message_with_hint());
+    if let Some(reason) = describe_failure(&job, failed.as_ref()).or(unchecked) {
         output::note(&format!("matrixai: {reason}"));
     }
     Ok(ExitCode::from(status))

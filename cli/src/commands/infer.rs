@@ -27,7 +27,7 @@ use std::path::Path;
 pub(crate) const JOB_NAME: &str = "infer";
 
 pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
-    let mut terms = args.market.terms(JOB_NAME, args.machines)?;
+    let mut terms = args.market.terms(JOB_NAME, args.machines)?.continuing(&args.out)?;
     let given = args.model.as_deref().filter(|_| args.input.is_some() && !args.here);
     let mut reader = reader_for(context, &mut terms, given).await?;
     let (mut batch, source) = open(args, &reader)?;

@@ -50,7 +50,7 @@ fn arguments(InferenceFile { inference, order }: InferenceFile) -> InferArgs {
         tokens_max,
         temperature,
     } = inference;
-    let InferenceOrder { budget, machines, stages, query, own_machines } = order;
+    let InferenceOrder { budget, machines, stages, query, verifiers, own_machines } = order;
     InferArgs {
         model: Some(model),
         revision,
@@ -65,7 +65,15 @@ fn arguments(InferenceFile { inference, order }: InferenceFile) -> InferArgs {
         here: false,
         threads: None,
         device: None,
-        market: ModelMarketArgs { budget, stages, query, own_machines, plan: false, yes: false },
+        market: ModelMarketArgs {
+            budget,
+            stages,
+            query,
+            verifiers,
+            own_machines,
+            plan: false,
+            yes: false,
+        },
         machines,
         detach: false,
     }

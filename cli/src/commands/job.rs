@@ -26,7 +26,7 @@ use matrixai_client::{
     rpc::refusal,
     training::{
         language::{LanguageFile, output_directory},
-        table::TableJob,
+        table::{MarketSnapshot, TableJob},
     },
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -41,7 +41,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::Tasks { job, failed, running } => {
             array::tasks(context, &job, failed, running).await
         }
-        JobCommand::Retry { job, budget, wait } => retry::run(context, &job, budget, wait).await,
+        JobCommand::Retry { job, budget, verifiers, require_check, wait } => {
+            retry::run(context, &job, budget, verifiers, require_check, wait).await
+        }
         JobCommand::Append(args) => array::append(context, &args).await,
         JobCommand::Output(args) => outputs::run(context, &args).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
@@ -59,7 +61,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 .submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text)
                 .await
         }
-        JobCommand::Submit { file, query, wait, yes } => {
+        JobCommand::Submit { file, query, verifiers, wait, yes } => {
             if file.extension().is_some_and(|ending| {
                 TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table))
             }) {
@@ -75,14 +77,19 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 if let Some(query) = query {
                     arrays.iter_mut().for_each(|array| array.set_query(&query));
                 }
+                if let Some(query) = verifiers {
+                    arrays.iter_mut().for_each(|array| array.set_verifiers(&query));
+                }
                 return array::submit(context, arrays, wait, yes).await;
             }
             if let Some(mut file) = InferenceFile::parse(&file, &text, &inputs::reader())? {
                 file.order.query = query.or(file.order.query);
+                file.order.verifiers = verifiers.or(file.order.verifiers);
                 return infer_file::submit(context, file, wait, yes).await;
             }
             if let Some(mut file) = LanguageFile::parse(&file, &text, &inputs::reader())? {
                 file.order.query = query.or(file.order.query);
+                file.order.verifiers = verifiers.or(file.order.verifiers);
 
                 // A job file that sets a cost limit counts as confirmation.
                 let yes = yes || file.order.total_limit.is_some();
@@ -93,8 +100,14 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             if let Some(query) = query {
                 job.order.query = query;
             }
+            job.verifiers = verifiers.or(job.verifiers);
             job.summary().iter().for_each(|summary| output::note(summary));
             let (client, signer) = (context.client().await?, context.signer()?);
+            if job.verifier_query().is_restricted()
+                && let Some(market) = MarketSnapshot::for_job(&client, &signer, &job).await?
+            {
+                market.check_verifiers(&job)?;
+            }
             let id = job.submit(&client, &signer).await?;
             if !wait {
                 output::show(context.format, &json!({ "job": hex::encode(&id) }), || {
@@ -152,7 +165,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             })
             .await
         }
-        JobCommand::Logs { job } => logs(context, &job).await,
+        JobCommand::Events { job } => events(context, &job).await,
         JobCommand::Cancel { jobs } => cancel(context, &jobs, "cancelled").await,
         JobCommand::Result { job, model } => {
             let client = context.client().await?;
@@ -263,7 +276,7 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     context.print_result(value, verdict, || result::receipt_text_with(job, &extras))
 }
 
-async fn logs(context: &CliContext, job: &str) -> Result<()> {
+async fn events(context: &CliContext, job: &str) -> Result<()> {
     let client = context.client().await?;
     let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
     let newest = client.status().await?.applied;

@@ -9,6 +9,8 @@ pub(crate) async fn run(
     context: &CliContext,
     job: &str,
     budget: Option<String>,
+    verifiers: Option<String>,
+    require_check: bool,
     wait: bool,
 ) -> Result<()> {
     let client = context.client().await?;
@@ -16,6 +18,12 @@ pub(crate) async fn run(
     let mut retry_job = client.prepare_retry(&context.signer()?, &job).await?;
     if let Some(budget) = budget {
         retry_job.rent_within(budget)?;
+    }
+    if let Some(query) = verifiers {
+        retry_job.set_verifiers(&query);
+    }
+    if require_check {
+        retry_job.require_check()?;
     }
     // Mention the machines on which the job failed, because the retry prefers others if there are
     // any.

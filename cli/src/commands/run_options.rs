@@ -69,6 +69,8 @@ pub(super) async fn prepare(
         fuel: args.fuel,
         verify: args.verify,
         tolerance: args.tolerance,
+        verifiers: args.verifiers,
+        require_check: args.require_check,
         drill: args.drill,
         env: args.env.into_iter().collect(),
         secrets: args.secret,

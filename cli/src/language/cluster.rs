@@ -1,6 +1,6 @@
 //! Trains a language model on a cluster, from planning to writing the model and its proof.
 
-use super::{line, next_steps, staged};
+use super::{line, next_steps, places, staged};
 use crate::{
     args::{ModelMarketArgs, TrainArgs},
     commands::{CliContext, progress},
@@ -79,6 +79,8 @@ pub(crate) async fn run(
             },
             "steps": plan.spec.steps(),
             "machines": plan.order.machines,
+            "places": places(&plan.machines()),
+            "verifiers": places(&plan.verifying_machines()),
             "rounds": plan.spec.rounds,
             "batch": plan.spec.batch,
             "steps_per_round": plan.spec.steps_per_round,
@@ -118,6 +120,7 @@ async fn run_attached(
         budget: file.order.total_limit.clone(),
         stages,
         query: file.order.query.clone(),
+        verifiers: file.order.verifiers.clone(),
         own_machines: false,
         plan: submission.plan_only,
         yes: submission.yes,

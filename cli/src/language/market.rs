@@ -1,12 +1,14 @@
 //! The steps that `infer` and `serve` share before they use other machines.
 
-use super::line;
+use super::{line, places};
 use crate::{
     args::ModelMarketArgs, commands::CliContext, confirm, output, task_stream::RemoteTask,
 };
 use futures::FutureExt as _;
 use matrixai_answers::ModelShape;
-use matrixai_client::{Client, Error, Result, Signer, format, inference::InferenceSource, money};
+use matrixai_client::{
+    Client, Error, Result, Signer, format, inference::InferenceSource, market::VerifierQuery, money,
+};
 use matrixai_infer::{Buyer, MarketTerms, Notifier, PinnedBundle, Plan};
 use matrixai_protocol::language::SEQUENCE_MAX;
 use matrixai_transport::Dialer;
@@ -49,6 +51,7 @@ impl ModelMarketArgs {
             name: name.to_owned(),
             budget: self.budget.as_deref().map(money::parse_mai).transpose()?,
             query: self.query.clone(),
+            verifiers: VerifierQuery::new(self.query.as_deref(), self.verifiers.as_deref()),
             machines,
             stages: self.stages,
             uses_own_machines: self.own_machines,
@@ -79,6 +82,8 @@ impl ModelMarketArgs {
         }
         let value = json!({
             "machines": plan.placement.machine_count(),
+            "places": places(&plan.rentals()),
+            "summary": lines.join("\n"),
             "stages": plan.placement.stage_count(),
             "tokens": plan.workload.tokens,
             "tokens_per_s": plan.tokens_per_s,

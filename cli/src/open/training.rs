@@ -115,15 +115,18 @@ async fn prepare(
     };
     match model {
         RequestedModel::Table { label } => {
-            let query = rental.query.as_deref().unwrap_or_default();
-            let market = match signer {
-                Some(signer) => MarketSnapshot::fetch(client, signer, query).await?,
-                None => None,
-            };
             let mut options =
                 TableJobOptions { data, label, name, rental, ..TableJobOptions::default() };
+            let market = match signer {
+                Some(signer) => MarketSnapshot::for_options(client, signer, &options).await?,
+                None => None,
+            };
             market.iter().for_each(|market| options.fit_to_market(market));
             let job = Box::new(TableJob::from_options(&options, &reader)?);
+            let market = match signer {
+                Some(signer) => MarketSnapshot::for_job(client, signer, &job).await?,
+                None => None,
+            };
             let plan = job.plan(market.as_ref())?;
             plan.refusal.map_or(Ok(PlannedJob::Table { job, summary: plan.summary }), Err)
         }

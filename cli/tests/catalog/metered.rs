@@ -56,7 +56,8 @@ fn a_server_pays_exactly_for_its_tokens_until_its_budget_or_the_sale_ends() {
     let balance = || minor(&customer.json("account show", "")["balance"]);
     let (before, server) = (balance(), serve(&customer, &format!("{model} --budget 1")));
     let answered: i128 = std::iter::from_fn(|| tokens_of_answer(&server)).take(100).sum();
-    assert!(server.exits_with(1).contains("the budget is spent"));
+    let notes = server.exits_with(1);
+    assert!(notes.contains("the budget is spent") && !notes.contains("replaced"), "{notes}");
     let (paid, cost) = (royalties(&author) / TOKEN - tokens, before - balance());
     assert!(
         500 < answered && answered <= paid + 1 && cost <= 1_000 * TOKEN,

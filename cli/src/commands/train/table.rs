@@ -9,7 +9,7 @@ use crate::{
     output, proof,
 };
 use matrixai_client::{
-    Error, Result,
+    Client, Error, Result, Signer,
     format::short_id,
     money::{mai, wire_mai},
     training::{
@@ -43,10 +43,13 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
         return Err(Error::usage(reason));
     }
     let mut options = options(args, label);
-    let market = market(context, args.market.query.as_deref().unwrap_or_default()).await?;
-    market.iter().for_each(|market| options.fit_to_market(market));
+    let buyer = buyer(context).await;
+    if let Some((client, signer)) = &buyer {
+        let market = MarketSnapshot::for_options(client, signer, &options).await?;
+        market.iter().for_each(|market| options.fit_to_market(market));
+    }
     let job = TableJob::from_options(&options, &inputs::reader())?;
-    let plan = job.plan(market.as_ref())?;
+    let plan = plan(buyer.as_ref(), &job).await?;
     let directory =
         (!args.market.detach).then(|| result_directory(args.out.as_deref(), &job.name)).transpose();
     if args.market.plan {
@@ -69,17 +72,20 @@ pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -
 pub(crate) async fn plan_job(context: &CliContext, job: &TableJob) -> Result<()> {
     // A job that cannot be planned fails here, without waiting for a cluster.
     job.plan(None)?;
-    let market = market(context, &job.order.query).await?;
-    show_plan(context, job, job.plan(market.as_ref())?)
+    show_plan(context, job, plan(buyer(context).await.as_ref(), job).await?)
 }
 
-/// Fetches the market. Returns `None` if there is no key, or if no coordinator answers soon.
-async fn market(context: &CliContext, query: &str) -> Result<Option<MarketSnapshot>> {
-    let Ok(signer) = context.signer() else { return Ok(None) };
-    let Ok(Ok(client)) = tokio::time::timeout(CONNECT_WAIT, context.client()).await else {
-        return Ok(None);
-    };
-    MarketSnapshot::fetch(&client, &signer, query).await
+/// Connects to the cluster. Returns `None` if there is no key, or if no coordinator answers soon.
+async fn buyer(context: &CliContext) -> Option<(Client, Signer)> {
+    let signer = context.signer().ok()?;
+    let client = tokio::time::timeout(CONNECT_WAIT, context.client()).await.ok()?.ok()?;
+    Some((client, signer))
+}
+
+/// Plans a job on the market, or without one if there is no connection.
+async fn plan(buyer: Option<&(Client, Signer)>, job: &TableJob) -> Result<TablePlan> {
+    let Some((client, signer)) = buyer else { return job.plan(None) };
+    job.plan(MarketSnapshot::for_job(client, signer, job).await?.as_ref())
 }
 
 /// Prints the plan, and fails as submitting would.
