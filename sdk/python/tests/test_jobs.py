@@ -120,6 +120,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     }
     either: list[dict[str, Any]] = [{"budget": "2", "uv": True}, {"total": "2", "requirements": junk}]
     verified: dict[str, Any] = {"wasm": junk, "seed": 1, "fuel": 9, "verify": 0.5, "tolerance": 1e-6}
+    verified |= {"verifiers": "true", "require_check": True}
     assert {*options, *either[0], *either[1], *verified} == set(matrixai.JobOptions.__annotations__)
     with pytest.raises(matrixai.UsageError, match="--wasm cannot be combined with --tolerance"):
         cluster.submit(**verified)

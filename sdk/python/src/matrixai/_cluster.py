@@ -112,7 +112,7 @@ class Cluster:
             args.append("--from-json=-")
         args += ["--", *words] if words else []
         submitted = self._program.ask(*args, stdin=lines, secrets=_options.secret_values(options), remarks=True)
-        return Job(submitted["job"], self._program)
+        return Job(submitted["job"], self._program, bool(options.get("require_check")))
 
     def job(self, id_or_name: str) -> Job:
         """Returns the job with this id or id prefix, or the account's newest job with this name.

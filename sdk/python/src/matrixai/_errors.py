@@ -56,7 +56,10 @@ class Timeout(MatrixAIError):
 
 
 class JobFailed(MatrixAIError):
-    """A job ended without success; `code` is its state ("failed", "cancelled"), or "python_version" from `map`."""
+    """A job ended without success.
+
+    `code` is its state ("failed", "cancelled"), "unchecked" with `require_check`, or "python_version" from `map`.
+    """
 
     code = "failed"
 

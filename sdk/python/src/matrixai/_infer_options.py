@@ -37,6 +37,9 @@ class MachineOptions(TypedDict, total=False):
     stages: int
     """The number of machines over which the model's layers are split."""
     where: str
+    """A query that each machine must match, and by default each verifier too."""
+    verifiers: str
+    """A query that each verifier must match instead of `where`. With "true", any machine may verify."""
 
 
 class InferenceOptions(MachineOptions, total=False):

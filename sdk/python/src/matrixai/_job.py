@@ -24,6 +24,7 @@ class Job:
 
     id: str
     _program: Program = field(repr=False, compare=False)
+    _requires_check: bool = field(default=False, repr=False, compare=False)
 
     def status(self) -> Status:
         """Returns the job's current status."""
@@ -34,7 +35,8 @@ class Job:
 
         Raises:
             Timeout: The job has not finished yet. It keeps running.
-            JobFailed: The job failed or was cancelled, and `check` is true.
+            JobFailed: `check` is true, and the job failed or was cancelled, or it was submitted with `require_check`
+                and has not been fully checked ("unchecked").
         """
         try:
             self._program.ask("job", "watch", self.id, timeout_s=timeout)
@@ -50,6 +52,8 @@ class Job:
         if check and not status.succeeded:
             advice = " See `results(failed=True)` and `logs()` for the cause." if status.failed else ""
             raise JobFailed(f"job {self.id} is {status.state}. {status.reason}".rstrip() + advice, status.state)
+        if check and self._requires_check:
+            ensure_checked(status)
         return status
 
     def watch(self, interval: float = 1.0) -> Generator[Status, None, None]:
@@ -112,6 +116,18 @@ class Job:
     def share(self, account: str, *, end: bool = False) -> None:
         """Lets an account read this private job, except for its secrets. With `end`, it revokes that access."""
         self._program.ask("job", "share", *(["--end"] if end else []), "--", self.id, account)
+
+
+def ensure_checked(status: Status) -> None:
+    """Raises `JobFailed` unless other machines have rerun every sampled task of a job that has succeeded."""
+    reruns = status.reruns
+    if reruns is None or reruns.sampled == 0:
+        reason = "no task was rerun"
+    elif reruns.unchecked:
+        reason = f"no machine could rerun {reruns.unchecked} of {reruns.sampled} sampled tasks"
+    else:
+        return
+    raise JobFailed(f"the results of job {status.id} are not verified, because {reason}", "unchecked")
 
 
 def _only(task: int | None) -> list[str]:

@@ -24,7 +24,7 @@ from ._errors import (
     UnsafeResult,
     UsageError,
 )
-from ._job import Job
+from ._job import Job, ensure_checked
 from ._options import JobOptions, listed
 from ._program import log
 from ._records import Status, Task
@@ -70,6 +70,8 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
         job, ending = _complete(cluster, call, len(chunks), timeout_s, options)
         outcomes = _Outcomes(job, call, size, fetched, user_types)
         if isinstance(ending, Status) and ending.succeeded:
+            if options.get("require_check"):
+                ensure_checked(ending)
             job.fetch(fetched)
             for task in range(len(chunks)):
                 outcomes.read_success(task)

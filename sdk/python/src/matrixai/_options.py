@@ -74,6 +74,10 @@ class JobOptions(TypedDict, total=False):
     """Whether other machines rerun a sample of the tasks, or the lowest share of the tasks that they rerun."""
     tolerance: float
     """The difference up to which two decimal numbers in the results of a rerun are equal."""
+    verifiers: str
+    """A query that the machines must match that rerun the tasks. The default is `where`, and "true" allows any."""
+    require_check: bool
+    """Refuses the job if no machine could rerun its tasks, and makes `wait` and `map` fail if none did."""
     wasm: FilePath
     """For `submit`, a WASI module to run in the virtual machine. The command then holds only its arguments."""
     seed: int
@@ -147,7 +151,7 @@ def _path(value: object) -> str:
 
 
 _RENAMED = {"secrets": "secret", "inputs": "input", "rent_for": "for"}
-_SWITCHES = {"public", "uv", "internet", "no_folder", "no_copies"}
+_SWITCHES = {"public", "uv", "internet", "no_folder", "no_copies", "require_check"}
 _LISTS = {"inputs", "after", "files_of"}
 _WRITERS: dict[str, Callable[[Any], str]] = {
     **dict.fromkeys(["budget", "price", "total"], money),
