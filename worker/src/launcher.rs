@@ -8,6 +8,7 @@
 //! was cancelled or the worker is gone, the launcher exits and kills everything that its tasks
 //! started.
 
+mod activity;
 mod contained;
 mod files;
 mod gang;

@@ -92,6 +92,16 @@ impl Container {
         }
     }
 
+    /// Returns the directories that contain everything that a task writes to disk.
+    pub(super) fn written_dirs(&self) -> Vec<PathBuf> {
+        match self {
+            Self::Crun { .. } => {
+                vec![upper(), WORK_UPPER_DIR.into(), Path::new(RESERVED_DIR).join("cache")]
+            }
+            Self::Engine { .. } => vec!["/".into()],
+        }
+    }
+
     /// Removes the files that a task created, and returns whether the container can run another
     /// task.
     pub(super) fn reset(&self, working_dir: &Path) -> bool {

@@ -66,7 +66,8 @@ impl OutputCapture {
         count > 0
     }
 
-    fn add(&mut self, new: &[u8]) {
+    /// Appends bytes to the output, without masking them.
+    pub(super) fn add(&mut self, new: &[u8]) {
         self.bytes += new.len() as u64;
         if self.file.is_none() && self.head.len() + new.len() > HEAD_BYTES {
             let all = self.spill_path.take();

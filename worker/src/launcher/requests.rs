@@ -1,7 +1,7 @@
-//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests, input and
-//! requests for SSH servers, which are also read while a task runs.
+//! Reads the worker's requests to a launcher: tasks to run in order, and stop requests, input,
+//! notices and requests for SSH servers, which are also read while a task runs.
 
-use super::wire::{self, InputChunk, LaunchRequest, SshRequest, StopRequest};
+use super::wire::{self, InputChunk, LaunchRequest, SshRequest, StopRequest, TaskNotice};
 use std::{
     collections::VecDeque,
     io::{self, Read as _},
@@ -23,12 +23,22 @@ pub(super) struct RequestQueue<'a> {
     /// The chunk that the running task has requested, once it has arrived.
     input: Option<InputChunk>,
     ssh: Vec<SshRequest>,
+    notices: Vec<TaskNotice>,
 }
 
 impl<'a> RequestQueue<'a> {
     pub(super) fn new(channel: &'a UnixStream) -> Self {
         let (chunk, received, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
-        Self { channel, chunk, received, waiting, stop: None, input: None, ssh: Vec::new() }
+        Self {
+            channel,
+            chunk,
+            received,
+            waiting,
+            stop: None,
+            input: None,
+            ssh: Vec::new(),
+            notices: Vec::new(),
+        }
     }
 
     /// Takes the chunk of standard input that has arrived.
@@ -39,6 +49,11 @@ impl<'a> RequestQueue<'a> {
     /// Takes the requests for SSH servers that have arrived, and drops those for other tasks.
     pub(super) fn take_ssh_requests(&mut self, index: u64) -> impl Iterator<Item = SshRequest> {
         self.ssh.drain(..).filter(move |request| request.index == index)
+    }
+
+    /// Takes the notices about the running task that have arrived.
+    pub(super) fn take_notices(&mut self) -> impl Iterator<Item = TaskNotice> {
+        self.notices.drain(..)
     }
 
     /// Returns the next task, or `None` if the worker closed the channel. `before_reading` is
@@ -78,6 +93,9 @@ impl<'a> RequestQueue<'a> {
                 Some(stop) => self.stop = Some(stop),
                 None if request.input.is_some() => self.input = request.input,
                 None if request.ssh.is_some() => self.ssh.extend(request.ssh.map(|ssh| *ssh)),
+                None if request.notice.is_some() => {
+                    self.notices.extend(request.notice.map(|notice| *notice));
+                }
                 None => self.waiting.push_back(request),
             }
         }

@@ -7,7 +7,7 @@ use super::{
     files::{self, staged_path},
     gang,
     input::Input,
-    interaction::InteractiveTask,
+    interaction::{InteractiveTask, holder_stop},
     is_machine_fault,
     masking::Masking,
     output::OutputCapture,
@@ -210,7 +210,7 @@ impl TaskExecutor {
     fn spawn(&mut self, command: &mut Command) -> io::Result<Child> {
         self.interactive = None;
         let Some(settings) = self.setup.interaction else { return command.spawn() };
-        let (holder, task) = InteractiveTask::start(settings)?;
+        let (holder, task) = InteractiveTask::start(settings, self.container.as_ref())?;
         self.interactive = Some(task);
         Ok(holder)
     }
@@ -313,7 +313,9 @@ impl TaskExecutor {
             (started + FIRST_REPORT_DELAY, 0, started);
         loop {
             let now = Instant::now();
-            termination.apply_stop(requests.stop(), now);
+            let stop = requests.stop();
+            let stop = if self.interactive.is_some() { stop.map(holder_stop) } else { stop };
+            termination.apply_stop(stop, now);
             if termination.should_kill(now)
                 || status.is_some()
                     && (!termination.has_started() || termination.group_has_exited())
@@ -326,6 +328,14 @@ impl TaskExecutor {
                 let server = ssh::start_server(request, command, status_pipe).ok();
                 if let Some((task, server)) = self.interactive.as_mut().zip(server) {
                     task.add_server(server);
+                }
+            }
+            for notice in requests.take_notices() {
+                if !notice.line.is_empty() {
+                    self.stderr.add(format!("{}\n", notice.line).as_bytes());
+                }
+                if let Some(task) = self.interactive.as_mut().filter(|_| notice.is_busy) {
+                    task.mark_active(now);
                 }
             }
             if let Some(chunk) = requests.take_input() {

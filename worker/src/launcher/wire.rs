@@ -135,8 +135,19 @@ impl std::fmt::Debug for SshRequest {
     }
 }
 
-/// A message to a launcher: a task to run, a stop request, a chunk of input, or a request for an
-/// SSH server.
+/// Something that only the worker knows about the running task.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TaskNotice {
+    /// A line to add to the task's standard error, or empty.
+    #[prost(string, tag = "1")]
+    pub(crate) line: String,
+    /// Whether the task is using its GPUs, so that it is not idle.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_busy: bool,
+}
+
+/// A message to a launcher: a task to run, a stop request, a chunk of input, a request for an SSH
+/// server, or a notice.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LaunchRequest {
     #[prost(uint64, tag = "1")]
@@ -176,6 +187,9 @@ pub(crate) struct LaunchRequest {
     /// A request for an SSH server. No other field is set with it.
     #[prost(message, optional, boxed, tag = "22")]
     pub(crate) ssh: Option<Box<SshRequest>>,
+    /// A notice about the running task. No other field is set with it.
+    #[prost(message, optional, boxed, tag = "23")]
+    pub(crate) notice: Option<Box<TaskNotice>>,
 }
 
 impl LaunchRequest {

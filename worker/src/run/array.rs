@@ -21,6 +21,7 @@
 //!             access  container/{resources, public_addresses}
 //!               |    Shares the machine's resources among leases, and knows no `Job`.
 //! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_files  task_start
+//!             gpu_activity
 //! ```
 //!
 //! State that outlives a lease belongs in `RunnerEnv` if it is in the machine layer, and in
@@ -34,6 +35,7 @@ mod cores;
 mod dirs;
 pub(super) mod env;
 mod gang;
+mod gpu_activity;
 mod gpu_pool;
 mod inference;
 mod inputs;

@@ -121,13 +121,20 @@ async fn prepare(
             let has_files = files.is_some()
                 || !program.outputs.is_empty()
                 || array.checkpoint.is_some()
-                || interaction.is_some_and(|of| !of.runs_command);
+                || prepared.is_workspace();
             let (mut plan, pulled) =
                 planning::plan(host, job, array, &container, has_files, files).await?;
             plan.checkpoint.clone_from(&checkpoint);
+            let kept_inputs = match &plan.files {
+                Some(files) if prepared.is_workspace() && !checkpoint.is_empty() => {
+                    super::checkpoint::kept::inputs::set_aside(files, &checkpoint)?
+                }
+                Some(_) | None => None,
+            };
             meter.report(job, array, packed + pulled);
             PreparedJob {
                 container: Some(planning::complete(plan, job, &container).await?),
+                kept_inputs,
                 ..prepared
             }
         }

@@ -3,7 +3,7 @@
 use matrixai_container::remove;
 use std::{
     fs, io,
-    os::unix::fs::chown,
+    os::unix::fs::{chown, lchown},
     path::{Path, PathBuf},
 };
 use tokio::runtime::Handle;
@@ -13,6 +13,11 @@ pub(super) type Owner = Option<(u32, u32)>;
 
 pub(super) fn set_owner(path: &Path, owner: Owner) -> io::Result<()> {
     owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
+}
+
+/// Works like [`set_owner`], but changes a symlink itself instead of its target.
+pub(super) fn set_link_owner(path: &Path, owner: Owner) -> io::Result<()> {
+    owner.map_or(Ok(()), |(uid, gid)| lchown(path, Some(uid), Some(gid)))
 }
 
 /// Creates the missing components of a directory path, under a root that no program can reach yet.

@@ -9,7 +9,10 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::array::{Program, Work};
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The resources prepared from a job's bundle. They are empty for a job without a bundle.
 #[derive(Debug, Default)]
@@ -21,6 +24,8 @@ pub(super) struct PreparedJob {
     /// The files that are hard-linked into each task's directory. A container has its own in its
     /// plan.
     pub(super) files: Option<Arc<Unpacked>>,
+    /// The directory with the uploaded files that belong into a workspace's kept directory.
+    pub(super) kept_inputs: Option<PathBuf>,
     pub(super) container: Option<Arc<ContainerPlan>>,
     /// Whether everything that tasks create is saved as output, so that no output can be missing.
     pub(super) collects_all: bool,
@@ -32,6 +37,11 @@ pub(super) struct PreparedJob {
 }
 
 impl PreparedJob {
+    /// Whether the job's task waits for its owner and has no command of its own.
+    pub(super) fn is_workspace(&self) -> bool {
+        self.interaction.is_some_and(|interaction| !interaction.runs_command)
+    }
+
     /// Returns the settings that a launcher needs to run the tasks of this lease.
     pub(super) fn job_setup(&self, array: &Array, launcher_dir: &Path) -> JobSetup {
         let program = &array.program;

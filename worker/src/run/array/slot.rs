@@ -23,7 +23,7 @@ use crate::{
     launcher::{
         HANDED_BACK, SIGNALLED, SPENT, WANTS_INPUT, WORK_UPPER_DIR, initial_record, isolation,
         not_started, staged_path,
-        wire::{self, JobSetup, LaunchRequest, StopRequest},
+        wire::{self, JobSetup, LaunchRequest, StopRequest, TaskNotice},
     },
 };
 use matrixai_proto::v1::TaskRecord;
@@ -310,7 +310,7 @@ impl Launcher {
             };
             let (created, checkpoint) = blocking(furnish).await?;
             if let Some(checkpoint) = checkpoint {
-                checkpoint.watch(&created).await;
+                checkpoint.watch(&created).await?;
             }
             if is_first {
                 self.single_use = has_own
@@ -341,6 +341,12 @@ impl Launcher {
             &LaunchRequest { stop: Some(stop), ..LaunchRequest::default() },
             &mut self.unsent,
         );
+    }
+
+    /// Passes a notice about the running task to the launcher.
+    pub(super) fn notify(&mut self, notice: TaskNotice) {
+        let request = LaunchRequest { notice: Some(Box::new(notice)), ..LaunchRequest::default() };
+        wire::frame(&request, &mut self.unsent);
     }
 
     /// Whether the launcher has been told to stop.

@@ -4,6 +4,7 @@ use super::{
     checkpoint::Checkpoints,
     cores::CoreAllocation,
     gang::LeaseNetwork,
+    gpu_activity,
     gpu_pool::GpuAllocation,
     inputs::Inputs,
     launcher_pool::LauncherPool,
@@ -21,7 +22,7 @@ use crate::{
     convert,
     launcher::{
         INCOMPLETE, PREEMPTED, SIGNALLED, UNABLE, initial_record, is_machine_fault, not_started,
-        wire::LaunchRequest,
+        wire::{LaunchRequest, TaskNotice},
     },
     run::{
         failure::Failure,
@@ -50,6 +51,8 @@ use tokio::{
 const STOP_SIGNAL_WAIT: Duration = Duration::from_secs(1);
 /// A task fails after this many launchers have died while it was their only task.
 const LAUNCHER_CRASHES_MAX: u32 = 3;
+/// The maximum number of lines for a task's log that wait to be sent to its launcher.
+const NOTICES_MAX: usize = 16;
 
 /// The dispatcher of a lease's tasks, and the channel for their records.
 pub(super) struct TaskDispatcher<'a> {
@@ -116,7 +119,7 @@ impl<'a> TaskDispatcher<'a> {
             prepared,
             parameters,
             inputs,
-            checkpoints: Checkpoints::new(job, array, prepared.interaction.is_some()),
+            checkpoints: Checkpoints::new(job, array, prepared),
             pending,
             changed: Notify::new(),
             has_run: AtomicBool::new(false),
@@ -158,6 +161,8 @@ impl<'a> TaskDispatcher<'a> {
             _ = stop.next() => return Ok(()),
         };
         let (mut launcher, mut queued): (Option<Launcher>, usize) = (None, 0);
+        let (notifier, mut notices) = mpsc::channel(NOTICES_MAX);
+        let (is_workspace, gpus) = (self.prepared.is_workspace(), allocation.gpus.indices());
         loop {
             while launcher
                 .as_ref()
@@ -184,14 +189,14 @@ impl<'a> TaskDispatcher<'a> {
                     none => {
                         let plan = self.prepared.container.as_ref();
                         let plan = plan.map(|plan| self.network.plan_for(request.index, plan));
-                        let (job, gpus) = ((self.array, self.prepared), allocation.gpus.indices());
+                        let job = (self.array, self.prepared);
                         let started = self.launchers.take(workspace, job, plan, gpus).await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.pin_to(&allocation.cores, self.array.spec.pinned);
                         none.insert(started)
                     }
                 };
-                let checkpoint = self.checkpoints.begin(request.index).await?;
+                let checkpoint = self.checkpoints.begin(request.index, &notifier).await?;
                 if let Err(error) =
                     to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await
                 {
@@ -217,16 +222,33 @@ impl<'a> TaskDispatcher<'a> {
                 }
                 return Ok(());
             };
-            let response = tokio::select! {
+            let mut response = tokio::select! {
                 response = active.next_response() => response,
                 stop = stop.next() => {
                     active.stop(stop.to_request());
                     continue;
                 }
+                Some(notice) = notices.recv(), if is_workspace => {
+                    active.notify(notice);
+                    continue;
+                }
+                () = gpu_activity::wait_for_work(gpus), if is_workspace && !gpus.is_empty() => {
+                    active.notify(TaskNotice { is_busy: true, ..TaskNotice::default() });
+                    continue;
+                }
             };
             self.has_run.fetch_or(active.was_ready(), Ordering::Relaxed);
-            if let LauncherResponse::Done(request, record) = &response {
-                self.checkpoints.end(request.index, record).await;
+            match &mut response {
+                LauncherResponse::Done(request, record) => {
+                    self.checkpoints.end(request.index, record).await;
+                }
+                // The files of a workspace outlive its container, for example after an OOM kill.
+                LauncherResponse::Exited(requests, _) if is_workspace => {
+                    for request in requests {
+                        self.checkpoints.end(request.index, &mut initial_record(request)).await;
+                    }
+                }
+                _ => {}
             }
             match response {
                 LauncherResponse::Done(_, record) if record.end == PREEMPTED => {}

@@ -19,6 +19,8 @@ pub(super) struct CheckpointLease {
     pub(super) gang: bool,
     /// Whether the job is interactive, so that its checkpoint outlives it.
     pub(super) is_interactive: bool,
+    /// Whether the job is a workspace, whose directory is saved while its files change.
+    pub(super) is_workspace: bool,
     /// Whether this lease uploads checkpoints. A lease that runs a speculative copy of a task
     /// normally does not.
     pub(super) stores: bool,

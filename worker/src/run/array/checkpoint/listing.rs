@@ -9,7 +9,7 @@ use matrixai_protocol::{
     Hash, Sha256,
     checkpoint::{FILES_MAX, PATH_BYTES_MAX, SET_BYTES_MAX},
 };
-use rustix::fs::OFlags;
+use rustix::{fs::OFlags, io::Errno};
 use std::{
     ffi::OsStr,
     fs::{self, File, Metadata, OpenOptions},
@@ -26,7 +26,7 @@ use std::{
 };
 
 /// The maximum depth of subdirectories in a checkpoint directory.
-const DEPTH_MAX: usize = 64;
+pub(super) const DEPTH_MAX: usize = 64;
 const EXECUTE_BITS: u32 = 0o111;
 
 /// A file in a checkpoint directory.
@@ -182,7 +182,7 @@ pub(super) fn marker(task: &Path, dir: &str) -> Option<(u64, Duration)> {
 pub(super) const MARKER_SUFFIX: &str = ".whole";
 
 /// Opens a directory within a task's directory without following symlinks.
-fn open(task: &Path, dir: &str) -> io::Result<File> {
+pub(super) fn open(task: &Path, dir: &str) -> io::Result<File> {
     dir.split('/').try_fold(open_nofollow(task)?, |parent, name| {
         open_in(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())), OsStr::new(name))
     })
@@ -193,12 +193,13 @@ fn open_nofollow(dir: &Path) -> io::Result<File> {
     let flags = i32::try_from(flags.bits()).unwrap_or(0);
     let opened = OpenOptions::new().read(true).custom_flags(flags).open(dir);
     // Treat a symlink or a regular file as a missing directory.
-    opened.map_err(|error| {
-        if error.kind() == ErrorKind::PermissionDenied { error } else { ErrorKind::NotFound.into() }
+    opened.map_err(|error| match Errno::from_io_error(&error) {
+        Some(Errno::LOOP | Errno::NOTDIR) => ErrorKind::NotFound.into(),
+        _ => error,
     })
 }
 
-fn open_in(parent: &Path, name: &OsStr) -> io::Result<File> {
+pub(super) fn open_in(parent: &Path, name: &OsStr) -> io::Result<File> {
     open_nofollow(&parent.join(name))
 }
 

@@ -141,17 +141,17 @@ fn a_checkpoint_is_restored_exactly() {
 
     let named =
         [&checkpoint::head(ORIGIN)[..], &manifest(&listing, &parts).encode_to_vec()].concat();
-    let (origin, (found, named)) = read(&named).unwrap();
-    assert_eq!((origin, named.len()), (ORIGIN, parts.len()));
+    let found = read(&named, FILES_MAX).unwrap();
+    assert_eq!((found.origin, found.parts.len()), (ORIGIN, parts.len()));
     let created = tempfile::tempdir().unwrap();
-    let mut writer = Writer::new(OwnedDir(created.path().join("files")), &found).unwrap();
+    let mut writer = Writer::new(OwnedDir(created.path().join("files")), found).unwrap();
     for part in &parts {
         writer.write(&links.read(part, ORIGIN).unwrap()[HEAD_BYTES..]).unwrap();
     }
     let next = tempfile::tempdir().unwrap();
     fs::create_dir_all(next.path().join("a/kept")).unwrap();
     fs::write(next.path().join("a/kept/run"), "an input that the program had replaced").unwrap();
-    position(Some(&writer.into_restored()), next.path(), "a/kept", None).unwrap();
+    position(Some(&writer.into_restored()), None, (next.path(), "a/kept"), None).unwrap();
     for (path, bytes) in &files {
         assert_eq!(&fs::read(next.path().join("a/kept").join(path)).unwrap(), bytes, "{path}");
     }
@@ -185,7 +185,7 @@ fn invalid_manifests_are_refused() {
             &Checkpoint { files, parts, ..Default::default() }.encode_to_vec(),
         ]
         .concat();
-        read(&named).unwrap_err()
+        read(&named, FILES_MAX).unwrap_err()
     };
     for path in ["../a", "/etc/passwd", "a/../../b", ""] {
         assert_eq!(refused(vec![file(path, 1)], vec![part(1)]), "has a file outside of its folder");
@@ -196,5 +196,5 @@ fn invalid_manifests_are_refused() {
     assert_eq!(refused(vec![file("a", 0); FILES_MAX + 1], Vec::new()), more);
     let without = CheckpointPart { sha256: vec![3; 5], bytes: 1 };
     assert_eq!(refused(vec![file("a", 1)], vec![without]), "has a part without a hash");
-    assert_eq!(read(b"somebody's data").unwrap_err(), "is none");
+    assert_eq!(read(b"somebody's data", FILES_MAX).unwrap_err(), "is none");
 }

@@ -35,7 +35,7 @@ pub(in crate::run::array) struct ContainerPlan {
     /// which the engine must bind-mount from the host.
     pub(super) engine_image: String,
     pub(in crate::run::array) checkpoint: String,
-    pub(super) files: Option<Arc<Unpacked>>,
+    pub(in crate::run::array) files: Option<Arc<Unpacked>>,
     /// The directory with the job's files, and the directory in which its tasks start.
     pub(super) working_dir: String,
     pub(super) start_dir: String,

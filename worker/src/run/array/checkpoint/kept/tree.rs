@@ -1,0 +1,197 @@
+//! Scans a kept directory and opens its files while the workspace changes it.
+//!
+//! As in `listing.rs`, each directory is opened relative to its parent and no symlink is followed,
+//! so the worker reads nothing outside the directory.
+
+use crate::{
+    launcher::NOBODY,
+    run::array::{
+        checkpoint::listing::{DEPTH_MAX, open, open_in},
+        task_files::open_task_file,
+    },
+};
+use matrixai_proto::v1::{CheckpointDirectory, CheckpointLink};
+use matrixai_protocol::checkpoint::{PATH_BYTES_MAX, SET_BYTES_MAX};
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind},
+    os::{
+        fd::AsRawFd as _,
+        unix::{
+            ffi::{OsStrExt as _, OsStringExt as _},
+            fs::{FileTypeExt as _, MetadataExt as _},
+        },
+    },
+    path::{Path, PathBuf},
+};
+
+/// The maximum number of files, directories and links in a kept directory. It is higher than the
+/// limit of a checkpoint, because a project may contain its installed dependencies.
+pub(in crate::run::array::checkpoint) const ENTRIES_MAX: usize = 262_144;
+/// The bits of a mode that are not the file's type.
+pub(super) const MODE_BITS: u32 = 0o7777;
+/// The reason for leaving out an entry for which the worker lacks permission.
+pub(super) const UNREADABLE: &str = "the machine's worker may not read it";
+
+/// The location of a workspace's kept directory.
+#[derive(Debug, Clone)]
+pub(super) struct KeptDirectory {
+    pub(super) task_dir: PathBuf,
+    /// The path relative to the task's directory.
+    pub(super) name: String,
+    /// Whether the task runs as `nobody` on the host, so that only that user's files count.
+    pub(super) as_nobody: bool,
+}
+
+/// A regular file as a scan found it.
+#[derive(Debug)]
+pub(super) struct ScannedFile {
+    pub(super) path: Vec<u8>,
+    pub(super) metadata: Metadata,
+}
+
+/// The path of an entry that a save leaves out, and the reason.
+pub(super) type Omission = (Vec<u8>, &'static str);
+
+/// The entries of a kept directory, each kind sorted by path.
+#[derive(Debug, Default)]
+pub(super) struct Tree {
+    pub(super) files: Vec<ScannedFile>,
+    pub(super) directories: Vec<CheckpointDirectory>,
+    pub(super) links: Vec<CheckpointLink>,
+    pub(super) omitted: Vec<Omission>,
+    bytes: u64,
+}
+
+impl KeptDirectory {
+    /// Lists the directory. Entries that vanish meanwhile are skipped.
+    ///
+    /// # Errors
+    /// Fails if the directory is missing, exceeds a limit or cannot be read.
+    pub(super) fn scan(&self) -> io::Result<Tree> {
+        let root = open(&self.task_dir, &self.name).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => io::Error::other(format!("{} is not a directory", self.name)),
+            _ => error,
+        })?;
+        let mut tree = Tree::default();
+        self.scan_directory(&mut tree, &root, &[], 0)?;
+        tree.files.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        tree.directories.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        tree.links.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        Ok(tree)
+    }
+
+    /// Opens a regular file by its path in the directory.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the path no longer leads to a regular file without a symlink.
+    pub(super) fn open_file(&self, path: &[u8]) -> io::Result<(File, Metadata)> {
+        let path = Path::new(OsStr::from_bytes(path));
+        let mut parent = open(&self.task_dir, &self.name)?;
+        for name in path.parent().into_iter().flatten() {
+            parent = open_in(&descriptor_path(&parent), name)?;
+        }
+        let file = descriptor_path(&parent).join(path.file_name().unwrap_or_default());
+        open_task_file(&file, self.as_nobody).map_err(|error| {
+            let is_file = fs::symlink_metadata(&file).is_ok_and(|found| self.may_save(&found));
+            if is_file { error } else { ErrorKind::NotFound.into() }
+        })
+    }
+
+    fn may_save(&self, found: &Metadata) -> bool {
+        found.is_file() && (!self.as_nobody || found.uid() == NOBODY)
+    }
+
+    fn scan_directory(
+        &self,
+        tree: &mut Tree,
+        dir: &File,
+        prefix: &[u8],
+        depth: usize,
+    ) -> io::Result<()> {
+        let here = descriptor_path(dir);
+        // A name that is replaced meanwhile can be listed twice, even with different types.
+        let names = fs::read_dir(&here)?.take(ENTRIES_MAX + 1).map(|entry| Ok(entry?.file_name()));
+        for name in names.collect::<io::Result<BTreeSet<_>>>()? {
+            let path = [prefix, name.as_bytes()].concat();
+            if path.len() > PATH_BYTES_MAX || depth > DEPTH_MAX {
+                tree.omitted.push((path, "its path is too long"));
+            } else if let Err(error) = self.scan_entry(tree, (&here, &name), &path, depth) {
+                match error.kind() {
+                    // `InvalidInput` means that a link was replaced before it was read.
+                    ErrorKind::NotFound | ErrorKind::InvalidInput => {}
+                    ErrorKind::PermissionDenied => tree.omitted.push((path, UNREADABLE)),
+                    _ => return Err(error),
+                }
+            }
+            tree.check_limits()?;
+        }
+        Ok(())
+    }
+
+    fn scan_entry(
+        &self,
+        tree: &mut Tree,
+        (parent, name): (&Path, &OsStr),
+        path: &[u8],
+        depth: usize,
+    ) -> io::Result<()> {
+        let metadata = fs::symlink_metadata(parent.join(name))?;
+        let (kind, path) = (metadata.file_type(), path.to_vec());
+        if kind.is_dir() {
+            let (dir, prefix) = (open_in(parent, name)?, [&path[..], b"/"].concat());
+            tree.directories.push(CheckpointDirectory { path, mode: metadata.mode() & MODE_BITS });
+            self.scan_directory(tree, &dir, &prefix, depth + 1)?;
+        } else if kind.is_symlink() {
+            let target = fs::read_link(parent.join(name))?.into_os_string().into_vec();
+            tree.links.push(CheckpointLink { path, target });
+        } else if self.may_save(&metadata) {
+            tree.bytes = tree.bytes.saturating_add(metadata.len());
+            tree.files.push(ScannedFile { path, metadata });
+        } else if kind.is_file() {
+            tree.omitted.push((path, "it belongs to another user"));
+        } else if kind.is_socket() {
+            tree.omitted.push((path, "it is a socket"));
+        } else if kind.is_fifo() {
+            tree.omitted.push((path, "it is a named pipe"));
+        } else if metadata.rdev() != 0 {
+            // The device 0 is not the user's: it is the whiteout of a deleted file in an overlay.
+            tree.omitted.push((path, "it is a device"));
+        }
+        Ok(())
+    }
+}
+
+impl Tree {
+    /// Returns the number of entries that a save would contain.
+    pub(super) const fn entries(&self) -> usize {
+        self.files.len() + self.directories.len() + self.links.len()
+    }
+
+    fn check_limits(&self) -> io::Result<()> {
+        if self.entries() + self.omitted.len() > ENTRIES_MAX {
+            return Err(limit_error(&format!("{ENTRIES_MAX} files, directories and links")));
+        }
+        check_size(self.bytes)
+    }
+}
+
+/// Fails if a directory with this many bytes is too large to be saved.
+pub(super) fn check_size(bytes: u64) -> io::Result<()> {
+    if bytes > SET_BYTES_MAX {
+        return Err(limit_error(&format!("{} GiB", SET_BYTES_MAX >> 30)));
+    }
+    Ok(())
+}
+
+/// Returns the error for a directory that exceeds a limit.
+pub(super) fn limit_error(limit: &str) -> io::Error {
+    let text = format!("it has more than {limit}, so move some files out of it");
+    io::Error::new(ErrorKind::FileTooLarge, text)
+}
+
+fn descriptor_path(dir: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()))
+}
