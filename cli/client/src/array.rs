@@ -40,6 +40,7 @@ mod spec;
 mod streaming;
 mod verified;
 mod verifiers;
+mod workspace;
 
 pub use append::NewTasks;
 pub use budget::MarketShortage;
@@ -62,6 +63,7 @@ pub use spec::{
 };
 pub use streaming::{OutputEvent, StreamOptions};
 pub use verifiers::ensure_checked;
+pub use workspace::{is_workspace, newest_save};
 
 #[cfg(doc)]
 use crate::Client;
