@@ -47,6 +47,6 @@ mod tables;
 mod texts;
 mod upgrade;
 mod verified;
-mod workspace_views;
 mod verifiers;
+mod workspace_views;
 mod workspaces;

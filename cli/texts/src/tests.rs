@@ -8,8 +8,8 @@ mod families;
 mod formats;
 mod gguf;
 mod key_order;
-mod settings;
 mod prompts;
+mod settings;
 mod templates;
 
 use crate::{
