@@ -6,13 +6,15 @@
 //! Each coordinator collects independently. A part's header identifies its task, so only that
 //! task's checkpoints need checking, and a manifest cannot cause the deletion of an artifact stored
 //! for another purpose. If a live manifest cannot be read locally, none of its task's parts are
-//! deleted.
+//! deleted. A workspace keeps the header of the save from which it started, so here a chain of
+//! workspaces counts as one task.
 
 use super::{
     ArtifactError, ArtifactStore, blocking,
     disk::{DiskError, DiskStore},
     quota::Quota,
 };
+use crate::shared::Shared;
 use matrixai_proto::v1::Checkpoint;
 use matrixai_protocol::{
     Hash,
@@ -23,8 +25,15 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::Read as _,
     sync::Arc,
+    time::Duration,
 };
+use tokio::time::{Instant, MissedTickBehavior};
 
+/// The interval between sweeps. A workspace replaces its save after as little as 10 s, and the
+/// parts of a manifest that no sweep has seen stay until they are deleted as orphans.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between searches for stored parts that no manifest references.
+const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The age at which a part that no manifest references is deleted. Such a part belongs to an
 /// abandoned or unfinished checkpoint, and workers take at most half this long to store one.
 const ORPHAN_AGE_MS: u64 = 86_400_000;
@@ -33,39 +42,89 @@ const CLOCK_SKEW_MS: u64 = 10_000;
 
 /// The manifests that were live at the previous sweep, each with the task that stored its parts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SeenManifests(BTreeMap<Hash, Origin>);
+struct SeenManifests(BTreeMap<Hash, Origin>);
 
-/// The manifests that are live now, and the ledger time in milliseconds of each task's latest
-/// checkpoint.
+/// The manifests that are live now.
 #[derive(Debug, Default)]
-pub(super) struct LiveCheckpoints {
+struct LiveCheckpoints {
     manifests: BTreeMap<Hash, Origin>,
-    saved_ms: BTreeMap<Origin, u64>,
+    /// The latest manifest of each task that may store another one, and its ledger time in
+    /// milliseconds.
+    latest: BTreeMap<Origin, (Hash, u64)>,
 }
 
 impl LiveCheckpoints {
     /// Collects the checkpoints in the ledger, except those of jobs that closed before
     /// `closed_before_ms`.
-    pub(super) fn from_state(state: &State, closed_before_ms: u64) -> Self {
+    fn from_state(state: &State, closed_before_ms: u64) -> Self {
         let mut live = Self::default();
         for ((job, task), set) in state.checkpoints() {
             let stays = |row: &ArrayRow| !row.state.closed() || row.closed_ms >= closed_before_ms;
-            if state.array(job).is_some_and(stays) {
-                live.manifests.insert(set.manifest, (job.0, task));
-                live.saved_ms.insert((job.0, task), set.saved_ms);
+            let Some(row) = state.array(job).filter(|row| stays(row)) else { continue };
+            live.manifests.insert(set.manifest, (job.0, task));
+            if !row.state.closed() || state.array_leases(job).next().is_some() {
+                live.latest.insert((job.0, task), (set.manifest, set.saved_ms));
             }
         }
         live
     }
 }
 
+/// Sweeps periodically until the coordinator stops. The checkpoints of a closed job are kept for
+/// `kept_ms` milliseconds.
+pub(super) async fn collect_garbage(shared: Shared, kept_ms: u64) {
+    let (mut seen, mut orphans_swept) = (SeenManifests::default(), Instant::now());
+    let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = shared.stopping() => return,
+        }
+        let Ok(state) = shared.stale_view() else { continue };
+        let now_ms = state.now_ms();
+        let live = LiveCheckpoints::from_state(&state, now_ms.saturating_sub(kept_ms));
+        if let Err(error) = shared.artifacts().fetch_new_manifests(&seen, &live).await {
+            tracing::debug!(%error, "could not fetch a checkpoint's manifest; skipping this sweep");
+            continue;
+        }
+        let all = orphans_swept.elapsed() >= ORPHAN_SWEEP_INTERVAL;
+        if all {
+            orphans_swept = Instant::now();
+        }
+        match shared.artifacts().sweep(seen.clone(), live, now_ms, all).await {
+            Ok((next, _)) => seen = next,
+            Err(error) => tracing::warn!(%error, "could not delete the parts of old checkpoints"),
+        }
+    }
+}
+
 impl ArtifactStore {
+    /// Fetches the live manifests that this coordinator lacks, because only a manifest's header
+    /// tells whose parts it needs.
+    async fn fetch_new_manifests(
+        &self,
+        seen: &SeenManifests,
+        live: &LiveCheckpoints,
+    ) -> Result<(), ArtifactError> {
+        for manifest in live.manifests.keys() {
+            if seen.0.contains_key(manifest) {
+                continue;
+            }
+            match self.fetch(*manifest).await {
+                Ok(()) | Err(ArtifactError::Unknown(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the artifacts that only dropped checkpoints needed, and returns the bytes freed.
     /// With `all`, it also deletes parts that no manifest ever referenced.
     ///
     /// # Errors
     /// Fails if the disk fails.
-    pub(super) async fn sweep(
+    async fn sweep(
         &self,
         seen: SeenManifests,
         live: LiveCheckpoints,
@@ -120,6 +179,12 @@ impl Sweep<'_> {
             next.0.insert(manifest, origin);
         }
         self.live.manifests.clone_from(&next.0);
+        // Several running workspaces may have started from one save, and so share its origin.
+        let mut saved_ms: BTreeMap<Origin, u64> = BTreeMap::new();
+        for (task, (manifest, at_ms)) in &self.live.latest {
+            let earliest = saved_ms.entry(*next.0.get(manifest).unwrap_or(task)).or_insert(*at_ms);
+            *earliest = (*earliest).min(*at_ms);
+        }
         for (manifest, origin) in seen.0 {
             if next.0.contains_key(&manifest) {
                 continue;
@@ -131,11 +196,8 @@ impl Sweep<'_> {
             }
             // A part stored again since the last checkpoint may belong to one that is still being
             // uploaded.
-            let before_ms = self
-                .live
-                .saved_ms
-                .get(&origin)
-                .map_or(now_ms, |ms| ms.saturating_sub(CLOCK_SKEW_MS));
+            let before_ms =
+                saved_ms.get(&origin).map_or(now_ms, |ms| ms.saturating_sub(CLOCK_SKEW_MS));
             let parts = parts(self.disk, &manifest, origin)?.unwrap_or_default();
             old.extend(parts.into_iter().chain([manifest]).map(|hash| (hash, origin, before_ms)));
         }
@@ -277,8 +339,31 @@ mod tests {
     }
 
     fn live(manifests: &[Hash], saved_ms: u64) -> LiveCheckpoints {
-        let manifests = manifests.iter().map(|hash| (*hash, OF)).collect();
-        LiveCheckpoints { manifests, saved_ms: BTreeMap::from([(OF, saved_ms)]) }
+        let latest = manifests.iter().map(|hash| (OF, (*hash, saved_ms))).collect();
+        LiveCheckpoints { manifests: manifests.iter().map(|hash| (*hash, OF)).collect(), latest }
+    }
+
+    #[tokio::test]
+    async fn a_workspace_shares_parts_with_the_one_from_which_it_started() {
+        let (store, next): (_, Origin) = (store(), ([2; 20], 0));
+        let [shared, deleted] = ["shared", "deleted"].map(|text| store.part(OF, text, 1_000));
+        let inherited = store.set(OF, &[shared, deleted], 1_000);
+        let [log, reverted] = ["log", "reverted"].map(|text| store.part(OF, text, 30_000));
+        let first = store.set(OF, &[shared, log, reverted], 30_000);
+        let second = store.set(OF, &[shared], 50_000);
+        // The next save is being uploaded, and needs a part of the first one again.
+        store.part(OF, "reverted", 55_000);
+        let mut seen = SeenManifests::default();
+        for (own, saved_ms, has_expired) in
+            [(first, 30_000, false), (second, 50_000, false), (second, 50_000, true)]
+        {
+            let mut manifests = BTreeMap::from([(own, next)]);
+            manifests.extend((!has_expired).then_some((inherited, OF)));
+            let live = LiveCheckpoints { manifests, latest: [(next, (own, saved_ms))].into() };
+            (seen, _) = store.artifacts.sweep(seen, live, 60_000, false).await.unwrap();
+            assert_eq!([store.has(&log), store.has(&deleted)], [own == first, !has_expired]);
+            assert!(store.has(&shared) && store.has(&reverted));
+        }
     }
 
     #[tokio::test]

@@ -8,12 +8,7 @@
 //! No coordination is needed, and the replicas of an artifact are deleted within hours of each
 //! other.
 
-use super::{
-    ArtifactStore, blocking,
-    checkpoints::{self, LiveCheckpoints, SeenManifests},
-    disk::DiskStore,
-    is_stored,
-};
+use super::{ArtifactStore, blocking, checkpoints, disk::DiskStore, is_stored};
 use crate::shared::Shared;
 use matrixai_proto::{
     bounded::{self, Described},
@@ -34,15 +29,14 @@ const PASS_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The interval at which the store's ledger time is updated and short-lived artifacts are
 /// collected.
 const TICK_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval between searches for stored parts of task checkpoints that no checkpoint manifest
-/// references.
-const ORPHAN_SWEEP_INTERVAL: Duration = Duration::from_secs(86_400);
 const DAY_MS: u64 = 86_400_000;
 
 /// Applies retention periodically until the coordinator stops. A `keep_days` of 0 keeps everything.
 pub(crate) async fn run(shared: Shared, keep_days: u32) {
     shared.initialised().await;
-    let (mut rounds, mut sets) = (0_u64, SeenManifests::default());
+    let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
+    tokio::spawn(checkpoints::collect_garbage(shared.clone(), kept_ms));
+    let mut rounds = 0_u64;
     let mut ticks = tokio::time::interval(TICK_INTERVAL);
     loop {
         tokio::select! {
@@ -60,15 +54,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         // Counting from 1 avoids a full pass at start-up, when the state may be far behind and the
         // disk is busy.
         rounds += 1;
-        let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
         let before_ms = state.now_ms().saturating_sub(kept_ms);
-        let unnamed =
-            rounds.is_multiple_of(ORPHAN_SWEEP_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
-        let kept = LiveCheckpoints::from_state(&state, before_ms);
-        match shared.artifacts().sweep(sets.clone(), kept, state.now_ms(), unnamed).await {
-            Ok((seen, _)) => sets = seen,
-            Err(error) => tracing::warn!(%error, "could not delete the parts of old checkpoints"),
-        }
         let hourly = rounds.is_multiple_of(PASS_INTERVAL.as_secs() / TICK_INTERVAL.as_secs());
         if hourly {
             let ArtifactStore { audiences, disk, transient: passing, .. } =

@@ -114,7 +114,11 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
 /// Summarises the checkpoints from which an array job's tasks could resume.
 fn checkpoints(state: &State, id: JobId) -> v1::CheckpointFigures {
     let sets = state.checkpoints_of(id, 0..u64::MAX);
-    let saved_ms = sets.iter().map(|(_, set)| set.saved_ms).max().unwrap_or(0);
+    // A workspace confirms a save whose files have not changed, which is as good as a new one.
+    let is_gang = state.array(id).is_some_and(|row| row.spec.gang);
+    let times =
+        sets.iter().map(|(_, set)| set.saved_ms.max(if is_gang { 0 } else { set.until_ms }));
+    let saved_ms = times.max().unwrap_or(0);
     v1::CheckpointFigures {
         saved_ms,
         age_ms: if saved_ms > 0 { state.now_ms().saturating_sub(saved_ms) } else { 0 },
