@@ -166,12 +166,14 @@ pub(crate) enum Subcommands {
     /// The ports are opened on 127.0.0.1, until Ctrl-C or the end of the task.
     Port(PortArgs),
     /// Cancel jobs.
+    ///
+    /// For a workspace that keeps a directory, the command waits for the final save.
     Stop {
         /// Job ids, unique prefixes of the ids, or job names.
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// Download a job's output files (`run --keep`) to a directory.
+    /// Download a job's output files (`run --keep`) or a workspace's kept directory.
     Fetch(FetchArgs),
     /// Share this computer: install a worker that starts automatically.
     ///

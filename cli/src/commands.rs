@@ -48,6 +48,7 @@ pub(crate) mod rent;
 pub(crate) mod retry;
 mod revoke;
 mod run_options;
+mod saves;
 pub(crate) mod serve;
 pub(crate) mod serve_rented;
 pub(crate) mod snapshot;

@@ -3,7 +3,7 @@
 
 use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
 use serde_json::json;
-use std::{io::Write as _, process::Stdio};
+use std::{fs, io::Write as _, path::Path, process::Stdio};
 
 /// Runs a command with this standard input, and returns its exit status and standard output.
 fn type_into(user: &Person, words: &str, input: &str) -> (Option<i32>, String) {
@@ -80,6 +80,160 @@ fn a_workspace_keeps_its_directory_and_ends_when_it_is_idle_or_its_rental_is_ove
         .until("the machine is free", |_| buyer.json("order list", "")["agreements"] == json!([]));
     let fourth = type_into(&buyer, "rent --image box.tar --from workspace", "cat project/last");
     assert_eq!(fourth, (Some(0), "last\n".to_owned()));
+}
+
+/// A command that leaves a process behind which never lets the kept directory become quiet.
+const KEEP_WRITING: &str =
+    "(while :; do echo step >> project/log; sleep 1; done) > /dev/null 2>&1 < /dev/null &";
+
+/// Starts a cluster in which one user has a worker and the image `box.tar`.
+fn user_with_a_worker() -> (Cluster, Person) {
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, "programs = 'owner'\n[containers]\ndisk_bytes_max = 100000000\n");
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    (cluster, me)
+}
+
+/// Downloads a workspace's newest save, and returns one of its files.
+fn saved(user: &Person, job: &str, file: &str) -> Option<String> {
+    user.run("fetch --to fetched", job);
+    fs::read_to_string(user.directory.join("fetched/project").join(file)).ok()
+}
+
+#[test]
+fn a_spent_budget_saves_a_directory_that_is_never_quiet() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let (buyer, seller) = (Person::new(&cluster, "buyer"), Person::new(&cluster, "seller"));
+    seller.add_worker(&mut cluster, "programs = 'renters'\n");
+    cluster.measure_workers();
+    buyer.stdout_of("faucet 10", "");
+    images::save(&buyer.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    let rent = "rent -d --image box.tar --name first --keep project --budget 0.02 --for 60s";
+    let refused = buyer.run(rent, "");
+    assert!(refused.status != 0 && !refused.stderr.contains("--rent"), "{refused:?}");
+
+    seller.stdout_of("offer make --price 0.6", &cluster.workers[0].text("machine"));
+    let rented = buyer.run(rent, "");
+    assert!(rented.stderr.contains("for up to 45s"), "{rented:?}");
+    buyer.stdout_of("ssh first --", &format!("echo precious > project/a; {KEEP_WRITING}"));
+    cluster.until("the budget is spent", |_| state(&buyer, "first") == "cancelled");
+    let fetched = buyer.run("fetch first", "");
+    assert!(fetched.status == 0 && !fetched.stderr.contains("are lost"), "{fetched:?}");
+    assert_eq!(fs::read_to_string(buyer.directory.join("project/a")).unwrap(), "precious\n");
+    let shown = buyer.run("show first", "");
+    assert!(!shown.stdout.contains("1 failed"), "{shown:?}");
+}
+
+#[test]
+fn stop_waits_for_a_complete_save_and_the_next_workspace_starts_from_it() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let (cluster, me) = user_with_a_worker();
+    let rent = |options: &str| me.run("rent -d --image box.tar --budget 0 --name box", options);
+    me.write("project/uploaded", "from home\n");
+    me.write("project/deleted", "");
+    me.stdout_of(
+        "rent -d --image box.tar --budget 0 --name box --keep project --input project",
+        "",
+    );
+    let work = "cd project; rm deleted; mkdir -p .git/refs; echo secret > key; busybox chmod 600 key; \
+                touch -d '2001-02-03 04:05:06' key; busybox ln -s key link; busybox ln key copy; \
+                busybox mkfifo pipe; head -c 5000000 /dev/urandom > weights";
+    me.stdout_of("ssh box --", work);
+    let listing = "cd project; busybox stat -c '%N %a' .git .git/refs link; \
+                   busybox stat -c '%n %a %y' key copy uploaded; sha256sum weights; ls deleted 2>&1; :";
+    let before = me.stdout_of("ssh box --", listing);
+    let stopped = me.run("stop box", "");
+    assert!(
+        stopped.stderr.contains("(4.77 MiB).") && !stopped.stderr.contains("lost"),
+        "{stopped:?}"
+    );
+    let log = me.run("logs box", "");
+    assert!(format!("{log:?}").contains("project/pipe (it is a named pipe)"), "{log:?}");
+    assert_eq!(saved(&me, "box", "uploaded").as_deref(), Some("from home\n"));
+    assert_eq!(fs::read_link(me.directory.join("fetched/project/link")).unwrap(), Path::new("key"));
+    assert!(me.directory.join("fetched/project/.git/refs").is_dir());
+
+    // A workspace that never gets a machine passes on the save with which it was to start.
+    me.stdout_of("rent -d --image box.tar --budget 0 --name box --from box --cores 4000", "");
+    me.stdout_of("stop box", "");
+    let next = rent("--from=box");
+    assert!(next.status == 0 && next.stderr.contains("ago (4.77 MiB)"), "{next:?}");
+    assert_eq!(me.stdout_of("ssh box --", listing), before);
+
+    // `rent --from` waits for the final save too, while `stop` has not returned yet.
+    me.stdout_of(
+        "ssh box --",
+        "echo newest > project/a; head -c 20000000 /dev/urandom > project/w",
+    );
+    let mut stopping = me.command(PROGRAM).args(["stop", "box"]).spawn().unwrap();
+    cluster.until("the workspace is closed", |_| state(&me, "box") == "cancelled");
+    assert_eq!(rent("--from=box").status, 0);
+    assert_eq!(me.stdout_of("ssh box -- cat project/a", ""), "newest\n");
+    assert!(stopping.wait().unwrap().success());
+    let newest = me.json("job status box", "")["job"].as_str().unwrap()[..10].to_owned();
+    me.stdout_of("stop box", "");
+
+    // The name now means a workspace without a save.
+    assert_eq!(rent("--keep=project").status, 0);
+    assert!(me.run("stop box", "").stderr.contains("has no saved files"));
+    let refused = rent("--from=box");
+    assert!(
+        refused.status != 0 && refused.stderr.contains(&format!("--from {newest}")),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn a_workspace_is_saved_while_it_writes_and_when_its_worker_or_its_disk_limit_ends_it() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let (mut cluster, me) = user_with_a_worker();
+    let rent = "rent -d --image box.tar --budget 0 --keep project --name box";
+    me.stdout_of(rent, "");
+    me.stdout_of("ssh box --", &format!("echo one > project/a; {KEEP_WRITING}"));
+    cluster
+        .until("a periodic save is made", |_| saved(&me, "box", "a").as_deref() == Some("one\n"));
+
+    me.stdout_of("ssh box --", "echo two > project/a");
+    cluster.workers[0].terminate();
+    assert_eq!(saved(&me, "box", "a").as_deref(), Some("two\n"));
+    me.run("stop box", "");
+
+    cluster.workers[0].restart();
+    me.stdout_of(rent, "--from=box");
+    me.run("ssh box --", "echo three > project/a; head -c 150000000 /dev/zero > large; sleep 600");
+    cluster.until("the workspace is killed", |_| state(&me, "box") != "running");
+    assert_eq!(saved(&me, "box", "a").as_deref(), Some("three\n"));
+}
+
+#[test]
+fn writing_files_and_network_traffic_keep_a_workspace_from_being_idle() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let (cluster, me) = user_with_a_worker();
+    // Each phase lasts three times as long as the idle time, and starts no process in its loop.
+    let pause = "read -t 1 <&3";
+    let repeat =
+        |step: &str| format!("for i in 1 2 3 4 5 6 7 8 9 10 11 12; do {step}; {pause}; done");
+    let (write, send) = (repeat("echo $i >> /download"), repeat("echo $data"));
+    let work = format!(
+        "data=$(head -c 10000 /dev/zero | tr '\\0' x); busybox mkfifo /never; exec 3<> /never; \
+         sleep 600 | nc -l -p 9000 & {write}; {{ {send}; echo finished > project/result; }} | \
+         nc 127.0.0.1 9000"
+    );
+    let script = format!("({work}) > /dev/null 2>&1 < /dev/null &");
+    let rent = "rent --image box.tar --budget 0 --keep project --name box --idle 4s";
+    assert_eq!(type_into(&me, rent, &script).0, Some(0));
+    cluster.until("the workspace is idle", |_| state(&me, "box") == "completed");
+    assert_eq!(saved(&me, "box", "result").as_deref(), Some("finished\n"));
 }
 
 #[test]

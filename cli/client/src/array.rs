@@ -40,6 +40,7 @@ mod schedule;
 mod spec;
 mod streaming;
 mod verified;
+mod workspace;
 
 pub use append::NewTasks;
 pub use budget::MarketShortage;
@@ -61,6 +62,7 @@ pub use spec::{
     ResourceVariant, Verify, is_budget, parse_fuel,
 };
 pub use streaming::{OutputEvent, StreamOptions};
+pub use workspace::{is_workspace, newest_save};
 
 #[cfg(doc)]
 use crate::Client;

@@ -24,14 +24,16 @@ pub(crate) struct RentArgs {
     /// Maximum rental time, e.g. 30min or 8h [default: as long as the budget lasts].
     #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
     pub(crate) for_s: Option<u64>,
-    /// Stop the workspace after this time without a connection and without CPU use; 0 means never.
+    /// Stop the workspace after this time without a connection, CPU or GPU work, network traffic
+    /// and file writes; 0 means never.
     #[arg(long, value_name = "TIME", default_value = "30min", value_parser = short_seconds)]
     pub(crate) idle: u32,
-    /// Keep this directory, inside the working directory, for a later `rent --from`. It is saved
-    /// while you work and when the workspace ends.
+    /// Keep this directory, inside the working directory, for `fetch` or a later `rent --from`. It
+    /// is saved every 20 s and when the workspace ends.
     #[arg(long, value_name = "DIR", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) keep: Option<String>,
-    /// Start with the directory that this earlier workspace has kept, and keep it again.
+    /// Start with the final save of this earlier workspace, and keep the directory again. Nothing
+    /// is rented if it has no saved files.
     #[arg(long, value_name = "JOB")]
     pub(crate) from: Option<String>,
     /// Upload a file or directory and place it in the working directory; may be repeated.

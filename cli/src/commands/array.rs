@@ -193,11 +193,12 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 fn describe_rental(job: &v1::SubmitArray) -> Option<String> {
     let (name, order) = (&job.name, job.rent.as_ref()?);
     let (max_price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
+    let (working_s, margin) = super::rent::working_time(job, order);
     let (machines, time) =
-        (count(order.machines.into(), "machine"), duration::format_approx(order.duration_s));
+        (count(order.machines.into(), "machine"), duration::format_approx(working_s));
     Some(format!(
         "{name} rents up to {machines} at up to {max_price} MAI an hour for up to {time}: at most \
-         {total} MAI in all, fees included; {}",
+         {total} MAI in all, fees included; {}{margin}",
         billing(job)
     ))
 }

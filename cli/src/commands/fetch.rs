@@ -1,7 +1,7 @@
 //! Downloads the output files of an array job's tasks, for `job fetch` and automatically after
-//! `run`.
+//! `run`, and the save of a workspace.
 
-use super::CliContext;
+use super::{CliContext, saves};
 use crate::{args::FetchArgs, output};
 use indicatif::HumanBytes;
 use matrixai_client::{
@@ -22,7 +22,15 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
     let client = context.client().await?;
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let directory = args.to.clone().unwrap_or_default();
-    let fetched = client.fetch_outputs(&client.job(&id).await?, &directory, args.task).await?;
+    let mut job = client.job(&id).await?;
+    let kept = saves::kept_directory(&client, &job).await?;
+    if kept.is_some() {
+        job = saves::wait(&client, &id).await?;
+    }
+    let fetched = client.fetch_outputs(&job, &directory, args.task).await?;
+    if let Some(kept) = kept {
+        output::note(&saves::describe(&job, &kept));
+    }
     note_omitted(&fetched);
     context.print_result(files_json(&fetched), fetched.check_complete(), || {
         let shown = if fetched.files.len() > NAMED_MAX { &[] } else { fetched.files.as_slice() };

@@ -6,7 +6,7 @@ use super::{
     catalog_references::job_file_text,
     cluster, fetch, infer_file, listing, outputs, plan,
     progress::{array_progress, describe_end, progress, progress_with_shares, watch_progress},
-    retry, spot_check,
+    retry, saves, spot_check,
 };
 use crate::{
     args::JobCommand,
@@ -16,7 +16,7 @@ use crate::{
     result::{self, ReceiptExtras},
 };
 use matrixai_client::{
-    Client, Error, JobState, Result,
+    Client, Error, ErrorKind, JobState, Result,
     array::{is_array_job_file, read_job_file, refuse_model_job},
     ask,
     format::short_id,
@@ -196,13 +196,19 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
     }
 }
 
-/// Implements `job cancel` and `stop`.
+/// Implements `job cancel` and `stop`, which wait for the final saves of workspaces.
 pub(crate) async fn cancel(
     context: &CliContext,
     jobs: &[String],
     success_text: &str,
 ) -> Result<()> {
-    apply_to_jobs(context, jobs, success_text, |job| Kind::CancelJob(v1::CancelJob { job })).await
+    let ids = resolve_open_jobs(context, jobs).await?;
+    let cancel = |job| Kind::CancelJob(v1::CancelJob { job });
+    let result = apply_to_ids(context, &ids, success_text, cancel).await;
+    if result.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Refused) {
+        saves::print_final_saves(context, &ids).await;
+    }
+    result
 }
 
 /// Submits the same command for one or more jobs. A refusal for one job does not affect the others.
@@ -212,11 +218,24 @@ async fn apply_to_jobs(
     success_text: &str,
     command: impl Fn(Vec<u8>) -> Kind,
 ) -> Result<()> {
+    apply_to_ids(context, &resolve_open_jobs(context, jobs).await?, success_text, command).await
+}
+
+async fn resolve_open_jobs(context: &CliContext, jobs: &[String]) -> Result<Vec<Vec<u8>>> {
     let mut ids = Vec::with_capacity(jobs.len());
     for job in jobs {
         ids.push(context.resolve_id(IdKind::OpenJob, job).await?);
     }
-    if let [id] = ids.as_slice() {
+    Ok(ids)
+}
+
+async fn apply_to_ids(
+    context: &CliContext,
+    ids: &[Vec<u8>],
+    success_text: &str,
+    command: impl Fn(Vec<u8>) -> Kind,
+) -> Result<()> {
+    if let [id] = ids {
         return context.submit(command(id.clone()), success_text).await;
     }
     let (client, signer) = (context.client().await?, context.signer()?);

@@ -2,33 +2,38 @@
 //! opens a shell in it (`docs/decisions/0049-workspaces.md`).
 
 use super::{
-    CliContext, array, port, ssh,
+    CliContext, array, port, saves, ssh,
     waiting::{self, WaitReasons, interruptible, with_wait_reasons},
 };
 use crate::{args::RentArgs, output};
 use matrixai_client::{
-    Client, Error, JobState, Result,
-    array::{ArraySpec, Entrypoint, PreparedArray, RentalSpec},
+    Client, Error, ErrorKind, JobState, Result,
+    array::{ArraySpec, Entrypoint, PreparedArray, RentalSpec, newest_save},
     duration::format_approx,
     format::short_id,
     ids::IdKind,
     money::parse_mai,
 };
 use matrixai_proto::v1;
+use matrixai_protocol::array::{NOTICE_S_MAX, STORING_S};
 use matrixai_ssh::SessionProgram;
 use std::{io::IsTerminal as _, path::Path, process::ExitCode};
 
-/// The grace period of a workspace that keeps a directory, in seconds. The last changes are
-/// uploaded during this time.
-const SAVING_GRACE_S: u64 = 90;
+/// The grace period of a workspace that keeps a directory, in seconds. With the ledger's time for
+/// storing outputs, it gives the final save five minutes. The rental ends as soon as that is done.
+const SAVING_GRACE_S: u64 = 270;
+/// A grace period takes at most the duration of its rental divided by this number.
+const RENTAL_DIVISOR: u64 = 4;
+/// The number of the account's newest jobs that are searched for an earlier use of a name.
+const JOBS_SEARCHED: u32 = 1_000;
 
 /// Implements `rent --image IMAGE`.
 pub(crate) async fn run(context: &CliContext, args: RentArgs) -> Result<ExitCode> {
     let ports = port::listen_on(&args.ports).await?;
     let (client, signer) = (context.client().await?, context.signer()?);
     let prepared = prepare(context, &client, &args).await?;
-    let (arrays, ids) =
-        array::confirm_and_submit(&client, &signer, vec![prepared], args.yes).await?;
+    let submitted = array::confirm_and_submit(&client, &signer, vec![prepared], args.yes).await;
+    let (arrays, ids) = submitted.map_err(replace_hint_of_run)?;
     let (id, order) = (&ids[0], arrays[0].command.rent.as_ref());
     if args.detach {
         output::show(context.format, &array::submitted(&arrays, &ids), || hex::encode(id));
@@ -47,6 +52,29 @@ pub(crate) async fn run(context: &CliContext, args: RentArgs) -> Result<ExitCode
         output::note(&describe_running(&short_id(id), args.idle));
     }
     status.map(ExitCode::from)
+}
+
+/// Replaces the advice to wait for a machine with options that only `run` has.
+fn replace_hint_of_run(error: Error) -> Error {
+    if !error.hint().is_some_and(|hint| hint.contains("--rent")) {
+        return error;
+    }
+    Error::new(error.kind(), error.message())
+        .named(error.name().to_owned())
+        .with_hint(": try again later, or use a machine of your own with --budget 0")
+}
+
+/// Returns the seconds for which a job's order lets its tasks work, and a clause for the plan if
+/// that is less than the rental. The ledger ends an interactive job early enough for its grace
+/// period and for storing its files.
+pub(super) fn working_time(job: &v1::SubmitArray, order: &v1::PlaceOrder) -> (u64, String) {
+    if !job.interactive || job.no_notice {
+        return (order.duration_s, String::new());
+    }
+    let lead_time_s = u64::from(job.grace_s.min(NOTICE_S_MAX) + STORING_S);
+    let margin_s = lead_time_s.min(order.duration_s.div_ceil(RENTAL_DIVISOR));
+    let clause = format!("; the total includes {} for shutting down", format_approx(margin_s));
+    (order.duration_s - margin_s, clause)
 }
 
 fn describe_running(job: &str, idle_s: u32) -> String {
@@ -113,11 +141,16 @@ struct KeptDirectory {
     name: String,
 }
 
+/// Waits for the final save of the job in `--from`, and prints it.
+///
+/// # Errors
+/// Fails if the job is still running or has no saved files, so that nothing is rented in vain.
 async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Result<KeptDirectory> {
-    let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
+    let job = saves::wait(client, &context.resolve_id(IdKind::Job, job).await?).await?;
     let short = short_id(&job.id);
     let Some(array) = job.array.as_ref().filter(|array| array.checkpoint.is_some()) else {
-        return Err(Error::usage(format!("job {short} keeps no directory: it had no --keep")));
+        let error = Error::usage(format!("job {short} keeps no directory: it had no --keep"));
+        return Err(with_remedy(client, &job, error).await);
     };
     if JobState::of(&job).is_open() {
         return Err(Error::refused(format!(
@@ -125,15 +158,70 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
              ends it"
         )));
     }
-    // A job that has just been stopped is still uploading its last changes.
-    while client.job(&job.id).await?.array.is_some_and(|array| array.leased > 0) {
-        tokio::time::sleep(waiting::START_POLL_INTERVAL).await;
-    }
-    let saved = client.job(&job.id).await?.array.and_then(|array| array.checkpoint);
-    if saved.is_none_or(|saved| saved.tasks == 0) {
-        output::note(&format!("Job {short} has no saved files, so the directory starts empty."));
+    if !has_saved_files(client, &job).await? {
+        let error = Error::refused(format!("job {short} has no saved files"));
+        return Err(with_remedy(client, &job, error).await);
     }
     let name = client.fetch_bundle(array).await?.checkpoint;
+    output::note(&saves::describe(&job, &name));
     let vault = array.custody.as_ref().map(|custody| custody.vault.clone()).unwrap_or_default();
     Ok(KeptDirectory { job: job.id.clone(), vault, name })
+}
+
+/// Whether a job has a save that is not empty.
+///
+/// # Errors
+/// Fails if the save cannot be read. The ledger still lists one that has expired.
+async fn has_saved_files(client: &Client, job: &v1::Job) -> Result<bool> {
+    let Some(save) = newest_save(job) else { return Ok(false) };
+    if save.manifest.is_empty() {
+        // An older cluster does not name the manifest, and it stores no empty saves.
+        return Ok(true);
+    }
+    match client.fetch_manifest(save).await {
+        Ok(found) => Ok(found.files.len() + found.directories.len() + found.links.len() > 0),
+        Err(error) if error.kind() == ErrorKind::Unreachable => Err(error),
+        Err(error) => Err(error
+            .context(format!("the save of job {} cannot be read", short_id(&job.id)))
+            .with_hint(". By default, a save is deleted 30 days after its workspace has ended")),
+    }
+}
+
+/// Adds a remedy to the error for a job without saved files. A name means the newest job that has
+/// it, so the user may have meant an earlier one.
+async fn with_remedy(client: &Client, job: &v1::Job, error: Error) -> Error {
+    let jobs = client.list_jobs(job.owner.clone(), JOBS_SEARCHED).await.unwrap_or_default();
+    for other in jobs.iter().filter(|other| other.name == job.name && other.id != job.id) {
+        if client.job(&other.id).await.is_ok_and(|other| newest_save(&other).is_some()) {
+            return error.with_hint(format!(
+                ". Another job with the same name has a save, which `--from {}` selects",
+                short_id(&other.id)
+            ));
+        }
+    }
+    error.with_hint(". To start with an empty directory, give --keep instead of --from")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use matrixai_client::array::MarketShortage;
+
+    #[test]
+    fn the_plan_subtracts_the_time_for_shutting_down() {
+        let working_s = |interactive, grace_s, duration_s| {
+            let job = v1::SubmitArray { interactive, grace_s, ..v1::SubmitArray::default() };
+            working_time(&job, &v1::PlaceOrder { duration_s, ..v1::PlaceOrder::default() }).0
+        };
+        assert_eq!(working_s(true, 270, 77), 57);
+        assert_eq!(working_s(true, 270, 3_600), 3_300);
+        assert_eq!(working_s(true, 30, 3_600), 3_540);
+        assert_eq!(working_s(false, 30, 3_600), 3_600);
+    }
+
+    #[test]
+    fn an_empty_market_is_explained_with_the_options_of_rent() {
+        let text = replace_hint_of_run(MarketShortage::NoOffers.into()).message_with_hint();
+        assert!(!text.contains("--rent") && !text.contains("--total"), "{text}");
+    }
 }

@@ -1,8 +1,13 @@
-//! Downloads the output files of an array job's tasks into a directory.
+//! Downloads the output files of an array job's tasks, or the save of a workspace, into a
+//! directory.
 
 mod destination;
+mod save;
 
-use super::{bundle::has_outputs, omitted::OmittedPaths, output::must_exist, records::task_index};
+use super::{
+    bundle::has_outputs, omitted::OmittedPaths, output::must_exist, records::task_index,
+    workspace::is_workspace,
+};
 use crate::{
     Client, Error, Result, TransferDirection,
     format::count,
@@ -39,7 +44,8 @@ pub struct FetchedOutputs {
 impl Client {
     /// Downloads the output files of an array job into `directory`, overwriting existing files. A
     /// job with several tasks gets one subdirectory per task. `task` selects a single task by its
-    /// index.
+    /// index. For a workspace, it downloads the newest save of the kept directory; see
+    /// [`Client::wait_for_final_save`].
     ///
     /// Paths come from untrusted machines, so nothing is written outside the directory or through a
     /// symlink. See [`FetchedOutputs::check_complete`].
@@ -61,7 +67,16 @@ impl Client {
         if let Some(task) = task {
             must_exist(self, array, task).await?;
         }
-        if !has_outputs(&self.fetch_bundle(array).await?) {
+        let bundle = self.fetch_bundle(array).await?;
+        if is_workspace(&bundle) && is_contained_path(&bundle.checkpoint) {
+            return save::fetch(self, job, &bundle.checkpoint, directory).await;
+        }
+        if is_workspace(&bundle) && !has_outputs(&bundle) {
+            return Err(Error::refused("this workspace keeps no directory").with_hint(
+                ": it was rented without --keep. While it runs, `matrixai ssh` can copy its files",
+            ));
+        }
+        if !has_outputs(&bundle) {
             return Err(Error::refused("this job keeps no files").with_hint(
                 ": declare outputs with `job run --keep`, or as `outputs` in its job file",
             ));

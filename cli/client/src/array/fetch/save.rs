@@ -1,0 +1,291 @@
+//! Downloads the newest save of a workspace's kept directory.
+//!
+//! A running workspace replaces its save every 20 s, and the coordinators then delete the parts that
+//! have changed. All parts are therefore collected in a staging directory first. If one is gone, the
+//! download continues with the next save, of which it already has most parts.
+
+use super::{FetchedOutputs, destination::Destination, write_error};
+use crate::{
+    Client, Error, Result, TransferDirection, array::workspace::newest_save, format::short_id,
+    transfer::TransferProgress,
+};
+use futures::{StreamExt as _, stream};
+use matrixai_images::symlinks::destination_of;
+use matrixai_proto::v1::{self, Checkpoint, CheckpointFile, CheckpointPart};
+use matrixai_protocol::{
+    checkpoint::{HEAD_BYTES, PART_BYTES_MAX, is_inside},
+    sha256,
+};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, Permissions},
+    io::{self, Read, Seek as _, SeekFrom},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    slice,
+    time::{Duration, UNIX_EPOCH},
+};
+
+/// The maximum number of saves that one download tries.
+const SAVES_MAX: u32 = 8;
+const CONCURRENT_DOWNLOADS: usize = 4;
+/// The bits of a saved mode that are applied. An untrusted machine must not make a local file
+/// setuid, or writable for all users.
+const MODE_BITS: u32 = 0o775;
+/// The bits that every directory gets, so that a later download can update it.
+const OWNER_BITS: u32 = 0o700;
+
+/// Downloads the newest save of a workspace to the path `kept` below `root`.
+pub(super) async fn fetch(
+    client: &Client,
+    job: &v1::Job,
+    kept: &str,
+    root: &Path,
+) -> Result<FetchedOutputs> {
+    let short = short_id(&job.id);
+    let mut save = newest_save(job).cloned().ok_or_else(|| {
+        Error::refused(format!("workspace {short} has no saved files in {kept}"))
+            .with_hint(format!(": `matrixai logs {short}` shows whether a save has failed"))
+    })?;
+    let (staging, mut tried) = (root.join(format!(".matrixai-{short}.parts")), 1);
+    let manifest = loop {
+        let error = match download(client, &save, &staging).await {
+            Ok(manifest) => break manifest,
+            Err(error) => error,
+        };
+        match newest_save(&client.job(&job.id).await?) {
+            Some(newer) if newer.manifest != save.manifest && tried < SAVES_MAX => {
+                (save, tried) = (newer.clone(), tried + 1);
+            }
+            _ => return Err(error),
+        }
+    };
+    let mut data = StagedParts { staging: &staging, unread: manifest.parts.iter(), open: None };
+    let fetched = unpack(&manifest, &mut data, kept, root)?;
+    fs::remove_dir_all(&staging).map_err(|error| staging_error(&staging, error))?;
+    Ok(fetched)
+}
+
+/// Downloads the parts of a save that the staging directory lacks, and returns its manifest.
+async fn download(
+    client: &Client,
+    save: &v1::CheckpointFigures,
+    staging: &Path,
+) -> Result<Checkpoint> {
+    let manifest = client.fetch_manifest(save).await?;
+    fs::create_dir_all(staging)
+        .and_then(|()| fs::set_permissions(staging, Permissions::from_mode(OWNER_BITS)))
+        .map_err(|error| staging_error(staging, error))?;
+    let progress = TransferProgress::start(client, TransferDirection::Download, save.bytes);
+    let mut downloads = stream::iter(manifest.parts.clone())
+        .map(|part| download_part(client, part, staging))
+        .buffer_unordered(CONCURRENT_DOWNLOADS);
+    while let Some(bytes) = downloads.next().await {
+        progress.transferred(bytes?);
+    }
+    Ok(manifest)
+}
+
+/// Stores one part in the staging directory, and returns the size of its data in bytes.
+async fn download_part(client: &Client, part: CheckpointPart, staging: &Path) -> Result<u64> {
+    let path = staging.join(hex::encode(&part.sha256));
+    let staged = fs::read(&path).ok().filter(|artifact| sha256(&[artifact])[..] == part.sha256);
+    let length = match staged {
+        Some(artifact) => artifact.len(),
+        None => {
+            let bytes_max = u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64;
+            let artifact = client.download_at_most(&part.sha256, bytes_max).await?;
+            fs::write(&path, &artifact).map_err(|error| staging_error(staging, error))?;
+            artifact.len()
+        }
+    };
+    if length != HEAD_BYTES + part.bytes as usize {
+        return Err(Error::refused("the machine stored a part of the save with the wrong size"));
+    }
+    Ok(part.bytes.into())
+}
+
+fn staging_error(staging: &Path, error: io::Error) -> Error {
+    write_error(&staging.display().to_string(), error)
+}
+
+/// A reader of the concatenated data of a save's parts.
+struct StagedParts<'a> {
+    staging: &'a Path,
+    unread: slice::Iter<'a, CheckpointPart>,
+    open: Option<File>,
+}
+
+impl Read for StagedParts<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.open.as_mut().map_or(Ok(0), |file| file.read(buffer))?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            let Some(part) = self.unread.next() else { return Ok(0) };
+            let mut file = File::open(self.staging.join(hex::encode(&part.sha256)))?;
+            file.seek(SeekFrom::Start(HEAD_BYTES as u64))?;
+            self.open = Some(file);
+        }
+    }
+}
+
+/// Writes the entries of a manifest, whose files' contents come from `data`. Symlinks are created
+/// last, and [`Destination`] refuses every path that passes through one.
+fn unpack(
+    manifest: &Checkpoint,
+    data: &mut impl Read,
+    kept: &str,
+    root: &Path,
+) -> Result<FetchedOutputs> {
+    let mut destination = Destination::new(root.to_owned(), None);
+    let mut fetched = FetchedOutputs::default();
+    let local_path = |path: &[u8]| match str::from_utf8(path) {
+        Ok(text) if is_inside(path) => Ok(format!("{kept}/{text}")),
+        Ok(_) => Err("its path leaves the folder"),
+        Err(_) => Err("its name is not valid UTF-8"),
+    };
+    let shown = |path: &[u8]| format!("{kept}/{}", String::from_utf8_lossy(path));
+    for dir in &manifest.directories {
+        let checked =
+            local_path(&dir.path).and_then(|path| destination.check_folder(&path).map(|_| path));
+        match checked {
+            Ok(path) => {
+                let mode = Permissions::from_mode(dir.mode & MODE_BITS | OWNER_BITS);
+                fs::create_dir_all(root.join(&path)).map_err(|error| write_error(&path, error))?;
+                // Some file systems have a fixed mode for all entries.
+                fs::set_permissions(root.join(&path), mode).ok();
+            }
+            Err(refusal) => fetched.omitted.add(shown(&dir.path), refusal),
+        }
+    }
+    for file in &manifest.files {
+        let mut contents = data.by_ref().take(file.bytes);
+        match local_path(&file.path).and_then(|path| destination.check_file(&path).map(|()| path)) {
+            Ok(path) => {
+                write_file(file, &mut contents, &root.join(&path))
+                    .map_err(|error| write_error(&path, error))?;
+                fetched.files.push((root.join(path), file.bytes));
+            }
+            Err(refusal) => {
+                fetched.refuse(&shown(&file.path), refusal);
+                io::copy(&mut contents, &mut io::sink())
+                    .map_err(|error| Error::local("read the downloaded save", error))?;
+            }
+        }
+    }
+    let mut links = Vec::new();
+    for link in &manifest.links {
+        match (local_path(&link.path), str::from_utf8(&link.target)) {
+            (Ok(path), Ok(target)) if destination_of(&path, target).is_some() => {
+                links.push((path, target));
+            }
+            (Ok(path), _) => fetched.omitted.add(path, "it is a link that leads out of the folder"),
+            (Err(refusal), _) => fetched.omitted.add(shown(&link.path), refusal),
+        }
+    }
+    fetched.make_links(&mut destination, &links)?;
+    Ok(FetchedOutputs { folders: count_empty_directories(manifest), ..fetched })
+}
+
+/// Writes a file beside its path and then renames it, which replaces a symlink instead of following
+/// it, and leaves the old file in place if the write fails.
+fn write_file(entry: &CheckpointFile, contents: &mut impl Read, path: &Path) -> io::Result<()> {
+    let parent = path.parent().unwrap_or(Path::new(""));
+    fs::create_dir_all(parent)?;
+    let partial = parent.join(format!(".matrixai-{}.part", std::process::id()));
+    let mut file = File::create_new(&partial)?;
+    let mode = entry.mode.unwrap_or(if entry.executable { 0o755 } else { 0o644 });
+    // Some file systems have a fixed mode for all entries.
+    file.set_permissions(Permissions::from_mode(mode & MODE_BITS)).ok();
+    let written = io::copy(contents, &mut file).and_then(|_| {
+        if let Some(ns) = entry.modified_ns {
+            let offset = Duration::from_nanos(ns.unsigned_abs());
+            file.set_modified(if ns < 0 { UNIX_EPOCH - offset } else { UNIX_EPOCH + offset })?;
+        }
+        fs::rename(&partial, path)
+    });
+    if written.is_err() {
+        fs::remove_file(&partial).ok();
+    }
+    written
+}
+
+fn count_empty_directories(manifest: &Checkpoint) -> u64 {
+    let directories = manifest.directories.iter().map(|dir| &dir.path[..]);
+    let files = manifest.files.iter().map(|file| &file.path[..]);
+    let all =
+        files.chain(manifest.links.iter().map(|link| &link.path[..])).chain(directories.clone());
+    let parents: BTreeSet<&[u8]> = all
+        .filter_map(|path| Some(&path[..path.iter().rposition(|byte| *byte == b'/')?]))
+        .collect();
+    directories.filter(|dir| !parents.contains(dir)).count() as u64
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use matrixai_proto::v1::{CheckpointDirectory, CheckpointLink};
+    use std::os::unix::fs::{MetadataExt as _, symlink};
+
+    fn file(path: &str, bytes: u64, mode: Option<u32>) -> CheckpointFile {
+        CheckpointFile { path: path.into(), bytes, mode, ..CheckpointFile::default() }
+    }
+
+    fn link(path: &str, target: &str) -> CheckpointLink {
+        CheckpointLink { path: path.into(), target: target.into() }
+    }
+
+    fn directory(path: &str, mode: u32) -> CheckpointDirectory {
+        CheckpointDirectory { path: path.into(), mode }
+    }
+
+    #[test]
+    fn a_save_arrives_with_its_modes_times_links_and_empty_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let key =
+            CheckpointFile { modified_ns: Some(5_000_000_007), ..file("a/key", 3, Some(0o600)) };
+        let manifest = Checkpoint {
+            files: vec![key, file("old", 2, None), file("setuid", 0, Some(0o6777))],
+            directories: vec![directory("a", 0o750), directory("a/empty", 0o755)],
+            links: vec![link("newest", "a/key")],
+            parts: Vec::new(),
+        };
+        let fetched = unpack(&manifest, &mut &b"keyhi"[..], "project", root.path()).unwrap();
+        assert_eq!((fetched.files.len(), fetched.links, fetched.folders), (3, 1, 1));
+        let path = |name: &str| root.path().join("project").join(name);
+        let found = |name: &str| fs::metadata(path(name)).unwrap();
+        assert_eq!(
+            ["newest", "old"].map(|name| fs::read_to_string(path(name)).unwrap()),
+            ["key", "hi"]
+        );
+        let modes =
+            ["a", "a/empty", "a/key", "old", "setuid"].map(|name| found(name).mode() & 0o7777);
+        assert_eq!(modes, [0o750, 0o755, 0o600, 0o644, 0o775]);
+        assert_eq!(found("a/key").modified().unwrap(), UNIX_EPOCH + Duration::new(5, 7));
+    }
+
+    #[test]
+    fn a_hostile_manifest_changes_nothing_outside_the_directory() {
+        let [root, outside] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let project = root.path().join("project");
+        fs::create_dir(&project).unwrap();
+        symlink(outside.path(), project.join("mine")).unwrap();
+        symlink(outside.path().join("target"), project.join("replaced")).unwrap();
+        let mode = fs::metadata(outside.path()).unwrap().mode();
+        let manifest = Checkpoint {
+            files: ["../a", "mine/a", "/a", "replaced"].map(|path| file(path, 1, None)).into(),
+            directories: ["mine", "mine/d", "../d"].map(|path| directory(path, 0o711)).into(),
+            links: vec![link("out", "/etc"), link("up", "../.."), link("mine/l", "a")],
+            parts: Vec::new(),
+        };
+        let fetched = unpack(&manifest, &mut &b"1234"[..], "project", root.path()).unwrap();
+        assert_eq!((fetched.refused, fetched.links), (3, 0));
+        assert_eq!(fs::read(project.join("replaced")).unwrap(), b"4");
+        let count = |dir: &Path| fs::read_dir(dir).unwrap().count();
+        assert_eq!([outside.path(), root.path(), &project].map(count), [0, 1, 2]);
+        assert_eq!(fs::metadata(outside.path()).unwrap().mode(), mode);
+    }
+}

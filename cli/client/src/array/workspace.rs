@@ -1,0 +1,68 @@
+//! Reads the saves of a workspace's kept directory (`docs/decisions/0049-workspaces.md`).
+
+use crate::{Client, Error, JobState, Result};
+use matrixai_proto::{bounded, v1};
+use matrixai_protocol::checkpoint::{self, MANIFEST_BYTES_MAX, SET_BYTES_MAX};
+use std::time::Duration;
+
+/// The interval at which an ending workspace is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether the job with this bundle is a workspace, whose task has no command of its own.
+pub fn is_workspace(bundle: &v1::Bundle) -> bool {
+    bundle.interaction.is_some_and(|interaction| !interaction.runs_command)
+}
+
+/// Returns the figures of a job's newest save or checkpoint, or `None` if it has none.
+pub fn newest_save(job: &v1::Job) -> Option<&v1::CheckpointFigures> {
+    job.array.as_ref()?.checkpoint.as_ref().filter(|figures| figures.tasks > 0)
+}
+
+impl Client {
+    /// Returns a job once its newest save can no longer be replaced by a final one. A job that has
+    /// closed is waited for until its machine has left it, for at most its grace period and 30 s.
+    /// `on_wait` is called if that takes more than a second. An open job is returned at once.
+    ///
+    /// # Errors
+    /// Fails if the job does not exist or the cluster is unreachable.
+    pub async fn wait_for_final_save(&self, id: &[u8], on_wait: impl FnOnce()) -> Result<v1::Job> {
+        let job = self.job(id).await?;
+        if JobState::of(&job).is_open() || job.array.is_none() {
+            return Ok(job);
+        }
+        // `Array.leased` cannot tell, because it is 0 as soon as the job has closed.
+        let request = v1::ExplainArrayRequest { job: id.to_vec() };
+        let (mut on_wait, mut waited) = (Some(on_wait), Duration::ZERO);
+        while !self.explain_array(&request).await?.leases.is_empty() {
+            if let Some(on_wait) = on_wait.take_if(|_| waited >= Duration::from_secs(1)) {
+                on_wait();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            waited += POLL_INTERVAL;
+        }
+        self.job(id).await
+    }
+
+    /// Downloads the manifest of a save. Its sizes are consistent, but its paths are as a machine
+    /// has reported them.
+    ///
+    /// # Errors
+    /// Fails if the cluster is too old to name the manifest or no longer stores it, if this key may
+    /// not read it, or if it is invalid.
+    pub async fn fetch_manifest(&self, save: &v1::CheckpointFigures) -> Result<v1::Checkpoint> {
+        if save.manifest.is_empty() {
+            return Err(Error::refused("this cluster is too old to download a workspace's save")
+                .with_hint(": upgrade its coordinators, or open the save with `rent --from`"));
+        }
+        let artifact = self.download_at_most(&save.manifest, MANIFEST_BYTES_MAX).await?;
+        let is_consistent = |manifest: &v1::Checkpoint| {
+            let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+            let parts: u64 = manifest.parts.iter().map(|part| u64::from(part.bytes)).sum();
+            bytes == parts && bytes <= SET_BYTES_MAX
+        };
+        checkpoint::read(&artifact)
+            .and_then(|(_, encoded)| bounded::decode(encoded).ok())
+            .filter(is_consistent)
+            .ok_or_else(|| Error::refused("the machine stored an invalid manifest for the save"))
+    }
+}
