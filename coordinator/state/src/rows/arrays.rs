@@ -281,7 +281,8 @@ pub struct CheckpointRow {
     /// The start of the interval of ledger time, in ms, during which the checkpoint directory held
     /// exactly these files.
     pub(crate) from_ms: u64,
-    pub(crate) until_ms: u64,
+    /// The end of that interval, which advances whenever the machine confirms the checkpoint.
+    pub until_ms: u64,
     /// The ledger time at which the checkpoint was stored, in ms.
     pub saved_ms: u64,
 }
