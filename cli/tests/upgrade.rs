@@ -52,6 +52,17 @@ const THIRD: Released = Released {
     has_blocks: true,
 };
 
+const FOURTH: Released = Released {
+    archive: "b58bb819.tar.gz",
+    jobs: [
+        "374cf1905679de63bd5b643fad4475f6f3c590b1",
+        "48336c41f4c6157d33fbdcdc8bd8c030d5561733",
+        "455ac3bedc8e2f9a0e48ab24e14a6e4b58c1c92d",
+    ],
+    interrupted: "1bd556186bc1d446bddb81b2eaac5a003d6f7938",
+    has_blocks: true,
+};
+
 fn balance(cluster: &Cluster, key: &str) -> Value {
     cluster.run(&["account", "show", "--key", key])["balance"].clone()
 }
@@ -69,6 +80,11 @@ fn a_cluster_of_the_second_release_opens_and_continues() {
 #[test]
 fn a_cluster_of_the_third_release_opens_and_continues() {
     assert_opens_intact(&THIRD);
+}
+
+#[test]
+fn a_cluster_of_the_fourth_release_opens_and_continues() {
+    assert_opens_intact(&FOURTH);
 }
 
 fn assert_opens_intact(released: &Released) {
