@@ -8,8 +8,8 @@ cache=${MATRIXAI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/matrixai-ci}
 venv=$cache/venv
 nextest_version=0.9.128
 system_packages=(
-    binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client passt podman
-    procps prometheus python3 python3-venv runc skopeo uidmap umoci util-linux wget
+    binutils busybox-static ca-certificates chromium crun curl docker-registry g++ git iproute2 nftables nginx openssh-client openssh-server
+    passt podman procps prometheus python3 python3-venv rsync runc skopeo uidmap umoci util-linux wget
     clang libclang-rt-dev-wasm32 lld wasi-libc
 )
 python_packages=(
