@@ -117,7 +117,7 @@ describe! {
         "job": S::Job(
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
-            | Job::Logs { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
+            | Job::Events { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
             | Job::Verify { .. } | Job::List { .. }
         ) => CONNECTS,
         "artifact": S::Artifact(Artifact::Put { .. } | Artifact::Get { .. }) => CONNECTS,
