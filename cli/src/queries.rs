@@ -67,12 +67,12 @@ pub(crate) fn check_job_file(table: &Table) -> Result<()> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::args;
+    use crate::args::shape;
     use std::ffi::OsString;
 
     fn error_of(words: &str, last: &str) -> Option<Error> {
         let words = ["matrixai"].into_iter().chain(words.split(' ')).chain([last]);
-        args::read(&words.map(OsString::from).collect::<Vec<_>>()).unwrap().query_error
+        shape::read(&words.map(OsString::from).collect::<Vec<_>>()).unwrap().query_error
     }
 
     #[test]
