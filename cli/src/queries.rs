@@ -42,14 +42,16 @@ pub(crate) fn check_options(command: &Command, matches: &ArgMatches) -> Result<(
     Ok(())
 }
 
-/// Checks the keys `where` and `prefer` in all tables of a job file.
+/// Checks the keys `where`, `verifiers` and `prefer` in all tables of a job file.
 ///
 /// # Errors
 /// Fails with the key's name and the column of the mistake.
 pub(crate) fn check_job_file(table: &Table) -> Result<()> {
     let in_key = |key: &str, error: Error| error.context(format_args!("`{key}` in the job file"));
     table.iter().try_for_each(|(key, value)| match (key.as_str(), value) {
-        ("where", Value::String(text)) => check_query(text).map_err(|error| in_key(key, error)),
+        ("where" | "verifiers", Value::String(text)) => {
+            check_query(text).map_err(|error| in_key(key, error))
+        }
         ("prefer", Value::String(text)) => {
             check_preference(text).map_err(|error| in_key(key, error))
         }
@@ -112,7 +114,7 @@ mod tests {
                  quotes, as in \"lab\""
             );
         }
-        assert!(check("prefer = 'core'").is_err());
+        assert!(check("prefer = 'core'").is_err() && check("verifiers = 'core > 1'").is_err());
         assert!(check("prefer = 'cores'\n[env]\nwhere = 'at home'").is_ok());
     }
 }

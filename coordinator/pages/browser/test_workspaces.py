@@ -26,7 +26,7 @@ def test_a_workspace_shows_its_save_its_end_and_its_commands(network: Network, v
         owner.sees("The workspace is running", ".lead")
         owner.sees(NAME, "h1")
         owner.sees(f"matrixai ssh {job[:10]}", "#commands")
-        owner.sees(re.compile(r"ends with its rental at .+ UTC.+idle for 2 h", re.DOTALL), "#end")
+        owner.sees(re.compile(r"ends with its rental at .+, in \d+ h.+idle for 2 h", re.DOTALL), "#end")
         desk.shell(desk.program, "ssh", job, "--", "echo precious > project/a")
         owner.sees(re.compile(r"last saved \d+ (s|min) ago \(9 B\)"), "#save")
         owner.looks("workspace")
