@@ -60,11 +60,12 @@ fn plans_and_results_name_the_columns_and_show_the_prompt_that_training_builds()
 
 #[test]
 fn collecting_the_answers_of_a_stopped_batch_orders_nothing() {
-    let cluster = market(&["0.1"], 5_000);
+    let cluster = market(&["0.1"; 2], 2);
     let user = Person::new(&cluster, "user");
     user.stdout_of("faucet 100", "");
     let jobs = || user.json("ps --all", "").as_array().unwrap().len();
-    user.stdout_of(&format!("{INFER} --input ../requests.jsonl --out answers --detach"), "");
+    user.write("many.txt", &"Count.\n".repeat(2_000));
+    user.stdout_of(&format!("{INFER} --input many.txt --max-tokens 64 --out answers --detach"), "");
     user.stdout_of("stop infer", "");
 
     let collected = user.stdout_of("infer --out answers --detach --yes", "");

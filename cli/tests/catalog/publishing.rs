@@ -110,7 +110,7 @@ fn hosts_must_exist_and_are_counted() {
         assert_fails(&seller, &format!("{} --hosts {hosts}", sale("one")), reason);
     }
 
-    let machines = seller.json("machine list", "");
+    let machines = seller.json("market list", "");
     let owners = machines.as_array().unwrap().iter().map(|of| of["owner"].as_str().unwrap());
     let short: Vec<String> = owners.clone().map(|id| id[..10].to_uppercase()).collect();
     let hosts = format!("--hosts=owner in {short:?}");

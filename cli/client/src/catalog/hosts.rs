@@ -135,7 +135,7 @@ async fn full_name(
         TextAttribute::Machine => {
             let id = client.resolve_id(IdKind::Machine, name, None).await?;
             let exists = machines.iter().any(|machine| machine.id == id);
-            exists.then(|| hex::encode(id)).ok_or_else(|| unknown("machine", "machine list"))
+            exists.then(|| hex::encode(id)).ok_or_else(|| unknown("machine", "market list"))
         }
         TextAttribute::Owner => {
             let id = client.resolve_id(IdKind::Account, name, None).await?;
