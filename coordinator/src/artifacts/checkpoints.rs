@@ -322,7 +322,7 @@ mod tests {
                 .iter()
                 .map(|hash| CheckpointPart { sha256: hash.to_vec(), bytes: 1 })
                 .collect();
-            let named = Checkpoint { parts, files: Vec::new() }.encode_to_vec();
+            let named = Checkpoint { parts, ..Checkpoint::default() }.encode_to_vec();
             self.put(&[&checkpoint::head(of)[..], &named].concat(), at_ms)
         }
 
