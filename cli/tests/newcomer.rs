@@ -83,8 +83,12 @@ fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
 fn up_restarts_on_its_own_directory_and_its_logs_report_no_corruption() {
     let home = tempfile::tempdir().unwrap();
     let user = Person::newcomer(home.path(), "user");
-    let up = || user.json("up --data cluster --rounds 1 --exit", "");
-    assert_ne!(up()["job"], up()["job"]);
+    for is_restart in [false, true] {
+        // One round misses the demo's target accuracy, so the exit status says nothing here.
+        let ended = user.run("up --data cluster --rounds 1 --exit", "");
+        assert!(ended.stdout.contains("from start to receipt"), "{ended:?}");
+        assert_eq!(ended.stderr.contains("have replayed their logs"), is_restart, "{ended:?}");
+    }
     for number in 1..=3 {
         let log = user.directory.join(format!("cluster/coordinator-{number}/log.txt"));
         let log = std::fs::read_to_string(log).unwrap();
