@@ -45,6 +45,10 @@ install_system_packages() {
             echo "$package" >> "$cache/unavailable.new"
         fi
     done
+    # The tests start sshd themselves. Debian's service, which would accept logins after the next boot, does not start if this file exists.
+    if [[ " ${available[*]} " = *" openssh-server "* ]]; then
+        as_root install -D --mode 644 /dev/null /etc/ssh/sshd_not_to_be_run
+    fi
     # RUNLEVEL=1 keeps the servers in these packages from being started.
     [ ${#available[@]} = 0 ] || as_root env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
         apt-get install --quiet=2 --yes --no-install-recommends "${available[@]}" > /dev/null

@@ -295,7 +295,7 @@ fn paths_named(text: &str) -> Vec<String> {
 
 /// The number of files in each package's largest import cycle. A package that is not listed has no
 /// cycle. The numbers must never grow, and a change that shrinks a cycle must update them.
-const CIRCLES: [(&str, usize); 15] = [
+const CIRCLES: [(&str, usize); 14] = [
     ("bench/src", 5),
     ("cli/src", 3),
     ("cli/client/src", 5),
@@ -307,7 +307,6 @@ const CIRCLES: [(&str, usize); 15] = [
     ("proto/src", 3),
     ("proto/gradients/src", 2),
     ("proto/protocol/src", 3),
-    ("proto/transport/src", 9),
     ("worker/src", 5),
     ("worker/answers/src", 3),
     ("worker/container/src", 22),

@@ -7,13 +7,13 @@ use crate::{
     formats,
     json::{self, Json},
     messages::is_message,
-    prompts,
     report::DataReport,
-    rows,
+    rows::{self, ExampleSink},
+    surrogates,
 };
 use matrixai_tables::JsonRows;
 use serde_json::value::RawValue;
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 /// The names of the formats that are not tables.
 pub(crate) const TEXT: &str = "text";
@@ -22,10 +22,6 @@ const JSON_LINES: &str = "JSON Lines";
 /// The keys under which a single object may hold the list of examples.
 const LIST_KEYS: &[&str] =
     &["data", "examples", "train", "rows", "records", "instances", "items", "prompts", "requests"];
-
-/// A function that receives each example of a file.
-pub(crate) type ExampleSink<'a> =
-    &'a mut dyn FnMut(&Json, ExamplePosition, &mut DataReport) -> Result<()>;
 
 /// The decoded contents of a data file, by format.
 #[derive(Debug, Clone)]
@@ -53,7 +49,7 @@ impl DataContent {
         // A file that is named as a text may be about JSON, so it must have known fields.
         let is_json = begins_with_examples(&unix) || extension != "txt" && is_json(&unix);
         if is_json || is_named_json && !rows::is_table(&unix, column) {
-            Ok(Self::Json(unix.into_owned()))
+            Ok(Self::Json(surrogates::replace_lone(&unix).into_owned()))
         } else if is_named_table || rows::is_table(&unix, column) {
             Ok(Self::Table(unix.into_owned()))
         } else if ["parquet", "xlsx", "xls", "ods"].contains(&extension) {
@@ -108,8 +104,16 @@ fn begins_with_examples(text: &str) -> bool {
         let rest_of_line = start[length..].lines().next().unwrap_or_default().trim();
         (rest_of_line.is_empty() || rest_of_line.starts_with([',', ']', '{']))
             && (is_message(&first)
-                || prompts::is_request(&start[..length])
+                || is_request(&start[..length])
                 || Fields::of(&first).is_some_and(is_known))
+    })
+}
+
+/// Whether a JSON text is a request in OpenAI's batch format.
+pub(crate) fn is_request(json: &str) -> bool {
+    serde_json::from_str::<BTreeMap<String, &RawValue>>(json).is_ok_and(|fields| {
+        fields.get("body").is_some_and(|body| body.get().starts_with('{'))
+            && ["custom_id", "method", "url"].iter().any(|name| fields.contains_key(*name))
     })
 }
 

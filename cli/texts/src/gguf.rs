@@ -16,19 +16,7 @@ use matrixai_model::gguf::GgufMetadata;
 use pipeline::Pipeline;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokens::{TokenKind, TokenList};
-
-/// The tokens that end a text or a turn. GGUF has no list of EOS tokens, so llama.cpp also recognises
-/// them by their text.
-const END_TOKENS: [&str; 7] = [
-    "<|eot_id|>",
-    "<|eom_id|>",
-    "<|end_of_text|>",
-    "<|im_end|>",
-    "<|endoftext|>",
-    "<|end|>",
-    "<end_of_turn>",
-];
+use tokens::{END_TOKENS, TokenKind, TokenList};
 
 /// The contents of `tokenizer.json`. The vocabulary and the merges are borrowed, because building a
 /// JSON tree of them would take longer than the rest of a model's start.

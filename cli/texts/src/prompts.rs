@@ -4,7 +4,7 @@
 //! therefore asked exactly what it was trained on.
 
 use crate::{
-    content::DataContent,
+    content::{DataContent, is_request},
     error::{ExamplePosition, Result, TextError},
     fields::Fields,
     formats::{
@@ -18,7 +18,7 @@ use crate::{
     report::{DataReport, transcript},
 };
 use serde_json::{Value, json, value::RawValue};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 const BATCH_FORMAT: &str = "OpenAI's batch format";
 
@@ -127,14 +127,6 @@ pub fn batch_file_report(text: &str) -> Option<DataReport> {
         format: BATCH_FORMAT,
         first_prompt: requests.find_map(request_prompt),
         ..DataReport::default()
-    })
-}
-
-/// Whether a JSON text is a request in OpenAI's batch format.
-pub(crate) fn is_request(json: &str) -> bool {
-    serde_json::from_str::<BTreeMap<String, &RawValue>>(json).is_ok_and(|fields| {
-        fields.get("body").is_some_and(|body| body.get().starts_with('{'))
-            && ["custom_id", "method", "url"].iter().any(|name| fields.contains_key(*name))
     })
 }
 

@@ -1,7 +1,6 @@
 //! Turns the rows of delimited tables, workbooks and Parquet files into JSON objects.
 
 use crate::{
-    content::ExampleSink,
     error::{ExamplePosition, Result, TextError, quoted},
     header::{self, NamedHeader, SAMPLE_ROWS, TableRow},
     json::Json,
@@ -9,6 +8,10 @@ use crate::{
     report::DataReport,
 };
 use matrixai_tables::JsonRows;
+
+/// A function that receives each example of a file.
+pub(crate) type ExampleSink<'a> =
+    &'a mut dyn FnMut(&Json, ExamplePosition, &mut DataReport) -> Result<()>;
 
 /// The separator of a single column, whose commas belong to its text. No text contains this byte.
 const NO_SEPARATOR: u8 = 0;

@@ -36,7 +36,7 @@ pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use rental_end::next_rental_end;
 pub use verified::VerifiedJob;
-pub use workspace::{Workspace, WorkspaceEnd, WorkspaceSettings};
+pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings};
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,9 @@
 //! The state of a workspace as text and as JSON: its last save, the cause of its end, and the
 //! commands that its owner needs next.
 
-mod commands;
+pub(crate) mod commands;
 #[cfg(test)]
 mod tests;
-
-pub use commands::WorkspaceSettings;
 
 use super::common::age;
 use matrixai_proto::v1;

@@ -2,7 +2,12 @@
 //! coordinator's two addresses, or has left out its CA, can be told so. Nothing but handshakes is
 //! sent.
 
-use crate::{Dialer, HostPort, presented_certificates, racing, refuses_http2};
+use crate::{
+    address::HostPort,
+    dial::{Dialer, refuses_http2},
+    presented::presented_certificates,
+    racing,
+};
 use std::{io, time::Duration};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -1,7 +1,7 @@
 //! Forwards connections in both directions: `ssh -L` and `ssh -R` (RFC 4254, section 7). All
 //! sockets belong to the server's own network, so a client has exactly the task's access.
 
-use crate::{describe, session::READ_BYTES};
+use crate::{error_text::describe, session::READ_BYTES};
 use russh::{
     Channel, ChannelOpenFailure,
     server::{ChannelOpenHandle, Handle, Msg},

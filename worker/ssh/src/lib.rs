@@ -8,6 +8,7 @@
 
 mod accounts;
 mod client;
+mod error_text;
 mod forwarding;
 mod home;
 mod host_key;
@@ -24,8 +25,3 @@ pub use process::{JobCommand, ProcessSettings, SessionProgram};
 pub use server::serve;
 pub use sftp::serve_sftp;
 pub use terminal::WindowSize;
-
-/// Returns an error's text as strerror(3) gives it, without the number that Rust appends.
-fn describe(error: &std::io::Error) -> String {
-    error.to_string().split(" (os error").next().unwrap_or_default().to_owned()
-}

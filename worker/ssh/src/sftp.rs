@@ -9,13 +9,10 @@ mod packet;
 
 use extensions::EXTENSIONS;
 use files::FileServer;
-use packet::{Reply, Request};
+use packet::{PACKET_BYTES_MAX, Reply, Request};
 use std::io::{self, BufRead, Write};
 
 const PROTOCOL_VERSION: u32 = 3;
-/// The maximum size of a packet, and of the file data in it. Both are OpenSSH's limits.
-const PACKET_BYTES_MAX: u32 = 256 << 10;
-const DATA_BYTES_MAX: u32 = 255 << 10;
 
 /// Serves SFTP until the input ends. Relative paths and `~` refer to the current directory.
 ///
@@ -34,6 +31,10 @@ pub fn serve_sftp(mut input: impl BufRead, mut output: impl Write) -> io::Result
         // The first exchange has the protocol's version in place of a request's id.
         let (id, reply) = match kind {
             packet::INIT => (PROTOCOL_VERSION, version()),
+            packet::EXTENDED => {
+                let reply = extensions::handle(&server, &mut request);
+                (id, reply.unwrap_or_else(|error| Reply::error(&error)))
+            }
             _ => {
                 (id, server.handle(kind, &mut request).unwrap_or_else(|error| Reply::error(&error)))
             }

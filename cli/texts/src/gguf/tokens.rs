@@ -1,10 +1,21 @@
 //! The vocabulary of a GGUF file, and its BPE merges.
 
-use super::END_TOKENS;
 use crate::error::{Result, TextError, quoted};
 use matrixai_model::gguf::GgufMetadata;
 use serde::{Serialize, Serializer};
 use std::collections::HashMap;
+
+/// The tokens that end a text or a turn. GGUF has no list of EOS tokens, so llama.cpp also recognises
+/// them by their text.
+pub(super) const END_TOKENS: [&str; 7] = [
+    "<|eot_id|>",
+    "<|eom_id|>",
+    "<|end_of_text|>",
+    "<|im_end|>",
+    "<|endoftext|>",
+    "<|end|>",
+    "<end_of_turn>",
+];
 
 const TOKENS: &str = "tokenizer.ggml.tokens";
 const TYPES: &str = "tokenizer.ggml.token_type";

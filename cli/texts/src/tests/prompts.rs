@@ -36,6 +36,11 @@ fn check(extension: &str, text: &str, expected: &[&str]) {
 }
 
 #[test]
+fn half_an_emoji_becomes_the_replacement_character() {
+    check("jsonl", r#"{"prompt":"Cut \ud83d"}"#, &["Cut \u{fffd}"]);
+}
+
+#[test]
 fn training_and_inference_build_the_same_prompt_from_the_same_row() {
     for (extension, text, expected) in [
         ("csv", "instruction,input,output\nTranslate.,Hello,Bonjour\n", "Translate.\n\nHello"),

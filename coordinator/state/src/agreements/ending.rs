@@ -14,7 +14,7 @@
 
 use super::{change, contingent, pay, per_second, preemption};
 use crate::{
-    arrays::{interactive, returns},
+    arrays::{returns, tenancy},
     closing::CloseReason,
     command::market::EndAgreement,
     context::Context,
@@ -224,7 +224,7 @@ pub(crate) fn close(
         agreement,
         format!("The rental of machine {machine} has ended: {}.", reason.as_str()),
     );
-    interactive::on_supply_ended(state, ctx, tenant);
+    tenancy::on_supply_ended(state, ctx, tenant);
     match successor {
         _ if !held_machine => preemption::cancel(state, ctx, machine),
         Some(next) => hand_over(state, ctx, next.agreement, reason),

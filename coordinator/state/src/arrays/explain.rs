@@ -1,6 +1,6 @@
 //! Explains to users the status of an array job's tasks and the machines on which they could run.
 
-use super::{lending, matching, outages, parallel_leases, renting};
+use super::{lending, matching, outages, parallel_leases, tenancy};
 use crate::{
     ids::{JobId, MachineId},
     rows::arrays::{ArrayRow, TaskRequirements},
@@ -99,7 +99,7 @@ impl State {
         let candidate = |id: MachineId| {
             let (machine, capacity) = (self.machines.get(&id)?, self.arrays.capacities.get(&id)?);
             let fits = matching::allows(self, needs, machine)
-                && renting::admits(self, machine, needs.job)
+                && tenancy::admits(self, machine, needs.job)
                 && matching::matches_query(self, needs, machine);
             let at_once = matching::concurrency_on(needs.spec, machine, capacity);
             let fits =

@@ -4,24 +4,16 @@
 //! Such a job ends when its task is told to leave its machine. A batch job would wait for the
 //! owner's next machine instead, where an abandoned workspace would take the place of other work.
 //! A job that has ordered a machine is *dedicated*: it runs only on the rentals of that order
-//! ([`renting::admits`]), and ends when the order can supply no more.
+//! (`arrays/tenancy.rs`), and ends when the order can supply no more.
 
 use super::{close, grace, lease, renting};
-use crate::{closing::CloseReason, context::Context, ids::JobId, rows::time::Timer, state::State};
+use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
 /// Registers a new interactive job, and whether it has ordered a machine.
 pub(super) fn configure(state: &mut State, job: JobId, rents: bool) {
     state.arrays.interactive.insert(job, ());
     if rents {
         state.arrays.dedicated.insert(job, ());
-    }
-}
-
-/// Handles the end of an order or a rental that belongs to the array job `job`, if any. The job's
-/// timer then finds out whether a replacement has been ordered.
-pub(crate) fn on_supply_ended(state: &mut State, ctx: &Context, job: Option<JobId>) {
-    if let Some(job) = job.filter(|job| state.arrays.dedicated.contains(job)) {
-        state.timers.set(ctx.now_ms, Timer::Job(job));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and
 //! for which accounts it works.
 
-use super::{gang_networks::NetworkKind, grace, lending, renting, verification};
+use super::{gang_networks::NetworkKind, grace, lending, tenancy, verification};
 use crate::{
     agreements::contingent,
     command::arrays::Abilities,
@@ -129,7 +129,7 @@ impl<'a> Matcher<'a> {
         let needs = array.requirements();
         allows(state, &needs, row)
             && is_large_enough(&needs, row, capacity)
-            && renting::admits(state, row, array.id)
+            && tenancy::admits(state, row, array.id)
             && grace::has_time(state, row, needs.spec)
             && !has_failed(state, array.id, row.id)
     }

@@ -10,7 +10,7 @@ use crate::{
     ids::{AccountId, AgreementId, JobId, OrderId},
     market::orders,
     outcome::Refusal,
-    rows::{arrays::ArrayRow, machines::MachineRow},
+    rows::arrays::ArrayRow,
     state::State,
 };
 
@@ -23,25 +23,6 @@ pub(super) fn rent(
     order: PlaceOrder,
 ) -> Result<(), Refusal> {
     orders::place_with_id(state, ctx, owner, order, job.into(), Some(job))
-}
-
-/// Returns whether a machine's rental, or its lack of one, allows it to take tasks of a job.
-///
-/// A rental that was ordered for another job ends with that job. Batch tasks may use it until then,
-/// because they can run again elsewhere, but an interactive task would lose its files.
-pub(super) fn admits(state: &State, machine: &MachineRow, job: JobId) -> bool {
-    let rental = machine.agreement.and_then(|id| state.agreements.get(&id));
-    match rental.and_then(|rental| rental.original_order.as_ref()?.array) {
-        None => !state.arrays.dedicated.contains(&job),
-        Some(tenant) if tenant == job => true,
-        Some(tenant) => {
-            // A dedicated job can run nowhere else, so it gets the machine first.
-            let tenant_waits = state.arrays.dedicated.contains(&tenant)
-                && state.array_leases(tenant).all(|(_, lease)| lease.machine != machine.id);
-            let is_ending = state.arrays.rows.get(&tenant).is_none_or(|row| row.state.closed());
-            !(tenant_waits || is_ending || state.arrays.interactive.contains(&job))
-        }
-    }
 }
 
 /// Returns a job's orders that are waiting for machines.

@@ -1,7 +1,7 @@
 //! Read-only views of array jobs, and the explanations that users get when a job is waiting.
 
 use super::{
-    gang, lending, matching, outages, preemption, remaining, renting, schedule, trials,
+    gang, lending, matching, outages, preemption, remaining, renting, schedule, tenancy, trials,
     unavailable, verification,
 };
 use crate::{
@@ -128,7 +128,7 @@ impl State {
     ) -> Eligibility {
         let mut eligibility = Eligibility::default();
         let admitted = usable_machines(self, needs.owner)
-            .filter(|(machine, _)| renting::admits(self, machine, needs.job));
+            .filter(|(machine, _)| tenancy::admits(self, machine, needs.job));
         for (machine, capacity) in admitted {
             let conditions = [
                 true,

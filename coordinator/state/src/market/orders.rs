@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     agreements::AWAY_DEFAULT_S,
-    arrays::interactive,
+    arrays::tenancy,
     command::market::{AmendOrder, CancelOrder, PlaceOrder},
     context::Context,
     effect::Cause,
@@ -321,7 +321,7 @@ pub(super) fn finish(state: &mut State, ctx: &mut Context, order: OrderId, cause
     let Some(row) = end_order(state, order) else { return };
     orders::release(state, ctx, (row.buyer, order), row.money, cause);
     limits::closed(state, row.buyer);
-    interactive::on_supply_ended(state, ctx, row.array);
+    tenancy::on_supply_ended(state, ctx, row.array);
 }
 
 /// Returns the table position of a standalone order that belongs to `buyer`.

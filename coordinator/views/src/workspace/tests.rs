@@ -1,7 +1,7 @@
 //! Tests of the texts, the JSON and the commands of a workspace.
 #![allow(clippy::unwrap_used)]
 
-use super::*;
+use super::{commands::WorkspaceSettings, *};
 
 fn size(bytes: u64) -> String {
     format!("{bytes} B")

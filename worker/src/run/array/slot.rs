@@ -1,6 +1,10 @@
 //! The worker's handle to a launcher process: the tasks sent to it, its responses, and its
 //! termination.
 
+mod response;
+
+pub(super) use response::LauncherResponse;
+
 use super::{
     access::AccessPoint,
     checkpoint::PendingCheckpoint,
@@ -110,21 +114,6 @@ struct DispatchedTask {
     /// stored.
     _dir: Option<Arc<OwnedDir>>,
     stdin: Option<StdinFeed>,
-}
-
-/// A launcher's response about the tasks that it was given.
-#[derive(Debug)]
-pub(super) enum LauncherResponse {
-    /// The launcher has no tasks.
-    Idle,
-    /// A task has finished.
-    Done(LaunchRequest, Box<TaskRecord>),
-    /// A task was handed back unstarted, because the running one is slow.
-    HandedBack(LaunchRequest),
-    /// The launcher's container can run no more tasks and did not start these.
-    Spent(Vec<LaunchRequest>),
-    /// The launcher exited before finishing these tasks, of which the first may have started.
-    Exited(Vec<LaunchRequest>, io::Error),
 }
 
 impl Launcher {

@@ -1,10 +1,9 @@
 //! OpenSSH's extensions of SFTP (section 4 of its file `PROTOCOL`).
 
 use super::{
-    DATA_BYTES_MAX, PACKET_BYTES_MAX,
     attributes::Attributes,
     files::{FileServer, HANDLES_MAX, resolve},
-    packet::{EXTENDED_REPLY, Reply, Request},
+    packet::{DATA_BYTES_MAX, EXTENDED_REPLY, PACKET_BYTES_MAX, Reply, Request},
 };
 use crate::accounts::Accounts;
 use rustix::{

@@ -1,10 +1,8 @@
 //! The standard requests of SFTP, and the files that a client has open.
 
 use super::{
-    DATA_BYTES_MAX,
     attributes::{self, Attributes},
-    extensions,
-    packet::{self, Reply, Request},
+    packet::{self, DATA_BYTES_MAX, Reply, Request},
 };
 use crate::accounts::Accounts;
 use rustix::{
@@ -61,7 +59,6 @@ impl FileServer {
             packet::FSTAT => return self.file(request)?.metadata().map(stat),
             packet::REALPATH => return Ok(Reply::path(&resolve(request.path()?)?)),
             packet::READLINK => return Ok(Reply::path(&fs::read_link(request.path()?)?)),
-            packet::EXTENDED => return extensions::handle(self, request),
             packet::CLOSE => {
                 self.0.get_mut(position(request)?).and_then(Option::take).ok_or(Errno::BADF)?;
             }

@@ -1,8 +1,12 @@
 //! The encoding of SFTP's requests and replies.
 
-use crate::describe;
+use crate::error_text::describe;
 use rustix::io::Errno;
 use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt as _, path::Path};
+
+/// The maximum size of a packet, and of the file data in it. Both are OpenSSH's limits.
+pub(super) const PACKET_BYTES_MAX: u32 = 256 << 10;
+pub(super) const DATA_BYTES_MAX: u32 = 255 << 10;
 
 // The types of packets.
 pub(super) const INIT: u8 = 1;
