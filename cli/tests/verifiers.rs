@@ -66,8 +66,9 @@ fn run_every_kind(cluster: &Cluster, options: &str, machines: u32) {
     let server = serve(cluster, options);
     let job = buyer(cluster, "job list").unwrap()[0]["job"].as_str().unwrap().to_owned();
     ask(&server, 0);
-    cluster.follow(&hex::decode(job).unwrap(), "the first answer is confirmed", |job| {
-        job.array.iter().flat_map(|array| &array.verification).any(|checks| checks.equal > 0)
+    cluster.until("the first answer is confirmed", |cluster| {
+        let status = buyer(cluster, &format!("job status {job}")).unwrap();
+        status["verification"]["equal"].as_u64() > Some(0)
     });
     server.stop("-INT");
 }

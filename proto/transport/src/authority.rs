@@ -1,7 +1,7 @@
 //! A minimal certificate authority, stored in two files, for development and for clusters whose
 //! operators have no CA of their own. Keys are ECDSA P-256, because browsers do not accept Ed25519.
 
-use crate::{HostPort, NODE_DOMAIN, node_name};
+use crate::{HostPort, names::NODE_DOMAIN, node_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,

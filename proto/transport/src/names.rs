@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 /// The domain of the names that are derived from node keys.
-const NODE_DOMAIN: &str = "node.matrixai.internal";
+pub(crate) const NODE_DOMAIN: &str = "node.matrixai.internal";
 
 /// Returns the DNS name in the certificate of the coordinator with this node key. The key's 64 hex
 /// digits are split over two labels, because a label holds at most 63 characters. The `internal`

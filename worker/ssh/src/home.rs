@@ -62,6 +62,7 @@ fn with_home(passwd: &str, id: u32, home: &str) -> Option<String> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
