@@ -114,6 +114,10 @@ impl OfferedMachine {
 }
 
 impl Owned for OfferedMachine {
+    #[allow(
+        clippy::misnamed_getters,
+        reason = "the trait asks for the machine's id, not the offer's"
+    )]
     fn id(&self) -> &[u8] {
         &self.offer.machine
     }
