@@ -10,7 +10,7 @@ use super::{
     SnapshotCommand as Snapshot, Subcommands as S, WorkerCommand as Worker,
 };
 
-/// What a subcommand needs in order to run.
+/// The requirements of a subcommand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Description {
     /// Whether it connects to an existing cluster.

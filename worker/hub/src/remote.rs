@@ -25,7 +25,7 @@ const PAUSE_SLICE: Duration = Duration::from_millis(100);
 const LINKED_TAG: &str = "x-linked-etag";
 
 /// The HTTP agent, created on the first request so that certificates are loaded only when needed.
-/// It has no proxy, because [`proxy`] chooses one for each request.
+/// The agent has no proxy, because [`proxy`] chooses one for each request.
 static AGENT: LazyLock<Agent> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();

@@ -36,7 +36,7 @@ impl Assignments {
     ///
     /// A new GPU gets its position among the visible ones, which are in the order of the mask if
     /// `is_masked`, and of `nvidia-smi` otherwise. Earlier versions numbered every GPU like that.
-    /// It may thus take over the machine of a missing GPU, as after a cloud server has moved.
+    /// A new GPU may thus take over a missing one's machine, as after a cloud server has moved.
     pub(super) fn assign(&mut self, gpus: &[GpuDescription], is_masked: bool) -> Vec<(u32, usize)> {
         let known = |gpu: &GpuDescription| {
             let found = self.0.iter().find(|(_, uuid)| !uuid.is_empty() && **uuid == gpu.uuid);
