@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long a new user waits for the first receipt.
 
-    python3 bench/first_run.py clone COMMIT [--download] -- cargo run -- up --exit
+    python3 bench/first_run.py clone COMMIT [--download] [--keep DIRECTORY] -- cargo run --profile quick -- up --exit
     python3 bench/first_run.py up EXECUTABLE... [--runs N]
 
 `clone` makes a fresh clone of this repository at COMMIT, and runs the command there with an empty target directory. The command must end by
@@ -121,6 +121,7 @@ def main() -> None:
     clone = modes.add_parser("clone", help="build and run in a fresh clone; the command follows --")
     clone.add_argument("commit")
     clone.add_argument("--download", action="store_true", help="include the download of the dependencies")
+    clone.add_argument("--keep", type=Path, metavar="DIRECTORY", help="work in this new directory, and keep the build for `up`")
     up = modes.add_parser("up", help="compare executables that are already built")
     up.add_argument("executables", nargs="+", type=Path)
     up.add_argument("--runs", type=int, default=3, help="runs of each executable (default: 3)")
@@ -134,7 +135,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as work:
         try:
             if arguments.mode == "clone":
-                result = from_clone(arguments.commit, command, arguments.download, Path(work))
+                if arguments.keep:
+                    arguments.keep.mkdir(parents=True)
+                result = from_clone(arguments.commit, command, arguments.download, (arguments.keep or Path(work)).resolve())
             else:
                 result = from_start(arguments.executables, arguments.runs, Path(work))
         except OSError as error:
