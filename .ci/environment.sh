@@ -92,6 +92,8 @@ prepare() {
     flock --nonblock "$lock" || { echo "Waiting for another run that uses $cache"; flock "$lock"; }
     # Nobody debugs here: without line tables the tests compile and link faster, and a panic still names its place.
     export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$cache/target} CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+    # The gate gives the same verdict in every run. Set another seed to explore other cases.
+    export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
     # Debian keeps nft and ip outside an ordinary user's PATH.
     export PATH=$PATH:$cache/bin:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1 MATRIXAI_PREPARED=1
     install_system_packages

@@ -6,7 +6,10 @@ use crate::common::{
     EnvelopeOptions, World,
     language::{self, command_of, run_lines, verification::is_forged},
 };
-use matrixai_state::{Outcome, arrays::ArrayState};
+use matrixai_state::{
+    Outcome,
+    arrays::{ArrayState, LeaseState},
+};
 
 /// The machines of [`market`], each of another owner.
 pub(crate) const MACHINES: [&str; 4] = ["m1", "m2", "m3", "rig1"];
@@ -91,6 +94,38 @@ fn forgers_are_caught_as_often_as_the_bound_says() {
         println!("share {share_e6}: {measured} of the forgers are caught; the bound is {bound}");
         assert!((measured - bound).abs() < 3.0 * deviation, "{measured} instead of {bound}");
     }
+}
+
+#[test]
+fn a_machine_that_ignores_a_request_for_its_tasks_does_not_stall_a_batch() {
+    let mut world = market();
+    run_lines(
+        &mut world,
+        "n1: lost machine=m2 ; lost machine=rig1 => done ; done
+         bob: array model=inference vault=v bundle=b tasks=60 at_once=1 share=10000 => done as j",
+    );
+    let job = world.job("j");
+    let report = |world: &mut World, name| {
+        let command = command_of(world, name, "blocks job=j count=1", "report");
+        world.submit_one(name, command);
+    };
+    // `m3` is slow, so its lease is not yet late when `m1` has finished everything else.
+    world.now_ms += 600_000;
+    report(&mut world, "m3");
+    let mut was_asked = false;
+    for _ in 0..4 {
+        for _ in 0..120 {
+            world.now_ms += 10;
+            report(&mut world, "m1");
+            let mut leases = world.state.array_leases(job);
+            was_asked |= leases.any(|(_, lease)| {
+                matches!(lease.state, LeaseState::Asked { .. }) && lease.expected_ms > world.now_ms
+            });
+        }
+        world.now_ms += 3_600_000;
+    }
+    assert!(was_asked);
+    assert_eq!(world.state.array(job).unwrap().done, 60);
 }
 
 #[test]

@@ -38,6 +38,9 @@ const STEAL_LATENCY_MS: u64 = 100;
 /// The time, in ms, that a lease may be queued behind work of unknown duration before an idle
 /// machine steals all of it.
 const BEHIND_MS: u64 = 200;
+/// The time, in ms, after a lease's expected end at which idle machines reconsider it if its machine
+/// has not answered a request for chunks.
+const ANSWER_WAIT_MS: u64 = 5_000;
 
 /// Finds work for an idle machine among jobs without pending chunks. The machine either gets a
 /// speculative copy of slow chunks, or asks another machine for chunks and is woken when they are
@@ -138,6 +141,8 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                 .saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4)
         };
         let late = ctx.now_ms > lease.expected_ms;
+        // A machine may never answer a request, and nothing else would wake the idle machines.
+        let unanswered_ms = lease.expected_ms.max(ctx.now_ms).saturating_add(ANSWER_WAIT_MS);
         let retained_end = match lease.state {
             // If the leased tasks are not known to have started after `BEHIND_MS`, the idle machine
             // steals all of them.
@@ -145,6 +150,7 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                 let from_ms = lease.since_ms.saturating_add(BEHIND_MS);
                 if copied.is_none() && ctx.now_ms >= from_ms {
                     request_return(state, ctx, job, attempt, lease.first, machine);
+                    schedule_recheck(state, ctx, job, unanswered_ms);
                     return StealOutcome::Requested;
                 }
                 recheck_ms = recheck_ms.min(from_ms);
@@ -160,6 +166,7 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                     split_point(state, ctx, job, attempt, &thief).filter(|_| copied.is_none())
                 {
                     request_return(state, ctx, job, attempt, from, machine);
+                    schedule_recheck(state, ctx, job, unanswered_ms);
                     return StealOutcome::Requested;
                 }
                 lease.end
@@ -173,10 +180,12 @@ fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineI
                     && remaining::in_lease(state, job, attempt, lease.first, from).is_empty();
                 if is_stalled { lease.end } else { from }
             }
-            // The lease's unfinished chunks of tasks will be returned to the job soon.
-            LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => {
+            LeaseState::Asked { .. } => {
+                recheck_ms = recheck_ms.min(unanswered_ms);
                 continue;
             }
+            // The lease's unfinished chunks of tasks will be returned to the job soon.
+            LeaseState::Ending { .. } | LeaseState::Ended { .. } => continue,
         };
         let at_once = at_once.div_ceil(blocks.block_tasks.max(1));
         let Some((first, run)) =
