@@ -24,6 +24,8 @@ const URL_BYTES_MAX: usize = 4 << 10;
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// The limit for opening a tunnel. Callers usually have a shorter one.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The variables that downloads use without `https_proxy`, as they have in every release.
+const DOWNLOAD_FALLBACKS: [&str; 2] = ["all_proxy", "http_proxy"];
 const FORBIDDEN: u16 = 403;
 const AUTHENTICATION_REQUIRED: u16 = 407;
 
@@ -64,13 +66,16 @@ pub(crate) struct TunnelError {
 }
 
 /// Returns the URL of the proxy for an HTTP request to `url`, or `None` if its host is dialled
-/// directly. HTTP clients use this instead of their library's rules, so that the environment means
-/// the same for every connection. The result may contain a password.
+/// directly. HTTP clients use this instead of their library's rules, so that `HTTPS_PROXY` and
+/// `NO_PROXY` mean the same for every connection. The result may contain a password.
 ///
 /// # Errors
 /// Fails if the request needs a proxy whose URL is unusable.
 pub fn proxy_for_url(url: &Uri) -> Result<Option<String>, InvalidProxy> {
-    let Some(settings) = ProxySettings::from_environment() else { return Ok(None) };
+    let variable = |name: &str| std::env::var(name).ok();
+    let Some(settings) = ProxySettings::read(variable, &DOWNLOAD_FALLBACKS) else {
+        return Ok(None);
+    };
     Ok(settings.server_for(&destination(url))?.map(|server| server.url))
 }
 
@@ -82,18 +87,23 @@ fn destination(url: &Uri) -> HostPort {
 
 impl ProxySettings {
     pub(crate) fn from_environment() -> Option<Self> {
-        Self::read(|name| std::env::var(name).ok())
+        Self::read(|name| std::env::var(name).ok(), &[])
     }
 
     /// Reads `https_proxy` and `no_proxy` through `variable`, each first in lower case and then in
-    /// upper case. Returns `None` if no proxy is set.
-    fn read(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    /// upper case. Without `https_proxy`, it takes the first of `fallbacks` that names an HTTP
+    /// proxy. Returns `None` if no proxy is set.
+    fn read(variable: impl Fn(&str) -> Option<String>, fallbacks: &[&str]) -> Option<Self> {
         let either = |name: &str| {
             [name.to_owned(), name.to_uppercase()]
                 .iter()
                 .find_map(|name| variable(name).filter(|value| !value.trim().is_empty()))
         };
-        let server = ProxyServer::parse(either("https_proxy")?.trim());
+        let fallback = |name: &&str| ProxyServer::parse(either(name)?.trim());
+        let server = match either("https_proxy") {
+            Some(url) => ProxyServer::parse(url.trim()),
+            None => Some(fallbacks.iter().find_map(fallback)?),
+        };
         Some(Self { server, no_proxy: either("no_proxy").unwrap_or_default() })
     }
 

@@ -7,7 +7,7 @@ use super::*;
 fn route(variables: &[(&str, &str)], to: &str) -> Result<String, InvalidProxy> {
     let variable = |name: &str| Some(variables.iter().find(|(of, _)| *of == name)?.1.to_owned());
     let to = HostPort::parse(to, 7600).unwrap();
-    let server = ProxySettings::read(variable).map_or(Ok(None), |of| of.server_for(&to))?;
+    let server = ProxySettings::read(variable, &[]).map_or(Ok(None), |of| of.server_for(&to))?;
     Ok(server.map_or_else(|| "direct".to_owned(), |server| server.address.to_string()))
 }
 
@@ -38,6 +38,22 @@ fn the_variables_choose_the_proxy() {
         let refusal = route(&[("HTTPS_PROXY", url)], "c1.test").unwrap_err().to_string();
         assert!(refusal.contains("add c1.test to NO_PROXY") && !refusal.contains("hidden"));
     }
+}
+
+#[test]
+fn only_downloads_fall_back_to_the_other_variables() {
+    for (variables, expected) in [
+        (&[("ALL_PROXY", "all:1"), ("HTTP_PROXY", "http:1")][..], Some("all:1")),
+        (&[("ALL_PROXY", "socks5://all:1"), ("HTTP_PROXY", "plain:1")], Some("plain:1")),
+        (&[("ALL_PROXY", "socks5://all:1")], None),
+        (&[("ALL_PROXY", "all:1"), ("HTTPS_PROXY", "secure:1")], Some("secure:1")),
+    ] {
+        let variable =
+            |name: &str| Some(variables.iter().find(|(of, _)| *of == name)?.1.to_owned());
+        let server = ProxySettings::read(variable, &DOWNLOAD_FALLBACKS).and_then(|of| of.server);
+        assert_eq!(server.map(|server| server.address.to_string()).as_deref(), expected);
+    }
+    assert_eq!(route(&[("ALL_PROXY", "p:1"), ("HTTP_PROXY", "p:1")], "c1.test").unwrap(), "direct");
 }
 
 #[test]
