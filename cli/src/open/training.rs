@@ -105,12 +105,14 @@ async fn prepare(
     signer: Option<&Signer>,
     request: TrainingRequest,
 ) -> Result<PlannedJob> {
-    let TrainingRequest { name, directory, data, model, machines, budget, query } = request;
+    let TrainingRequest { name, directory, data, model, machines, budget, query, verifiers } =
+        request;
     let reader = reader(directory);
     let rental = RentalOptions {
         machines,
         total_limit: Some(mai(budget)),
         query,
+        verifiers,
         ..RentalOptions::default()
     };
     match model {

@@ -180,6 +180,8 @@ pub struct TrainingRequest {
     pub budget: u128,
     /// The query that each machine must match.
     pub query: Option<String>,
+    /// The query that each verifier must match, instead of `query`.
+    pub verifiers: Option<String>,
 }
 
 /// The kind of model that a [`TrainingRequest`] trains, with its settings.

@@ -6,6 +6,7 @@ use crate::{
     form::Form,
     html::{Html, html},
     problem::{PageError, Result},
+    verification_form::verifiers_field,
     widgets::{self, input},
 };
 use matrixai_protocol::money;
@@ -33,6 +34,7 @@ pub(crate) fn fields(model: &str, budget: &str, any_machine: bool) -> Html {
         ),
         note(&"These two settings apply to prompts. The requests in a .jsonl file have their own."),
         if any_machine { machines } else { Html::default() },
+        verifiers_field(""),
     ]);
     stack([
         input(
@@ -73,6 +75,7 @@ pub(crate) fn arguments(form: &Form) -> Result<Vec<String>> {
         ("stages", count("stages")?),
         ("budget", Some(money::exact(form.amount("budget")?))),
         ("where", query),
+        ("verifiers", text("verifiers")),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));

@@ -44,6 +44,7 @@ pub(crate) fn request(
         machines,
         budget,
         query,
+        verifiers: text("verifiers"),
     })
 }
 
@@ -62,6 +63,7 @@ pub(crate) fn arguments(request: TrainingRequest) -> Vec<String> {
         ("machines", request.machines.map(|machines| machines.to_string())),
         ("total", Some(money::exact(request.budget))),
         ("where", request.query),
+        ("verifiers", request.verifiers),
     ];
     let options =
         options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
@@ -88,6 +90,12 @@ mod tests {
                  --where=machine == \"{id}\""
             )
         );
+    }
+
+    #[test]
+    fn the_verifiers_have_a_query_of_their_own() {
+        let request = language(&format!("budget=2&machine={}&verifiers=true", "ab".repeat(20)));
+        assert_eq!(arguments(request.unwrap()).last().unwrap(), "--verifiers=true");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The fields of the new-job form with which a program is verified by reruns.
+//! The fields of the new-job form that say how a job is verified.
 
 use crate::{
     components::{note, stack},
@@ -34,6 +34,15 @@ pub(crate) fn share_field(values: &Form, is_wasm: bool) -> Html {
               same results in every run, has no internet access, and shows its results at the end.",
         ),
     ])
+}
+
+/// Renders the input for the query that a job's verifiers must match.
+pub(crate) fn verifiers_field(query: &str) -> Html {
+    input(
+        "Verifiers, which read your data: a query such as pool == \"lab\", or true for any machine",
+        ("verifiers", query),
+        "class=\"id\"",
+    )
 }
 
 /// Renders the input for the tolerance of the comparison.

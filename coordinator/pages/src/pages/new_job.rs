@@ -432,6 +432,8 @@ fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
         main_fields,
         input("Name (public; defaults to the file name)", ("name", ""), "maxlength=\"64\""),
         if any_machine { machines } else { Html::default() },
+        // A selected machine cannot verify itself, so the job needs other machines as verifiers.
+        verification_form::verifiers_field(if any_machine { "" } else { "true" }),
         widgets::amount("Spending limit in MAI", ("budget", DEFAULT_BUDGET)),
     ])
 }
