@@ -117,6 +117,8 @@ fn a_query_that_leaves_no_verifier_is_refused_before_money_moves() {
         }
     }
     for line in planned {
+        let (status, message) = buyer(&cluster, &format!("{line} --verifiers false")).unwrap_err();
+        assert!(status == 1 && message.contains("--verifiers QUERY"), "{line}: {message}");
         buyer(&cluster, &format!("{line} --plan --where {one} --verifiers true")).unwrap();
     }
     // The only machine that may verify is rented in addition to those that do the work.

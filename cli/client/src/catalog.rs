@@ -13,6 +13,7 @@ mod hosts;
 pub(crate) mod lookup;
 pub(crate) mod model;
 mod publish;
+mod truncation;
 mod verdict;
 
 pub use hosts::HostCount;

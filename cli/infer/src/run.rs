@@ -17,6 +17,7 @@ use matrixai_client::{
     catalog::royalty_cost,
     format::{count, short_id},
     inference::InferenceSource,
+    money::units,
     proof::{RecordKind, SignedRecord},
 };
 use matrixai_proto::v1;
@@ -274,6 +275,10 @@ impl<'a> BatchRun<'a> {
         let ids: Vec<Vec<u8>> = jobs.iter().map(|job| job.id.clone()).collect();
         let mut totals =
             MarketTotals { cost: self.buyer.committed(&ids).await?, ..MarketTotals::default() };
+        // An order that still waits for machines has reserved money too.
+        let orders = self.buyer.client.list_orders(self.buyer.account.clone(), false).await?.orders;
+        let waiting = orders.iter().filter(|order| ids.contains(&order.id));
+        totals.cost += waiting.map(|order| units(&order.total_limit)).sum::<u128>();
         for job in jobs {
             let checks = checks_of(&job);
             totals.jobs.push(hex::encode(&job.id));

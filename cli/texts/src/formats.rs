@@ -31,8 +31,18 @@ pub(crate) const PROMPT_KEYS: &[&str] = &["instruction", "prompt", "question"];
 const CONTEXT_KEYS: &[&str] = &["input", "context"];
 /// These fields supply the question only if no other field does, because `user` may also be a user
 /// id.
-pub(crate) const OTHER_PROMPT_KEYS: &[&str] =
-    &["query", "problem", "instructions", "inputs", "human", "user", "text"];
+pub(crate) const OTHER_PROMPT_KEYS: &[&str] = &[
+    "query",
+    "problem",
+    "instructions",
+    "inputs",
+    "human",
+    "user",
+    "text",
+    "userprompt",
+    "usermessage",
+    "userinput",
+];
 pub(crate) const COMPLETION_KEYS: &[&str] = &[
     "completion",
     "answer",

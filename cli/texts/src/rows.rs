@@ -193,12 +193,49 @@ fn split(text: &str, separator: u8) -> impl Iterator<Item = Result<TableRow>> {
         // A record's position is that of the empty lines before it.
         let (start, line) = record.position().map_or((0, 1), |at| (at.byte(), at.line()));
         let empty_lines = bytes[start as usize..].iter().take_while(|of| **of == b'\n').count();
+        if record.as_slice().contains('\n')
+            && has_unclosed_quote(&bytes[start as usize + empty_lines..], separator)
+        {
+            let error = TextError::new(
+                "a cell begins with a quotation mark that is never closed, so it would swallow the \
+                 following rows",
+            );
+            return Some(Err(error.at(ExamplePosition::Line(line as usize + empty_lines))));
+        }
         let cells: Vec<String> = record.iter().map(str::to_owned).collect();
         let follows_gap = follows_blank_row || empty_lines > 0;
         follows_blank_row = is_blank(&cells);
         let row = TableRow { number: line as usize + empty_lines, cells, follows_gap };
         (!follows_blank_row).then_some(Ok(row))
     })
+}
+
+/// Whether the first row of `text` has a quoted cell that spans lines without ending as RFC 4180
+/// requires. The CSV reader accepts such a cell, and merges the following rows into it.
+fn has_unclosed_quote(mut text: &[u8], separator: u8) -> bool {
+    let ends_cell = |byte: &u8| *byte == separator || *byte == b'\n';
+    loop {
+        if let [b'"', rest @ ..] = text {
+            let mut length = 0;
+            loop {
+                match &rest[length..] {
+                    [] => return true,
+                    [b'"', b'"', ..] => length += 2,
+                    [b'"', ..] => break,
+                    _ => length += 1,
+                }
+            }
+            text = &rest[length + 1..];
+            let next = text.iter().find(|byte| **byte != b' ');
+            if rest[..length].contains(&b'\n') && !next.is_none_or(ends_cell) {
+                return true;
+            }
+        }
+        match text.iter().position(ends_cell) {
+            Some(end) if text[end] == separator => text = &text[end + 1..],
+            Some(_) | None => return false,
+        }
+    }
 }
 
 fn is_blank(cells: &[String]) -> bool {

@@ -1,6 +1,7 @@
 //! Checks that the contents of a new listing can be used. A listing never changes and a purchase is
 //! never refunded, so a mistake must be found before the listing is published.
 
+use super::truncation::truncated_format;
 use crate::{
     Error, Result,
     embedding::PretrainedEncoder,
@@ -23,14 +24,12 @@ use matrixai_vm::{MODULE_BYTES_MAX, Module};
 use std::{
     fs::{self, File},
     io::Read as _,
-    os::unix::fs::FileExt as _,
     path::Path,
 };
 
 /// The number of bytes at the start of a file that are examined.
 const HEAD_BYTES: u64 = 4_096;
 const WASM: &[u8] = b"\0asm";
-const PARQUET: &[u8; 4] = b"PAR1";
 /// The extensions of files that hold data or documents, and never a program.
 const DATA_EXTENSIONS: &[&str] = &[
     "txt",
@@ -106,9 +105,9 @@ pub(super) fn check_files(path: &Path, files: &[UploadEntry]) -> Result<()> {
             path.display()
         )));
     }
-    if path.is_file() && extension(path) == "parquet" && !has_parquet_footer(path) {
+    if let Some(format) = truncated_format(path) {
         return Err(Error::usage(format!(
-            "{} is not a complete Parquet file: download or export it again",
+            "{} is not a complete {format} file: download or export it again",
             path.display()
         )));
     }
@@ -139,14 +138,16 @@ pub(super) fn check_application(path: &Path, by_use: bool) -> Result<()> {
     Ok(())
 }
 
-/// Builds a model's tokenizer and maps its weights, which checks them against its configuration.
+/// Builds a model's tokenizer and chat template, and maps its weights, which checks them against its
+/// configuration.
 fn check_loads(path: &Path, reader: &InputReader) -> Result<()> {
     let name = path.to_string_lossy();
     if let Some(encoder) = PretrainedEncoder::open(&name, None, reader)? {
         return encoder.tokenizer().and_then(|_| encoder.load()).map(drop);
     }
     let model = Pretrained::open(Some(&name), None, None, reader)?;
-    model.tokenizer().and_then(|_| model.open_model()).map(drop)
+    model.tokenizer()?.template().map_err(|error| Error::usage(format!("{name}: {error}")))?;
+    model.open_model().map(drop)
 }
 
 /// Checks an adapter's own files, and that buyers can get its base model. The base is not
@@ -194,14 +195,4 @@ fn head_of(path: &Path) -> Result<Vec<u8>> {
 fn is_blank(bytes: &[u8]) -> bool {
     matrixai_tables::plain_text(bytes)
         .is_ok_and(|text| text.chars().all(|c| c.is_whitespace() || "[]{},".contains(c)))
-}
-
-/// Whether a file ends as Parquet does, or is compressed so that its end cannot be seen.
-fn has_parquet_footer(path: &Path) -> bool {
-    let mut end = [0; PARQUET.len()];
-    let read = |file: File| {
-        file.read_exact_at(&mut end, file.metadata()?.len().saturating_sub(PARQUET.len() as u64))
-    };
-    path.extension().is_some_and(|of| of.eq_ignore_ascii_case("gz"))
-        || File::open(path).and_then(read).is_ok() && end == *PARQUET
 }

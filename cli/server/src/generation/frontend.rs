@@ -216,6 +216,10 @@ impl Frontend {
             return Err(ApiError::invalid(param, "is empty, and this model has no BOS token"));
         }
         let (prompt, completion) = (ids.len(), options.tokens_max.unwrap_or(1) as usize);
+        if prompt >= self.context && prompt + completion > self.context {
+            let excess = format!("but the prompt alone has {prompt}. Shorten it");
+            return Err(ApiError::context_exceeded(param, self.context, excess));
+        }
         if prompt + completion > self.context {
             let excess = format!(
                 "but the request needs {prompt} for the prompt and {completion} for the \

@@ -36,6 +36,19 @@ fn check(extension: &str, text: &str, expected: &[&str]) {
 }
 
 #[test]
+fn an_unclosed_quotation_mark_does_not_merge_rows() {
+    for text in [
+        "prompt\nOne\n\"Two\nThree\n",
+        "prompt\nOne\n\"Two\nThree\n\"Four\"\n",
+        "id,prompt\n1,One\n2,\"Two\n3,Three",
+    ] {
+        let error = read("csv", text, PromptSelection::default()).unwrap_err();
+        assert!(error.contains("line 3") && error.contains("never closed"), "{error}");
+    }
+    check("csv", "prompt,id\n\"A \"\"b\"\"\nc\",1\n5\" nail,\"2\n\"", &["A \"b\"\nc", "5\" nail"]);
+}
+
+#[test]
 fn half_an_emoji_becomes_the_replacement_character() {
     check("jsonl", r#"{"prompt":"Cut \ud83d"}"#, &["Cut \u{fffd}"]);
 }
@@ -45,6 +58,7 @@ fn training_and_inference_build_the_same_prompt_from_the_same_row() {
     for (extension, text, expected) in [
         ("csv", "instruction,input,output\nTranslate.,Hello,Bonjour\n", "Translate.\n\nHello"),
         ("csv", "instruction,input,output\nName a river.,,Nile\n", "Name a river."),
+        ("csv", "system_prompt,user_prompt,response\nS,Q,A\n", "system: S\nuser: Q"),
         ("txt", "My export\n\nSystem\tQuestion\tAnswer\nS\tQ\tA\n", "system: S\nuser: Q"),
         ("jsonl", r#"{"context":"C","question":"Q","answer":"A","user":"bob"}"#, "Q\n\nC"),
         (

@@ -265,6 +265,13 @@ impl Market<'_> {
             let query = self.options.verifier_query();
             let eligible = self.search_verifiers(&requirements, query.text()).await?;
             verifiers.extend(eligible.iter().filter_map(candidate));
+            // The members would verify each other, but a buyer who names verifiers wants those.
+            if let Some(named) = query.explicit().filter(|_| eligible.is_empty())
+                && !offered.is_empty()
+                && self.search(&[Requirement::Query(named.to_owned())]).await?.is_empty()
+            {
+                return Err(query.refusal());
+            }
         }
         Ok(Supply { demand, requirements, offered, offers, verifiers })
     }

@@ -178,13 +178,17 @@ impl MarketSnapshot {
     /// Checks that a job's verifier query leaves a machine that could verify it.
     ///
     /// # Errors
-    /// Fails with the name `no_machines` if the job would get machines of only one owner, and the
-    /// query excludes every machine of the other owners.
+    /// Fails with the name `no_machines` if the query excludes every machine that could verify one of
+    /// the job's machines.
     pub fn check_verifiers(&self, job: &TableJob) -> Result<()> {
         let (spec, order, query) = (convert::spec(&job.spec)?, &job.order, job.verifier_query());
-        // The members of a job verify each other.
-        let [only] = self.machines(&spec, order)[..] else { return Ok(()) };
-        let is_possible = |offers: &Offers| offers.can_verify(only, &spec, order);
+        let members = self.machines(&spec, order);
+        // The members of a job verify each other, but a buyer who names verifiers wants those.
+        if members.len() > 1 && query.explicit().is_none() {
+            return Ok(());
+        }
+        let is_possible =
+            |offers: &Offers| members.iter().any(|member| offers.can_verify(member, &spec, order));
         if query.is_restricted() && !is_possible(&self.verifiers) && is_possible(&self.all) {
             return Err(query.refusal());
         }

@@ -45,6 +45,9 @@ impl Summary {
         estimate.machines.iter().for_each(|machine| line("", machine));
         if verifiers.is_restricted() {
             line("verifiers", &format!("other owners' machines with `{}`", verifiers.text()));
+            if order.machines > 1 {
+                line("", "while none of those is free, the job's machines verify each other");
+            }
         }
         let [expected, longest] = [estimate.expected_s, order.duration_s].map(format_approx);
         line("time", &format!("about {expected} once machines are found, {longest} at most"));
