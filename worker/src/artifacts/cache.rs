@@ -248,7 +248,8 @@ impl Cache {
 pub(super) fn read_shared(path: &Path) -> io::Result<Arc<[u8]>> {
     let mut file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-    let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, size).collect();
+    // Collecting from an iterator would take several calls for each byte in an unoptimised build.
+    let mut bytes: Arc<[u8]> = vec![0; size].into();
     file.read_exact(Arc::make_mut(&mut bytes))?;
     Ok(bytes)
 }
