@@ -101,7 +101,11 @@ impl RemoteTask {
         let id = envelope::random().map_err(|error| Error::local("generate an id", error))?;
         let mut attempts = 0;
         let link = loop {
-            match self.link(id, false).await? {
+            let linked = match self.link(id, false).await {
+                Ok(linked) => linked,
+                Err(error) => return Err(self.blame_machine(error).await),
+            };
+            match linked {
                 Ok(link) => break link,
                 Err(StreamRefusal::NotRunning) if waits => attempts += 1,
                 Err(refusal) => return Err(self.explain(refusal)),
@@ -180,6 +184,21 @@ impl RemoteTask {
         })
     }
 
+    /// Replaces the error of a request that was retried in vain, if the coordinators do answer and
+    /// know that the job's machine is the cause.
+    async fn blame_machine(&self, error: Error) -> Error {
+        if error.kind() != ErrorKind::Unreachable {
+            return error;
+        }
+        match timeout(CLOSE_TIMEOUT, self.client.job(&self.job)).await {
+            Ok(Ok(job)) if !job.reason.is_empty() => {
+                let text = format!("cannot connect to the task. {}", job.reason);
+                Error::new(error.kind(), text).named(error.name().to_owned())
+            }
+            _ => error,
+        }
+    }
+
     fn explain(&self, refusal: StreamRefusal) -> Error {
         let (job, task) = (short_id(&self.job), self.task);
         let (name, text) = match refusal {
@@ -194,7 +213,10 @@ impl RemoteTask {
             ),
             StreamRefusal::NoAnswer => (
                 "no_stream",
-                "the task's machine does not answer; its worker may run an earlier version".into(),
+                format!(
+                    "the task's machine does not answer: `matrixai show {job}` says whether it is \
+                     unreachable, and otherwise its worker may run an earlier version"
+                ),
             ),
             StreamRefusal::Failed | StreamRefusal::None => {
                 ("no_stream", "the task's machine cannot open a connection".to_owned())

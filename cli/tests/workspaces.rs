@@ -214,6 +214,31 @@ fn a_workspace_is_saved_while_it_writes_and_when_its_worker_or_its_disk_limit_en
 }
 
 #[test]
+fn an_outage_does_not_cost_the_final_save_and_failing_saves_are_announced() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let (cluster, me) = user_with_a_worker();
+    let rent = "rent -d --image box.tar --budget 0 --keep ~/project/ --name box";
+    me.stdout_of(rent, "");
+    me.stdout_of("ssh box --", "echo precious > ~/project/a");
+    cluster.workers[0].freeze();
+    let shows = |text: &str| me.run("show box", "").stdout.contains(text);
+    cluster.until("the machine is unreachable", |_| shows("is unreachable"));
+    let mut stopping = me.command(PROGRAM).args(["stop", "box"]).spawn().unwrap();
+    cluster.until("the workspace is closed", |_| state(&me, "box") == "cancelled");
+    cluster.workers[0].thaw();
+    assert!(stopping.wait().unwrap().success());
+    assert_eq!(saved(&me, "box", "a").as_deref(), Some("precious\n"));
+
+    me.stdout_of(rent, "--from=box");
+    me.stdout_of("ssh box --", "busybox mv project moved; echo > project");
+    cluster.until("a save fails", |_| shows("could not be saved"));
+    let stopped = me.run("stop box", "");
+    assert!(stopped.status == 0 && stopped.stderr.contains("ends now"), "{stopped:?}");
+}
+
+#[test]
 fn writing_files_and_network_traffic_keep_a_workspace_from_being_idle() {
     if needs::lacks_containers(&[]) {
         return;

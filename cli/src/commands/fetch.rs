@@ -32,6 +32,11 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
         output::note(&saves::describe(&job, &kept));
     }
     note_omitted(&fetched);
+    for group in fetched.stale.groups() {
+        output::note(&output::one_line(&format!(
+            "not deleted here: {group}. For an exact copy, fetch into an empty directory."
+        )));
+    }
     context.print_result(files_json(&fetched), fetched.check_complete(), || {
         let shown = if fetched.files.len() > NAMED_MAX { &[] } else { fetched.files.as_slice() };
         let lines = shown.iter().map(|(path, _)| path.display().to_string());

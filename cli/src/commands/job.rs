@@ -218,6 +218,7 @@ pub(crate) async fn cancel(
     success_text: &str,
 ) -> Result<()> {
     let ids = resolve_open_jobs(context, jobs).await?;
+    saves::confirm_loss(context, &ids).await?;
     let cancel = |job| Kind::CancelJob(v1::CancelJob { job });
     let result = apply_to_ids(context, &ids, success_text, cancel).await;
     if result.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Refused) {

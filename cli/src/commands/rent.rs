@@ -15,15 +15,13 @@ use matrixai_client::{
     money::parse_mai,
 };
 use matrixai_proto::v1;
-use matrixai_protocol::array::{NOTICE_S_MAX, STORING_S};
 use matrixai_ssh::SessionProgram;
+use matrixai_views::shutdown_margin_s;
 use std::{io::IsTerminal as _, path::Path, process::ExitCode};
 
 /// The grace period of a workspace that keeps a directory, in seconds. With the ledger's time for
 /// storing outputs, it gives the final save five minutes. The rental ends as soon as that is done.
 const SAVING_GRACE_S: u64 = 270;
-/// A grace period takes at most the duration of its rental divided by this number.
-const RENTAL_DIVISOR: u64 = 4;
 /// The number of the account's newest jobs that are searched for an earlier use of a name.
 const JOBS_SEARCHED: u32 = 1_000;
 
@@ -71,8 +69,7 @@ pub(super) fn working_time(job: &v1::SubmitArray, order: &v1::PlaceOrder) -> (u6
     if !job.interactive || job.no_notice {
         return (order.duration_s, String::new());
     }
-    let lead_time_s = u64::from(job.grace_s.min(NOTICE_S_MAX) + STORING_S);
-    let margin_s = lead_time_s.min(order.duration_s.div_ceil(RENTAL_DIVISOR));
+    let margin_s = shutdown_margin_s(job.grace_s, order.duration_s);
     let clause = format!("; the total includes {} for shutting down", format_approx(margin_s));
     (order.duration_s - margin_s, clause)
 }
@@ -93,7 +90,14 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
         Some(job) => Some(kept_directory(context, client, job).await?),
         None => None,
     };
-    let kept = args.keep.clone().or_else(|| earlier.as_ref().map(|kept| kept.name.clone()));
+    let kept = args.keep.as_deref().map(relative_to_home).map(str::to_owned);
+    let kept = kept.or_else(|| earlier.as_ref().map(|kept| kept.name.clone()));
+    if earlier.is_some() && !args.input.is_empty() {
+        output::note(
+            "Where --input and the save have the same file, the saved one is kept. Use `scp` or \
+             `rsync` to replace it.",
+        );
+    }
     let rents = parse_mai(&args.budget)? > 0;
     let mut query = args.query.clone().unwrap_or_default();
     if rents {
@@ -133,6 +137,17 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
     Ok(prepared)
 }
 
+/// Returns the path that `--keep` means. A workspace's home is its working directory, and shells
+/// complete the name of a directory with a slash.
+fn relative_to_home(path: &str) -> &str {
+    let relative = ["~/", "./"].iter().find_map(|start| path.strip_prefix(start)).unwrap_or(path);
+    match relative.trim_end_matches('/') {
+        // The home directory itself cannot be kept, and the ledger refuses this spelling of it.
+        "" | "~" if !path.is_empty() => ".",
+        trimmed => trimmed,
+    }
+}
+
 /// The directory that an earlier job has kept.
 #[derive(Debug)]
 struct KeptDirectory {
@@ -154,7 +169,7 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
     };
     if JobState::of(&job).is_open() {
         return Err(Error::refused(format!(
-            "job {short} is still running, so its directory may change: `matrixai stop {short}` \
+            "job {short} has not ended, so its directory may change: `matrixai stop {short}` \
              ends it"
         )));
     }
@@ -217,6 +232,14 @@ mod tests {
         assert_eq!(working_s(true, 270, 3_600), 3_300);
         assert_eq!(working_s(true, 30, 3_600), 3_540);
         assert_eq!(working_s(false, 30, 3_600), 3_600);
+    }
+
+    #[test]
+    fn the_kept_directory_may_be_spelled_as_in_a_shell() {
+        for path in ["project", "project/", "./project", "~/project/"] {
+            assert_eq!(relative_to_home(path), "project");
+        }
+        assert_eq!(["~", "~/", "/", "/a"].map(relative_to_home), [".", ".", ".", "/a"]);
     }
 
     #[test]

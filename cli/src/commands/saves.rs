@@ -1,22 +1,30 @@
-//! Waits for the final save of a workspace and describes it, for `stop`, `fetch` and `rent --from`.
+//! Waits for the final save of a workspace and describes it, for `stop`, `fetch` and `rent --from`,
+//! and warns of saves that fail.
 
 use super::CliContext;
-use crate::output;
+use crate::{confirm, output};
 use matrixai_client::{
-    Client, JobState, Result,
+    Client, Result,
     array::{is_workspace, newest_save},
     duration::format_approx,
     format::{self, short_id},
 };
 use matrixai_proto::v1;
+use matrixai_views::{Workspace, unsaved_ms};
+use std::time::Duration;
+use tokio::time::timeout;
 
-/// The longest time from a final save to the end of a workspace that ends by itself, in ms. Such a
-/// workspace is saved first, whereas a stopped one is saved after its job has closed.
-const REPORT_DELAY_MS_MAX: u64 = 10_000;
+/// The time limit for reading a workspace's log, so that a silent machine does not delay `stop`.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a job once it can store no final save any more, and explains a noticeable wait.
 pub(super) async fn wait(client: &Client, id: &[u8]) -> Result<v1::Job> {
-    let note = || output::note(&format!("Waiting for the final save of {}.", short_id(id)));
+    let note = || {
+        output::note(&format!(
+            "Waiting for the final save of {}. An unreachable machine has five minutes to return.",
+            short_id(id)
+        ));
+    };
     client.wait_for_final_save(id, note).await
 }
 
@@ -27,6 +35,39 @@ pub(super) async fn kept_directory(client: &Client, job: &v1::Job) -> Result<Opt
     };
     let bundle = client.fetch_bundle(array).await?;
     Ok(is_workspace(&bundle).then_some(bundle.checkpoint))
+}
+
+/// Warns of those jobs that are workspaces whose saves fail, because stopping them deletes their
+/// work. On a terminal, it asks whether to go on.
+///
+/// # Errors
+/// Fails if the user declines.
+pub(super) async fn confirm_loss(context: &CliContext, ids: &[Vec<u8>]) -> Result<()> {
+    let Ok(client) = context.client().await else { return Ok(()) };
+    for id in ids {
+        if client.job(id).await.is_ok_and(|job| is_saved_periodically(&job))
+            && let Some(warning) = failure_warning(&client, id).await
+        {
+            confirm::announce(&warning, false)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a job is an open workspace that keeps a directory.
+pub(super) fn is_saved_periodically(job: &v1::Job) -> bool {
+    Workspace::of(job).is_some_and(|found| found.keeps_directory() && found.end().is_none())
+}
+
+/// Returns a warning if the saves of a running workspace currently fail.
+pub(super) async fn failure_warning(client: &Client, id: &[u8]) -> Option<String> {
+    let failure = timeout(LOG_TIMEOUT, client.save_failure(id)).await.ok()??;
+    Some(format!(
+        "{} If workspace {} ends now, the changes since its last save are lost. Remove the cause, \
+         or copy your files out with `scp` or `rsync`.",
+        output::one_line(failure.trim_start_matches("matrixai: ")),
+        short_id(id)
+    ))
 }
 
 /// Waits for the final saves of those stopped jobs that are workspaces, and prints them. The jobs
@@ -54,12 +95,7 @@ pub(super) fn describe(job: &v1::Job, kept: &str) -> String {
     };
     let (size, age) = (format::bytes(save.bytes), format_approx(save.age_ms / 1_000));
     let text = format!("The directory {kept} of {short} was saved {age} ago ({size}).");
-    let delay_ms = if JobState::of(job) == JobState::Cancelled { 0 } else { REPORT_DELAY_MS_MAX };
-    let early_ms = job.closed_ms.saturating_sub(save.saved_ms);
-    // A workspace that never ran still has the save with which it was to start.
-    if early_ms <= delay_ms || job.matched_ms == 0 {
-        return text;
-    }
+    let Some(early_ms) = unsaved_ms(job, save) else { return text };
     format!(
         "{text} That was {} before the workspace ended, so any later changes are lost. `matrixai \
          logs {short}` shows whether a save has failed.",

@@ -4,6 +4,7 @@
 mod config;
 mod effective;
 pub(super) mod ending;
+mod escape;
 pub(super) mod expiry;
 mod install;
 mod terminal;
@@ -13,6 +14,7 @@ use crate::{
     args::{SshArgs, TaskArgs},
     task_stream::{RemoteTask, StreamDriver, lost},
 };
+use escape::EscapeFilter;
 use matrixai_client::{
     Error, JobState, Result, array::refuse_model_job, format::short_id, ids::IdKind,
 };
@@ -28,7 +30,7 @@ use terminal::RawMode;
 use tokio::{
     io::{AsyncWriteExt as _, BufReader, copy_buf, split, stderr, stdout},
     signal::unix::{SignalKind, signal},
-    sync::mpsc,
+    sync::{mpsc, oneshot},
 };
 
 /// The size in bytes of one read from the standard input or from a stream.
@@ -39,6 +41,8 @@ pub(super) const TASK_ENDED: &str = "task_ended";
 const CHUNKS_AHEAD: usize = 4;
 /// The exit status of a process that a signal has ended, less the signal's number.
 const SIGNALLED: u8 = 128;
+/// The exit status after the escape sequence, which is that of OpenSSH.
+const ESCAPED: u32 = 255;
 
 /// Implements `ssh JOB [-- COMMAND]`.
 pub(crate) async fn run(context: &CliContext, args: SshArgs) -> Result<ExitCode> {
@@ -115,8 +119,12 @@ async fn run_session(
     let terminal = has_terminal.then(terminal::request).transpose()?;
     let interrupted = termination_signal()?;
     let raw_mode = has_terminal.then(RawMode::enter);
+    let (on_escape, escaped) = oneshot::channel();
+    // Piped input is data, in which the escape sequence may occur by chance.
+    let input = read_input((has_terminal && io::stdin().is_terminal()).then_some(on_escape));
     let status = tokio::select! {
-        status = client.run(program, terminal, read_input(), (stdout(), stderr())) => status,
+        status = client.run(program, terminal, input, (stdout(), stderr())) => status,
+        Ok(()) = escaped => Ok(Some(ESCAPED)),
         number = interrupted => Ok(Some((SIGNALLED + number).into())),
         never = expiry::warn_before_the_end(&cluster, job), if has_terminal => match never {},
     };
@@ -187,7 +195,7 @@ async fn proxy(task: RemoteTask, job: &v1::Job) -> Result<()> {
     // OpenSSH sends SIGHUP when it exits. The worker would otherwise keep waiting for this client.
     let interrupted = termination_signal()?;
     let copy = async move {
-        let ((from_task, mut to_task), mut input) = (split(stream), read_input());
+        let ((from_task, mut to_task), mut input) = (split(stream), read_input(None));
         let upload = async {
             while let Some(data) = input.recv().await {
                 to_task.write_all(&data).await?;
@@ -233,17 +241,25 @@ pub(super) fn termination_signal() -> Result<impl Future<Output = u8>> {
 }
 
 /// Reads the standard input on a thread of its own, because a blocked read on one of the runtime's
-/// threads would keep the process from exiting.
-fn read_input() -> mpsc::Receiver<Vec<u8>> {
+/// threads would keep the process from exiting. With `on_escape`, the escape sequence ends the input.
+fn read_input(on_escape: Option<oneshot::Sender<()>>) -> mpsc::Receiver<Vec<u8>> {
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
-        let mut buffer = vec![0; READ_BYTES];
+        let (mut buffer, mut escape) = (vec![0; READ_BYTES], EscapeFilter::default());
         loop {
-            match io::stdin().read(&mut buffer) {
-                Ok(count @ 1..) if sender.blocking_send(buffer[..count].to_vec()).is_ok() => {}
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Ok(_) | Err(_) => return,
+            let chunk = match io::stdin().read(&mut buffer) {
+                Ok(count @ 1..) if on_escape.is_some() => escape.filter(&buffer[..count]),
+                Ok(count @ 1..) => Some(buffer[..count].to_vec()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Ok(0) | Err(_) => return,
+            };
+            let Some(chunk) = chunk else { break };
+            if !chunk.is_empty() && sender.blocking_send(chunk).is_err() {
+                return;
             }
+        }
+        if let Some(on_escape) = on_escape {
+            on_escape.send(()).ok();
         }
     });
     chunks

@@ -1,7 +1,7 @@
 //! Describes a workspace in the terminal: its last save, its end, and the commands that its owner
 //! needs next.
 
-use super::ssh::expiry::remaining_time;
+use super::{saves, ssh::expiry::remaining_time};
 use matrixai_client::{
     Client,
     duration::format_approx,
@@ -32,6 +32,9 @@ pub(super) async fn describe(client: &Client, job: &v1::Job) -> Option<String> {
         }));
     }
     lines.push(workspace.save_text(bytes));
+    if saves::is_saved_periodically(job) {
+        lines.extend(saves::failure_warning(client, &job.id).await);
+    }
     let commands = workspace.commands(settings.as_ref());
     let width = commands.iter().map(|(purpose, _)| purpose.len() + 1).max().unwrap_or(0);
     for (purpose, command) in commands {

@@ -34,9 +34,9 @@ pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
 pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
-pub use rental_end::next_rental_end;
+pub use rental_end::{next_rental_end, shutdown_margin_s};
 pub use verified::VerifiedJob;
-pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings};
+pub use workspace::{Workspace, WorkspaceEnd, commands::WorkspaceSettings, unsaved_ms};
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,14 @@
 //! The time at which the end of a rental stops a job's running task.
 
 use matrixai_proto::v1;
-use matrixai_protocol::array::{NOTICE_S_MAX, STORING_S};
+use matrixai_protocol::array::{NOTICE_RENTAL_DIVISOR, NOTICE_S_MAX, STORING_S};
+
+/// Returns how many seconds before the end of a rental of `duration_s` the ledger stops a task, so
+/// that it has time for its grace period and for storing its outputs.
+pub fn shutdown_margin_s(grace_s: u32, duration_s: u64) -> u64 {
+    let lead_time_s = u64::from(grace_s.min(NOTICE_S_MAX) + STORING_S);
+    lead_time_s.min(duration_s.div_ceil(NOTICE_RENTAL_DIVISOR))
+}
 
 /// Returns the first of the rentals under a job's `leases` to end, and the ledger time in ms at
 /// which it stops the job's tasks. Returns `None` if no task runs on a rented machine.
@@ -10,12 +17,9 @@ pub fn next_rental_end<'a>(
     leases: &[v1::TaskLease],
     rentals: &'a [v1::Agreement],
 ) -> Option<(&'a v1::Agreement, u64)> {
-    // The ledger stops a task early enough for its grace period and for storing its outputs, but
-    // within the rental's last quarter.
-    let notice_s = job.array.as_ref().map_or(0, |array| array.grace_s.min(NOTICE_S_MAX));
-    let lead_time_s = u64::from(notice_s + STORING_S);
+    let grace_s = job.array.as_ref().map_or(0, |array| array.grace_s);
     let stop_ms = |rental: &v1::Agreement| {
-        rental.end_ms.saturating_sub(lead_time_s.min(rental.duration_s / 4) * 1_000)
+        rental.end_ms.saturating_sub(shutdown_margin_s(grace_s, rental.duration_s) * 1_000)
     };
     let in_use = rentals.iter().filter(|rental| {
         rental.buyer == job.owner

@@ -18,6 +18,16 @@ const TIME_OVER: &str = "Its time on the machine is over.";
 /// The longest time from the final save of a workspace that ends by itself to its job's close, in ms.
 const REPORT_DELAY_MS_MAX: u64 = 10_000;
 
+/// Returns the time in ms from a workspace's last save to its end, unless that save is a final one.
+pub fn unsaved_ms(job: &v1::Job, save: &v1::CheckpointFigures) -> Option<u64> {
+    // A workspace that is told to stop is saved after its job has closed, and one that ends by
+    // itself is saved just before.
+    let delay_ms = if job.state == "cancelled" { 0 } else { REPORT_DELAY_MS_MAX };
+    let unsaved_ms = job.closed_ms.saturating_sub(save.saved_ms);
+    // A workspace that never ran still has the save with which it was to start.
+    (unsaved_ms > delay_ms && job.matched_ms > 0).then_some(unsaved_ms)
+}
+
 /// A job that `matrixai rent` has started.
 #[derive(Debug, Clone, Copy)]
 pub struct Workspace<'a> {
@@ -130,16 +140,6 @@ impl<'a> Workspace<'a> {
         self.keeps_directory() && self.end().is_some() && is_leased
     }
 
-    /// Returns the time in ms from the last save to the end, if no final save has been stored.
-    fn unsaved_ms(self) -> Option<u64> {
-        // A workspace that is told to stop is saved after its job has closed, and one that ends by
-        // itself is saved just before.
-        let delay_ms = if self.job.state == "cancelled" { 0 } else { REPORT_DELAY_MS_MAX };
-        let unsaved_ms = self.job.closed_ms.saturating_sub(self.save()?.saved_ms);
-        // A workspace that never ran still has the save with which it was to start.
-        (unsaved_ms > delay_ms && self.job.matched_ms > 0).then_some(unsaved_ms)
-    }
-
     /// Describes the last save in full sentences. `size` formats a number of bytes.
     pub fn save_text(self, size: fn(u64) -> String) -> String {
         let last = match self.save() {
@@ -156,7 +156,7 @@ impl<'a> Workspace<'a> {
             }
             None => "Nothing has been saved.".into(),
         };
-        match self.unsaved_ms() {
+        match self.save().and_then(|save| unsaved_ms(self.job, save)) {
             _ if self.is_saving() => format!("{last} The final save is still in progress."),
             Some(unsaved_ms) => format!(
                 "{last} That was {} before the end, so any later changes were not saved.",

@@ -56,6 +56,8 @@ pub const OFFLINE_S_MAX: u32 = 86_400;
 pub const NOTICE_S_MAX: u32 = 300;
 /// The time that a machine has for storing a task's outputs after its grace period, in seconds.
 pub const STORING_S: u32 = 30;
+/// The notice before a rental's end takes at most the rental's duration divided by this number.
+pub const NOTICE_RENTAL_DIVISOR: u64 = 4;
 /// The maximum number of retries of a task.
 pub const RETRIES_MAX: u32 = 100;
 /// The highest priority that an array job may have.

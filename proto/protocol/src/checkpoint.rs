@@ -20,6 +20,11 @@ pub const PART_BYTES_MAX: u32 = 16 << 20;
 pub const PATH_BYTES_MAX: usize = 1_024;
 /// The maximum size of the manifest that lists a checkpoint's files and parts, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 96 << 20;
+/// The words of the line that a worker adds to a workspace's log when its saves begin to fail.
+/// Clients look for them, in order to warn the owner.
+pub const SAVE_FAILED: &str = "could not be saved:";
+/// The words of the line that follows when a save has succeeded again.
+pub const SAVE_RECOVERED: &str = "was saved again.";
 /// The minimum interval between a task's retained checkpoints, in milliseconds. If two are closer
 /// together, the older one is dropped.
 pub const INTERVAL_MS_MIN: u64 = 60_000;

@@ -39,6 +39,8 @@ pub struct FetchedOutputs {
     pub refused: u64,
     /// The number of existing local files that were backed up and replaced by outputs.
     pub replaced: u64,
+    /// The local entries in a workspace's directory that its save does not have. They are not deleted.
+    pub stale: OmittedPaths,
 }
 
 impl Client {
@@ -162,7 +164,10 @@ async fn write(
             saving::save(client, file, &path, &progress).await?;
             fetched.files.push((path, file.bytes));
         }
-        fetched.make_links(destination, &links)?;
+        for named in fetched.make_links(destination, &links)? {
+            let reason = "a downloaded link points to it, but it is not among the outputs";
+            fetched.omitted.add(named, reason);
+        }
     }
     Ok(fetched)
 }
@@ -183,7 +188,7 @@ impl FetchedOutputs {
         }
         let files = count(self.refused, "file");
         Err(Error::refused(format!("{files} could not be placed safely"))
-            .with_hint(": choose an empty directory with -o"))
+            .with_hint(": if local files are in the way, choose an empty directory with -o"))
     }
 
     fn refuse(&mut self, path: &str, refusal: Refusal) {
@@ -204,12 +209,13 @@ impl FetchedOutputs {
         Ok(())
     }
 
-    /// Creates symlinks, each given by its path and its target.
+    /// Creates symlinks, each given by its path and its target, and returns the targets that do not
+    /// exist.
     fn make_links(
         &mut self,
         destination: &mut Destination,
         links: &[(String, &str)],
-    ) -> Result<()> {
+    ) -> Result<Vec<String>> {
         let arriving: BTreeSet<&str> = links.iter().map(|(path, _)| path.as_str()).collect();
         let mut created = Vec::new();
         for (path, target) in links {
@@ -226,11 +232,7 @@ impl FetchedOutputs {
             created.push((link, destination_of(path, target).unwrap_or_default()));
         }
         self.links += created.len() as u64;
-        for (_, named) in created.iter().filter(|(link, _)| !link.exists()) {
-            self.omitted
-                .add(named, "a downloaded link points to it, but it is not among the outputs");
-        }
-        Ok(())
+        Ok(created.into_iter().filter(|(link, _)| !link.exists()).map(|(_, named)| named).collect())
     }
 }
 

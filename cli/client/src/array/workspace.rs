@@ -2,11 +2,15 @@
 
 use crate::{Client, Error, JobState, Result};
 use matrixai_proto::{bounded, v1};
-use matrixai_protocol::checkpoint::{self, MANIFEST_BYTES_MAX, SET_BYTES_MAX};
+use matrixai_protocol::checkpoint::{
+    self, MANIFEST_BYTES_MAX, SAVE_FAILED, SAVE_RECOVERED, SET_BYTES_MAX,
+};
 use std::time::Duration;
 
 /// The interval at which an ending workspace is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of bytes at the end of a workspace's log that are searched for a failed save.
+const LOG_TAIL_BYTES: u64 = 32 << 10;
 
 /// Whether the job with this bundle is a workspace, whose task has no command of its own.
 pub fn is_workspace(bundle: &v1::Bundle) -> bool {
@@ -19,6 +23,14 @@ pub fn newest_save(job: &v1::Job) -> Option<&v1::CheckpointFigures> {
 }
 
 impl Client {
+    /// Returns the line of a running workspace's log that says why its saves currently fail, or
+    /// `None` if they succeed or its machine cannot be asked. The text comes from that machine.
+    pub async fn save_failure(&self, id: &[u8]) -> Option<String> {
+        let part = v1::OutputPart { stderr: true, from: 0, newest: LOG_TAIL_BYTES };
+        let log = self.running_output(id, 0, part).await.ok()??;
+        current_failure(&String::from_utf8_lossy(&log.bytes)).map(str::to_owned)
+    }
+
     /// Returns a job once its newest save can no longer be replaced by a final one. A job that has
     /// closed is waited for until its machine has left it, for at most its grace period and 30 s.
     /// `on_wait` is called if that takes more than a second. An open job is returned at once.
@@ -64,5 +76,23 @@ impl Client {
             .and_then(|(_, encoded)| bounded::decode(encoded).ok())
             .filter(is_consistent)
             .ok_or_else(|| Error::refused("the machine stored an invalid manifest for the save"))
+    }
+}
+
+fn current_failure(log: &str) -> Option<&str> {
+    let is_change = |line: &&str| line.contains(SAVE_FAILED) || line.ends_with(SAVE_RECOVERED);
+    log.lines().rfind(is_change).filter(|line| line.contains(SAVE_FAILED))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_counts_until_a_save_succeeds() {
+        let (failed, saved) = (format!("a {SAVE_FAILED} full"), format!("a {SAVE_RECOVERED}"));
+        assert_eq!(current_failure(&format!("{saved}\n{failed}\nother\n")), Some(&failed[..]));
+        assert_eq!(current_failure(&format!("{failed}\n{saved}\n")), None);
+        assert_eq!(current_failure(""), None);
     }
 }

@@ -52,10 +52,7 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
 /// Whether a job may be a workspace. Lists have all details of such a job, because they show its
 /// last save, and those details are small.
 fn is_interactive_container(state: &State, row: &ArrayRow) -> bool {
-    row.spec.tasks == 1
-        && !row.copies
-        && state.custody(row.id).is_some_and(|custody| custody.container)
-        && state.resubmit_command(row).interactive
+    state.is_interactive(row.id) && state.custody(row.id).is_some_and(|custody| custody.container)
 }
 
 fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {

@@ -188,6 +188,9 @@ pub(crate) fn close(
     let is_blameless = reason == CloseReason::MachinesFailed || is_outvoted;
     let rated_reason = if is_blameless { CloseReason::Undecided } else { rated_reason };
     let tenant = array.map(|row| row.id);
+    // A workspace that has ended keeps its rental only for the final save.
+    let has_ended = array.is_some_and(|row| row.state.closed() && state.is_interactive(row.id));
+    let next = next.filter(|_| !has_ended);
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) =

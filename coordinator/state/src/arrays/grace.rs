@@ -14,17 +14,15 @@ use crate::{
     rows::{arrays::LeaseState, machines::MachineRow, time::Timer},
     state::State,
 };
-use matrixai_protocol::array::{ArraySpec, STORING_S};
+use matrixai_protocol::array::{ArraySpec, NOTICE_RENTAL_DIVISOR, STORING_S};
 
 /// The time for storing outputs after tasks have exited, in ms.
 const STORING_MS: u64 = STORING_S as u64 * MS_PER_S;
-/// A grace period takes at most a rental's duration divided by this number.
-const RENTAL_DIVISOR: u64 = 4;
 const MS_PER_S: u64 = 1_000;
 
 /// Starts a lease's grace period, and returns whether its machine was notified. If not, the caller
 /// must end the lease immediately: it has not started, it is a speculative copy, its machine is
-/// unreachable, or the job has no grace period.
+/// unreachable and has no final save to make, or the job has no grace period.
 pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) -> bool {
     let (Some(row), Some(lease)) =
         (state.arrays.rows.get(&job), state.arrays.leases.get(&(job, attempt)))
@@ -33,7 +31,8 @@ pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32
     };
     let waits = parallel_leases::is_queued(state, lease.machine, (job, attempt));
     let over = matches!(lease.state, LeaseState::Ended { .. }) && row.state.closed();
-    let unreachable = state.arrays.suspended.contains(&(job, attempt));
+    let unreachable =
+        state.arrays.suspended.contains(&(job, attempt)) && !state.has_final_save(job);
     if row.spec.notice_s() == 0 || waits || over || unreachable || lease.original().is_some() {
         return false;
     }
@@ -110,7 +109,7 @@ pub(super) fn grace_s(now_ms: u64, at_ms: u64) -> u32 {
 fn rental_times_ms(state: &State, machine: &MachineRow, spec: &ArraySpec) -> Option<(u64, u64)> {
     let row = state.agreements.get(&machine.agreement?)?;
     let whole_ms = row.end_ms.saturating_sub(row.started_ms?);
-    let lead_time_ms = lead_time_ms(spec.notice_s()).min(whole_ms / RENTAL_DIVISOR);
+    let lead_time_ms = lead_time_ms(spec.notice_s()).min(whole_ms / NOTICE_RENTAL_DIVISOR);
     Some((row.end_ms.saturating_sub(lead_time_ms), row.end_ms))
 }
 

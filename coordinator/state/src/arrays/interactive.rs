@@ -9,6 +9,19 @@
 use super::{close, grace, lease, renting};
 use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
+impl State {
+    /// Returns whether a job's owner works in its only task through streams.
+    pub fn is_interactive(&self, job: JobId) -> bool {
+        self.arrays.interactive.contains(&job)
+    }
+
+    /// Returns whether a job's task saves a directory when it ends. Its lease then lasts through an
+    /// outage even after the job has closed, because the machine has the only copy of the newest work.
+    pub(super) fn has_final_save(&self, job: JobId) -> bool {
+        self.is_interactive(job) && self.arrays.checkpoint_directories.contains(&job)
+    }
+}
+
 /// Registers a new interactive job, and whether it has ordered a machine.
 pub(super) fn configure(state: &mut State, job: JobId, rents: bool) {
     state.arrays.interactive.insert(job, ());

@@ -96,10 +96,10 @@ pub(crate) fn machine_lost(
         // The end of one lease of a gang ends all of them.
         let Some(lease) = state.arrays.leases.get(&(job, attempt)) else { continue };
         let away_s = state.away_s(job);
-        // Tasks that are in their grace period would not be resumed anyway.
+        // Tasks that are in their grace period would not be resumed, but may still be saved.
         if may_return
             && away_s > 0
-            && lease.ends_ms().is_none()
+            && (lease.ends_ms().is_none() || state.has_final_save(job))
             && !is_injected(InjectedBug::OutageEndsTasks)
         {
             let until_ms = after(ctx.now_ms, away_s.into());

@@ -100,6 +100,7 @@ pub(super) const TEMPLATES: &[&str] = &[
     "unable job=X reason=unreachable",
     "array tasks=2 gang=1 grace=30",
     "array tasks=1 interactive=1 alone=1 grace=30",
+    "array tasks=1 interactive=1 alone=1 grace=30 checkpoint=kept",
     "unable job=X reason=program",
     "unable job=X reason=program block=N",
     "capacity",

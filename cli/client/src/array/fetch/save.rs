@@ -6,7 +6,9 @@
 
 use super::{FetchedOutputs, destination::Destination, write_error};
 use crate::{
-    Client, Error, Result, TransferDirection, array::workspace::newest_save, format::short_id,
+    Client, Error, Result, TransferDirection,
+    array::{OmittedPaths, workspace::newest_save},
+    format::short_id,
     transfer::TransferProgress,
 };
 use futures::{StreamExt as _, stream};
@@ -18,10 +20,11 @@ use matrixai_protocol::{
 };
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs::{self, File, Permissions},
     io::{self, Read, Seek as _, SeekFrom},
-    os::unix::fs::PermissionsExt as _,
-    path::Path,
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    path::{Path, PathBuf},
     slice,
     time::{Duration, UNIX_EPOCH},
 };
@@ -185,8 +188,32 @@ fn unpack(
             (Err(refusal), _) => fetched.omitted.add(shown(&link.path), refusal),
         }
     }
+    // A dangling link was saved as the user left it, so nothing is missing.
     fetched.make_links(&mut destination, &links)?;
-    Ok(FetchedOutputs { folders: count_empty_directories(manifest), ..fetched })
+    let stale = stale_entries(manifest, kept, root);
+    Ok(FetchedOutputs { folders: count_empty_directories(manifest), stale, ..fetched })
+}
+
+/// Returns the local entries that a save lacks. They can change the meaning of the downloaded files:
+/// for example, git prefers an old loose reference to a newer packed one.
+fn stale_entries(manifest: &Checkpoint, kept: &str, root: &Path) -> OmittedPaths {
+    let files = manifest.files.iter().map(|file| &file.path);
+    let others = manifest.links.iter().map(|link| &link.path);
+    let all = files.chain(others).chain(manifest.directories.iter().map(|dir| &dir.path));
+    let saved: BTreeSet<&Path> =
+        all.flat_map(|path| Path::new(OsStr::from_bytes(path)).ancestors()).collect();
+    let (mut stale, mut unread) = (OmittedPaths::default(), vec![PathBuf::new()]);
+    while let Some(dir) = unread.pop() {
+        for entry in fs::read_dir(root.join(kept).join(&dir)).into_iter().flatten().flatten() {
+            let path = dir.join(entry.file_name());
+            if !saved.contains(path.as_path()) {
+                stale.add(Path::new(kept).join(path), "the save does not have it");
+            } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                unread.push(path);
+            }
+        }
+    }
+    stale
 }
 
 /// Writes a file beside its path and then renames it, which replaces a symlink instead of following
@@ -265,6 +292,21 @@ mod tests {
             ["a", "a/empty", "a/key", "old", "setuid"].map(|name| found(name).mode() & 0o7777);
         assert_eq!(modes, [0o750, 0o755, 0o600, 0o644, 0o775]);
         assert_eq!(found("a/key").modified().unwrap(), UNIX_EPOCH + Duration::new(5, 7));
+    }
+
+    #[test]
+    fn a_later_download_names_the_files_that_the_save_no_longer_has() {
+        let root = tempfile::tempdir().unwrap();
+        let fetch = |paths: &[&str]| {
+            let files = paths.iter().map(|path| file(path, 0, None)).collect();
+            let links = vec![link("dangling", "nowhere")];
+            let manifest = Checkpoint { files, links, ..Checkpoint::default() };
+            let fetched = unpack(&manifest, &mut io::empty(), "project", root.path()).unwrap();
+            assert_eq!(fetched.omitted.groups().count(), 0);
+            fetched.stale.groups().flat_map(|group| group.paths.clone()).collect::<Vec<_>>()
+        };
+        assert!(fetch(&["git/refs/main", "git/refs/old"]).is_empty());
+        assert_eq!(fetch(&["git/refs/main", "git/packed"]), ["project/git/refs/old"]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::run::array::checkpoint::storing::{SENT_PARTS_TTL_MS, StoredCheckpoint
 use matrixai_proto::v1::{Checkpoint, CheckpointPart};
 use matrixai_protocol::{
     Hash,
-    checkpoint::{self, MANIFEST_BYTES_MAX, Origin, PARTS_MAX},
+    checkpoint::{self, MANIFEST_BYTES_MAX, Origin, PARTS_MAX, SAVE_FAILED, SAVE_RECOVERED},
     sha256,
 };
 use prost::Message as _;
@@ -131,10 +131,10 @@ impl Saver {
             let took = host.now().saturating_sub(started);
             match &result {
                 Err(error) if !is_failing => host.log(format!(
-                    "The directory {name} could not be saved: {error}. The worker keeps trying, \
+                    "The directory {name} {SAVE_FAILED} {error}. The worker keeps trying, \
                      and the previous save remains."
                 )),
-                Ok(()) if is_failing => host.log(format!("The directory {name} was saved again.")),
+                Ok(()) if is_failing => host.log(format!("The directory {name} {SAVE_RECOVERED}")),
                 Ok(()) if took > SLOW && !was_slow => host.log(format!(
                     "Saving the directory {name} took {} s. While saves are this slow, the loss \
                      of the machine can cost more than a minute of work.",
