@@ -19,7 +19,7 @@ BENCHMARKS = {
     "market": "market --commands 200000 --rounds 3 --check 1000 --explain 10",
     "jobs": "jobs --rounds 1 --timed 50 --binary {build}/matrixai",
     "tasks": "tasks --kind null --binary {build}/matrixai",
-    "spawn": "tasks --kind spawn --tasks 20000 --workers 1 --slots 2 --binary {build}/matrixai",
+    "spawn": "tasks --kind spawn --tasks 4000 --rounds 1 --workers 1 --slots 2 --binary {build}/matrixai",
 }
 # A figure is compared if its name contains one of these. Only `cpu_us_per_task` is better when it is lower.
 COMPARED = ("per_s", "spawn_ratio", "cpu_us_per_task")
