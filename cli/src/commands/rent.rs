@@ -169,8 +169,8 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
     };
     if JobState::of(&job).is_open() {
         return Err(Error::refused(format!(
-            "job {short} has not ended, so its directory may change: `matrixai stop {short}` \
-             ends it"
+            "job {short} is still {}, so its directory may change: `matrixai stop {short}` ends it",
+            job.state
         )));
     }
     if !has_saved_files(client, &job).await? {
