@@ -114,6 +114,22 @@ def test_a_table_is_trained_under_a_chosen_name_and_predicts(network: Network, v
     buyer.sees("You spent 2.00 MAI", "#statement")
 
 
+def test_a_training_on_a_selected_machine_has_other_machines_as_verifiers(network: Network, visit: Callable[..., Visitor]) -> None:
+    desk = network.computer("selector")
+    rows = "".join(f"{n * 7 % 200},{'large' if n * 7 % 200 > 99 else 'small'}\n" for n in range(200))
+    (desk.folder / "sizes.csv").write_text(f"size,kind\n{rows}")
+    buyer = visit(desk.open())
+    buyer.press("Open my account")
+    buyer.sees("Balance", "#who")
+    machine = desk.run("market", "list")[0]["machine"]
+    buyer.page.goto("/".join(buyer.page.url.split("/")[:3]) + f"/jobs/new?kind=table&machine={machine}")
+    expect(buyer.field("Verifiers")).to_have_value("true")
+    buyer.field("Your table").set_input_files(desk.folder / "sizes.csv")
+    buyer.field("Target column").fill("kind")
+    buyer.press("Show the plan")
+    buyer.sees("Start for at most", "#plan")
+
+
 def test_a_language_model_is_planned_trained_and_fetched(network: Network, visit: Callable[..., Visitor]) -> None:
     desk = network.computer("author")
     (desk.folder / "tales.txt").write_text("".join(f"Tale {number} is about a fox.\n\n" for number in range(400)))
