@@ -244,7 +244,7 @@ impl Cache {
     }
 }
 
-/// Reads a file directly into shared memory, without the copy that converting a vector makes.
+/// Reads a file directly into shared memory, so that its contents are never held twice.
 pub(super) fn read_shared(path: &Path) -> io::Result<Arc<[u8]>> {
     let mut file = File::open(path)?;
     let size = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
