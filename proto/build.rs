@@ -16,7 +16,9 @@ const FILES: &[&str] = &[
     "matrixai/v1/blocks.proto",
     "matrixai/v1/pools.proto",
     "matrixai/v1/catalog.proto",
+    "matrixai/v1/disputes.proto",
     "matrixai/v1/ledger.proto",
+    "matrixai/v1/referee.proto",
     "matrixai/v1/accounts.proto",
     "matrixai/v1/market.proto",
     "matrixai/v1/power.proto",
@@ -52,6 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = code.boxed(".matrixai.v1.Command.kind.write_block");
     let code = code.boxed(".matrixai.v1.Command.kind.checkpoint_reached");
     let code = code.boxed(".matrixai.v1.Command.kind.publish_listing");
+    let code = code.boxed(".matrixai.v1.Command.kind.open_dispute");
+    let code = code.boxed(".matrixai.v1.Assignment.task.dispute");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
 }

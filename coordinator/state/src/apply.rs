@@ -10,10 +10,11 @@ use crate::{
     admin::{self, rights::Right},
     agreements, arrays, beacon, blocks, catalog,
     command::{
-        Command, HoldFunds, PostHold, VoidHold, catalog::CatalogCommand, pools::PoolCommand,
+        Command, HoldFunds, PostHold, VoidHold, catalog::CatalogCommand, disputes::DisputeCommand,
+        pools::PoolCommand,
     },
     context::Context,
-    decode, drilling,
+    decode, disputes, drilling,
     effect::{Applied, Memo},
     envelopes, expiry,
     genesis::{Genesis, GenesisError},
@@ -27,6 +28,7 @@ use crate::{
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
         admin::Policy,
+        disputes::Player,
         nodes::NodeRow,
         time::Beacon,
     },
@@ -271,9 +273,17 @@ impl State {
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
             Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),
             Command::AnswerChecked(c) => arrays::verifiers::checked(self, ctx, machine()?, &c),
-            Command::RerunCompared(c) => {
-                node().map(|_| arrays::verifiers::compared(self, ctx, &c))?
+            Command::RerunCompared(c) => arrays::verifiers::compared(self, ctx, node()?, &c),
+            Command::Dispute(c) => match *c {
+                DisputeCommand::Open(c) => disputes::challenges::open(self, ctx, account()?, &c),
+                DisputeCommand::Play(c) => {
+                    let player =
+                        machine().map(Player::Machine).or_else(|_| account().map(Player::Buyer));
+                    disputes::hearings::play(self, ctx, player?, &c)
+                }
+                DisputeCommand::Judge(c) => disputes::hearings::judge(self, ctx, node()?, c),
             }
+            .into(),
         })
     }
 }

@@ -66,6 +66,7 @@ mod partial_reports;
 pub(crate) mod pools;
 mod preemption;
 pub(crate) mod prefetch;
+pub(crate) mod refereed;
 mod remaining;
 mod renting;
 pub(crate) mod reports;

@@ -11,7 +11,7 @@ mod steps;
 mod uploads;
 
 use crate::{
-    ids::{AccountId, AgreementId, Hash, JobId, MachineId, UnitId},
+    ids::{AccountId, AgreementId, DisputeId, Hash, JobId, MachineId, UnitId},
     rows::{arrays::PartialReportRow, jobs::JobRow},
 };
 use matrixai_proto::catalog::GrantedListing;
@@ -283,6 +283,23 @@ pub enum Task {
         streamed: bool,
         /// Whether another verifier has contradicted the answer.
         decides: bool,
+        /// The job's model, if it is a listing of the catalog.
+        listing: Option<GrantedListing>,
+        /// The number of tokens that the report bills, if the model is sold by use.
+        tokens: Option<u64>,
+    },
+    /// Make a move in a dispute.
+    Dispute {
+        /// The dispute.
+        dispute: DisputeId,
+        /// The encoded `DisputeCase`.
+        case: Vec<u8>,
+        /// The step that each earlier round has selected.
+        path: Vec<u32>,
+        /// The job's owner.
+        owner: AccountId,
+        /// The agreement under which that owner rents the machine, if it still does.
+        agreement: Option<AgreementId>,
         /// The job's model, if it is a listing of the catalog.
         listing: Option<GrantedListing>,
     },

@@ -14,13 +14,13 @@ pub use crate::rows::catalog::{
 };
 
 use crate::{
-    ids::{AccountId, JobId, ListingId},
+    ids::{AccountId, JobId, ListingId, MachineId},
     market::attributes::MachineRows,
     rows::{machines::MachineRow, verification::CheckVerdict},
     state::State,
 };
 use matrixai_proto::catalog::{GrantedListing, MeterId};
-use matrixai_protocol::array::Vault;
+use matrixai_protocol::{array::Vault, verification::AnswerCommitment};
 use std::ops::Bound;
 
 impl State {
@@ -84,14 +84,25 @@ impl State {
             if is_open && verdicts.any(|verdict| verdict == CheckVerdict::Rejected) {
                 return 0;
             }
-            // A buyer can prevent the machine's report, so its absence must not lower the bill.
+            // A buyer can prevent the machine's report, so its absence lowers the bill only if the
+            // machine has failed.
             if row.tokens == 0 {
-                return row.units_max;
+                let delivery =
+                    self.catalog.deliveries.get(&job).filter(|of| of.is_host_lost && is_open);
+                return delivery.map_or(row.units_max, |of| of.tokens.min(row.units_max));
             }
         }
         let is_model = self.listings_of(job).any(|of| of.terms.kind == ListingKind::Model);
         let units = if is_model { row.tokens.try_into().unwrap_or(u64::MAX) } else { array.done };
         units.min(row.units_max)
+    }
+
+    /// Returns the number of tokens that a report of a batch bills, if its model is sold by use.
+    pub(crate) fn claimed_tokens(&self, job: JobId, report: &AnswerCommitment) -> Option<u64> {
+        self.catalog
+            .claimed
+            .get(&(job, MachineId(report.prover), report.first, report.root))
+            .copied()
     }
 
     /// Returns whether a machine is a host of every listing that a job uses.

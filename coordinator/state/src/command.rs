@@ -7,6 +7,7 @@
 pub(crate) mod arrays;
 pub(crate) mod blocks;
 pub(crate) mod catalog;
+pub(crate) mod disputes;
 pub(crate) mod drilling;
 pub(crate) mod keys;
 pub(crate) mod market;
@@ -21,6 +22,7 @@ pub use arrays::{
 };
 pub use blocks::BlockCommand;
 pub use catalog::{CatalogCommand, RequestedListings};
+pub use disputes::DisputeCommand;
 pub use drilling::{CommitUnit, PublishCampaign, ReportFinding, RevealUnit, ShowRows};
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
@@ -174,6 +176,8 @@ pub enum Command {
     AnswerChecked(Box<AnswerChecked>),
     /// Command 142 reports a coordinator's comparison of a rerun.
     RerunCompared(RerunCompared),
+    /// Commands 150 to 152 open, play and judge disputes.
+    Dispute(Box<DisputeCommand>),
     /// Creates, updates, joins or leaves a computing pool.
     Pool(Box<PoolCommand>),
     /// Publishes, withdraws or buys a listing of the catalog.
@@ -245,6 +249,7 @@ impl Command {
             Command::Step(command) => command.number(),
             Command::Catalog(command) => command.number(),
             Command::Pool(command) => command.number(),
+            Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,
             Command::AnswerChecked(_) => 141,
             Command::RerunCompared(_) => 142,
@@ -391,6 +396,9 @@ pub struct SegmentReplayed {
     /// Whether one of the six conditions of the proof of training failed during the verifier's
     /// replay.
     pub condition_failed: bool,
+    /// The virtual worker and the hash of a false delta that kept the verifier from recomputing a
+    /// model.
+    pub false_delta: Option<(u32, Hash)>,
 }
 
 /// Reveals the Merkle root and the salt behind a machine's commitment to a training segment that

@@ -22,9 +22,10 @@ pub(crate) mod tables;
 use crate::{
     arrays::{parallel_leases, reruns, verification},
     command::arrays::ShareJob,
+    disputes,
     ids::{AccountId, JobId, ListingId, MachineId},
     outcome::{Detail, Outcome, Refusal},
-    rows::machines::Lease,
+    rows::{catalog::ListingRow, machines::Lease},
     state::{Signer, State},
 };
 use matrixai_protocol::array::{Custody, Vault};
@@ -103,6 +104,24 @@ impl State {
         }))
     }
 
+    /// Returns the access scope of the evidence in a job's disputes, or `None` if it is public.
+    /// Evidence can contain weights, so nobody but the coordinators reads that of a listed model.
+    pub fn evidence_scope(&self, job: JobId) -> Option<AccessScope> {
+        let listed = self.listings_of(job).next();
+        let secret = |row: &ListingRow| AccessScope {
+            owner: row.owner,
+            vault: row.terms.vault,
+            contents: Contents::Secret,
+        };
+        listed.map(secret).or_else(|| self.output_scope(job))
+    }
+
+    /// Returns whether the machines that work for a job may read a scope in its name.
+    pub fn is_scope_of(&self, job: JobId, scope: &AccessScope) -> bool {
+        let own = self.owner_of(job).zip(self.custody(job).map(|custody| custody.vault));
+        own == Some((scope.owner, scope.vault))
+    }
+
     /// Returns the scope whose readers may now read `scope`, or `None` if it is still withheld.
     pub fn effective_scope(&self, scope: &AccessScope) -> Option<AccessScope> {
         if scope.contents == Contents::Withheld {
@@ -163,7 +182,8 @@ impl State {
         let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
         let checked: BTreeSet<JobId> =
             verification::elected(self, machine).map(|(job, _)| job).collect();
-        let mut jobs = arrays.chain(row.job).chain(replayed).chain(checked);
+        let played = disputes::views::turns_of(self, machine).map(|dispute| dispute.job);
+        let mut jobs = arrays.chain(row.job).chain(replayed).chain(checked).chain(played);
         if let Some(listing) = only.and_then(|id| self.catalog_entry(ListingId(id.0))) {
             let is_hosted = jobs.any(|job| {
                 self.listings_of(job).any(|of| of.id == listing.id) && self.may_host(row, job)

@@ -7,6 +7,7 @@
 mod arrays;
 pub(crate) mod blocks;
 mod catalog;
+mod disputes;
 mod orders;
 mod pools;
 mod steps;

@@ -50,7 +50,7 @@ pub(crate) fn is_pending(state: &State, account: AccountId) -> bool {
 }
 
 /// Returns what a job will pay a machine if the machine's proof is accepted.
-fn job_pay(row: &JobRow, machine: MachineId) -> Money {
+pub(crate) fn job_pay(row: &JobRow, machine: MachineId) -> Money {
     let rent = |price: Money, ms| price.rent_paid(ms).unwrap_or(Money::MAX);
     let member = row.member(machine).filter(|member| member.status != MemberStatus::Guilty);
     let inside = member.into_iter().flat_map(|member| {

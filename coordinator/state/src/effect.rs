@@ -123,11 +123,15 @@ pub enum Cause {
     PoolFee,
     /// A buyer paid the seller of a listing for its purchase or its use.
     Royalty,
+    /// Money was reserved as a bond in a dispute, or released if the change is negative.
+    Bond,
+    /// The loser of a dispute paid for the winner's repeated work.
+    DisputeCost,
 }
 
 impl Cause {
     /// All reasons for which money can move.
-    const ALL: [Cause; 29] = [
+    const ALL: [Cause; 31] = [
         Cause::Faucet,
         Cause::Transfer,
         Cause::Hold,
@@ -157,6 +161,8 @@ impl Cause {
         Cause::OrderLapsed,
         Cause::PoolFee,
         Cause::Royalty,
+        Cause::Bond,
+        Cause::DisputeCost,
     ];
 
     /// Returns the name of this cause of a money movement as it appears in API messages.
@@ -191,6 +197,8 @@ impl Cause {
             Cause::OrderLapsed => "order_lapsed",
             Cause::Royalty => "royalty",
             Cause::PoolFee => "pool_fee",
+            Cause::Bond => "bond",
+            Cause::DisputeCost => "dispute_cost",
         }
     }
 

@@ -5,8 +5,9 @@
 //! handler checks whether it still applies, so a stale timer does no harm.
 
 use crate::{
-    admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits,
-    market, pools, power, rewards, rows::time::Timer, stakes, state::State, steps, verdicts,
+    admin, agreements, arrays, blocks, context::Context, disputes, drilling, jobs,
+    ledger::two_phase, limits, market, pools, power, rewards, rows::time::Timer, stakes,
+    state::State, steps, verdicts,
 };
 
 /// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone
@@ -46,6 +47,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Open { job, segment } => verdicts::on_open_due(state, ctx, job, segment),
             Timer::Job(job) => jobs::deadlines::on_due(state, ctx, job),
             Timer::Checks(job) => arrays::verifiers::advance(state, ctx, job),
+            Timer::Dispute(dispute) => disputes::hearings::on_due(state, ctx, dispute),
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),
             Timer::Agreement(agreement) => agreements::ending::on_due(state, ctx, agreement),
             Timer::Power(machine) => power::effective::on_due(state, ctx, machine),

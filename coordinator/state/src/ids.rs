@@ -110,6 +110,12 @@ id!(
     ListingId
 );
 
+id!(
+    /// The id of a dispute: SHA-256("MatrixAI/dispute/v1" || job || number of earlier disputes
+    /// LE64)[..20].
+    DisputeId
+);
+
 impl From<JobId> for OrderId {
     fn from(job: JobId) -> Self {
         Self(job.0)

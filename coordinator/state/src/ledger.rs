@@ -8,6 +8,7 @@
 //! `refund`, which closes it. A closed hold stays as the job's receipt, with held = paid + fees +
 //! refunded. Holds between accounts are in `ledger/two_phase.rs`.
 
+pub(crate) mod bonds;
 pub(crate) mod issue;
 pub(crate) mod job_holds;
 pub(crate) mod orders;

@@ -19,6 +19,7 @@
 //! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for
 //!   many indices).
 //! - `steps/` has the rules of step-synchronous training jobs, from their seeding onwards.
+//! - `disputes/` decides between machines whose results differ, for every kind of job.
 //! - `admin.rs` and `admin/` have the administrators' proposals, `nodes.rs` the coordinator
 //!   membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
 //! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each
@@ -56,6 +57,7 @@ pub mod command;
 mod context;
 pub mod custody;
 pub mod decode;
+pub mod disputes;
 pub mod drilling;
 mod earning;
 pub mod economy;

@@ -419,6 +419,15 @@ refusals! {
         name; choose another name";
     ListingWithdrawn = 293, "listing_withdrawn", "the seller has withdrawn this listing";
     ListingTerms(detail) = 294, "listing_terms", "the listing's terms do not allow this";
+
+    // Refusals 300–309 concern disputes.
+    UnknownDispute = 300, "unknown_dispute", "there is no such dispute; `dispute list` shows the \
+        disputes";
+    NotYourTurn = 301, "not_your_turn", "the dispute does not await a move of this party in this \
+        round";
+    StaleHearing = 302, "stale_hearing", "the dispute does not await this finding";
+    CannotDispute(detail) = 303, "cannot_dispute", "this result cannot be challenged";
+    BondLimit(detail) = 304, "bond_limit", "the bond exceeds the stated limit";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

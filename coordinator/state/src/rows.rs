@@ -6,6 +6,7 @@ pub(crate) mod agreements;
 pub(crate) mod arrays;
 pub(crate) mod blocks;
 pub(crate) mod catalog;
+pub(crate) mod disputes;
 pub(crate) mod drilling;
 pub(crate) mod head;
 pub(crate) mod inquiries;

@@ -30,6 +30,8 @@ use crate::{
 
 /// The share of a payment that is withheld until the deposit is full, in basis points.
 const WITHHELD_BP: u32 = 5_000;
+/// The interval at which the return of a deposit is reconsidered while a dispute freezes it, in ms.
+const FROZEN_RECHECK_MS: u64 = 600_000;
 
 impl State {
     /// Returns a machine's deposit, if it has one.
@@ -69,11 +71,18 @@ pub(crate) fn withdrawn(state: &mut State, ctx: &Context, machine: MachineId) {
     state.timers.set(due_ms, Timer::Stake(machine));
 }
 
-/// Returns a deposit to its owner when the dispute window has passed.
+/// Returns a deposit to its owner when the dispute window has passed, unless a dispute freezes it.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let due = |row: &StakeRow| row.returns_ms.is_some_and(|due_ms| due_ms <= ctx.now_ms);
     if !state.stakes.rows.get(&machine).is_some_and(due) {
         return;
+    }
+    if state.is_deposit_frozen(machine)
+        && let Some(row) = state.stakes.rows.get_mut(&machine)
+    {
+        let due_ms = ctx.now_ms.saturating_add(FROZEN_RECHECK_MS);
+        row.returns_ms = Some(due_ms);
+        return state.timers.set(due_ms, Timer::Stake(machine));
     }
     if let Some(StakeRow { owner, locked, .. }) = state.stakes.rows.remove(&machine) {
         ledger::unlock(state, ctx, owner, machine, locked);

@@ -14,6 +14,7 @@ use crate::{
     blocks::tables::BlockTables,
     catalog::tables::Catalog,
     custody::tables::Custodies,
+    disputes::tables::Disputes,
     drilling::tables::Drilling,
     earning::tables::Earnings,
     genesis::Genesis,
@@ -56,7 +57,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 137] = [
+const ORDER: [&str; 150] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -79,6 +80,9 @@ const ORDER: [&str; 137] = [
     "listings", "listings_on_sale", "listing_counts", "purchases", "royalties", "billed_tokens",
     "trainable_listings", "token_meters",
     "verifier_queries", "dissents", "dedicated",
+    "disputes", "job_disputes", "pending_disputes", "machine_disputes", "hearings", "voting_jobs",
+    "dispute_outage", "reducers", "signed_records", "rechecks", "comparison_findings",
+    "claimed_tokens", "deliveries",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -191,6 +195,7 @@ state! {
         verdicts: Verdicts,
         steps: Steps,
         arrays: Arrays,
+        disputes: Disputes,
         custodies: Custodies,
         catalog: Catalog,
         timers: Timers,

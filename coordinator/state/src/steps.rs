@@ -26,8 +26,10 @@ mod ending;
 pub(crate) mod invariants;
 pub(crate) mod members;
 pub(crate) mod progress;
+mod rechecks;
 mod recruitment;
-mod rollback;
+pub(crate) mod refereed;
+pub(crate) mod rollback;
 pub(crate) mod tables;
 mod views;
 

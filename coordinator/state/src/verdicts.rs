@@ -2,14 +2,16 @@
 //! beacon samples segments to challenge. Machines of other owners replay them bit for bit and
 //! report their own trace roots before they can see the claimed ones. All results must be equal.
 //!
-//! If a replay differs from the claim, a third owner's machine replays the segment too, and the odd
-//! one out is guilty, whether prover or verifier. If there is no third machine, or all three
-//! results differ, the proof is rejected, but no machine is suspended.
+//! A replay that differs from the claim leads to a dispute or to a vote (`disputes/vote.rs`). If a
+//! claim falls, the proof is rejected. The other machines of a refereed job are still paid, once
+//! their own segments have been replayed.
 
 pub(crate) mod draw;
+pub(crate) mod refereed;
 pub(crate) mod replay_leases;
 pub(crate) mod settle;
 pub(crate) mod tables;
+mod unchecked;
 
 pub use crate::rows::replays::{ReplayReport, ReplayRow, ReplayState};
 
@@ -17,13 +19,19 @@ use crate::{
     closing::CloseReason,
     command::{SegmentReplayed, TaskFailed, TraceOpened},
     context::Context,
-    ids::{JobId, MachineId},
-    jobs::{failures, language, member_status},
+    disputes::{
+        claims, opening,
+        vote::{self, Ballot, Poll, Referee, Tally},
+    },
+    ids::{Hash, JobId, MachineId},
+    jobs::failures,
     leases,
     money::Money,
     outcome::{Outcome, Refusal},
     rows::{
+        disputes::Subject,
         jobs::{Accuracy, JobRow, JobState},
+        replays::Dissent,
         time::Timer,
     },
     state::State,
@@ -37,8 +45,7 @@ use matrixai_protocol::{
 /// The time within which a prover must open a segment's trace after the verifier has reported, in
 /// ms.
 pub const OPEN_MS_MAX: u64 = 20_000;
-/// The time within which a job must be verified after its challenges were sampled, in ms.
-pub const VERIFY_MS_MAX: u64 = 600_000;
+pub use draw::VERIFY_MS_MAX;
 
 /// Samples the segments to replay and elects their verifiers, using the beacon value that follows
 /// the commit.
@@ -48,9 +55,7 @@ pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     row.state = JobState::Verifying;
     row.challenge_beacon = Some(r);
     let (segments, spot_checks) = (row.spec.segments(), row.spec.spot_checks);
-    let extra_ms = language::verification_ms(row, (spot_checks as usize).saturating_add(2));
-    row.due_ms = ctx.now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
-    state.timers.set(row.due_ms, Timer::Job(job));
+    draw::extend_deadline(state, ctx.now_ms, job);
     let Some(rho) = draw::rho(state, job) else { return };
     let sampled = challenged(&rho, segments, spot_checks);
     ctx.event(
@@ -182,7 +187,10 @@ pub(crate) fn segment_replayed(
     if widens {
         challenge_further(state, ctx, cmd.job);
     }
-    compare(state, ctx, cmd.job, cmd.segment);
+    match cmd.false_delta {
+        Some(false_delta) => accuse_delta(state, ctx, (cmd.job, cmd.segment), machine, false_delta),
+        None => compare(state, ctx, cmd.job, cmd.segment),
+    }
     Outcome::DONE
 }
 
@@ -291,106 +299,163 @@ pub(crate) fn task_failed(
 
 /// Compares a verifier's report with as much of the claim as has been opened.
 fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    if state.verdicts.replays.get(&(job, segment)).is_none_or(|replay| replay.report.is_none()) {
-        return;
-    }
-    if contradicted_claim(state, job, segment).is_some() {
-        return dispute(state, ctx, job, segment);
-    }
-    let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
-    let prover = replay.prover;
-    if replay.opened.is_none() {
-        replay.state = ReplayState::Replayed;
-        replay.due_ms = ctx.now_ms.saturating_add(OPEN_MS_MAX);
-        state.timers.set(replay.due_ms, Timer::Open { job, segment });
+    let (key, subject) = ((job, segment), Subject::Replay(segment));
+    let Some(replay) = state.verdicts.replays.get(&key) else { return };
+    let Some((verifier, report)) = replay.verifier.zip(replay.report.as_ref()) else { return };
+    let (objection, earlier) =
+        (objection(state, job, replay, report), state.verdicts.dissents.get(&key).copied());
+    let (prover, dissenter, opened) = (replay.prover, replay.dissenter, replay.opened);
+    if objection.is_none() && opened.is_none() {
+        let due_ms = ctx.now_ms.saturating_add(OPEN_MS_MAX);
+        update(state, key, |replay| {
+            (replay.state, replay.due_ms) = (ReplayState::Replayed, due_ms)
+        });
+        state.timers.set(due_ms, Timer::Open { job, segment });
         return ctx.notify_machine(prover);
     }
-    replay.state = ReplayState::Equal;
-    let dissenter = replay.dissenter;
-    ctx.event(
-        "job.segment_equal",
-        job,
-        format!("Segment {segment} of job {job} was replayed with bit-identical results."),
-    );
-    if let Some(machine) = dissenter {
-        failures::convict(
-            state,
-            ctx,
-            job,
-            machine,
-            "its replay of a segment differs from both the prover's result and another replay",
-        );
+    let ballot = match objection {
+        None => Ballot::Confirms,
+        Some(_) if objection == earlier => Ballot::Seconds,
+        Some(_) => Ballot::Differs,
+    };
+    let disputed = objection.or(earlier);
+    let accused = disputed.map_or(prover, |dissent| dissent.accused);
+    let place = (replay.round, replay.virtual_worker);
+    let claim = |state: &State| match disputed?.model {
+        Some(round) => claims::chained(state, (job, round), accused),
+        None => claims::segment(state, job, place, opened),
+    };
+    let poll = Poll { job, subject, accused, dissenter, verifier, referee: Referee::Game };
+    match vote::tally(state, &poll, ballot) {
+        Tally::Confirmed(outvoted) => {
+            update(state, key, |replay| replay.state = ReplayState::Equal);
+            let text =
+                format!("Segment {segment} of job {job} was replayed with bit-identical results.");
+            ctx.event("job.segment_equal", job, text);
+            if let Some(machine) = outvoted {
+                let reason = "its replay of a segment differs from both the prover's result and another replay";
+                failures::outvote(state, ctx, job, machine, reason);
+            }
+        }
+        Tally::Defended(dissenter) => {
+            update(state, key, |replay| {
+                (replay.state, replay.verifier) = (ReplayState::Disputed, None)
+            });
+            opening::between(state, ctx, subject, claim(state), [verifier, dissenter]);
+        }
+        Tally::Contested { challenges } => {
+            objection.map(|dissent| state.verdicts.dissents.insert(key, dissent));
+            let next = if challenges { ReplayState::Disputed } else { ReplayState::Waiting };
+            update(state, key, |replay| {
+                (replay.state, replay.dissenter) = (next, replay.verifier.take())
+            });
+            if challenges {
+                opening::challenge(state, ctx, subject, claim(state), verifier);
+            } else {
+                let text = format!(
+                    "A replay of segment {segment} of job {job} differs from the claim; a second replay will decide."
+                );
+                ctx.event("job.disputed", job, text);
+            }
+        }
+        Tally::Refuted => {
+            let what = settle::describe(segment, disputed.and_then(|dissent| dissent.model));
+            failures::outvote(
+                state,
+                ctx,
+                job,
+                accused,
+                &format!("its {what} differs from the result of two replays"),
+            );
+            let text = format!("What machine {accused} gave as {what} is not what a replay gives.");
+            settle::reject(state, ctx, key, accused, (CloseReason::ProofRejected, &text));
+        }
+        Tally::Split => {
+            // At least one of the two verifiers is wrong, so only one credible accusation remains.
+            let text = format!(
+                "Two replays of segment {segment} differ from its proof and from each other."
+            );
+            settle::reject(state, ctx, key, accused, (CloseReason::Undecided, &text));
+        }
     }
-    settle::conclude(state, ctx, job);
+    assign(state, ctx, job);
 }
 
-/// Returns the machine whose claim the latest replay contradicts, and a description of the claim.
-/// The machine is the segment's prover or the only reducer of a model.
-fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(MachineId, String)> {
-    let replay = state.verdicts.replays.get(&(job, segment))?;
-    let report = replay.report.as_ref()?;
+fn update(state: &mut State, key: (JobId, u64), change: impl FnOnce(&mut ReplayRow)) {
+    state.verdicts.replays.get_mut(&key).map(change);
+}
+
+/// Returns the first claim that a replay contradicts: the segment, or a model with only one reducer.
+fn objection(
+    state: &State,
+    job: JobId,
+    replay: &ReplayRow,
+    report: &ReplayReport,
+) -> Option<Dissent> {
+    let fingerprint = report.fingerprint();
     let claimed =
         state.jobs.tasks().get(&(job, replay.round, replay.virtual_worker)).map(|task| task.delta);
     if claimed != Some(report.delta)
         || replay.opened.is_some_and(|opened| opened != report.trace_root)
     {
-        return Some((replay.prover, format!("segment {segment} of a training")));
+        return Some(Dissent { fingerprint, accused: replay.prover, model: None });
     }
     let mut remade = report.remade.iter();
     let differs = |(round, _): &(u32, MachineId)| {
-        let claimed = state
-            .jobs
-            .rounds()
-            .get(&(job, *round))
-            .map(|round_row| round_row.model.fingerprint(state.reading(job, *round)));
-        claimed.as_ref() != remade.next()
+        let model = state.jobs.rounds().get(&(job, *round));
+        model.map(|of| of.model.fingerprint(state.reading(job, *round))).as_ref() != remade.next()
     };
-    let (round, reducer) = state.reduced_alone(replay.round, job).find(differs)?;
-    Some((reducer, format!("model {round} of a training")))
+    let (round, accused) = state.reduced_alone(replay.round, job).find(differs)?;
+    Some(Dissent { fingerprint, accused, model: Some(round) })
 }
 
-/// Handles a replay that differs from the claim. Another owner's machine replays the segment,
-/// unless one has already disagreed.
-fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
-    let Some(fingerprint) = replay.report.as_ref().map(ReplayReport::fingerprint) else { return };
-    if replay.dissenter.is_some() {
-        if state.verdicts.dissents.get(&(job, segment)) == Some(&fingerprint) {
-            return reject(state, ctx, job, segment);
+/// Handles a verifier that could not recompute a model because one of its deltas is false. Without
+/// that delta it cannot play about the model, so it challenges the delta's own segment.
+fn accuse_delta(
+    state: &mut State,
+    ctx: &mut Context,
+    key @ (job, segment): (JobId, u64),
+    verifier: MachineId,
+    (virtual_worker, delta): (u32, Hash),
+) {
+    let subject = Subject::Replay(segment);
+    let Some(replay) = state.verdicts.replays.get(&key) else { return };
+    let (place, attempt) = ((replay.round, virtual_worker), replay.attempt);
+    let task = state.jobs.tasks().get(&(job, place.0, place.1));
+    let accused = task
+        .filter(|task| task.delta == delta && task.machine != verifier)
+        .map(|task| task.machine);
+    let poll = accused.map(|accused| Poll {
+        job,
+        subject,
+        accused,
+        dissenter: None,
+        verifier,
+        referee: Referee::Game,
+    });
+    match poll.map(|poll| vote::tally(state, &poll, Ballot::Differs)) {
+        Some(Tally::Contested { challenges: true }) => {
+            update(state, key, |replay| {
+                (replay.state, replay.verifier) = (ReplayState::Disputed, None)
+            });
+            opening::challenge(
+                state,
+                ctx,
+                subject,
+                claims::segment(state, job, place, None),
+                verifier,
+            );
         }
-        // At least one of the two verifiers is wrong, so only one credible accusation remains.
-        let reason =
-            format!("Two replays of segment {segment} differ from its proof and from each other.");
-        return settle::reject_as(state, ctx, job, segment, CloseReason::Undecided, &reason);
+        // A vote needs no game, so the verifier's report of the model counts.
+        Some(_)
+            if state
+                .reduced_alone(place.0, job)
+                .all(|(_, reducer)| !vote::is_immune(state, job, subject, reducer)) =>
+        {
+            compare(state, ctx, job, segment);
+        }
+        Some(_) | None => replay_leases::verifier_gone(state, ctx, job, segment, attempt),
     }
-    state.verdicts.dissents.insert((job, segment), fingerprint);
-    replay.state = ReplayState::Waiting;
-    replay.dissenter = replay.verifier.take();
-    ctx.event(
-        "job.disputed",
-        job,
-        format!(
-            "A replay of segment {segment} of job {job} differs from the claim; a second replay \
-             will decide."
-        ),
-    );
-    assign(state, ctx, job);
-}
-
-/// Rejects a job whose claim differs from the equal replays of two owners. No machine is paid, and
-/// the prover is suspended.
-fn reject(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let Some((machine, what)) = contradicted_claim(state, job, segment) else { return };
-    member_status::mark_guilty(state, job, machine);
-    let reason = format!("What machine {machine} gave as {what} is not what a replay gives.");
-    settle::reject_as(state, ctx, job, segment, CloseReason::ProofRejected, &reason);
-    failures::convict(
-        state,
-        ctx,
-        job,
-        machine,
-        &format!("its {what} differs from the result of a replay"),
-    );
 }
 
 fn check_verifying(row: &JobRow) -> Result<(), Refusal> {

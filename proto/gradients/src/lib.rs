@@ -89,6 +89,11 @@ impl BlockCodec {
         gradient_hash(&gradient.chunks(BLOCK_VALUES).map(hash).collect::<Vec<_>>())
     }
 
+    /// Returns the bytes whose SHA-256 is a block's hash: the number of planes, and the planes.
+    pub fn hashed_bytes(&mut self, block: &[i32]) -> Vec<u8> {
+        [&[self.split(block)][..], &self.planes].concat()
+    }
+
     /// Encodes one block, and returns the coded bytes and the block's hash.
     pub fn encode(&mut self, block: &[i32]) -> (Vec<u8>, Hash) {
         let count = self.split(block);
@@ -117,16 +122,7 @@ impl BlockCodec {
         if self.decompressor.decompress(&mut self.planes[..], frame) != Ok(self.planes.len()) {
             return Err(BadBlock);
         }
-        block.fill(0);
-        for (shift, plane) in (0..).step_by(8).zip(self.planes.chunks(block.len().max(1))) {
-            block.iter_mut().zip(plane).for_each(|(to, byte)| *to |= i32::from(*byte) << shift);
-        }
-        let mut largest = 0;
-        for value in block {
-            let number = value.cast_unsigned();
-            largest = largest.max(number);
-            *value = (number >> 1).cast_signed() ^ -(*value & 1);
-        }
+        let largest = merge_planes(&self.planes, block);
         // An unused plane would give the same values a second hash.
         if plane_count(largest) != count || largest > limit.saturating_mul(2) {
             return Err(BadBlock);
@@ -148,6 +144,36 @@ impl BlockCodec {
     fn block_hash(&self, count: u8) -> Hash {
         sha256(&[&[count], &self.planes])
     }
+}
+
+/// Reads a block of `length` values from the result of [`BlockCodec::hashed_bytes`].
+///
+/// # Errors
+/// Fails if the bytes do not hold that many values.
+pub fn from_hashed_bytes(bytes: &[u8], length: usize) -> Result<Vec<i32>, BadBlock> {
+    match bytes.split_first() {
+        Some((&count @ 0..=4, planes)) if planes.len() == usize::from(count) * length => {
+            let mut block = vec![0; length];
+            merge_planes(planes, &mut block);
+            Ok(block)
+        }
+        _ => Err(BadBlock),
+    }
+}
+
+/// Reassembles a block's values from its planes, and returns the largest zigzag-coded number.
+fn merge_planes(planes: &[u8], block: &mut [i32]) -> u32 {
+    block.fill(0);
+    for (shift, plane) in (0..).step_by(8).zip(planes.chunks(block.len().max(1))) {
+        block.iter_mut().zip(plane).for_each(|(to, byte)| *to |= i32::from(*byte) << shift);
+    }
+    let mut largest = 0;
+    for value in block {
+        let number = value.cast_unsigned();
+        largest = largest.max(number);
+        *value = (number >> 1).cast_signed() ^ -(*value & 1);
+    }
+    largest
 }
 
 /// Returns the number of bytes that a number needs, which is 0 for zero.

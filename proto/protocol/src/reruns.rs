@@ -3,6 +3,9 @@
 use crate::{Hash, sha256, spec::E6};
 use serde::{Deserialize, Serialize};
 
+/// The most fuel that the coordinators spend on replaying a disputed task. They replay it if either
+/// party claims to have used no more.
+pub const REPLAYED_FUEL_MAX: u64 = 100_000_000_000;
 /// The lowest share of tasks that are rerun, in millionths.
 pub const SHARE_E6_MIN: u32 = 10_000;
 /// The share of tasks that are rerun unless the buyer chooses another, in millionths.

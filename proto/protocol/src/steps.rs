@@ -102,13 +102,31 @@ pub fn checked_steps(rho: &Hash, segment: Range<u32>) -> Vec<u32> {
 /// probability of about 2⁻³² at most.
 #[must_use]
 pub fn fingerprint(rho: &Hash, step: u32, gradient: &[i32], loss: u64) -> u64 {
-    let seed = sha256(&[b"MatrixAI/PoT/fingerprint/v1", rho, &step.to_le_bytes()]);
-    let mut counter = Draw::new(&seed, 0).next_u64();
     let values = gradient.iter().map(|&value| i64::from(value).cast_unsigned()).chain([loss]);
+    partial_fingerprint(rho, step, 0, values)
+}
+
+/// Returns the part of a [`fingerprint`] that belongs to the values from position `first` on.
+#[must_use]
+pub fn partial_fingerprint(
+    rho: &Hash,
+    step: u32,
+    first: u64,
+    values: impl Iterator<Item = u64>,
+) -> u64 {
+    let seed = sha256(&[b"MatrixAI/PoT/fingerprint/v1", rho, &step.to_le_bytes()]);
+    let mut counter = Draw::new(&seed, 0).next_u64().wrapping_add(GOLDEN.wrapping_mul(first));
     values.fold(0, |sum: u64, value| {
         counter = counter.wrapping_add(GOLDEN);
         sum.wrapping_add(mix64(counter).wrapping_mul(value))
     })
+}
+
+/// Returns the hash that an aggregator signs for a step. `records` is the [`record_hash`] of the
+/// segment's steps up to this one, and `epoch` is the number of rollbacks so far.
+#[must_use]
+pub fn statement(cluster_id: &Hash, job: &[u8; 20], epoch: u32, records: &Hash) -> Hash {
+    sha256(&[b"MatrixAI/PoT/aggregated/v1", cluster_id, job, &epoch.to_le_bytes(), records])
 }
 
 /// Returns the salt of a machine's example digests in a step. A digest from another job, machine or

@@ -51,6 +51,7 @@ impl From<&StepRecord> for v1::CompletedStep {
             step: record.step,
             shares: record.shares.iter().map(Into::into).collect(),
             total: record.total.to_vec(),
+            signature: None,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Conversions between the engine's requests and tokens and their wire forms.
 
-use matrixai_inference::{GenerationRequest, Sampling, ScoredToken};
+use crate::text::PROCESS_FAILED;
+use matrixai_inference::{FinishReason, GenerationRequest, InferenceError, Sampling, ScoredToken};
 use matrixai_proto::v1;
+use prost::Message as _;
 
 /// Returns the wire form of a request, whose constraint `rules` describes.
 #[must_use]
@@ -33,7 +35,8 @@ pub fn wire_request(
 }
 
 /// Returns the engine's form of a request, without its adapter and its constraint.
-pub(crate) fn engine_request(wire: &v1::InferenceRequest, draft: Vec<u32>) -> GenerationRequest {
+#[must_use]
+pub fn engine_request(wire: &v1::InferenceRequest, draft: Vec<u32>) -> GenerationRequest {
     let sampling = Sampling {
         temperature: wire.temperature,
         top_p: wire.top_p,
@@ -58,7 +61,8 @@ pub(crate) fn engine_request(wire: &v1::InferenceRequest, draft: Vec<u32>) -> Ge
     }
 }
 
-pub(crate) fn wire_token(token: &ScoredToken) -> v1::AnswerToken {
+#[must_use]
+pub fn wire_token(token: &ScoredToken) -> v1::AnswerToken {
     v1::AnswerToken { id: token.id, logprob: token.logprob, top: token_values(&token.top) }
 }
 
@@ -70,6 +74,35 @@ pub fn scored_token(wire: &v1::AnswerToken) -> ScoredToken {
 
 fn token_values(pairs: &[(u32, f32)]) -> Vec<v1::TokenValue> {
     pairs.iter().map(|&(id, value)| v1::TokenValue { id, value }).collect()
+}
+
+/// Returns the last part of an answer that ends for this reason.
+///
+/// # Errors
+/// Fails if the reason may not recur on another machine, so that there is no answer.
+pub fn wire_end(reason: FinishReason) -> Result<v1::Answer, String> {
+    let (end, error) = match reason {
+        FinishReason::Stop => (v1::AnswerEnd::Stop, String::new()),
+        FinishReason::Length => (v1::AnswerEnd::Length, String::new()),
+        FinishReason::Diverged => (v1::AnswerEnd::Diverged, String::new()),
+        // The tokens that a NaN reaches depend on how the input was divided into chunks.
+        FinishReason::Failed(error)
+            if error == PROCESS_FAILED || error == InferenceError::NotFinite.to_string() =>
+        {
+            return Err(error);
+        }
+        FinishReason::Failed(error) => (v1::AnswerEnd::Failed, error),
+    };
+    Ok(v1::Answer { end: end.into(), error, ..Default::default() })
+}
+
+/// Returns whether a request and its draft are small enough for a model's context.
+#[must_use]
+pub fn fits(wire: &v1::InferenceRequest, draft: &[u32], context: usize) -> bool {
+    /// The maximum size of an encoded request in bytes, besides its prompt.
+    const REQUEST_BYTES_MAX: usize = 1 << 20;
+    let length = wire.prompt.len().saturating_add((wire.tokens_max as usize).max(draft.len()));
+    length <= context && wire.encoded_len() <= REQUEST_BYTES_MAX + 5 * wire.prompt.len()
 }
 
 /// Returns the ids of an answer's tokens.

@@ -23,7 +23,8 @@ pub fn request_hash(request: &v1::InferenceRequest) -> Hash {
 }
 
 /// Returns the witness of an answer. `inner` is the hash of its logits or inner activations.
-pub(crate) fn witness_hash(key: &Hash, result: &Hash, inner: &Hash) -> Hash {
+#[must_use]
+pub fn witness_hash(key: &Hash, result: &Hash, inner: &Hash) -> Hash {
     sha256(&[b"MatrixAI/answer/witness/v1", key, result, inner])
 }
 

@@ -11,7 +11,7 @@ use crate::{
     hashes::{result_hash, witness_hash},
     merge::merged,
     model::{ModelError, ModelShape, PinnedModel},
-    text::{PROCESS_FAILED, TextConstraints},
+    text::TextConstraints,
     training::TrainingStage,
 };
 use matrixai_inference::{
@@ -25,15 +25,12 @@ use matrixai_kernels::{
 };
 use matrixai_language::transformer::stage::Stage;
 use matrixai_model::WeightFile;
-use matrixai_proto::v1::{self, AnswerEnd};
+use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256, verification::AnswerOpening};
-use prost::Message as _;
 use std::{collections::BTreeMap, mem, ops::Range, sync::Arc};
 
 /// The maximum number of open sequences.
 const SEQUENCES_MAX: usize = 1_024;
-/// The maximum size of an encoded request in bytes, besides its prompt.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of tokens in a forward pass. Each pass reads all weights, so large passes are
 /// cheaper per token.
 const BATCH_TOKENS: usize = 256;
@@ -297,8 +294,7 @@ impl Processor {
         wire: &v1::InferenceRequest,
         draft: &[u32],
     ) -> Result<Option<RequestId>, String> {
-        let length = wire.prompt.len().saturating_add((wire.tokens_max as usize).max(draft.len()));
-        if length > self.context || wire.encoded_len() > REQUEST_BYTES_MAX + 5 * wire.prompt.len() {
+        if !convert::fits(wire, draft, self.context) {
             return Err("the request is too large for the model's context".to_owned());
         }
         let request = |samples: bool| {
@@ -445,19 +441,10 @@ impl Processor {
     /// Ends a sequence's answer. A stage then waits for the rest of its input, which its evidence
     /// covers.
     fn finish(&mut self, id: u64, reason: FinishReason, inner: Hash) {
-        let (end, error) = match reason {
-            FinishReason::Stop => (AnswerEnd::Stop, String::new()),
-            FinishReason::Length => (AnswerEnd::Length, String::new()),
-            FinishReason::Diverged => (AnswerEnd::Diverged, String::new()),
-            // The tokens that a NaN reaches depend on how the input was divided into chunks.
-            FinishReason::Failed(error)
-                if error == PROCESS_FAILED || error == InferenceError::NotFinite.to_string() =>
-            {
-                return self.abort(id, error);
-            }
-            FinishReason::Failed(error) => (AnswerEnd::Failed, error),
-        };
-        self.extend(id, v1::Answer { end: end.into(), error, ..Default::default() });
+        match convert::wire_end(reason) {
+            Ok(end) => self.extend(id, end),
+            Err(error) => return self.abort(id, error),
+        }
         if let Some(open) = self.open.get_mut(&id) {
             open.inner = inner;
         }

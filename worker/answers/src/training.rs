@@ -23,6 +23,9 @@ pub const NOT_FINITE: &str = "a result is NaN or infinite";
 /// The maximum size of a pass's calls in bytes, which leaves room in an artifact of evidence.
 pub const PASS_BYTES_MAX: usize = 1_000 << 20;
 
+/// The maximum number of a pass's calls, which bounds the evidence in a dispute about it.
+const PASS_CALLS_MAX: usize = 1 << 15;
+
 /// The id of a pass, and the encoded result of its next call or the reason for aborting it.
 type CallOutcome = (u64, Result<Vec<u8>, String>);
 
@@ -38,6 +41,7 @@ struct Pass {
     id: u64,
     calls: VecDeque<v1::TrainingCall>,
     received_bytes: usize,
+    received_calls: usize,
     /// The step of the pass's adapter, and the sum of its integer gradients.
     adapter: Option<(u32, Vec<i32>)>,
     witness: Sha256,
@@ -80,7 +84,12 @@ impl TrainingStage {
             return Err("the calls of the pass are too large");
         }
         let decoded = bounded::decode::<v1::TrainingCalls>(bytes);
-        pass.calls.extend(decoded.map_err(|_| "the calls cannot be read")?.calls);
+        let calls = decoded.map_err(|_| "the calls cannot be read")?.calls;
+        pass.received_calls += calls.len();
+        if pass.received_calls > PASS_CALLS_MAX {
+            return Err("the pass has more than 32,768 calls");
+        }
+        pass.calls.extend(calls);
         Ok(())
     }
 

@@ -47,8 +47,8 @@ enum DeviceEncoder {
 
 #[derive(Debug)]
 struct EncoderNetwork<B: Backend> {
-    embedding: EmbeddingWeights<B>,
-    embedding_norm: NormWeights<B>,
+    /// The embedding and its norm, unless the network continues from given hidden states.
+    embedding: Option<(EmbeddingWeights<B>, NormWeights<B>)>,
     /// The attention and feed-forward sublayers, alternately.
     sublayers: Vec<EncoderSublayer<B>>,
     /// The number of attention heads, and the factor of their scores.
@@ -187,7 +187,10 @@ impl Encoder {
 }
 
 /// Reduces a text's hidden states to its embedding.
-fn pool(
+///
+/// # Errors
+/// Fails if the embedding is not finite.
+pub fn pool(
     config: &EncoderConfig,
     simd: InstructionSet,
     hidden: Matrix<'_>,
@@ -205,57 +208,59 @@ fn pool(
     if is_finite { Ok(embedding) } else { Err(InferenceError::NotFinite) }
 }
 
+/// Runs one part of an encoder on a text: the embedding for part 0, and otherwise the layer before
+/// that number, on the hidden states `input`. Returns the hidden states after the part, and the last
+/// row before its last norm.
+///
+/// # Errors
+/// Fails if `tensors` lacks one of the part's tensors, or the throttle cancels the computation.
+pub fn encoder_part(
+    scope: &mut PoolScope<'_>,
+    (config, tensors): (&EncoderConfig, Vec<StoredTensor>),
+    part: u32,
+    (text, input): (&[u32], &[f32]),
+) -> Result<[Vec<f32>; 2], InferenceError> {
+    let (mut backend, unusable) = (CpuBackend::default(), |_| InferenceError::UnexpectedInput);
+    let mut named = NamedTensors::new(&mut backend, config, tensors).map_err(unusable)?;
+    let (embedding, sublayers) = match part.checked_sub(1) {
+        None => (Some(named.embedding(config).map_err(unusable)?), Vec::new()),
+        Some(layer) => (None, named.layer(config, layer).map_err(unusable)?.into()),
+    };
+    let mut network = EncoderNetwork::assemble(backend, config, embedding, sublayers);
+    network.backend.write(input, config.width as usize, &mut network.buffers[0]);
+    let [hidden, sums] = network.forward(scope, &[text.to_vec()])?;
+    Ok([hidden.to_vec(), sums[sums.len() - config.width as usize..].to_vec()])
+}
+
 impl<B: Backend> EncoderNetwork<B> {
     fn load(
         mut backend: B,
         config: &EncoderConfig,
         files: &[WeightFile],
     ) -> Result<Self, ModelLoadError> {
-        let (width, inner) = (config.width as usize, config.inner as usize);
-        let mut named = NamedTensors::new(&mut backend, config, files)?;
-        let mut table = |name: &str, rows: u32| {
-            named.take(&format!("embeddings.{name}_embeddings.weight"), &[rows as usize, width])
-        };
-        let [words, types, positions] = [
-            table("word", config.vocabulary)?,
-            table("token_type", config.token_types)?,
-            table("position", config.positions)?,
-        ];
-        let embedding = EmbeddingWeights {
-            tokens: named.backend.load_matrix(&words),
-            scale: None,
-            token_type: Some(named.backend.load_vector(&widened(&types)?[..width])),
-            positions: Some(named.backend.load_matrix(&positions)),
-        };
-        let (embedding_norm, mut sublayers) = (named.norm("embeddings")?, Vec::new());
+        let mut tensors = Vec::new();
+        for file in files {
+            tensors.extend(weights::tensors(file)?);
+        }
+        let mut named = NamedTensors::new(&mut backend, config, tensors)?;
+        let (embedding, mut sublayers) = (named.embedding(config)?, Vec::new());
         for layer in 0..config.layers {
-            let name = |part: &str| format!("encoder.layer.{layer}.{part}");
-            let qkv = ["query", "key", "value"].map(|one| name(&format!("attention.self.{one}")));
-            sublayers.push(EncoderSublayer {
-                input: named.linear(&qkv, width, width)?,
-                output: named.linear(&[name("attention.output.dense")], width, width)?,
-                norm: named.norm(&name("attention.output"))?,
-                is_attention: true,
-            });
-            sublayers.push(EncoderSublayer {
-                input: named.linear(&[name("intermediate.dense")], width, inner)?,
-                output: named.linear(&[name("output.dense")], inner, width)?,
-                norm: named.norm(&name("output"))?,
-                is_attention: false,
-            });
+            sublayers.extend(named.layer(config, layer)?);
         }
         if let Some(extra) = named.tensors.values().next() {
             return Err(ModelLoadError::Unknown(quoted(&extra.name)));
         }
+        Ok(Self::assemble(backend, config, Some(embedding), sublayers))
+    }
+
+    fn assemble(
+        backend: B,
+        config: &EncoderConfig,
+        embedding: Option<(EmbeddingWeights<B>, NormWeights<B>)>,
+        sublayers: Vec<EncoderSublayer<B>>,
+    ) -> Self {
         let heads = (config.heads as usize, 1.0 / ((config.width / config.heads) as f32).sqrt());
-        Ok(Self {
-            embedding,
-            embedding_norm,
-            sublayers,
-            heads,
-            backend,
-            buffers: Default::default(),
-        })
+        Self { embedding, sublayers, heads, backend, buffers: Default::default() }
     }
 
     /// Returns the last hidden states of the texts' tokens, and the same before the final norm.
@@ -274,8 +279,10 @@ impl<B: Backend> EncoderNetwork<B> {
         });
         let batch: Vec<_> = chunks.collect();
         backend.begin_batch(&batch);
-        backend.embed(&self.embedding, &batch, sum);
-        backend.norm(scope, &self.embedding_norm, sum, hidden)?;
+        if let Some((embedding, norm)) = &self.embedding {
+            backend.embed(embedding, &batch, sum);
+            backend.norm(scope, norm, sum, hidden)?;
+        }
         for sublayer in &self.sublayers {
             backend.linear(scope, &sublayer.input, hidden, projected)?;
             if sublayer.is_attention {
@@ -295,24 +302,67 @@ impl<'a, B: Backend> NamedTensors<'a, B> {
     fn new(
         backend: &'a mut B,
         config: &EncoderConfig,
-        files: &[WeightFile],
+        stored: Vec<StoredTensor>,
     ) -> Result<Self, ModelLoadError> {
         let mut tensors = BTreeMap::new();
-        for file in files {
-            for tensor in weights::tensors(file)? {
-                // Checkpoints converted from TensorFlow call a norm's parameters gamma and beta.
-                let name = (tensor.name.strip_prefix("bert.").unwrap_or(&tensor.name))
-                    .replace("LayerNorm.gamma", "LayerNorm.weight")
-                    .replace("LayerNorm.beta", "LayerNorm.bias");
-                if !UNUSED.iter().any(|prefix| name.starts_with(prefix))
-                    && let Some(earlier) = tensors.insert(name, tensor)
-                {
-                    return Err(ModelLoadError::Duplicate(quoted(&earlier.name)));
-                }
+        for tensor in stored {
+            // Checkpoints converted from TensorFlow call a norm's parameters gamma and beta.
+            let name = (tensor.name.strip_prefix("bert.").unwrap_or(&tensor.name))
+                .replace("LayerNorm.gamma", "LayerNorm.weight")
+                .replace("LayerNorm.beta", "LayerNorm.bias");
+            if !UNUSED.iter().any(|prefix| name.starts_with(prefix))
+                && let Some(earlier) = tensors.insert(name, tensor)
+            {
+                return Err(ModelLoadError::Duplicate(quoted(&earlier.name)));
             }
         }
         let epsilon = fraction(config.norm_epsilon_e12) as f32;
         Ok(Self { backend, tensors, width: config.width as usize, epsilon })
+    }
+
+    fn embedding(
+        &mut self,
+        config: &EncoderConfig,
+    ) -> Result<(EmbeddingWeights<B>, NormWeights<B>), ModelLoadError> {
+        let width = self.width;
+        let mut table = |name: &str, rows: u32| {
+            self.take(&format!("embeddings.{name}_embeddings.weight"), &[rows as usize, width])
+        };
+        let [words, types, positions] = [
+            table("word", config.vocabulary)?,
+            table("token_type", config.token_types)?,
+            table("position", config.positions)?,
+        ];
+        let embedding = EmbeddingWeights {
+            tokens: self.backend.load_matrix(&words),
+            scale: None,
+            token_type: Some(self.backend.load_vector(&widened(&types)?[..width])),
+            positions: Some(self.backend.load_matrix(&positions)),
+        };
+        Ok((embedding, self.norm("embeddings")?))
+    }
+
+    fn layer(
+        &mut self,
+        config: &EncoderConfig,
+        layer: u32,
+    ) -> Result<[EncoderSublayer<B>; 2], ModelLoadError> {
+        let (width, inner) = (self.width, config.inner as usize);
+        let name = |part: &str| format!("encoder.layer.{layer}.{part}");
+        let qkv = ["query", "key", "value"].map(|one| name(&format!("attention.self.{one}")));
+        let attention = EncoderSublayer {
+            input: self.linear(&qkv, width, width)?,
+            output: self.linear(&[name("attention.output.dense")], width, width)?,
+            norm: self.norm(&name("attention.output"))?,
+            is_attention: true,
+        };
+        let feed_forward = EncoderSublayer {
+            input: self.linear(&[name("intermediate.dense")], width, inner)?,
+            output: self.linear(&[name("output.dense")], inner, width)?,
+            norm: self.norm(&name("output"))?,
+            is_attention: false,
+        };
+        Ok([attention, feed_forward])
     }
 
     fn take(&mut self, name: &str, shape: &[usize]) -> Result<StoredTensor, ModelLoadError> {

@@ -10,7 +10,11 @@ use matrixai_kernels::{
     exact::{Activation, InstructionSet, PAGE_TOKENS, PoolScope, ThreadPool},
     gpu::exact::DeviceError,
 };
-use matrixai_model::{ModelLoadError, WeightFile, plan::Plan};
+use matrixai_model::{
+    ModelLoadError, WeightFile,
+    plan::{Plan, TensorId},
+    weights::StoredTensor,
+};
 use matrixai_protocol::language::{Decoder, Lora, RANK_MAX};
 use std::{mem, ops::Range};
 
@@ -72,6 +76,32 @@ impl<B: Backend> Network<B> {
         };
         network.confirm()?;
         Ok(network)
+    }
+
+    /// Loads one sublayer, with the plan's LoRA matrices as adapter 0.
+    pub(crate) fn of_sublayer(
+        mut backend: B,
+        plan: &Plan,
+        tensors: Vec<(TensorId, StoredTensor)>,
+        index: usize,
+    ) -> Result<Self, ModelLoadError> {
+        let mut loader = LayerLoader::of_tensors(&mut backend, plan, tensors);
+        let mut sublayer = loader.sublayer(index, 0)?;
+        let [input, output] = loader.adapter(&plan.sublayers[index]);
+        (sublayer.input.adapters, sublayer.output.adapters) = (vec![input], vec![output]);
+        let (kv_shape, kinds) = (KvShape::new(&plan.decoder, 1), plan.decoder.attention_kinds());
+        Ok(Self {
+            embedding: None,
+            sublayers: vec![sublayer],
+            head: None,
+            ropes: kinds.iter().map(|kind| backend.new_rope(kind)).collect(),
+            activation: plan.activation(),
+            width: plan.width(),
+            kv_shape,
+            cache: backend.new_kv_pages(kv_shape, 1),
+            backend,
+            buffers: Buffers::default(),
+        })
     }
 
     pub(crate) fn add_adapter(
@@ -184,7 +214,7 @@ impl<B: Backend> Network<B> {
             _ => panic!("exactly the later ranges of layers take one hidden state per token"),
         }
         let (output_batch, output_rows) = outputs(batch);
-        let (mut batch, last_attention) = (batch, self.sublayers.len() - 2);
+        let (mut batch, last_attention) = (batch, self.sublayers.len().saturating_sub(2));
         for (index, sublayer) in self.sublayers.iter().enumerate() {
             backend.norm(scope, &sublayer.norm, residual, normed)?;
             linear(backend, scope, &sublayer.input, batch, normed, projected)?;

@@ -52,8 +52,15 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         wanted: Range<TensorId>,
         files: &[WeightFile],
     ) -> Result<Self, ModelLoadError> {
-        let tensors = weights::find(plan, wanted, files)?.into_iter().collect();
-        Ok(Self { backend, plan, tensors, matrices: BTreeMap::new() })
+        Ok(Self::of_tensors(backend, plan, weights::find(plan, wanted, files)?))
+    }
+
+    pub(crate) fn of_tensors(
+        backend: &'a mut B,
+        plan: &'a Plan,
+        tensors: Vec<(TensorId, StoredTensor)>,
+    ) -> Self {
+        Self { backend, plan, tensors: tensors.into_iter().collect(), matrices: BTreeMap::new() }
     }
 
     pub(crate) fn embedding(&mut self) -> EmbeddingWeights<B> {
@@ -70,31 +77,35 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         &mut self,
         layers: Range<usize>,
     ) -> Result<Vec<SublayerWeights<B>>, ModelLoadError> {
-        let (plan, mut loaded) = (self.plan, Vec::new());
-        let kinds = plan.decoder.attention_kinds();
-        for (cache_layer, layer) in layers.enumerate() {
-            for sublayer in &plan.sublayers[2 * layer..][..2] {
-                let kind = plan.decoder.layer_kind(layer);
-                let attention = AttentionLayer {
-                    cache_layer,
-                    head_norms: match sublayer.head_norms {
-                        Some([query, key]) => Some([self.norm(query)?, self.norm(key)?]),
-                        None => None,
-                    },
-                    window: kinds[kind].window as usize,
-                    scale: plan.score_scale(),
-                };
-                let adapted = |base| AdaptedLinear { base, adapters: Vec::new() };
-                loaded.push(SublayerWeights {
-                    norm: self.norm(sublayer.norm)?,
-                    input: adapted(self.linear(&sublayer.input_projections)?),
-                    attention: sublayer.is_attention.then_some((attention, kind)),
-                    output: adapted(self.linear(&[sublayer.output_projection])?),
-                    output_norm: sublayer.output_norm.map(|norm| self.norm(norm)).transpose()?,
-                });
-            }
-        }
-        Ok(loaded)
+        let first = layers.start;
+        (2 * first..2 * layers.end).map(|index| self.sublayer(index, index / 2 - first)).collect()
+    }
+
+    /// Loads a sublayer, whose layer has the position `cache_layer` in the KV cache.
+    pub(crate) fn sublayer(
+        &mut self,
+        index: usize,
+        cache_layer: usize,
+    ) -> Result<SublayerWeights<B>, ModelLoadError> {
+        let plan = self.plan;
+        let (sublayer, kind) = (&plan.sublayers[index], plan.decoder.layer_kind(index / 2));
+        let attention = AttentionLayer {
+            cache_layer,
+            head_norms: match sublayer.head_norms {
+                Some([query, key]) => Some([self.norm(query)?, self.norm(key)?]),
+                None => None,
+            },
+            window: plan.decoder.attention_kinds()[kind].window as usize,
+            scale: plan.score_scale(),
+        };
+        let adapted = |base| AdaptedLinear { base, adapters: Vec::new() };
+        Ok(SublayerWeights {
+            norm: self.norm(sublayer.norm)?,
+            input: adapted(self.linear(&sublayer.input_projections)?),
+            attention: sublayer.is_attention.then_some((attention, kind)),
+            output: adapted(self.linear(&[sublayer.output_projection])?),
+            output_norm: sublayer.output_norm.map(|norm| self.norm(norm)).transpose()?,
+        })
     }
 
     pub(crate) fn head(&mut self) -> Result<HeadWeights<B>, ModelLoadError> {

@@ -34,6 +34,7 @@ mod sampling;
 mod scheduler;
 mod sequence;
 mod stage;
+pub mod units;
 
 pub use backend::{AdapterId, SequenceChunk};
 pub use cpu::kv_cache_bytes;

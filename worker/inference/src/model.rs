@@ -5,7 +5,7 @@ use crate::{
     cpu::CpuBackend,
     cpu_attention::CpuKvPages,
     cuda::CudaBackend,
-    error::{InferenceError, check_input, check_token},
+    error::InferenceError,
     forward::Network,
     request::GenerationRequest,
     scheduler::EngineLimits,
@@ -192,12 +192,9 @@ impl Model {
         request: &GenerationRequest,
         context: usize,
     ) -> Result<(), InferenceError> {
-        let vocabulary = self.decoder.vocabulary;
-        check_input(&request.prompt, context, vocabulary)?;
-        request.draft.iter().try_for_each(|id| check_token(*id, vocabulary))?;
         if request.adapter.is_some_and(|adapter| adapter.0 >= self.adapters) {
             return Err(InferenceError::UnknownAdapter);
         }
-        request.sampling.validate(vocabulary)
+        request.check(context, self.decoder.vocabulary)
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     backend::AdapterId,
+    error::{InferenceError, check_input, check_token},
     logits::ScoredToken,
     sampling::{Sampling, TokenConstraint},
 };
@@ -34,6 +35,19 @@ pub struct GenerationRequest {
     pub constraint: Option<Box<dyn TokenConstraint>>,
     /// Whether to compute the `logits_hash` of [`EngineEvent::Finished`].
     pub hashes_logits: bool,
+}
+
+impl GenerationRequest {
+    /// Checks the request for a model with this context and this number of tokens.
+    ///
+    /// # Errors
+    /// Refuses a prompt that is empty or too long, an unknown token, and sampling parameters that
+    /// are out of range.
+    pub fn check(&self, context: usize, vocabulary: u32) -> Result<(), InferenceError> {
+        check_input(&self.prompt, context, vocabulary)?;
+        self.draft.iter().try_for_each(|id| check_token(*id, vocabulary))?;
+        self.sampling.validate(vocabulary)
+    }
 }
 
 /// The progress of a request. A request's events come in the order of these variants.

@@ -178,6 +178,14 @@ impl Sampler {
         self.constraint.as_mut().map_or(Ok(()), |constraint| constraint.accept(id))
     }
 
+    /// Makes the same calls to the constraint as sampling and accepting this token would.
+    pub(crate) fn skip(&mut self, id: u32, vocabulary: usize) -> Result<(), String> {
+        if let Some(constraint) = &mut self.constraint {
+            constraint.mask(&mut vec![0.0; vocabulary])?;
+        }
+        self.accept(id)
+    }
+
     fn choose(
         &mut self,
         simd: InstructionSet,

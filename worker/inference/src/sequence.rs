@@ -135,6 +135,12 @@ impl Sequence {
         self.sampled.push(token);
     }
 
+    /// Advances past the next token of the draft, which is known to be the one that is sampled.
+    pub(crate) fn skip(&mut self, vocabulary: usize) -> Result<(), String> {
+        self.settled += 1;
+        self.sampler.skip(self.tokens[self.settled - 1], vocabulary)
+    }
+
     /// Appends the events of this step, and returns whether the request has ended.
     pub(crate) fn report(&mut self, events: &mut Vec<EngineEvent>) -> bool {
         let request = self.id;

@@ -34,6 +34,7 @@ mod store;
 mod synchronous;
 #[cfg(test)]
 pub(crate) mod tests;
+pub mod units;
 mod witness;
 
 pub use attention::KvCache;

@@ -1,7 +1,7 @@
 //! The contents of a weight file, either memory-mapped or in memory.
 
 use memmap2::Mmap;
-use std::{fmt, fs::File, io, path::Path, sync::Arc};
+use std::{fmt, fs::File, io, ops::Range, path::Path, sync::Arc};
 
 /// A shared handle to a weight file's bytes. Cloning it copies no data.
 #[derive(Clone)]
@@ -27,6 +27,24 @@ impl WeightFile {
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         (*self.0).as_ref()
+    }
+
+    /// Returns a handle to a range of the bytes, without copying them.
+    ///
+    /// # Panics
+    /// Panics if the range exceeds the file.
+    #[must_use]
+    pub fn slice(&self, range: Range<usize>) -> Self {
+        assert!(self.bytes().get(range.clone()).is_some(), "a slice lies within its file");
+        Self(Arc::new(Slice(self.clone(), range)))
+    }
+}
+
+struct Slice(WeightFile, Range<usize>);
+
+impl AsRef<[u8]> for Slice {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.bytes()[self.1.clone()]
     }
 }
 

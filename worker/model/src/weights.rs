@@ -67,6 +67,27 @@ fn match_tensors(
     for file in files {
         all.extend(tensors(file)?);
     }
+    match_listed(plan, wanted, all, compares_tied_copies)
+}
+
+/// Works like [`find_in_headers`], for the tensors that [`list_header`] has returned.
+///
+/// # Errors
+/// Fails if these are not exactly the wanted tensors.
+pub fn find_listed(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    listed: Vec<StoredTensor>,
+) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
+    match_listed(plan, wanted, listed, false)
+}
+
+fn match_listed(
+    plan: &Plan,
+    wanted: Range<TensorId>,
+    mut all: Vec<StoredTensor>,
+    compares_tied_copies: bool,
+) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
     let mut ids: BTreeMap<_, _> =
         wanted.clone().map(|id| (stem(&plan.tensors[id].name), id)).collect();
     let position_of = |name: &str| all.iter().position(|tensor| stem(&tensor.name) == stem(name));
@@ -109,6 +130,30 @@ fn match_tensors(
 }
 
 impl StoredTensor {
+    /// Describes a tensor of f32 values, which [`StoredTensor::with_bytes`] supplies.
+    #[must_use]
+    pub fn of_floats(name: String, shape: Vec<usize>) -> Self {
+        let (format, file) = (WeightFormat::F32, Vec::new().into());
+        Self { name, shape, format, file, range: 0..0, interleaved_head: 0 }
+    }
+
+    /// Returns a tensor of the same format whose values are `bytes`. A matrix may have fewer rows
+    /// than this one.
+    #[must_use]
+    pub fn with_bytes(&self, bytes: WeightFile) -> Self {
+        let (mut shape, length) = (self.shape.clone(), bytes.bytes().len());
+        if let [rows, _] = &mut shape[..] {
+            *rows = length / self.row_bytes();
+        }
+        Self { shape, file: bytes, range: 0..length, ..self.clone() }
+    }
+
+    /// Returns the size of one row along the last dimension, in bytes.
+    #[must_use]
+    pub fn row_bytes(&self) -> usize {
+        self.format.row_bytes(self.shape.last().copied().unwrap_or(1)).unwrap_or(1)
+    }
+
     /// Views the tensor as a matrix whose rows run along its last dimension. A bias whose
     /// elements a GGUF file has reordered is viewed as one column, so that its order is restored.
     #[must_use]
@@ -133,7 +178,8 @@ impl StoredTensor {
     }
 
     /// Returns the position of the tensor's values in its file.
-    pub(crate) fn range(&self) -> Range<usize> {
+    #[must_use]
+    pub fn range(&self) -> Range<usize> {
         self.range.clone()
     }
 
@@ -147,11 +193,30 @@ impl StoredTensor {
 /// # Errors
 /// Fails if the file is damaged or has a weight of an unsupported type.
 pub fn tensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    if is_gguf(file.bytes()) { parse_gguf(file) } else { parse_safetensors(file) }
+    list_header(file, file.bytes().len())
 }
 
-fn parse_gguf(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    let contents = GgufContents::parse(file.bytes())?;
+/// The number of bytes at the beginning of a file that contain any header that is accepted.
+pub const ANY_HEADER_BYTES_MAX: usize = 128 << 20;
+
+/// Works like [`tensors`], from the beginning of a file that has `length` bytes. The tensors have no
+/// values until they get them from [`StoredTensor::with_bytes`].
+///
+/// # Errors
+/// Fails like [`tensors`], and if `header` ends too early.
+pub fn list_header(
+    header: &WeightFile,
+    length: usize,
+) -> Result<Vec<StoredTensor>, ModelLoadError> {
+    if is_gguf(header.bytes()) {
+        parse_gguf(header, length)
+    } else {
+        parse_safetensors(header, length)
+    }
+}
+
+fn parse_gguf(file: &WeightFile, length: usize) -> Result<Vec<StoredTensor>, ModelLoadError> {
+    let contents = GgufContents::parse_header(file.bytes(), length)?;
     let stored = contents.weights().map(|(name, tensor)| {
         Ok(StoredTensor {
             name,
@@ -167,7 +232,10 @@ fn parse_gguf(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
 
 /// Parses a safetensors file. The lengths are checked here, since the library's own sum overflows
 /// on a header that claims nearly 2⁶⁴ bytes.
-fn parse_safetensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
+fn parse_safetensors(
+    file: &WeightFile,
+    file_bytes: usize,
+) -> Result<Vec<StoredTensor>, ModelLoadError> {
     let file_error = |what: &str| ModelLoadError::File(quoted(what));
     let (length, rest) =
         file.bytes().split_first_chunk().ok_or_else(|| file_error("it has no header"))?;
@@ -181,13 +249,13 @@ fn parse_safetensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadEr
     // shape.
     let header: Metadata =
         serde_json::from_slice(header).map_err(|error| file_error(&error.to_string()))?;
-    if header.data_len() != data.len() {
+    let first = file.bytes().len() - data.len();
+    if Some(header.data_len()) != file_bytes.checked_sub(first) {
         return Err(file_error("its length is not what its header says"));
     }
     let mut tensors: Vec<_> = header.tensors().into_iter().collect();
     tensors.sort_unstable_by(|a, b| (a.1.data_offsets, &a.0).cmp(&(b.1.data_offsets, &b.0)));
     tensors.retain(|(name, _)| !BUFFERS.iter().any(|ending| name.ends_with(ending)));
-    let first = file.bytes().len() - data.len();
     let stored = tensors.into_iter().map(|(name, info)| {
         let format = match info.dtype {
             Dtype::F32 => WeightFormat::F32,

@@ -5,6 +5,8 @@
 //! It also records a trace of state hashes, whose Merkle root the prover seals. A verifier that
 //! posts the same root has gone through the same states.
 
+use std::ops::Range;
+
 use matrixai_protocol::Hash;
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_protocol::training::{merkle_root, trace_leaf};
@@ -65,14 +67,7 @@ pub fn run_segment(
     let (mut features, mut labels) = (Vec::new(), data.train.labels().empty_like());
     let mut trace = vec![sgd.trace_leaf(0, &mut meter)?];
     for step in 1..=spec.steps_per_round {
-        features.clear();
-        labels.clear();
-        for _ in 0..spec.batch {
-            let row = order.next();
-            features.extend_from_slice(data.train.row(row));
-            labels.push_from(data.train.labels(), row);
-        }
-        sgd.step(&features, &labels, &mut meter)?;
+        sgd.next_step(&mut order, data, (&mut features, &mut labels), &mut meter)?;
         if step.is_multiple_of(TRACE_STRIDE) || step == spec.steps_per_round {
             trace.push(sgd.trace_leaf(step, &mut meter)?);
         }
@@ -82,6 +77,34 @@ pub fn run_segment(
     let delta = Weights::new(delta).to_bytes();
     let delta_hash = matrixai_protocol::sha256(&[&delta]);
     Ok(Segment { delta, delta_hash, trace_root: merkle_root(&trace), marks: Vec::new() })
+}
+
+/// Takes some steps of a segment, counted from 0, and returns the weights and the momentum after
+/// them. `state` holds both before the first of these steps.
+///
+/// # Errors
+/// Returns `Stopped` if the throttle cancels the computation.
+///
+/// # Panics
+/// Panics in the same cases as [`run_segment`].
+pub fn run_steps(
+    (ctx, data): (&Context, &Dataset),
+    [weights, momentum]: [&Weights; 2],
+    (round, v): (u32, u32),
+    steps: Range<u32>,
+    throttle: &mut ThrottleFn<'_>,
+) -> Result<[Weights; 2], Stopped> {
+    let (mut meter, mut order) = (Meter::new(throttle), RowOrder::new(ctx, data, round, v));
+    for _ in 0..u64::from(steps.start) * u64::from(ctx.spec.batch) {
+        order.next();
+    }
+    let mut sgd = Sgd::new(&ctx.spec, weights);
+    sgd.momentum = Net::from_weights(&ctx.spec, momentum);
+    let (mut features, mut labels) = (Vec::new(), data.train.labels().empty_like());
+    for _ in steps {
+        sgd.next_step(&mut order, data, (&mut features, &mut labels), &mut meter)?;
+    }
+    Ok([sgd.net.to_weights(), sgd.momentum.to_weights()])
 }
 
 /// Returns a virtual worker's shard: the entries of the job's row permutation at indices i with i
@@ -131,6 +154,7 @@ struct Sgd {
     workspace: Workspace,
     sums: Vec<f32>,
     parameters: u64,
+    batch: u32,
     rate: f32,
     mu: f32,
     decay: f32,
@@ -147,11 +171,30 @@ impl Sgd {
             workspace: Workspace::default(),
             sums: Vec::new(),
             parameters: spec.parameters(),
+            batch: spec.batch,
             rate: millionths(perceptron.learning_rate_e6),
             mu: millionths(perceptron.momentum_e6),
             decay: millionths(perceptron.weight_decay_e6),
             clip: millionths(perceptron.clip_norm_e6),
         }
+    }
+
+    /// Takes a step with the next rows, which are copied into the given buffers.
+    fn next_step(
+        &mut self,
+        order: &mut RowOrder,
+        data: &Dataset,
+        (features, labels): (&mut Vec<f32>, &mut Labels),
+        meter: &mut Meter<'_>,
+    ) -> Result<(), Stopped> {
+        features.clear();
+        labels.clear();
+        for _ in 0..self.batch {
+            let row = order.next();
+            features.extend_from_slice(data.train.row(row));
+            labels.push_from(data.train.labels(), row);
+        }
+        self.step(features, labels, meter)
     }
 
     fn step(

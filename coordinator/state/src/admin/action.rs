@@ -39,6 +39,7 @@ impl Action {
             | Action::SetMinimumBalance(_)
             | Action::SetStake(_)
             | Action::SetBlocks(_)
+            | Action::SetDisputeOutage(_)
             | Action::SetPowerPolicy(_)
             | Action::Money { .. }
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
@@ -70,6 +71,7 @@ impl Action {
             | Action::SetMinimumBalance(_)
             | Action::SetStake(_)
             | Action::SetPowerPolicy(_)
+            | Action::SetDisputeOutage(_)
             | Action::SetDisagreement { .. } => Ok(()),
             Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
             Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
@@ -167,6 +169,11 @@ impl Action {
                     [0; 20],
                     format!("Each offered machine requires a deposit of {} MAI.", InMai(*amount)),
                 );
+            }
+            Action::SetDisputeOutage(outage_s) => {
+                state.disputes.set_outage_s(*outage_s);
+                let text = format!("A party to a new dispute may be offline for {outage_s} s.");
+                ctx.event("policy.dispute_outage", [0; 20], text);
             }
             Action::SetBlocks(policy) => {
                 blocks::policy::set(state, *policy);

@@ -15,15 +15,17 @@
 //! When a machine's proof is rejected, its locked pay under all agreements is refunded to the
 //! buyers.
 //!
+//! While a machine is a party to a dispute, all its pay from that job's buyer stays locked.
+//!
 //! The rental of a verified program has no periods (`agreements/contingent.rs`).
 
 use super::{change, contingent, periods};
 use crate::{
     context::Context,
-    earning,
+    disputes, earning,
     effect::Reference,
     ids::{AccountId, AgreementId, MachineId},
-    ledger::orders::{self, Parties},
+    ledger::orders::{self, Parties, PaymentSource},
     money::{InMai, Money},
     rewards,
     rows::agreements::{AgreementRow, Earning},
@@ -96,9 +98,8 @@ pub(super) fn begin(
     periods::next_ms(state, now_ms).filter(|_| !state.agreements.contingent.contains(&agreement))
 }
 
-/// Returns whether an agreement's pay is locked on the seller's account before it is paid out.
-fn locks_pay(state: &State, agreement: AgreementId) -> bool {
-    periods::window_ms(state).is_some() || state.agreements.contingent.contains(&agreement)
+fn is_disputed(state: &State, agreement: AgreementId) -> bool {
+    state.agreements.get(&agreement).is_some_and(|row| disputes::views::locks_pay(state, row))
 }
 
 /// Ends a pay period of a running agreement: releases the previously locked pay and locks the new
@@ -111,24 +112,29 @@ pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: Agreeme
     let before =
         row.price_per_hour.rent_rounded_up(row.locked_ms).unwrap_or(earned).at_most(earned);
     let pay = before.saturating_sub(row.paid);
-    lock(state, ctx, agreement, earned);
-    release(state, ctx, agreement, pay);
+    lock(state, ctx, agreement, earned, PaymentSource::Locked);
+    if !is_disputed(state, agreement) {
+        release(state, ctx, agreement, pay, PaymentSource::Locked);
+    }
     change(state, agreement, |row| (row.locked_ms, row.pay_ms) = (earned_ms, next_ms));
 }
 
 /// Settles an agreement that has just closed with total earnings `earned`. The unpaid part is
 /// locked, or paid at once if there is no dispute window.
 pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
-    lock(state, ctx, agreement, earned);
-    let recheck_ms = contingent::is_undecided(state, agreement).then_some(UNDECIDED_RECHECK_MS);
-    match periods::window_ms(state).or(recheck_ms) {
+    let is_undecided = contingent::is_undecided(state, agreement) || is_disputed(state, agreement);
+    let window_ms = periods::window_ms(state).or(is_undecided.then_some(UNDECIDED_RECHECK_MS));
+    let is_locked = window_ms.is_some() || state.agreements.contingent.contains(&agreement);
+    let source = if is_locked { PaymentSource::Locked } else { PaymentSource::Hold };
+    lock(state, ctx, agreement, earned, source);
+    match window_ms {
         Some(window_ms) => {
             let due_ms = ctx.now_ms.saturating_add(window_ms);
             change(state, agreement, |row| {
                 row.pay_ms = Some(due_ms).filter(|_| !row.locked.is_zero())
             });
         }
-        None => pay_all(state, ctx, agreement),
+        None => pay_all(state, ctx, agreement, source),
     }
     remove_if_settled(state, agreement);
 }
@@ -136,14 +142,15 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
 /// Pays out the locked amount when the dispute window of a closed agreement ends.
 pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let closed_ms = state.agreements.get(&agreement).map_or(0, |row| row.closed_ms);
-    if contingent::is_undecided(state, agreement)
-        && ctx.now_ms.saturating_sub(closed_ms) < UNDECIDED_MS_MAX
+    if is_disputed(state, agreement)
+        || contingent::is_undecided(state, agreement)
+            && ctx.now_ms.saturating_sub(closed_ms) < UNDECIDED_MS_MAX
     {
         let due_ms = ctx.now_ms.saturating_add(UNDECIDED_RECHECK_MS);
         return change(state, agreement, |row| row.pay_ms = Some(due_ms));
     }
     change(state, agreement, |row| row.pay_ms = None);
-    pay_all(state, ctx, agreement);
+    pay_all(state, ctx, agreement, PaymentSource::Locked);
     remove_if_settled(state, agreement);
 }
 
@@ -185,32 +192,39 @@ pub(super) fn refund_locked(state: &mut State, ctx: &mut Context, agreement: Agr
 
 /// Sets the amount locked on the seller's account so that paid and locked funds total `earned`. The
 /// amount can shrink if the machine turns out to have been offline when pay was last locked.
-fn lock(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
+fn lock(
+    state: &mut State,
+    ctx: &mut Context,
+    agreement: AgreementId,
+    earned: Money,
+    source: PaymentSource,
+) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, before, locked) = (row.parties(), row.locked, earned.saturating_sub(row.paid));
     // Without a dispute window nothing is locked, and payments come directly from the buyer's hold.
-    if locks_pay(state, agreement) {
+    if matches!(source, PaymentSource::Locked) {
         orders::lock(state, ctx, parties, before, locked);
     }
     change(state, agreement, |row| row.locked = locked);
 }
 
-fn pay_all(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
+fn pay_all(state: &mut State, ctx: &mut Context, agreement: AgreementId, from: PaymentSource) {
     let locked = state.agreements.rows.get(&agreement).map_or(Money::ZERO, |row| row.locked);
-    release(state, ctx, agreement, locked);
+    release(state, ctx, agreement, locked, from);
 }
 
 /// Pays out `amount` of the locked pay and charges the fee on it.
-fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount: Money) {
+fn release(
+    state: &mut State,
+    ctx: &mut Context,
+    agreement: AgreementId,
+    amount: Money,
+    from: PaymentSource,
+) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, machine) = (row.parties(), row.machine);
     let paid = row.paid.checked_add(amount).unwrap_or(Money::MAX);
     let fee = row.fee_on(paid).saturating_sub(row.fees);
-    let from = if locks_pay(state, agreement) {
-        orders::PaymentSource::Locked
-    } else {
-        orders::PaymentSource::Hold
-    };
     change(state, agreement, |row| {
         row.locked = row.locked.saturating_sub(amount);
         row.paid = paid;

@@ -1,7 +1,7 @@
 //! The table of rental agreements.
 
 use crate::{
-    ids::AgreementId,
+    ids::{AgreementId, JobId},
     keyed::Keyed,
     part::subsystem,
     rows::{agreements::AgreementRow, reruns::ContingentRental},
@@ -20,6 +20,11 @@ subsystem! {
 impl Agreements {
     pub(crate) fn get(&self, agreement: &AgreementId) -> Option<&AgreementRow> {
         self.rows.get(agreement)
+    }
+
+    /// Returns the verified program for which a rental works exclusively, if there is one.
+    pub(crate) fn exclusive_job(&self, agreement: AgreementId) -> Option<JobId> {
+        self.contingent.get(&agreement).map(|rental| rental.job)
     }
 
     /// Returns the table for direct modification by tests.

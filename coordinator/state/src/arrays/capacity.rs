@@ -2,7 +2,7 @@
 
 use super::{parallel_leases, returns, submit::ARCH_BYTES_MAX};
 use crate::{
-    command::arrays::{DeclareCapacity, DeclareRoom},
+    command::arrays::{Abilities, DeclareCapacity, DeclareRoom},
     context::Context,
     ids::{JobId, MachineId},
     machines::pause::set_by_worker,
@@ -64,7 +64,9 @@ pub(crate) fn declare_capacity(
     let features_changed = state.machines.set_features(machine, features);
     let step_sync_changed = state.machines.set_step_sync(machine, cmd.step_sync);
     let decoders_changed = state.machines.set_decoder_features(machine, cmd.decoder_features);
-    let abilities_changed = state.machines.set_abilities(machine, cmd.abilities);
+    // A machine could otherwise escape a conviction by posing as an older worker.
+    let abilities = cmd.abilities.with(Abilities::DISPUTES, state.plays_disputes(machine));
+    let abilities_changed = state.machines.set_abilities(machine, abilities);
     let changes = [features_changed, step_sync_changed, decoders_changed, abilities_changed];
     if allowed != cmd.programs || changes.contains(&true) {
         state.machines.set_programs(&machine, cmd.programs);

@@ -20,6 +20,7 @@ use super::{
     lost_leases, parallel_leases, pools, remaining,
 };
 use crate::{
+    catalog::royalties,
     context::Context,
     ids::{JobId, MachineId},
     invariants::ensure,
@@ -95,11 +96,12 @@ pub(crate) fn machine_lost(
     for ((job, attempt), had_started) in held {
         // The end of one lease of a gang ends all of them.
         let Some(lease) = state.arrays.leases.get(&(job, attempt)) else { continue };
-        let away_s = state.away_s(job);
+        let (away_s, is_ending) = (state.away_s(job), lease.ends_ms().is_some());
+        royalties::on_host_lost(state, job);
         // Tasks that are in their grace period would not be resumed, but may still be saved.
         if may_return
             && away_s > 0
-            && (lease.ends_ms().is_none() || state.has_final_save(job))
+            && (!is_ending || state.has_final_save(job))
             && !is_injected(InjectedBug::OutageEndsTasks)
         {
             let until_ms = after(ctx.now_ms, away_s.into());

@@ -200,7 +200,7 @@ fn record_report(state: &mut State, now_ms: u64, machine: MachineId, cmd: &Block
         reported_ms: now_ms,
     };
     state.arrays.reports.insert((job, cmd.first), report);
-    royalties::on_reported(state, cmd);
+    royalties::on_reported(state, machine, cmd);
     let Some(row) = state.arrays.rows.get_mut(&job) else { return };
     row.done = row.done.saturating_add(tasks);
     row.failed = row.failed.saturating_add(cmd.failed);
@@ -240,6 +240,7 @@ pub(crate) fn lease_failed(
         return trials::program_failed(state, ctx, machine, cmd);
     }
     if cmd.reason == FailureReason::Crashed {
+        royalties::on_host_lost(state, job);
         lost_leases::crashed(state, ctx, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
         return Outcome::DONE;

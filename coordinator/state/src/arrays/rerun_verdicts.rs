@@ -1,10 +1,13 @@
 //! The verdicts on the reruns of a verified program (`arrays/reruns.rs`), and their consequences.
 //!
-//! | outcome | ordinary program | virtual machine |
+//! A majority of the coordinators compares each rerun. If it differs in the virtual machine, they replay
+//! the task themselves. A vote decides about native programs and about tasks that are too long for that:
+//!
+//! | outcome | native program | virtual machine |
 //! |---|---|---|
-//! | One machine differs from two others. | It loses its results and its pay for the job. | It also loses its deposit. |
+//! | One machine differs from two others. | It loses its results and its pay for the job. | The same. |
 //! | Three machines differ. | The job is not reproducible. | Another machine breaks the tie. |
-//! | Two differ, and there is no third. | The job is not reproducible. | The job is not reproducible. |
+//! | Two differ, and there is no third. | The job is not reproducible. | The same. |
 
 use super::{lease, reruns, verdicts, verification};
 use crate::{
@@ -12,12 +15,19 @@ use crate::{
     closing::CloseReason,
     command::verification::{AnswerFinding, RerunCompared, RerunFinding},
     context::Context,
-    ids::{AgreementId, JobId, MachineId},
+    disputes::{
+        claims, opening, quorum,
+        vote::{self, Ballot, Poll, Referee, Tally},
+    },
+    ids::{AgreementId, JobId, MachineId, NodeId},
     outcome::Refusal,
-    rows::verification::{CheckVerdict, ProverStanding},
+    rows::{
+        disputes::Subject,
+        verification::{CheckVerdict, ProverStanding},
+    },
     state::State,
 };
-use matrixai_protocol::reruns::TrackRecord;
+use matrixai_protocol::reruns::{REPLAYED_FUEL_MAX, TrackRecord};
 
 /// Queues a verifier's rerun for its comparison, or notes that the verifier has failed.
 pub(super) fn on_finding(
@@ -35,10 +45,11 @@ pub(super) fn on_finding(
     }
 }
 
-/// Applies a coordinator's comparison. Refuses one whose rerun no longer waits for it.
+/// Counts a coordinator's comparison, and applies it once a majority has the same. Refuses one whose rerun no longer waits for it.
 pub(super) fn judge(
     state: &mut State,
     ctx: &mut Context,
+    node: NodeId,
     cmd: &RerunCompared,
 ) -> Result<(), Refusal> {
     let key @ (job, _) = (cmd.job, cmd.check);
@@ -46,6 +57,11 @@ pub(super) fn judge(
     let is_current = state.arrays.checks.get(&key).is_some_and(|of| of.attempt == cmd.attempt);
     let rerun = state.arrays.comparisons.get(&key).copied().filter(|_| is_current);
     let rerun @ (verifier, _) = rerun.ok_or(Refusal::StaleAttempt)?;
+    let mut findings = state.arrays.findings.get(&key).cloned().unwrap_or_default();
+    if quorum::add(state, &mut findings, node, &(cmd.finding, cmd.fuel))?.is_none() {
+        state.arrays.findings.insert(key, findings);
+        return Ok(());
+    }
     // A cancelled job has given up its rentals, so a verdict could no longer refund their pay.
     if reruns::is_abandoned(state, job) {
         give_up(state, ctx, key);
@@ -54,39 +70,72 @@ pub(super) fn judge(
     let is_credible = !verification::is_rejected(state, job, verifier);
     let Some(check) = verification::vacate(state, ctx, key) else { return Ok(()) };
     let (prover, dissenter) = (check.prover(), check.dissent.map(|(machine, _)| machine));
-    match (cmd.finding, dissenter) {
-        (RerunFinding::BadOriginal, _) => {
+    let (report, task, subject) = (check.commitment, check.task, Subject::Check(cmd.check));
+    let (ballot, dissenter) = match cmd.finding {
+        RerunFinding::BadOriginal => {
             // The coordinators may have lost the records, so the machine keeps its deposit.
             let reason = "its task records are missing or do not match its report";
             dismiss(state, ctx, job, prover, reruns::is_paid(state, job, prover), reason);
+            return Ok(());
         }
-        _ if !is_credible => {}
-        (RerunFinding::Confirms | RerunFinding::ConfirmsBoth, _) => {
+        _ if !is_credible => return Ok(()),
+        RerunFinding::BadRerun => {
+            check.failed.push(verifier);
+            return Ok(());
+        }
+        RerunFinding::Confirms => (Ballot::Confirms, dissenter),
+        RerunFinding::ConfirmsBoth => (Ballot::Confirms, None),
+        RerunFinding::ConfirmsDissent => (Ballot::Seconds, dissenter),
+        RerunFinding::Differs => (Ballot::Differs, dissenter),
+    };
+    let referee = if is_exact { Referee::Replay } else { Referee::None };
+    let tally = vote::tally(
+        state,
+        &Poll { job, subject, accused: prover, dissenter, verifier, referee },
+        ballot,
+    );
+    let Some(check) = state.arrays.checks.get_mut(&key) else { return Ok(()) };
+    match tally {
+        Tally::Confirmed(outvoted) => {
             verdicts::decide(state, ctx, key, CheckVerdict::Equal, Some(verifier));
             contingent::credit(state, job, verifier, cmd.fuel);
             update_record(state, (prover, reruns::is_paid(state, job, prover)), |record| {
                 record.confirmed = record.confirmed.saturating_add(1);
             });
-            if let Some(dissenter) = dissenter.filter(|_| cmd.finding == RerunFinding::Confirms) {
-                outvote(state, ctx, (job, prover), dissenter, is_exact);
+            outvoted
+                .into_iter()
+                .for_each(|dissenter| outvote(state, ctx, (job, prover), dissenter));
+        }
+        Tally::Refuted => {
+            verdicts::decide(state, ctx, key, CheckVerdict::Rejected, Some(verifier));
+            dissenter
+                .into_iter()
+                .chain([verifier])
+                .for_each(|machine| contingent::credit(state, job, machine, cmd.fuel));
+            outvote(state, ctx, (job, prover), prover);
+        }
+        Tally::Contested { challenges } => {
+            check.failed.extend(dissenter);
+            check.dissent = Some(rerun);
+            if challenges {
+                // The verifier keeps this pay only if it wins.
+                contingent::credit(state, job, verifier, cmd.fuel.min(REPLAYED_FUEL_MAX));
+                opening::challenge(
+                    state,
+                    ctx,
+                    subject,
+                    claims::task(state, job, (&report, task), Some(rerun)),
+                    verifier,
+                );
+            } else {
+                let text = format!(
+                    "Machines {prover} and {verifier} differ on task {task} of job {job}; a third will decide."
+                );
+                ctx.event("job.disputed", job, text);
             }
         }
-        (RerunFinding::ConfirmsDissent, Some(dissenter)) => {
-            verdicts::decide(state, ctx, key, CheckVerdict::Rejected, Some(verifier));
-            contingent::credit(state, job, verifier, cmd.fuel);
-            contingent::credit(state, job, dissenter, cmd.fuel);
-            outvote(state, ctx, (job, prover), prover, is_exact);
-        }
-        (RerunFinding::Differs | RerunFinding::ConfirmsDissent, None) => {
-            check.dissent = Some(rerun);
-            let text = format!(
-                "Machines {prover} and {verifier} differ on task {} of job {job}; a third will decide.",
-                check.task
-            );
-            ctx.event("job.disputed", job, text);
-        }
-        (RerunFinding::Differs, Some(_)) if !is_exact => give_up(state, ctx, key),
-        (RerunFinding::Differs | RerunFinding::BadRerun, _) => check.failed.push(verifier),
+        Tally::Split if !is_exact => give_up(state, ctx, key),
+        Tally::Split | Tally::Defended(_) => check.failed.push(verifier),
     }
     Ok(())
 }
@@ -116,26 +165,21 @@ pub(super) fn end_spent_rentals(state: &mut State, ctx: &mut Context, job: JobId
     }
 }
 
-/// Punishes the machine that differs from two others on a task of `prover`. Money is at stake only
+/// Dismisses the machine that differs from two others on a task of `prover`. Money is at stake only
 /// if all three are rented, because a buyer controls the machines that it owns or borrows.
 fn outvote(
     state: &mut State,
     ctx: &mut Context,
     (job, prover): (JobId, MachineId),
     machine: MachineId,
-    is_exact: bool,
 ) {
     let reason = "its result differs from what two other machines computed";
-    let is_paid = reruns::is_paid(state, job, prover);
-    if is_exact && is_paid {
-        verdicts::convict(state, ctx, job, machine, reason);
-    }
-    dismiss(state, ctx, job, machine, is_paid, reason);
+    dismiss(state, ctx, job, machine, reruns::is_paid(state, job, prover), reason);
 }
 
 /// Discards a machine's results and, if `is_paid`, its pay under the job's own rentals. Any other
 /// rental stays paid, because the buyer could use it for other work at the same time.
-fn dismiss(
+pub(super) fn dismiss(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,

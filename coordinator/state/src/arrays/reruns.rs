@@ -3,9 +3,9 @@
 //! have their own verdicts (`arrays/rerun_verdicts.rs`).
 //!
 //! ```text
-//! report ─ beacon → sampled → elected ─ rerun is stored → a coordinator compares ─┬→ equal
-//!                                ↑                                                └→ differs
-//!                                └───────────── a third owner breaks the tie ──────────┘
+//! report ─ beacon → sampled → elected ─ rerun is stored → the coordinators compare ─┬→ equal
+//!                                ↑                                                  └→ differs
+//!                                └───── they replay the task, or a third owner votes ────┘
 //! ```
 //! No machine can read another's results, and the buyer reads them only after the last verdict.
 
@@ -29,7 +29,7 @@ use matrixai_protocol::{
 /// The time after which a check for which no machine is eligible is given up, in seconds.
 const VERIFIER_WAIT_S: u32 = 10;
 
-/// A rerun that a coordinator has to compare with the earlier results of its task.
+/// A rerun that the coordinators have to compare with the earlier results of its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Comparison {
     /// The verified program.
@@ -200,7 +200,7 @@ pub(super) fn sample(
 
 /// Returns whether the checks of a machine's results can cost money. That holds for every prover
 /// except one that a verified program uses without renting it.
-pub(super) fn is_paid(state: &State, job: JobId, prover: MachineId) -> bool {
+pub(crate) fn is_paid(state: &State, job: JobId, prover: MachineId) -> bool {
     state.arrays.rerun_provers.get(&(job, prover)).and_then(|of| of.is_rented) != Some(false)
 }
 

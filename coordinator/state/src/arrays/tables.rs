@@ -1,7 +1,8 @@
 //! The tables of array jobs and of the machines that run them.
 
 use crate::{
-    ids::{AccountId, AgreementId, Hash, JobId, MachineId},
+    command::verification::RerunFinding,
+    ids::{AccountId, AgreementId, Hash, JobId, MachineId, NodeId},
     part::subsystem,
     rows::arrays::{
         ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow,
@@ -96,6 +97,8 @@ subsystem! {
         pub(super) rerun_provers: Table<(JobId, MachineId), RerunProver, 64> = "rerun_provers",
         /// The reruns that wait for a coordinator's comparison, with their machines and records.
         pub(super) comparisons: Table<(JobId, u32), (MachineId, Hash), 64> = "comparisons",
+        /// Each coordinator's finding on those reruns, with the fuel of the rerun.
+        pub(super) findings: Table<(JobId, u32), Vec<(NodeId, (RerunFinding, u64))>, 16> = "comparison_findings",
         /// The job and the machine whose results each vault of withheld artifacts holds.
         pub(super) withheld: Table<Vault, (JobId, MachineId), 64> = "withheld",
         /// The track records of machines, by whether the machine was rented. Jobs of its own owner
@@ -124,6 +127,25 @@ impl Arrays {
     /// Returns whether the job has a lease with this fencing token.
     pub(crate) fn has_lease(&self, job: JobId, attempt: u32) -> bool {
         self.leases.contains(&(job, attempt))
+    }
+
+    /// Returns a machine's measured speed in a job, or 0 if it has none.
+    pub(crate) fn speed(&self, job: JobId, machine: MachineId) -> u64 {
+        self.members.get(&(job, machine)).map_or(0, |member| member.speed)
+    }
+
+    /// Returns the report that contains a task of a job whose chunks have one task each.
+    pub(crate) fn commitment(&self, job: JobId, task: u32) -> Option<AnswerCommitment> {
+        let (&(of, first), report) = self.reports.at_or_before(&(job, task))?;
+        let ReportRow { machine, count, root, records, .. } = *report;
+        let contains = of == job && task.saturating_sub(first) < count;
+        contains.then_some(AnswerCommitment {
+            prover: machine.0,
+            first,
+            count,
+            root,
+            evidence: records?,
+        })
     }
 
     /// Returns the free memory that a machine has reported, in bytes.

@@ -4,18 +4,20 @@
 //!
 //! ```text
 //! report ─ R after it → sampled ─┬→ elected ─ finding → equal
-//! signed receipt, from the buyer ┘     ↑         └→ contradicted ─ third owner → one is convicted
+//! signed receipt, from the buyer ┘     ↑         └→ contradicted → a dispute, or a vote
 //!                                      └─ the verifier fails, leaves or is late
 //! ```
 
 use crate::{
     beacon,
+    catalog::royalties,
     command::arrays::BlocksDone,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
     invariants::ensure,
     rows::{
         arrays::ArrayState,
+        disputes::Subject,
         time::Timer,
         verification::{AnswerCheck, ProverStanding, VerificationRow},
     },
@@ -48,8 +50,7 @@ impl State {
     /// Returns the open checks of a job for which no machine is eligible.
     pub fn waiting_checks(&self, job: JobId) -> impl Iterator<Item = &AnswerCheck> {
         let numbers = open_checks(self, job).take(ELECTED_MAX);
-        let numbers =
-            numbers.filter(move |number| !self.arrays.comparisons.contains(&(job, *number)));
+        let numbers = numbers.filter(move |number| !is_with_coordinators(self, (job, *number)));
         let checks = numbers.filter_map(move |number| self.arrays.checks.get(&(job, number)));
         checks.filter(|check| check.verifier.is_none())
     }
@@ -75,12 +76,19 @@ pub(super) fn configure(state: &mut State, job: JobId, terms: VerificationTerms,
     state.arrays.verifications.insert(job, row);
 }
 
-/// Returns whether a job has answers that may still be sampled, or checks without a verdict.
+/// Returns whether a job has answers that may still be sampled, or checks or disputes without a
+/// verdict.
 pub(super) fn is_pending(state: &State, job: JobId) -> bool {
     state.verification(job).is_some_and(|row| {
         let mut unsampled = state.arrays.unsampled.range((job, 0, 0)..=(job, u64::MAX, u32::MAX));
-        row.open > 0 || unsampled.next().is_some()
+        row.open > 0 || unsampled.next().is_some() || state.disputes.delay(job)
     })
+}
+
+/// Returns whether a check waits for a comparison or for a dispute, and so needs no verifier.
+pub(super) fn is_with_coordinators(state: &State, key @ (job, number): (JobId, u32)) -> bool {
+    state.arrays.comparisons.contains(&key)
+        || state.disputes.is_pending(job, Subject::Check(number))
 }
 
 /// Returns whether a closed job keeps its rentals for the sake of its checks. A machine can make a
@@ -166,6 +174,14 @@ fn waiting_end_ms(row: &VerificationRow, now_ms: u64) -> u64 {
     now_ms.saturating_add(u64::from(row.terms.verifier_wait_s).saturating_mul(1_000))
 }
 
+/// Restarts the time for which a check without a verifier waits for one.
+pub(super) fn renew(state: &mut State, now_ms: u64, key: (JobId, u32)) {
+    let row = state.arrays.verifications.get(&key.0);
+    if let Some((row, check)) = row.zip(state.arrays.checks.get_mut(&key)) {
+        check.due_ms = check.due_ms.max(waiting_end_ms(row, now_ms));
+    }
+}
+
 /// Takes a check away from its verifier or from the comparison, and returns the check.
 pub(super) fn vacate<'a>(
     state: &'a mut State,
@@ -175,6 +191,7 @@ pub(super) fn vacate<'a>(
     let due_ms = waiting_end_ms(state.arrays.verifications.get(&job)?, ctx.now_ms);
     let check = state.arrays.checks.get_mut(&(job, number))?;
     if state.arrays.comparisons.remove(&(job, number)).is_some() {
+        state.arrays.findings.remove(&(job, number));
         check.due_ms = due_ms;
     }
     if let Some(verifier) = check.verifier.take() {
@@ -224,7 +241,8 @@ pub(super) fn check(state: &State) -> Result<(), String> {
                 || format!("check {number} of job {job} has an unlisted or involved verifier"),
             )?;
         }
-        if row.is_serving {
+        // The buyer of a listing can have answers checked after their job has completed.
+        if row.is_serving || royalties::are_settled(state, *job) {
             continue;
         }
         let mut reports = state.array_reports(*job, 0);

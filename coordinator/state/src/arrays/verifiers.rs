@@ -12,24 +12,29 @@ use super::{
     verification::{self, ELECTED_MAX},
 };
 use crate::{
-    agreements::contingent,
+    agreements::{contingent, periods},
     assignments::{Assignment, Task},
+    catalog::royalties,
     command::{
         arrays::Abilities,
         verification::{AnswerChecked, RerunCompared, SampleAnswer},
     },
     context::Context,
-    ids::{AccountId, JobId, MachineId},
+    disputes::vote,
+    ids::{AccountId, JobId, MachineId, NodeId},
     market::attributes::{MachineRows, OfferRows},
     outcome::{Detail, Outcome, Refusal},
     rows::{
         arrays::expected_ms,
+        disputes::Subject,
         machines::MachineRow,
         verification::{AnswerCheck, ProverStanding},
     },
     state::State,
 };
-use matrixai_protocol::{blocks::is_signed, training::verifier_draw};
+use matrixai_protocol::{
+    blocks::is_signed, training::verifier_draw, verification::AnswerCommitment,
+};
 
 /// The maximum number of open checks of a serving job.
 const SERVING_OPEN_MAX: u32 = 4_096;
@@ -119,11 +124,8 @@ pub(crate) fn sample(
     if row.open >= SERVING_OPEN_MAX {
         return bad("the job has 4,096 open checks, which is the maximum");
     }
-    let statement = cmd.commitment.statement(&state.cluster_id, &job.0);
-    let signer =
-        state.machines.get(&prover).filter(|_| state.arrays.members.contains(&(job, prover)));
-    if !signer.is_some_and(|machine| is_signed(&machine.key, &statement, &cmd.signature)) {
-        return bad("no machine of this job has signed the commitment");
+    if let Err(refusal) = check_receipt(state, job, cmd) {
+        return refusal.into();
     }
     if !verification::is_rejected(state, job, prover) {
         let beacon = state.beats.newest().r;
@@ -131,6 +133,51 @@ pub(crate) fn sample(
         advance(state, ctx, job);
     }
     Outcome::DONE
+}
+
+/// Checks that a machine of a job has signed the commitment to a streamed answer.
+pub(crate) fn check_receipt(state: &State, job: JobId, cmd: &SampleAnswer) -> Result<(), Refusal> {
+    let (prover, statement) =
+        (MachineId(cmd.commitment.prover), cmd.commitment.statement(&state.cluster_id, &job.0));
+    let signer =
+        state.machines.get(&prover).filter(|_| state.arrays.members.contains(&(job, prover)));
+    if signer.is_some_and(|machine| is_signed(&machine.key, &statement, &cmd.signature)) {
+        Ok(())
+    } else {
+        Err(Refusal::BadArray(Detail::new("no machine of this job has signed the commitment")))
+    }
+}
+
+/// Opens a check of an answer of a listed model for its buyer, who has no weights to play with. A host
+/// that the buyer rents does the check, and challenges the answer if it differs.
+pub(crate) fn ask_another_host(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    answer @ (commitment, _): (AnswerCommitment, u32),
+) -> Result<Outcome, Refusal> {
+    let cannot = |reason| Err(Refusal::CannotDispute(Detail::new(reason)));
+    let (array, row) =
+        state.arrays.rows.get(&job).zip(state.verification(job)).ok_or(Refusal::UnknownJob)?;
+    if state.reruns(job).is_some() {
+        return cannot("the buyer of an application cannot run it");
+    }
+    if !royalties::are_settled(state, job)
+        || ctx.now_ms.saturating_sub(array.closed_ms) > periods::dispute_ms(state)
+    {
+        return cannot("the job has not ended, or its dispute period has");
+    }
+    if row.open >= SERVING_OPEN_MAX
+        || verification::is_rejected(state, job, MachineId(commitment.prover))
+    {
+        return cannot(
+            "the job has 4,096 open checks, or the machine's results have already been rejected",
+        );
+    }
+    let (memory_bytes, beacon) = (array.spec.memory_bytes, state.beats.newest().r);
+    verification::open(state, ctx.now_ms, job, answer, memory_bytes, beacon);
+    advance(state, ctx, job);
+    Ok(Outcome::DONE)
 }
 
 /// Handles a verifier's finding. Refuses a machine that is not the check's current verifier.
@@ -160,8 +207,13 @@ pub(crate) fn checked(
 }
 
 /// Handles a coordinator's comparison of a rerun.
-pub(crate) fn compared(state: &mut State, ctx: &mut Context, cmd: &RerunCompared) -> Outcome {
-    rerun_verdicts::judge(state, ctx, cmd).map_or_else(Outcome::from, |()| {
+pub(crate) fn compared(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    cmd: &RerunCompared,
+) -> Outcome {
+    rerun_verdicts::judge(state, ctx, node, cmd).map_or_else(Outcome::from, |()| {
         advance(state, ctx, cmd.job);
         Outcome::DONE
     })
@@ -177,6 +229,9 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let mut available = candidates(state, job, buyer);
     for number in numbers {
+        if state.disputes.is_pending(job, Subject::Check(number)) {
+            continue;
+        }
         if !reruns::is_abandoned(state, job)
             && keep_or_elect(state, ctx, (job, number), &available).is_ok()
         {
@@ -291,7 +346,7 @@ fn keep_or_elect(
 
 /// Draws one of the eligible machines with the best record. Owners that have not failed this check
 /// come first, so that one owner's machines cannot use up its elections. Machines that were never
-/// late come next, so that a silent one delays the job only once.
+/// late come next, so that a silent one delays the job only once, and then those that play.
 fn draw_verifier(
     state: &State,
     check: &AnswerCheck,
@@ -306,17 +361,22 @@ fn draw_verifier(
         .collect();
     // If no pay is at stake, a machine of the same owner is better than no verifier.
     let is_paid = reruns::is_paid(state, job, check.prover());
+    let is_game = state.reruns(job).is_none()
+        && vote::is_immune(state, job, Subject::Check(number), check.prover());
+    let needs_player = is_game && check.dissent.is_some();
     let eligible = available.iter().filter(|machine| {
         (!is_paid || machine.is_rented && !involved.contains(&machine.owner))
             && check.involved().all(|other| other != machine.id)
             && !check.failed.contains(&machine.id)
             && machine.ram_bytes >= check.memory_bytes
+            && (!needs_player || state.plays_disputes(machine.id))
     });
     let rank = |machine: &Candidate| {
         (
             involved.contains(&machine.owner),
             failed_owners.contains(&machine.owner),
             machine.was_late,
+            is_game && !state.plays_disputes(machine.id),
         )
     };
     let best = eligible.clone().map(rank).min()?;
@@ -362,6 +422,7 @@ pub(crate) fn assignments(state: &State, machine: &MachineRow) -> Vec<Assignment
             streamed: state.verification(job)?.is_serving,
             decides: check.dissent.is_some(),
             listing: state.granted_listings(job).pop(),
+            tokens: state.claimed_tokens(job, &check.commitment),
         };
         let key = format!("answer/{job}/{number}/{}", check.attempt);
         Some(Assignment { key, deadline_ms: check.due_ms, task })

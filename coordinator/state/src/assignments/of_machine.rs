@@ -3,7 +3,7 @@
 use super::{Assignment, Reduction, Task, blocks, steps, uploads};
 use crate::{
     arrays::{self, grace, parallel_leases},
-    assignments,
+    assignments, disputes,
     ids::{AgreementId, JobId, MachineId, UnitId},
     leases,
     rows::{
@@ -21,7 +21,7 @@ impl State {
     /// several array leases with their return requests, or a set of drilling leases), as many
     /// reveals and row challenges as drilling leases may be queued, one reduction, one opening or
     /// upload per challenged segment, the checks and uploads of a step-synchronous job,
-    /// the checks of answers, one agreement to start, and the work for blocks.
+    /// the checks of answers, the moves in disputes, one agreement to start, and the work for blocks.
     pub fn assignments(&self, machine: MachineId) -> Vec<Assignment> {
         let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else {
             return Vec::new();
@@ -68,6 +68,7 @@ impl State {
             .chain(of_jobs)
             .chain(steps::alongside(self, row))
             .chain(arrays::verifiers::assignments(self, row))
+            .chain(disputes::views::assignments(self, row))
             .chain(blocks::assignments(self, row))
             .collect()
     }
@@ -172,9 +173,10 @@ impl State {
         }
         let Reduction { round, before, deltas } = self.reduction(job.id, job.round);
         let task = Task::Reduce { context: assignments::context(job)?, round, before, deltas };
-        // A language model's round is reduced again after a false delta was replaced, so the key
-        // includes the newest attempt.
-        let previous_round = job.spec.language().and(job.round.checked_sub(1));
+        // A round is reduced again after a false delta was replaced, so the key includes the newest
+        // attempt.
+        let replaces_deltas = job.spec.language().is_some() || self.is_refereed(job.id);
+        let previous_round = job.round.checked_sub(1).filter(|_| replaces_deltas);
         let newest = previous_round
             .and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
         let attempt = newest.map(|attempt| format!("/{attempt}")).unwrap_or_default();

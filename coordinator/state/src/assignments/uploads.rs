@@ -19,7 +19,9 @@ pub(super) fn assignments(state: &State, machine: MachineId, job: &JobRow) -> Ve
     if job.state != JobState::Verifying {
         return newest(state, machine, job).into_iter().collect();
     }
-    let waiting = state.replays_of(job.id).filter(|replay| replay.state == ReplayState::Waiting);
+    let waiting = state
+        .replays_of(job.id)
+        .filter(|replay| matches!(replay.state, ReplayState::Waiting | ReplayState::Disputed));
     waiting.filter_map(|replay| for_verifier(state, machine, job, replay)).collect()
 }
 
@@ -54,10 +56,10 @@ fn for_verifier(
     let (start, next) = (checkpoint(replay.round)?, checkpoint(replay.round.saturating_add(1))?);
     let start = (replay.round > 0).then_some(&start.model);
     let result = (replay.segment.saturating_add(1) == job.spec.segments()).then_some(&next.model);
-    let kept: Vec<Hash> = start.into_iter().chain(result).map(|made| made.weights).collect();
+    let mut kept: Vec<Hash> = start.into_iter().chain(result).map(|made| made.weights).collect();
     let mut passing = Vec::new();
     if next.sole_reducer.is_some() {
-        passing.extend(start.map(|made| made.momentum));
+        kept.extend(start.map(|made| made.momentum));
         passing.extend(state.tasks_of(job.id, replay.round).map(|(_, task)| task.delta));
     }
     if kept.is_empty() && passing.is_empty() {

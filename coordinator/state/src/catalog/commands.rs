@@ -27,8 +27,8 @@ pub(crate) fn apply(
         }
         CatalogCommand::Withdraw(name) => withdraw(state, ctx, signer, name),
         CatalogCommand::Buy(id) => buy(state, ctx, signer, id),
-        CatalogCommand::ReserveTokens(job, meter, allowance) => {
-            royalties::raise_allowance(state, ctx, signer, (job, meter), allowance)
+        CatalogCommand::ReserveTokens(job, meter, allowance, delivered) => {
+            royalties::raise_allowance(state, ctx, signer, (job, meter), (allowance, delivered))
         }
     }
 }

@@ -34,8 +34,7 @@ fn check_job(state: &State, job: JobId, row: &RoyaltyRow) -> Result<(), String> 
     let hold = state.hold(job).ok_or_else(|| format!("job {job} has reserved no royalties"))?;
     let is_final = state.arrays.get(&job).is_some_and(|array| array.state.closed())
         && state.array_leases(job).next().is_none()
-        && state.unsampled_reports(job) == 0
-        && state.verification(job).is_some_and(|checks| checks.open == 0 || checks.is_serving);
+        && state.unsampled_reports(job) == 0;
     ensure(hold.open || is_final, || format!("job {job} has paid its royalties too early"))?;
     let limit = royalties::total(state.listings_of(job), row.units_max);
     ensure(limit.is_some_and(|limit| limit <= hold.held), || {

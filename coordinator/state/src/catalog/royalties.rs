@@ -11,12 +11,12 @@ use crate::{
     command::arrays::{BlocksDone, SubmitArray},
     context::Context,
     effect::Cause,
-    ids::{AccountId, JobId, ListingId},
+    ids::{AccountId, JobId, ListingId, MachineId},
     ledger::job_holds,
     limits,
     money::Money,
     outcome::{Detail, Outcome, Refusal},
-    rows::catalog::{ListingKind, ListingRow, RoyaltyRow},
+    rows::catalog::{Delivery, ListingKind, ListingRow, RoyaltyRow},
     state::State,
 };
 use matrixai_proto::catalog::MeterId;
@@ -77,7 +77,7 @@ pub(super) fn raise_allowance(
     ctx: &mut Context,
     signer: AccountId,
     (job, meter): (JobId, MeterId),
-    allowance: u64,
+    (allowance, delivered): (u64, Option<u64>),
 ) -> Result<Outcome, Refusal> {
     let forbidden = |reason| Err(Refusal::ListingTerms(Detail::new(reason)));
     let array = state.arrays.get(&job).ok_or(Refusal::UnknownJob)?;
@@ -93,7 +93,11 @@ pub(super) fn raise_allowance(
     if state.meter(job).is_some_and(|first| first != meter) {
         return forbidden("the job's allowance belongs to an earlier run of its task");
     }
+    let earlier = state.catalog.deliveries.get(&job).copied().unwrap_or_default();
+    let delivery =
+        delivered.map(|tokens| Delivery { tokens: tokens.max(earlier.tokens), ..earlier });
     if allowance <= row.units_max {
+        delivery.map(|delivery| state.catalog.deliveries.insert(job, delivery));
         return Ok(Outcome::DONE);
     }
     // A server has no end, so it would otherwise outlast a withdrawal forever.
@@ -101,18 +105,38 @@ pub(super) fn raise_allowance(
     let held = total_with_fee(state.listings_of(job), allowance, row.fee_bp);
     job_holds::raise(state, ctx, job, held.ok_or(Refusal::InsufficientFunds)?)?;
     state.catalog.meters.insert(job, meter);
+    delivery.map(|delivery| {
+        state.catalog.deliveries.insert(job, Delivery { is_host_lost: false, ..delivery })
+    });
     state.catalog.royalties.insert(job, RoyaltyRow { units_max: allowance, ..row });
     Ok(Outcome::DONE)
 }
 
 /// Bills the tokens of a new report.
-pub(crate) fn on_reported(state: &mut State, report: &BlocksDone) {
+pub(crate) fn on_reported(state: &mut State, machine: MachineId, report: &BlocksDone) {
     if report.tokens > 0
         && let Some(row) = state.catalog.royalties.get_mut(&report.job)
     {
         row.tokens = row.tokens.saturating_add(report.tokens.into());
         state.catalog.tokens.insert((report.job, report.first), report.tokens);
+        if !state.is_serving(report.job) {
+            let key = (report.job, machine, report.first, report.root);
+            let earlier = state.catalog.claimed.get(&key).copied().unwrap_or(0);
+            state.catalog.claimed.insert(key, earlier.max(report.tokens));
+        }
     }
+}
+
+/// Notes that a machine has gone offline or crashed while it held a lease of a job.
+pub(crate) fn on_host_lost(state: &mut State, job: JobId) {
+    if let Some(delivery) = state.catalog.deliveries.get_mut(&job) {
+        delivery.is_host_lost = true;
+    }
+}
+
+/// Returns whether a job has royalties, and has paid them.
+pub(crate) fn are_settled(state: &State, job: JobId) -> bool {
+    state.royalties(job).is_some() && !are_reserved(state, job)
 }
 
 /// Stops billing the tokens of a report that is rejected or replaced.

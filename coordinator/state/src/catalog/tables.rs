@@ -1,9 +1,9 @@
 //! The tables of listings, purchases and royalties.
 
 use crate::{
-    ids::{AccountId, JobId, ListingId},
+    ids::{AccountId, Hash, JobId, ListingId, MachineId},
     part::subsystem,
-    rows::catalog::{ListingRow, RoyaltyRow},
+    rows::catalog::{Delivery, ListingRow, RoyaltyRow},
     table::Table,
 };
 use matrixai_proto::catalog::MeterId;
@@ -27,5 +27,9 @@ subsystem! {
         pub(super) trainable: Table<ListingId, (), 64> = "trainable_listings",
         /// The meter that may spend each serving job's allowance.
         pub(super) meters: Table<JobId, MeterId, 64> = "token_meters",
+        /// The most tokens that a machine has billed for the answers with this root and first task.
+        /// Checks and disputes need the number even after its report has been replaced.
+        pub(super) claimed: Table<(JobId, MachineId, u32, Hash), u64, 64> = "claimed_tokens",
+        pub(super) deliveries: Table<JobId, Delivery, 64> = "deliveries",
     }
 }

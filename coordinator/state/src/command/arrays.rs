@@ -346,6 +346,8 @@ impl Abilities {
     pub const MODELS_ON_GPU: Self = Self(8);
     /// The worker runs and reruns verified programs, including those of the virtual machine.
     pub const VERIFIED_PROGRAMS: Self = Self(16);
+    /// The worker plays in disputes. A machine cannot withdraw this ability.
+    pub const DISPUTES: Self = Self(32);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

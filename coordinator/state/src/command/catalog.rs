@@ -15,8 +15,9 @@ pub enum CatalogCommand {
     Withdraw(String),
     /// Pays for a listing that is sold for download.
     Buy(ListingId),
-    /// Raises the number of tokens that a meter of the signer's serving job may deliver.
-    ReserveTokens(JobId, MeterId, u64),
+    /// Raises the number of tokens that a meter of the signer's serving job may deliver, and
+    /// states how many it has delivered so far.
+    ReserveTokens(JobId, MeterId, u64, Option<u64>),
 }
 
 impl CatalogCommand {

@@ -1,7 +1,7 @@
 //! The commands that the members of a step-synchronous training job sign.
 
 use crate::{
-    ids::JobId,
+    ids::{JobId, NodeId},
     rows::steps::{SegmentResult, StepFingerprints},
 };
 use matrixai_protocol::steps::ShareOpening;
@@ -29,6 +29,8 @@ pub enum MemberReport {
         result: SegmentResult,
         /// Whether the member sent every share that the segment's records attribute to it.
         endorses: bool,
+        /// The coordinator that has signed the segment's records, and its signature.
+        signature: Option<(NodeId, [u8; 64])>,
         /// The claimed CPU time since the member's previous report, in microseconds.
         cpu_us: u64,
     },

@@ -2,6 +2,7 @@
 
 use crate::ids::{Hash, JobId};
 use matrixai_protocol::verification::{AnswerCommitment, AnswerOpening};
+use serde::{Deserialize, Serialize};
 
 /// Asks for a check of an answer that a machine has sent to the signer over a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +47,8 @@ pub enum AnswerFinding {
     Failed,
 }
 
-/// Reports a coordinator's comparison of a rerun with the earlier results of the same task.
+/// Reports a coordinator's comparison of a rerun with the earlier results of the same task. A
+/// majority of equal reports decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RerunCompared {
     /// The verified program.
@@ -62,7 +64,7 @@ pub struct RerunCompared {
 }
 
 /// The relation of a rerun to the original result, and to an earlier rerun that differed from it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RerunFinding {
     /// The rerun equals the original, and differs from the earlier rerun if there is one.
     Confirms,

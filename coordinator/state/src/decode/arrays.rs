@@ -199,6 +199,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::INFERENCE, c.streams && c.inference)
         .with(Abilities::MODELS_ON_GPU, c.models_on_gpu)
         .with(Abilities::VERIFIED_PROGRAMS, c.verified_programs)
+        .with(Abilities::DISPUTES, c.disputes)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -63,7 +63,7 @@ pub(super) fn buy(c: &v1::BuyListing) -> Result<CatalogCommand, Refusal> {
 
 pub(super) fn reserve_tokens(c: &v1::ReserveTokens) -> Result<CatalogCommand, Refusal> {
     let (job, meter) = (JobId(bytes("job", &c.job)?), bytes("meter", &c.meter)?);
-    Ok(CatalogCommand::ReserveTokens(job, meter, c.allowance))
+    Ok(CatalogCommand::ReserveTokens(job, meter, c.allowance, c.delivered))
 }
 
 pub(super) fn requested(wire: &v1::ListingUse) -> Result<RequestedListings, Refusal> {

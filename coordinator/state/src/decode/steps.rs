@@ -5,7 +5,7 @@ use crate::{
         Command,
         steps::{MemberReport, StepCommand},
     },
-    ids::{JobId, MachineId},
+    ids::{JobId, MachineId, NodeId},
     outcome::{Detail, Refusal},
     rows::steps::{SegmentResult, SegmentWork, StepFingerprints},
 };
@@ -33,7 +33,16 @@ pub(super) fn checkpoint_reached(wire: v1::CheckpointReached) -> Result<Command,
         contributions: wire.contributions.iter().map(work).collect::<Result<_, _>>()?,
     };
     let v1::CheckpointReached { round, endorses, cpu_us, .. } = wire;
-    let report = MemberReport::CheckpointReached { round, result, endorses, cpu_us };
+    let signature = wire
+        .signature
+        .map(|of| bytes("signature", &of.signature).map(|bytes| (NodeId(of.node), bytes)));
+    let report = MemberReport::CheckpointReached {
+        round,
+        result,
+        endorses,
+        signature: signature.transpose()?,
+        cpu_us,
+    };
     command(&wire.job, wire.attempt, report)
 }
 

@@ -150,6 +150,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             attempt: c.attempt,
             trace_root: array("trace_root", &c.trace_root)?,
             delta: array("delta", &c.delta)?,
+            false_delta: super::disputes::false_delta(c.false_delta.as_ref())?,
             first_correct: c.first_correct,
             last_correct: c.last_correct,
             validation_total: c.validation_total,
@@ -184,10 +185,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             },
             detail: c.detail,
             block: c.block,
-            false_delta: match c.false_delta {
-                Some(named) => Some((named.virtual_worker, array("false_delta", &named.delta)?)),
-                None => None,
-            },
+            false_delta: super::disputes::false_delta(c.false_delta.as_ref())?,
         }),
         Kind::Propose(c) => Command::Propose(Propose {
             action: action(
@@ -267,6 +265,9 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::SampleAnswer(c) => Command::SampleAnswer(super::verification::sample(&c)?.into()),
         Kind::AnswerChecked(c) => Command::AnswerChecked(super::verification::checked(&c)?.into()),
         Kind::RerunCompared(c) => Command::RerunCompared(super::verification::compared(&c)?),
+        Kind::OpenDispute(c) => super::disputes::open(&c)?,
+        Kind::PlayDispute(c) => super::disputes::play(&c)?,
+        Kind::JudgeDispute(c) => super::disputes::judge(c)?,
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => Command::ShowRows(ShowRows {
             unit: UnitId(array("unit", &c.unit)?),
@@ -377,6 +378,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
             })?)
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
+        Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
         Kind::SetBlocks(c) => {
             Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })
         }

@@ -1,7 +1,7 @@
 //! The check of all of the state's invariants. Tests and the simulator run it after each log entry.
 
 use crate::{
-    accounts, agreements, arrays, blocks, catalog, drilling, earning,
+    accounts, agreements, arrays, blocks, catalog, disputes, drilling, earning,
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
@@ -42,6 +42,7 @@ impl State {
         blocks::check::check(self)?;
         jobs::views::check(self)?;
         steps::invariants::check(self)?;
+        disputes::views::check(self)?;
         catalog::invariants::check(self)?;
         arrays::invariants::check(self)
     }
@@ -90,6 +91,12 @@ impl State {
                 let sum: &mut Money = held.entry(account).or_default();
                 *sum = sum.checked_add(amount).ok_or("holds overflow")?;
             }
+        }
+        for party in
+            self.disputes().filter(|row| row.verdict.is_none()).flat_map(|row| &row.parties)
+        {
+            let sum: &mut Money = held.entry(party.owner).or_default();
+            *sum = sum.checked_add(party.bond).ok_or("holds overflow")?;
         }
         for stake in self.stakes() {
             let sum: &mut Money = held.entry(stake.owner).or_default();

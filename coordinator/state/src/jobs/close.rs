@@ -5,6 +5,7 @@ use crate::{
     blocks::receipts,
     closing::CloseReason,
     context::Context,
+    disputes::turns,
     earning,
     ids::{JobId, MachineId},
     leases,
@@ -40,6 +41,7 @@ pub(crate) fn close(
     let members: Vec<MachineId> = row.members.iter().map(|member| member.machine).collect();
     let verifiers = state.replays_of(job).filter_map(|replay| replay.verifier);
     let busy: BTreeSet<MachineId> = members.iter().copied().chain(verifiers).collect();
+    turns::drop_all(state, ctx, job);
     reliability::job_closed(state, job);
     earning::job_closed(state, job);
     limits::closed(state, owner);

@@ -1,8 +1,6 @@
 //! Failures and timeouts of a training job's tasks.
 
-use super::{
-    DETAIL_BYTES_MAX, FAILURES_MAX, close, early, failures, false_deltas, language, reduce,
-};
+use super::{DETAIL_BYTES_MAX, FAILURES_MAX, early, failures, false_deltas, language, reduce};
 use crate::{
     closing::CloseReason,
     command::{FailureReason, TaskFailed},
@@ -33,16 +31,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
             early::end(state, ctx, job, JobState::Expired, CloseReason::Expired, text);
         }
         (JobState::Training, Stage::Reducing) if stage_over => on_reduce_due(state, ctx, job),
-        (JobState::Verifying, _) if stage_over => {
-            close::close(
-                state,
-                ctx,
-                job,
-                JobState::Failed,
-                CloseReason::Undecided,
-                "It was not verified in time.",
-            );
-        }
+        (JobState::Verifying, _) if stage_over => verdicts::refereed::on_deadline(state, ctx, job),
         (
             JobState::Waiting
             | JobState::Seeding

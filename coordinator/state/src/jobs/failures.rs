@@ -1,21 +1,21 @@
 //! Member failures in a training job. A failed member's unfinished virtual workers move to other
-//! members, and it rejoins in the next round. A member that was proven wrong is excluded
+//! members, and it rejoins in the next round. A member that has lost a dispute or a vote is excluded
 //! permanently.
 
 use super::{close::close, member_status, reduce, rounds};
 use crate::{
     closing::CloseReason,
     context::Context,
+    disputes::vote,
     ids::{JobId, MachineId},
     leases,
-    machines::presence,
     rows::{
         jobs::{JobRow, JobState, MemberStatus, Stage},
         machines::Lease,
         time::Timer,
     },
-    stakes::slash::{self, Fraud},
     state::State,
+    verdicts::replay_leases,
 };
 
 /// Advances a training job as far as possible: reactivates lost members if no active one is left,
@@ -126,16 +126,26 @@ pub(super) fn exclude(
     ctx.schedule_machine(machine);
 }
 
-/// Marks, slashes and suspends a machine that was proven wrong. Suspension takes away all of its
-/// leases, in all jobs.
-pub(crate) fn convict(
+/// Takes away a machine's pay for a job, and its leases in it. The caller must advance the job.
+pub(crate) fn dismiss(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+    member_status::mark_guilty(state, job, machine);
+    exclude(state, ctx, job, machine, MemberStatus::Guilty);
+    let leased = state.replays_of(job).filter(|replay| replay.verifier == Some(machine));
+    for (segment, attempt) in
+        leased.map(|replay| (replay.segment, replay.attempt)).collect::<Vec<_>>()
+    {
+        replay_leases::verifier_gone(state, ctx, job, segment, attempt);
+    }
+}
+
+/// Dismisses a machine that has lost a vote.
+pub(crate) fn outvote(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
     machine: MachineId,
     reason: &str,
 ) {
-    member_status::mark_guilty(state, job, machine);
-    slash::slash(state, ctx, machine, Fraud::Training(job));
-    presence::suspend(state, ctx, machine, reason);
+    vote::announce(ctx, job, machine, reason);
+    dismiss(state, ctx, job, machine);
 }

@@ -1,8 +1,7 @@
-//! Deltas of a language model that members find to be false during a reduction (protocol.md §2.8).
-//! Deltas are not stored on a quorum, so a member could report one that does not exist and end the
-//! job for everyone at no cost. The other members therefore compute its segment themselves, which
-//! amounts to a replay. If machines of two other owners contradict the member, it is convicted and
-//! the round continues without it.
+//! Deltas that members find to be false during a reduction (protocol.md §2.8). A member could report
+//! a delta that does not exist and end the job for everyone at no cost. The other members therefore
+//! compute its segment themselves, which amounts to a replay. The member then loses a dispute or a
+//! vote, and the round continues without it.
 
 use crate::{
     command::TaskFailed,
@@ -12,8 +11,8 @@ use crate::{
     state::State,
 };
 
-/// The minimum number of accusers. As with any disputed replay, one owner alone cannot convict a
-/// machine. The market gives a training in rounds at most one machine per owner.
+/// The minimum number of accusers in a vote. The market gives a training in rounds at most one
+/// machine per owner.
 const ACCUSERS_MIN: usize = 2;
 
 /// A weight update (delta) in a training job that has been proven false.
@@ -29,7 +28,11 @@ pub(super) struct ProvenFalseDelta {
 /// Converts a report of bad data into a vote in the open reduction.
 pub(super) fn to_vote(state: &State, cmd: &TaskFailed) -> Result<Vote, Refusal> {
     let detail = cmd.detail.clone();
-    let row = state.jobs.rows.get(&cmd.job).filter(|row| row.spec.language().is_some());
+    let row = state
+        .jobs
+        .rows
+        .get(&cmd.job)
+        .filter(|row| row.spec.language().is_some() || state.is_refereed(row.id));
     let Some((row, (virtual_worker, delta))) = row.zip(cmd.false_delta) else {
         return Ok(Vote::BadData(detail));
     };
@@ -55,7 +58,7 @@ pub(super) fn find_proven(state: &State, row: &JobRow) -> Option<ProvenFalseDelt
     })
 }
 
-fn accused(member: &Member) -> Option<u32> {
+pub(super) fn accused(member: &Member) -> Option<u32> {
     match member.vote.as_ref()? {
         Vote::FalseDelta(virtual_worker, _) => Some(*virtual_worker),
         Vote::Made(_) | Vote::Read(..) | Vote::BadData(_) => None,

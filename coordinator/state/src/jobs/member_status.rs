@@ -12,7 +12,7 @@ pub(super) fn set_status(state: &mut State, job: JobId, machine: MachineId, stat
     }
 }
 
-/// Marks a machine that was proven wrong in a job. The job pays it nothing and gives it no more
+/// Marks a machine that has lost a dispute or a vote in a job. The job pays it nothing and gives it no more
 /// work.
 pub(crate) fn mark_guilty(state: &mut State, job: JobId, machine: MachineId) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };

@@ -1,15 +1,26 @@
 //! Reductions. Every member computes the next model from the same deltas and reports its hash. The
 //! hashes must agree, so that no machine aggregates for the others unchecked.
 
-use super::{REDUCE_MS_MAX, close::close, failures, false_deltas, language, member_status, rounds};
+use super::{
+    REDUCE_MS_MAX,
+    close::close,
+    failures,
+    false_deltas::{self, ProvenFalseDelta},
+    language, rounds,
+};
 use crate::{
     closing::CloseReason,
     command::RoundReduced,
     context::Context,
+    disputes::{
+        claims, opening,
+        vote::{self, Ballot, Poll, Referee, Tally},
+    },
     ids::{Hash, JobId, Key, MachineId},
     outcome::{Outcome, Refusal},
     rows::{
-        jobs::{JobRow, JobState, Made, MemberStatus, RoundRow, Stage, Vote},
+        disputes::{DisputeRow, Side, Subject, Verdict},
+        jobs::{JobRow, JobState, Made, Member, MemberStatus, RoundRow, Stage, Vote},
         machines::MachineRow,
         time::Timer,
     },
@@ -108,59 +119,185 @@ pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
     })
 }
 
-/// Decides the open reduction if the active members' votes allow it. A model needs a strict
-/// majority once all have voted, and dissenters are convicted. The job fails as soon as a strict
+/// Decides the open reduction if the active members' votes allow it.
+///
+/// Members that play settle their differences in games, and their model is taken. Without such a
+/// member, a model needs a strict majority once all have voted, and the job fails as soon as a strict
 /// majority reports bad data.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
+    let Some(row) = state.jobs.rows.get(&job).filter(|_| !state.disputes.delay(job)) else {
+        return;
+    };
+    let is_protected = |member: &Member| state.is_protected(job, member.machine);
+    let is_complete = row.active().all(|member| member.vote.is_some());
+    let is_refereed = row.active().any(is_protected);
+    if is_refereed
+        && (!is_complete || challenge_delta(state, ctx, job) || challenge_model(state, ctx, job))
+    {
+        return;
+    }
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    if let Some(exposure) = false_deltas::find_proven(state, row) {
-        return rounds::reopen(state, ctx, job, exposure);
+    let is_protected = |member: &Member| state.is_protected(job, member.machine);
+    let proven =
+        false_deltas::find_proven(state, row).filter(|of| !state.is_protected(job, of.culprit));
+    if let Some(ProvenFalseDelta { round, culprit, bystanders }) = proven {
+        // Bystanders may still report a checkpoint made from the false delta, which must not count
+        // against them. They rejoin in the next round.
+        for machine in bystanders.into_iter().filter(|_| !is_refereed) {
+            failures::exclude(state, ctx, job, machine, MemberStatus::Lost);
+        }
+        let reason =
+            "its delta for a round differs from what the machines of two other owners computed";
+        failures::outvote(state, ctx, job, culprit, reason);
+        return rounds::reopen(state, ctx, job, round, culprit);
     }
     let members = row.active().count();
     let is_majority = |votes: usize| votes.saturating_mul(2) > members;
+    let support =
+        |vote: &Vote| row.active().filter(|member| member.vote.as_ref() == Some(vote)).count();
+    let models = row
+        .active()
+        .filter(|member| is_protected(member))
+        .filter_map(|member| member.vote.as_ref());
+    let refereed = models.filter(|vote| vote.model().is_some()).max_by_key(|vote| support(vote));
     let complaints: Vec<&String> =
         row.active().filter_map(|member| complaint(&member.vote)).collect();
-    if let Some(detail) = complaints.first().filter(|_| is_majority(complaints.len())) {
+    if let Some(detail) =
+        complaints.first().filter(|_| refereed.is_none() && is_majority(complaints.len()))
+    {
         let text = format!("Its members found the data wrong: {detail}");
         return close(state, ctx, job, JobState::Failed, CloseReason::BadInput, &text);
     }
-    if members == 0 || row.active().any(|member| member.vote.is_none()) {
+    if members == 0 || !is_complete {
         return;
     }
-    let votes = || row.active().filter_map(|member| member.vote.as_ref());
-    let winner = votes().find(|vote| is_majority(votes().filter(|other| other == vote).count()));
+    let winner = refereed.or_else(|| {
+        row.active()
+            .filter_map(|member| member.vote.as_ref())
+            .find(|vote| is_majority(support(vote)))
+    });
     let Some((model, reading)) =
         winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied()))
     else {
         let text = "Its members disagree on the model and none has a majority.";
         return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
-    let (majority, dissenters): (Vec<_>, Vec<_>) =
+    let (agreeing, dissenters): (Vec<_>, Vec<_>) =
         row.active().partition(|member| member.vote.as_ref() == winner);
-    let alone = majority.first().filter(|_| majority.len() == 1).map(|only| only.machine);
+    let alone = agreeing.first().filter(|_| agreeing.len() == 1).map(|only| only.machine);
+    let reducer = agreeing.iter().find(|member| is_protected(member)).map(|member| member.machine);
     // A language model's inputs are not stored on a quorum, so a member that cannot get the base
     // model or a delta has not lied.
-    let (excused, dissenters): (Vec<_>, Vec<_>) = dissenters
-        .into_iter()
-        .partition(|member| reading.is_some() && complaint(&member.vote).is_some());
-    let [excused, dissenters]: [Vec<MachineId>; 2] = [excused, dissenters]
-        .map(|members| members.into_iter().map(|member| member.machine).collect());
-    for machine in excused {
-        failures::exclude(state, ctx, job, machine, MemberStatus::Left);
+    let is_excused = |member: &Member| {
+        is_protected(member)
+            || !is_majority(agreeing.len())
+            || reading.is_some() && complaint(&member.vote).is_some()
+    };
+    let dissenters: Vec<_> =
+        dissenters.into_iter().map(|member| (member.machine, is_excused(member))).collect();
+    if let Some(reducer) = reducer {
+        state.jobs.reducers.insert((job, row.round), reducer);
     }
-    for machine in &dissenters {
-        member_status::mark_guilty(state, job, *machine);
+    for (machine, is_excused) in dissenters {
+        if is_excused {
+            failures::exclude(state, ctx, job, machine, MemberStatus::Left);
+        } else {
+            failures::outvote(
+                state,
+                ctx,
+                job,
+                machine,
+                "its reduction of a round differs from the majority's",
+            );
+        }
     }
     close_round(state, ctx, job, (model, reading), alone);
-    for machine in dissenters {
-        failures::convict(
-            state,
-            ctx,
-            job,
-            machine,
-            "its reduction of a round differs from the majority's",
-        );
+}
+
+/// Acts on the first objection to a delta by a member that plays, and returns whether there is one.
+fn challenge_delta(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
+    let Some((row, round)) =
+        state.jobs.rows.get(&job).and_then(|row| Some((row, row.round.checked_sub(1)?)))
+    else {
+        return false;
+    };
+    let accusers = row.active().filter(|member| state.is_protected(job, member.machine));
+    let objections: Vec<_> = accusers
+        .filter_map(|member| Some((member.machine, false_deltas::accused(member)?)))
+        .collect();
+    let has_majority = false_deltas::find_proven(state, row).is_some();
+    for (verifier, worker) in objections {
+        let task = state.jobs.tasks.get(&(job, round, worker));
+        let Some(accused) = task.map(|task| task.machine).filter(|accused| *accused != verifier)
+        else {
+            continue;
+        };
+        let subject = Subject::Delta(round, worker);
+        let poll =
+            Poll { job, subject, accused, dissenter: None, verifier, referee: Referee::Game };
+        let is_guilty = state.jobs.rows.get(&job).is_some_and(|row| row.is_guilty(accused));
+        if !is_guilty
+            && vote::tally(state, &poll, Ballot::Differs) == (Tally::Contested { challenges: true })
+        {
+            opening::challenge(
+                state,
+                ctx,
+                subject,
+                claims::segment(state, job, (round, worker), None),
+                verifier,
+            );
+            return true;
+        }
+        // A machine that cannot defend its delta loses only this round, unless a majority outvotes it.
+        if is_guilty || !state.plays_disputes(accused) && !has_majority {
+            failures::exclude(
+                state,
+                ctx,
+                job,
+                accused,
+                if is_guilty { MemberStatus::Guilty } else { MemberStatus::Left },
+            );
+            rounds::reopen(state, ctx, job, round, accused);
+            return true;
+        }
     }
+    false
+}
+
+/// Opens a dispute if two members that play have different models, and returns whether it did.
+fn challenge_model(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
+    let Some(row) = state.jobs.rows.get(&job) else { return false };
+    let models: Vec<_> = row
+        .active()
+        .filter_map(|member| Some((member.machine, member.vote.as_ref()?.model()?)))
+        .collect();
+    let subject = Subject::Reduction(row.round);
+    let Some(((defender, model), challenger)) =
+        vote::next_game(state, (job, subject), &models, |one, other| one != other)
+    else {
+        return false;
+    };
+    let claimed = claims::reduction(state, (job, row.round), defender, model);
+    opening::challenge(state, ctx, subject, claimed, challenger);
+    true
+}
+
+/// Continues a reduction after the verdict on one of its deltas or models.
+pub(crate) fn on_verdict(
+    state: &mut State,
+    ctx: &mut Context,
+    dispute: &DisputeRow,
+    verdict: Verdict,
+) {
+    let is_training =
+        state.jobs.rows.get(&dispute.job).is_some_and(|row| row.state == JobState::Training);
+    if let Subject::Delta(round, _) = dispute.subject
+        && is_training
+        && verdict.is_against(Side::Defender)
+    {
+        return rounds::reopen(state, ctx, dispute.job, round, dispute.accused);
+    }
+    failures::advance(state, ctx, dispute.job);
 }
 
 fn complaint(vote: &Option<Vote>) -> Option<&String> {

@@ -1,7 +1,7 @@
 //! Training rounds. Starting from a model, the round's virtual workers are split among the members
 //! by speed, leased, computed and reported.
 
-use super::{failures, false_deltas::ProvenFalseDelta, language, member_status, reduce};
+use super::{failures, language, reduce};
 use crate::{
     command::TaskDone,
     context::Context,
@@ -59,21 +59,15 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32)
     failures::advance(state, ctx, job);
 }
 
-/// Reopens a round that was being reduced: convicts the member that reported a false delta, and
-/// leases its segments to the members that detected it.
+/// Reopens a round that was being reduced, and leases a member's segments to the others. The member
+/// must have been excluded.
 pub(super) fn reopen(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
-    false_delta: ProvenFalseDelta,
+    round: u32,
+    culprit: MachineId,
 ) {
-    let ProvenFalseDelta { round, culprit, bystanders } = false_delta;
-    // Bystanders may still report a checkpoint made from the false delta, which must not count
-    // against them. They rejoin in the next round.
-    for machine in bystanders {
-        failures::exclude(state, ctx, job, machine, MemberStatus::Lost);
-    }
-    member_status::mark_guilty(state, job, culprit);
     let removed = state.jobs.remove_segments(job, round, |machine| machine == culprit);
     update_share(state, job, round, culprit, |share| share.saturating_sub(removed));
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
@@ -84,13 +78,6 @@ pub(super) fn reopen(
          recompute its part."
     );
     ctx.event("job.false_delta", job, text);
-    failures::convict(
-        state,
-        ctx,
-        job,
-        culprit,
-        "its delta for a round differs from what the machines of two other owners computed",
-    );
     failures::advance(state, ctx, job);
 }
 

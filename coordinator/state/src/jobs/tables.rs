@@ -21,6 +21,9 @@ subsystem! {
         /// segment's trace.
         pub(super) readings: Table<(JobId, u32), CheckpointReading, 64> = "readings",
         pub(super) marks: Table<(JobId, u32, u32), Vec<u64>, 64> = "marks",
+        /// One machine that plays and has reported each model of a training in rounds. It answers for
+        /// the model if the buyer challenges it.
+        pub(super) reducers: Table<(JobId, u32), MachineId, 64> = "reducers",
     }
 }
 
@@ -39,6 +42,10 @@ impl Jobs {
 
     pub(crate) fn marks(&self, job: JobId, round: u32, virtual_worker: u32) -> &[u64] {
         self.marks.get(&(job, round, virtual_worker)).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn reducer(&self, job: JobId, round: u32) -> Option<MachineId> {
+        self.reducers.get(&(job, round)).copied()
     }
 
     pub(crate) fn get(&self, job: &JobId) -> Option<&JobRow> {

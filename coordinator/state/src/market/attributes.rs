@@ -194,6 +194,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::PrivateNetworks => self.has(Abilities::PRIVATE_NETWORKS),
             TextAttribute::Inference => self.has(Abilities::INFERENCE),
             TextAttribute::VerifiedPrograms => self.has(Abilities::VERIFIED_PROGRAMS),
+            TextAttribute::Disputes => self.has(Abilities::DISPUTES),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -375,6 +376,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Streams
             | TextAttribute::PrivateNetworks
             | TextAttribute::Inference
+            | TextAttribute::Disputes
             | TextAttribute::VerifiedPrograms
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
@@ -416,6 +418,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Streams
         | TextAttribute::PrivateNetworks
         | TextAttribute::Inference
+        | TextAttribute::Disputes
         | TextAttribute::VerifiedPrograms
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures

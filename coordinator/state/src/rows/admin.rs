@@ -143,4 +143,6 @@ pub enum Action {
     /// Action 90 sets whether blocks are produced, how long they are, and their share of the
     /// emission.
     SetBlocks(BlockPolicy),
+    /// Action 100 sets the time for which a party to a dispute may be offline, in seconds.
+    SetDisputeOutage(u32),
 }

@@ -102,3 +102,12 @@ pub struct RoyaltyRow {
     /// The network's fee at the job's submission, in basis points.
     pub(crate) fee_bp: u32,
 }
+
+/// What the buyer of a serving job has received from a listed model.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delivery {
+    /// The number of tokens that the buyer has counted.
+    pub(crate) tokens: u64,
+    /// Whether the host has gone offline or crashed since the allowance was last raised.
+    pub(crate) is_host_lost: bool,
+}

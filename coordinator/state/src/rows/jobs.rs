@@ -90,7 +90,7 @@ pub enum MemberStatus {
     /// The member gets no more work, because it failed too often or its machine was revoked or
     /// suspended for another reason.
     Left,
-    /// The member was proven to have reported a wrong result, and is paid nothing.
+    /// The member has lost a dispute or a vote, and is paid nothing.
     Guilty,
 }
 
@@ -331,6 +331,12 @@ impl JobRow {
 
     pub(crate) fn member(&self, machine: MachineId) -> Option<&Member> {
         self.members.iter().find(|member| member.machine == machine)
+    }
+
+    /// Returns whether a member or a verifier has forfeited its pay for the job.
+    pub(crate) fn is_guilty(&self, machine: MachineId) -> bool {
+        self.member(machine).is_some_and(|member| member.status == MemberStatus::Guilty)
+            || self.external_verifiers.iter().any(|of| of.machine == machine && of.guilty)
     }
 
     /// Returns the training job's machines that are currently given work.

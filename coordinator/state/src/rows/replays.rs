@@ -21,6 +21,10 @@ pub enum ReplayState {
     Unequal,
     /// The delta matches, but the prover did not open its trace in time, so its lease is not paid.
     Unopened,
+    /// A dispute about the segment is pending.
+    Disputed,
+    /// No verifier has completed a replay, although the coordinators store its inputs.
+    Unchecked,
 }
 
 impl ReplayState {
@@ -32,6 +36,8 @@ impl ReplayState {
             ReplayState::Equal => "equal",
             ReplayState::Unequal => "unequal",
             ReplayState::Unopened => "unopened",
+            ReplayState::Disputed => "disputed",
+            ReplayState::Unchecked => "unchecked",
         }
     }
 }
@@ -55,6 +61,17 @@ impl ReplayReport {
     pub(crate) fn fingerprint(&self) -> Hash {
         sha256(&[&self.trace_root, &self.delta, self.remade.as_flattened()])
     }
+}
+
+/// The objection of a replay's dissenter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dissent {
+    /// The [`ReplayReport::fingerprint`] of the dissenter's report.
+    pub(crate) fingerprint: Hash,
+    /// The segment's prover, or the only machine that reduced a model.
+    pub(crate) accused: MachineId,
+    /// The round of that model.
+    pub(crate) model: Option<u32>,
 }
 
 /// A segment of a training job that was selected for verification by replay.

@@ -2,8 +2,8 @@
 
 use crate::{
     ids::{
-        AccountId, AgreementId, Hash, JobId, MachineId, NodeId, OfferId, OrderId, ProposalId,
-        UnitId,
+        AccountId, AgreementId, DisputeId, Hash, JobId, MachineId, NodeId, OfferId, OrderId,
+        ProposalId, UnitId,
     },
     money::Money,
 };
@@ -76,6 +76,8 @@ pub(crate) enum Timer {
     Pool(AccountId),
     /// The cooling-off period of an account that has left a pool is over.
     Affiliation(AccountId),
+    /// The clocks of a dispute are charged.
+    Dispute(DisputeId),
 }
 
 impl Timer {
@@ -91,6 +93,7 @@ impl Timer {
             | Timer::Open { .. }
             | Timer::Job(_)
             | Timer::Inquiry(_)
+            | Timer::Dispute(_)
             | Timer::Machine(_) => 32,
             Timer::Checks(_) => 128,
             Timer::Pool(_) => 1_024,

@@ -1,7 +1,13 @@
 //! The rules version in effect, and the switch from a previous version.
 
 use super::{FIRST, NEWEST};
-use crate::{decode, ids::Hash, money::Money, rows::time::Beacon, state::State};
+use crate::{
+    decode,
+    ids::{Hash, JobId},
+    money::Money,
+    rows::time::Beacon,
+    state::State,
+};
 
 impl State {
     /// Returns the version of the state machine's rules that is in effect.
@@ -32,8 +38,21 @@ impl State {
     }
 
     /// Switches from the previous rules to this build's, before the entry at `index` is applied.
+    /// The jobs that are running keep their votes.
     pub fn begin_rules(&mut self, index: u64) {
         self.head.switch_rules(NEWEST, index);
+        let trainings = self.jobs().filter(|row| !row.state.closed()).map(|row| row.id);
+        let arrays = self.arrays.rows().iter().map(|(job, _)| *job);
+        let is_open = |job: &JobId| {
+            self.verification(*job).is_some_and(|row| {
+                row.open > 0
+                    || self.unsampled_reports(*job) > 0
+                    || self.array(*job).is_some_and(|of| !of.state.closed())
+            })
+        };
+        for job in trainings.chain(arrays.filter(is_open)).collect::<Vec<_>>() {
+            self.disputes.keep_votes(job);
+        }
     }
 
     /// Returns an error message if the rules in effect are newer than `newest`, the latest version

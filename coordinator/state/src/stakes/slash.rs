@@ -2,24 +2,21 @@
 
 use crate::{
     context::Context,
-    ids::{JobId, MachineId, UnitId},
+    ids::{DisputeId, MachineId, UnitId},
     ledger::stakes as ledger,
     money::Money,
     rows::time::Timer,
     state::State,
 };
 
-/// A result that others recomputed and found wrong. A lost connection, a delay or an unattributed
-/// disagreement is never fraud.
+/// A result that the coordinators recomputed and found wrong. A lost connection, a delay or a lost
+/// vote is never fraud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fraud {
-    /// The machine's part of a training job differs from the replays or from the other members'
-    /// results.
-    Training(JobId),
     /// The machine's result for a benchmark work unit differs from the kernel's correct output.
     Drilling(UnitId),
-    /// The machine's answer or result, or its check of one, differs from what two other machines computed.
-    Inference(JobId),
+    /// The referee has found the machine wrong in this dispute.
+    Dispute(DisputeId),
 }
 
 /// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses
@@ -40,9 +37,7 @@ pub(crate) fn slash(
     }
     ledger::burn(state, ctx, row.owner, machine, row.locked);
     let reason = match fraud {
-        Fraud::Training(job) | Fraud::Inference(job) => {
-            format!("its part of job {job} differs from what other machines computed")
-        }
+        Fraud::Dispute(dispute) => format!("it lost dispute {dispute}"),
         Fraud::Drilling(unit) => format!("its digest for unit {unit} is wrong"),
     };
     ctx.event(

@@ -7,7 +7,7 @@ use crate::{
     ids::{Hash, JobId, MachineId, NodeId},
     state::State,
 };
-use matrixai_protocol::{philox::Draw, sha256};
+use matrixai_protocol::{blocks::is_signed, philox::Draw, sha256, steps::statement};
 
 /// The time after a change of aggregator in which reports of its loss are ignored, in ms. They may
 /// have been sent about its predecessor.
@@ -18,6 +18,33 @@ pub(super) fn sample(state: &State, job: JobId, beacon: &Hash) -> Option<NodeId>
     let mut draw = Draw::new(&sha256(&[b"MatrixAI/PoT/aggregator/v1", &job.0, beacon]), 0);
     let index = draw.below(state.voters().count().max(1) as u64);
     state.voters().nth(index as usize).map(|node| node.id)
+}
+
+/// Notes that an aggregator has produced the records of the segment before a checkpoint, if the
+/// signature shows that and the checkpoint is still to be agreed on.
+pub(super) fn record_signature(
+    state: &mut State,
+    key @ (job, round, record): (JobId, u32, Hash),
+    signature: Option<(NodeId, [u8; 64])>,
+) {
+    let Some(((node, signature), steps)) = signature.zip(state.steps.get(&job)) else { return };
+    let is_reported = || {
+        !state
+            .steps
+            .vote_keys(job, |of, _, vote| of == round && vote.result.record == record)
+            .is_empty()
+    };
+    if state.steps.signed.contains(&key)
+        || round < state.steps.next_checkpoint(job)
+        || !is_reported()
+    {
+        return;
+    }
+    let statement = statement(&state.cluster_id, &job.0, steps.epoch, &record);
+    if state.voters().any(|voter| voter.id == node && is_signed(&voter.key, &statement, &signature))
+    {
+        state.steps.signed.insert(key, ());
+    }
 }
 
 /// Records that a member cannot reach the aggregator.

@@ -10,18 +10,20 @@ use crate::{
     beacon,
     closing::CloseReason,
     context::Context,
+    disputes::{claims, opening, vote},
     ids::{Hash, JobId, Key, MachineId},
     jobs::language,
     outcome::Refusal,
     power::speeds,
     rows::{
+        disputes::Subject,
         jobs::{JobRow, JobState, Made, Member, MemberStatus, RoundRow, RoundShare, TaskRow},
         steps::{AgreedCheckpoint, CheckpointVote, SegmentResult, SegmentWork, ShareCheck},
     },
     state::State,
 };
 use matrixai_protocol::{
-    steps::UNVERIFIED_SEGMENTS_MAX,
+    steps::{UNVERIFIED_SEGMENTS_MAX, record_hash},
     training::{leaf, optstate_hash},
 };
 
@@ -57,7 +59,9 @@ pub(super) fn record(
         && agreed.digest != vote.result.digest()
     {
         let has_same_record = agreed.record == vote.result.record;
-        punish_dissent(state, ctx, job, machine, has_same_record);
+        if !(has_same_record && challenge_agreed(state, ctx, (job, round), machine)) {
+            punish_dissent(state, ctx, job, machine, has_same_record);
+        }
         return Ok(());
     }
     // A worker that has restarted no longer knows which shares it sent under its previous lease.
@@ -95,7 +99,7 @@ fn are_possible(row: &JobRow, round: u32, contributions: &[SegmentWork]) -> bool
 
 /// Handles a member whose result differs from the majority's. The records determine the result, so
 /// a member with the same records is wrong. One with other records may have been deceived by the
-/// aggregator.
+/// aggregator. A member that plays never loses its pay to a vote.
 fn punish_dissent(
     state: &mut State,
     ctx: &mut Context,
@@ -103,12 +107,81 @@ fn punish_dissent(
     machine: MachineId,
     has_same_record: bool,
 ) {
-    if has_same_record {
+    if has_same_record && !state.is_protected(job, machine) {
         let reason = "its checkpoint differs from the majority's although their steps are the same";
-        rollback::convict(state, ctx, job, machine, reason);
+        rollback::outvote(state, ctx, job, machine, reason);
     } else {
         members::fail(state, ctx, job, machine, "it followed other steps than the majority");
     }
+}
+
+/// Lets a member that has caught up challenge an agreed checkpoint. Returns whether a dispute about
+/// that checkpoint is pending.
+fn challenge_agreed(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, round): (JobId, u32),
+    joiner: MachineId,
+) -> bool {
+    let (subject, Some(row)) = (Subject::Checkpoint(round), state.jobs.get(&job)) else {
+        return false;
+    };
+    let vote_of = |member: &Member| {
+        Some((member.machine, Some(&state.steps.vote(job, round, member.machine)?.result)))
+    };
+    let others = row.active().filter(|member| member.machine != joiner);
+    let reports: Vec<_> = others.filter_map(vote_of).chain([(joiner, None)]).collect();
+    let game = vote::next_game(state, (job, subject), &reports, |one, other| {
+        one.is_some() && other.is_none()
+    });
+    if let Some(((defender, Some(result)), _)) = game {
+        let claimed = claims::checkpoint(state, (job, round), defender, result);
+        opening::challenge(state, ctx, subject, claimed, joiner);
+    }
+    state.disputes.is_pending(job, subject)
+}
+
+/// Resolves what can be resolved without a vote among the reports of the next checkpoint, and returns
+/// whether there was anything. Two members that play and have the same records start a game. A member
+/// fails if its records are not signed although others are, or if it cannot play against a member that
+/// has another result.
+fn resolve_conflict(state: &mut State, ctx: &mut Context, job: JobId, round: u32) -> bool {
+    let (subject, Some(row)) = (Subject::Checkpoint(round), state.jobs.get(&job)) else {
+        return false;
+    };
+    let vote_of = |member: &Member| {
+        Some((member.machine, &state.steps.vote(job, round, member.machine)?.result))
+    };
+    let reports: Vec<_> = row.active().filter_map(vote_of).collect();
+    let conflict =
+        |one: &SegmentResult, other: &SegmentResult| one.record == other.record && one != other;
+    if let Some(((defender, result), challenger)) =
+        vote::next_game(state, (job, subject), &reports, conflict)
+    {
+        let claimed = claims::checkpoint(state, (job, round), defender, result);
+        opening::challenge(state, ctx, subject, claimed, challenger);
+        return true;
+    }
+    // Checkpoint 0 has no records, so any that differ from the empty list are invented.
+    let is_signed = |of: &SegmentResult| {
+        state.steps.signed.contains(&(job, round, of.record))
+            || round == 0 && of.record == record_hash(&[])
+    };
+    let trusted: Vec<_> = reports
+        .iter()
+        .filter(|(machine, of)| state.is_protected(job, *machine) && is_signed(of))
+        .collect();
+    let loses = |(machine, result): &&(MachineId, &SegmentResult)| {
+        trusted.iter().any(|(_, other)| {
+            !is_signed(result) || conflict(result, other) && !state.plays_disputes(*machine)
+        })
+    };
+    let losers: Vec<MachineId> =
+        reports.iter().filter(loses).map(|(machine, _)| *machine).collect();
+    for machine in &losers {
+        members::fail(state, ctx, job, *machine, "it cannot substantiate its checkpoint");
+    }
+    !losers.is_empty()
 }
 
 /// Decides the members' reports that the job's data are invalid. A majority fails the job. A
@@ -124,7 +197,10 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
     let complaining = steps.active(row).filter(|(_, participant)| participant.bad_data.is_some());
     let owners = members::owner_count(state, complaining.map(|(member, _)| member));
     // An owner that is left alone must not be able to void the work that others have agreed on.
-    if members::is_majority(state, row, owners) && (next == 0 || owners > 1) {
+    let mut content = steps.active(row).filter(|(_, participant)| participant.bad_data.is_none());
+    let is_refuted = next > 0 && content.any(|(member, _)| state.is_protected(job, member.machine));
+    drop(content);
+    if members::is_majority(state, row, owners) && (next == 0 || owners > 1) && !is_refuted {
         let text = format!("Its members found the data wrong: {detail}");
         return ending::close_job(
             state,
@@ -148,6 +224,15 @@ pub(super) fn decide_bad_data(state: &mut State, ctx: &mut Context, job: JobId) 
 pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
     let Some((row, _)) = state.training_step_rows(job) else { return false };
     let round = state.steps.next_checkpoint(job);
+    if state.disputes.delay(job)
+        || !row.active().all(|member| state.steps.has_reported(job, round, member.machine))
+    {
+        return false;
+    }
+    if resolve_conflict(state, ctx, job, round) {
+        return true;
+    }
+    let Some(row) = state.jobs.get(&job) else { return false };
     let result_of = |member: &Member| {
         let vote = state.steps.vote(job, round, member.machine).filter(|vote| vote.current)?;
         Some(&vote.result)
@@ -236,6 +321,7 @@ fn append(state: &mut State, ctx: &mut Context, job: JobId, round: u32, result: 
         beacon: None,
     };
     state.steps.agreed.insert((job, round), agreed);
+    state.steps.remove_signed(job, round..=round);
     if round > 0 {
         beacon::wait_for(state, job, beat);
     }

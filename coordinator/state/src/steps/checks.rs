@@ -1,18 +1,21 @@
 //! The verdicts on checks, and the verification of segments.
 //!
-//! A check is *equal* if its verifier's results open the prover's commitment. Otherwise a member of
-//! a third owner repeats it, and the machine that differs from the other two is wrong. No machine
-//! is convicted on a single accusation.
+//! A check is *equal* if its verifier's results open the prover's commitment. Otherwise it leads to a
+//! dispute or to a vote (`disputes/vote.rs`).
 
 use super::{
-    billing, election, ending, members,
+    billing, election, ending, members, rechecks,
     rollback::{self, RollbackCause},
 };
 use crate::{
     context::Context,
+    disputes::{
+        claims, opening,
+        vote::{self, Ballot, Poll, Referee, Tally},
+    },
     ids::{Hash, JobId, MachineId},
     outcome::Refusal,
-    rows::{jobs::MemberStatus, steps::StepFingerprints},
+    rows::{disputes::Subject, jobs::MemberStatus, steps::StepFingerprints},
     state::State,
 };
 use matrixai_protocol::{
@@ -64,30 +67,59 @@ pub(super) fn judge(
     {
         member.cpu_us = member.cpu_us.saturating_add(cpu_us);
     }
-    let check = state.steps.checks.get_mut(&key).ok_or(Refusal::StaleAttempt)?;
     let prover = work.machine;
-    match (false_step, dissent) {
-        (None, None) => check.fingerprints = Some(fingerprints),
-        (None, Some((dissenter, _))) => {
+    if rechecks::compare(state, ctx, key, machine, false_step.is_none().then_some(fingerprints)) {
+        return Ok(());
+    }
+    let ballot = match false_step {
+        None => Ballot::Confirms,
+        Some(_) if dissent.is_some_and(|(_, first)| first == leaves) => Ballot::Seconds,
+        Some(_) => Ballot::Differs,
+    };
+    let (subject, dissenter) =
+        (Subject::Shares(segment, key.2), dissent.map(|(machine, _)| machine));
+    let referee =
+        if election::can_defend(state, key, prover) { Referee::Game } else { Referee::None };
+    let poll = Poll { job, subject, accused: prover, dissenter, verifier: machine, referee };
+    // A prover that contradicts its own commitment needs no opponent.
+    let tally = if machine == prover && false_step.is_some() {
+        Tally::Refuted
+    } else {
+        vote::tally(state, &poll, ballot)
+    };
+    let record =
+        state.steps.agreed.get(&(job, segment.saturating_add(1))).map(|agreed| agreed.record);
+    let claimed =
+        record.and_then(|record| claims::shares(state, (job, segment), (prover, &record), None));
+    let check = state.steps.checks.get_mut(&key).ok_or(Refusal::StaleAttempt)?;
+    let step = false_step.unwrap_or_default();
+    match tally {
+        Tally::Confirmed(outvoted) => {
             check.fingerprints = Some(fingerprints);
-            let reason = "its check differs from both the prover's shares and another check";
-            rollback::convict(state, ctx, job, dissenter, reason);
+            if let Some(dissenter) = outvoted.filter(|_| machine != prover) {
+                let reason = "its check differs from both the prover's shares and another check";
+                rollback::outvote(state, ctx, job, dissenter, reason);
+            }
         }
-        (Some(step), None) => {
+        Tally::Defended(dissenter) => {
+            check.verifier = None;
+            opening::between(state, ctx, subject, claimed, [machine, dissenter]);
+        }
+        Tally::Contested { challenges } => {
             (check.verifier, check.dissent) = (None, Some((machine, leaves)));
-            let text = format!(
-                "Machine {machine} contradicts the share of machine {prover} in step {step} of job \
-                 {job}; a second check will decide."
-            );
-            ctx.event("job.disputed", job, text);
+            if challenges {
+                opening::challenge(state, ctx, subject, claimed, machine);
+            } else {
+                let text = format!(
+                    "Machine {machine} contradicts the share of machine {prover} in step {step} of job {job}; a second check will decide."
+                );
+                ctx.event("job.disputed", job, text);
+            }
         }
-        (Some(step), Some((_, first))) if first == leaves => {
-            reject_shares(state, ctx, (job, prover), segment, step);
-        }
-        (Some(step), Some(_)) => {
+        Tally::Refuted => reject_shares(state, ctx, (job, prover), segment, step),
+        Tally::Split => {
             let text = format!(
-                "Two checks of step {step} differ from the share of machine {prover} and from each \
-                 other."
+                "Two checks of step {step} differ from the share of machine {prover} and from each other."
             );
             rollback::roll_back(state, ctx, job, RollbackCause::Dispute, &text);
         }
@@ -95,8 +127,8 @@ pub(super) fn judge(
     Ok(())
 }
 
-/// Handles a share that two verifiers agree is false. A prover that has not endorsed its shares is
-/// removed without a conviction, because the aggregator could have forged them.
+/// Handles a share that two verifiers agree is false. A prover that has not endorsed its shares keeps
+/// its earlier pay, because the aggregator could have forged them. So does one that plays.
 fn reject_shares(
     state: &mut State,
     ctx: &mut Context,
@@ -109,9 +141,9 @@ fn reject_shares(
     );
     ctx.event("job.false_share", job, text.clone());
     let vote = state.steps.vote(job, segment.saturating_add(1), prover);
-    let cause = if vote.is_some_and(|vote| vote.endorses) {
+    let cause = if vote.is_some_and(|vote| vote.endorses) && !state.is_protected(job, prover) {
         let reason = format!("its share in step {step} differs from what two verifiers computed");
-        rollback::convict(state, ctx, job, prover, &reason);
+        rollback::outvote(state, ctx, job, prover, &reason);
         RollbackCause::Conviction
     } else {
         members::exclude(state, ctx, job, prover, MemberStatus::Left);
@@ -124,10 +156,11 @@ fn reject_shares(
 /// it did.
 pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
     let Some((row, _)) = state.training_step_rows(job) else { return false };
-    let undecidable = state.steps.unverified_checks(job).find(|(_, check)| {
-        check.dissent.is_some()
+    let undecidable = state.steps.unverified_checks(job).find(|(key, check)| {
+        !state.disputes.delay(job)
+            && check.dissent.is_some()
             && check.verifier.is_none()
-            && election::eligible(state, row, check).next().is_none()
+            && election::eligible(state, row, *key, check).is_empty()
     });
     let Some(((_, segment, _), check)) = undecidable else { return false };
     let text = format!(
@@ -146,13 +179,18 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     let Some(agreed) = state.steps.agreed.get(&(job, end)) else { return false };
     let checks = state.steps.checks_in(job, segment..=segment);
     let fingerprints: Option<Vec<_>> = checks.map(|(_, check)| check.fingerprints).collect();
-    let Some(fingerprints) = fingerprints else { return false };
+    let Some(fingerprints) = fingerprints.filter(|_| !state.disputes.delay(job)) else {
+        return false;
+    };
+    let aggregator = agreed.aggregator;
     let sum = fingerprints.iter().fold(0u64, |sum, of| sum.wrapping_add(of.shares));
     if fingerprints.iter().any(|of| of.totals != sum) {
+        if rechecks::begin(state, ctx, job, segment) {
+            return false;
+        }
         let text = format!(
-            "According to the verifiers, the totals that coordinator {} sent in segment {segment} \
-             are not the sums of the shares.",
-            agreed.aggregator
+            "According to the verifiers, the totals that coordinator {aggregator} sent in segment \
+             {segment} are not the sums of the shares."
         );
         ctx.event("job.false_total", job, text.clone());
         rollback::roll_back(state, ctx, job, RollbackCause::Aggregator, &text);

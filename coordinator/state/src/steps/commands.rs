@@ -44,10 +44,12 @@ fn record_report(
 ) -> Result<(), Refusal> {
     let row = running_job(state, job, machine)?;
     match report {
-        MemberReport::CheckpointReached { round, result, endorses, cpu_us } => {
+        MemberReport::CheckpointReached { round, result, endorses, signature, cpu_us } => {
             check_lease(row, machine, attempt)?;
+            let record = result.record;
             let vote = CheckpointVote { result, endorses, current: true };
             checkpoints::record(state, ctx, (job, machine), round, vote, cpu_us)?;
+            aggregator::record_signature(state, (job, round, record), signature);
         }
         MemberReport::SharesChecked { round, openings, fingerprints, cpu_us } => {
             let report = Recomputation {

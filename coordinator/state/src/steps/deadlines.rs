@@ -4,14 +4,14 @@
 //! The deadlines are generous, because they only catch a machine or coordinator that is connected
 //! but makes no progress. A lost session is noticed much sooner.
 
-use super::billing;
+use super::{billing, tables::CheckKey};
 use crate::{
     ids::{JobId, MachineId},
     jobs::language::LINK_BYTES_PER_MS,
     leases::{self, LEASE_MS_MAX},
     rows::{
         jobs::{JobRow, JobState, Member},
-        steps::{Participant, StepRow},
+        steps::{Participant, ShareCheck, StepRow},
         time::Timer,
     },
     state::State,
@@ -89,6 +89,10 @@ pub(super) fn delivery_ms(row: &JobRow) -> u64 {
 /// Returns the earliest deadline of an open job, as a ledger time in ms.
 pub(super) fn earliest(state: &State, now_ms: u64, job: JobId) -> Option<(u64, Overdue)> {
     let (row, steps) = state.step_rows(job).filter(|(row, _)| !row.state.closed())?;
+    // A dispute has its own clocks, and the job's deadlines start again after the verdict.
+    if state.disputes.delay(job) {
+        return Some((now_ms.saturating_add(leases::LEASE_MS_MIN), Overdue::Checkpoint));
+    }
     if row.state == JobState::Verifying {
         return Some((steps.closing_ms?, Overdue::Delivery));
     }
@@ -144,4 +148,28 @@ pub(super) fn arm(state: &mut State, now_ms: u64, job: JobId) {
     let previous_ms = std::mem::replace(&mut row.due_ms, due_ms);
     state.timers.cancel(previous_ms, Timer::Job(job));
     state.timers.set(due_ms, Timer::Job(job));
+}
+
+/// Starts all deadlines of a job again, except for the end of its rental.
+pub(super) fn restart(state: &mut State, now_ms: u64, job: JobId) {
+    let Some((row, steps)) = state.step_rows(job) else { return };
+    let due = |(key, check): (CheckKey, &ShareCheck)| {
+        let tokens = billing::checked_tokens(&row.spec, key.1, &check.work);
+        Some((
+            key,
+            now_ms.saturating_add(check_ms(row, steps, row.member(check.awaited()?)?, tokens)),
+        ))
+    };
+    let checks: Vec<_> = state.steps.unverified_checks(job).filter_map(due).collect();
+    let closing_ms =
+        if row.state == JobState::Verifying { delivery_ms(row) } else { closing_ms(row, steps) };
+    for (key, due_ms) in checks {
+        if let Some(check) = state.steps.checks.get_mut(&key) {
+            check.due_ms = check.due_ms.max(due_ms);
+        }
+    }
+    if let Some(steps) = state.steps.rows.get_mut(&job) {
+        (steps.progress_ms, steps.closing_ms) =
+            (now_ms, steps.closing_ms.and(Some(now_ms.saturating_add(closing_ms))));
+    }
 }

@@ -6,9 +6,11 @@
 
 use super::{billing, deadlines, tables::CheckKey};
 use crate::{
+    disputes::vote,
     ids::{Hash, JobId, MachineId},
     rows::{
-        jobs::{JobRow, Member},
+        disputes::{Subject, Verdict},
+        jobs::{JobRow, Member, MemberStatus},
         steps::ShareCheck,
     },
     state::State,
@@ -19,16 +21,50 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// The expected number of tokens that each verifier still has to recompute.
 type Backlogs = BTreeMap<MachineId, u64>;
 
+/// Returns whether a prover answers for its shares in a game. It must have endorsed them, and must
+/// still be able to follow the steps.
+pub(super) fn can_defend(state: &State, (job, segment, _): CheckKey, prover: MachineId) -> bool {
+    let member = state.jobs.get(&job).and_then(|row| row.member(prover));
+    state.steps.vote(job, segment.saturating_add(1), prover).is_some_and(|vote| vote.endorses)
+        && member.is_some_and(|member| {
+            matches!(member.status, MemberStatus::Active | MemberStatus::Lost)
+        })
+}
+
 /// Returns the active members that may verify a check: those whose party is not that of the prover
 /// or of an earlier verifier that contradicted it. The market never rents a buyer's own machines.
+///
+/// A prover that plays verifies itself if all other owners are gone, and the job is ending or one of
+/// them has lost a challenge. Otherwise a buyer's accomplices could leave with the model unpaid.
 pub(super) fn eligible<'a>(
-    state: &'a State,
+    state: &State,
     row: &'a JobRow,
+    key: CheckKey,
     check: &ShareCheck,
-) -> impl Iterator<Item = &'a Member> + use<'a> {
-    let parties = [Some(check.work.machine), check.dissent.map(|(machine, _)| machine)];
+) -> Vec<&'a Member> {
+    let ((job, segment, position), prover) = (key, check.work.machine);
+    let parties = [Some(prover), check.dissent.map(|(machine, _)| machine)];
     let barred = parties.map(|machine| Some(state.party_of_owner(row.member(machine?)?.owner)));
-    row.active().filter(move |member| !barred.contains(&Some(state.party_of_owner(member.owner))))
+    let needs_player = check.dissent.is_some()
+        && can_defend(state, key, prover)
+        && vote::is_immune(state, job, Subject::Shares(segment, position), prover);
+    let others =
+        row.active().filter(|member| !barred.contains(&Some(state.party_of_owner(member.owner))));
+    let others: Vec<_> =
+        others.filter(|member| !needs_player || state.plays_disputes(member.machine)).collect();
+    let is_deserted = || {
+        let is_ending = state.steps.get(&job).is_some_and(|steps| steps.closing_ms.is_some());
+        let has_loser = state
+            .disputes
+            .in_job(job)
+            .any(|of| matches!(of.verdict, Some(Verdict::ChallengerLost | Verdict::DefenderLost)));
+        check.dissent.is_none() && state.is_protected(job, prover) && (is_ending || has_loser)
+    };
+    if others.is_empty() && is_deserted() {
+        row.active().filter(|member| member.machine == prover).collect()
+    } else {
+        others
+    }
 }
 
 /// Records the newest beacon value for the agreed segments that have been waiting for it.
@@ -51,7 +87,7 @@ pub(super) fn elect_verifiers(state: &mut State, now_ms: u64, job: JobId) {
         let tokens = billing::checked_tokens(&row.spec, segment, &check.work);
         if let Some(verifier) = check.awaited() {
             add(&mut backlogs, verifier, tokens);
-        } else if check.verifier.is_none() {
+        } else if check.verifier.is_none() && !state.disputes.delay(job) {
             vacant.extend(state.segment_rho(job, segment).map(|rho| (key, tokens, rho)));
         }
     }
@@ -93,9 +129,13 @@ fn choose<'a>(
         let scaled = u128::from(backlog).saturating_mul(1 << 64);
         scaled.checked_div(member.speed_matched.into()).unwrap_or(u128::MAX)
     };
-    let mut candidates: Vec<&Member> = eligible(state, row, check)
+    let mut candidates: Vec<&Member> = eligible(state, row, key, check)
+        .into_iter()
         .filter(|member| state.steps.has_reported(job, segment.saturating_add(1), member.machine))
         .collect();
+    if candidates.iter().any(|member| state.is_protected(job, member.machine)) {
+        candidates.retain(|member| state.plays_disputes(member.machine));
+    }
     let best = candidates.iter().map(|member| finish(member)).min()?;
     candidates.retain(|member| finish(member) <= best.saturating_add(best / 2));
     let mut draw = verifier_draw(rho, position.into(), check.elections);

@@ -5,6 +5,7 @@ use super::{billing, deadlines, members};
 use crate::{
     closing::CloseReason,
     context::Context,
+    disputes::turns,
     ids::{Hash, JobId},
     jobs::close,
     rows::jobs::{Accuracy, JobState},
@@ -25,6 +26,7 @@ pub(super) fn close_job(
     text: &str,
 ) {
     state.steps.remove_votes(job, |_, _, _| true);
+    state.steps.remove_signed(job, 0..=u32::MAX);
     close::close(state, ctx, job, to, reason, text);
 }
 
@@ -56,12 +58,14 @@ pub(super) fn cut_to_verified(
     unpaid: Unpaid,
     text: &str,
 ) {
-    discard_unverified(state, job);
+    discard_unverified(state, ctx, job);
     cut(state, ctx, job, unpaid, text);
 }
 
 /// Deletes everything that follows a job's last verified checkpoint. None of it has been billed.
-pub(super) fn discard_unverified(state: &mut State, job: JobId) {
+pub(super) fn discard_unverified(state: &mut State, ctx: &mut Context, job: JobId) {
+    turns::drop_all(state, ctx, job);
+    state.steps.remove_signed(job, 0..=u32::MAX);
     let Some(verified) = state.steps.get(&job).map(|steps| steps.verified) else { return };
     let next = state.steps.next_checkpoint(job);
     // Checkpoint 0 counts as verified even before it is agreed, but the votes on it are then void.
@@ -73,6 +77,7 @@ pub(super) fn discard_unverified(state: &mut State, job: JobId) {
         state.steps.unverified_checks(job).map(|(key, check)| (key, check.work)).collect();
     for (key, work) in checks {
         state.steps.checks.remove(&key);
+        state.steps.rechecks.remove(&key);
         let row = state.jobs.get_mut_for_steps(&job);
         if let Some(member) = row.and_then(|row| row.member_mut(work.machine)) {
             member.tasks = member.tasks.saturating_sub(work.examples);
@@ -107,7 +112,10 @@ pub(super) fn settle_if_confirmed(state: &mut State, ctx: &mut Context, job: Job
     let Some((row, steps)) = state.step_rows(job) else { return };
     let all = row.members.iter().zip(&steps.participants);
     let confirming = all.filter(|(_, participant)| participant.delivered).map(|(member, _)| member);
-    if row.state != JobState::Verifying || members::owner_count(state, confirming) < needed {
+    if row.state != JobState::Verifying
+        || state.disputes.delay(job)
+        || members::owner_count(state, confirming) < needed
+    {
         return;
     }
     let Some(row) = state.jobs.get_mut_for_steps(&job) else { return };

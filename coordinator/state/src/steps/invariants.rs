@@ -1,6 +1,6 @@
 //! The invariants of step-synchronous training jobs.
 
-use super::{checkpoints::REPORTS_AHEAD_MAX, election, members};
+use super::{checkpoints::REPORTS_AHEAD_MAX, members};
 use crate::{
     invariants::ensure,
     rows::{
@@ -35,8 +35,15 @@ fn member_rules(state: &State, row: &JobRow, steps: &StepRow) -> [(bool, &'stati
         own.fold(0, |sum: u32, (_, check)| sum.saturating_add(check.work.examples))
     };
     let has_eligible_verifiers = state.steps.unverified_checks(job).all(|(_, check)| {
+        let party = |machine| row.member(machine).map(|member| state.party_of_owner(member.owner));
+        let is_independent = |verifier| {
+            party(verifier) != party(check.work.machine)
+                && check.dissent.is_none_or(|(dissenter, _)| party(verifier) != party(dissenter))
+        };
         check.awaited().is_none_or(|verifier| {
-            election::eligible(state, row, check).any(|member| member.machine == verifier)
+            row.active().any(|member| member.machine == verifier)
+                && (is_independent(verifier)
+                    || verifier == check.work.machine && state.is_protected(job, verifier))
         })
     });
     [

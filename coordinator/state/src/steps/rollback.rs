@@ -1,11 +1,11 @@
-//! Convictions, and the rollback of training to the last verified checkpoint.
+//! The dismissal of members, and the rollback of training to the last verified checkpoint.
 
 use super::{aggregator, ending, members};
 use crate::{
     closing::CloseReason,
     context::Context,
+    disputes::vote,
     ids::{JobId, MachineId},
-    jobs::failures,
     rows::jobs::{JobState, MemberStatus},
     state::State,
 };
@@ -17,7 +17,7 @@ pub const UNDECIDED_ROLLBACKS_MAX: u32 = 3;
 /// The reason for a rollback, which determines what changes before training is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollbackCause {
-    /// A member was convicted of a false share.
+    /// A member has lost a dispute or a vote about a result that the training relies on.
     Conviction,
     /// The aggregator may be at fault, and is replaced.
     Aggregator,
@@ -29,21 +29,24 @@ pub(super) enum RollbackCause {
     Stall,
 }
 
-/// Excludes, slashes and suspends a member that was proven wrong. The job pays it nothing.
-pub(super) fn convict(
+/// Excludes a member that has lost a dispute or a vote. The job pays it nothing.
+pub(crate) fn dismiss(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
+    if let Some(steps) = state.steps.rows.get_mut(&job) {
+        (steps.undecided_rollbacks, steps.members_wanted) = (0, members::OWNERS_MIN);
+    }
+    members::exclude(state, ctx, job, machine, MemberStatus::Guilty);
+}
+
+/// Dismisses a member that has lost a vote.
+pub(super) fn outvote(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
     machine: MachineId,
     reason: &str,
 ) {
-    if let Some(steps) = state.steps.rows.get_mut(&job) {
-        (steps.undecided_rollbacks, steps.members_wanted) = (0, members::OWNERS_MIN);
-    }
-    let text = format!("Machine {machine} was proven wrong in job {job}: {reason}.");
-    ctx.event("job.convicted", job, text);
-    members::exclude(state, ctx, job, machine, MemberStatus::Guilty);
-    failures::convict(state, ctx, job, machine, reason);
+    vote::announce(ctx, job, machine, reason);
+    dismiss(state, ctx, job, machine);
 }
 
 /// Discards everything after the last verified checkpoint and ends all leases, so that the members
@@ -81,7 +84,7 @@ pub(super) fn roll_back(
     let step = row.spec.steps_before(steps.verified);
     ctx.event("job.rolled_back", job, format!("{text} Job {job} returns to step {step}."));
     let active: Vec<MachineId> = row.active().map(|member| member.machine).collect();
-    ending::discard_unverified(state, job);
+    ending::discard_unverified(state, ctx, job);
     for machine in active {
         members::end_lease(state, ctx, job, machine);
     }

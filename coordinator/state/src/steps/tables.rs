@@ -1,9 +1,11 @@
 //! The tables of step-synchronous training jobs, and the queries that all their rules share.
 
 use crate::{
-    ids::{JobId, MachineId},
+    ids::{Hash, JobId, MachineId},
     part::subsystem,
-    rows::steps::{AgreedCheckpoint, CheckpointVote, Participant, ShareCheck, StepRow},
+    rows::steps::{
+        AgreedCheckpoint, CheckpointVote, Participant, ShareCheck, StepFingerprints, StepRow,
+    },
     table::Table,
 };
 use std::ops::RangeInclusive;
@@ -22,6 +24,10 @@ subsystem! {
         pub(super) votes: Table<VoteKey, CheckpointVote, 8> = "step_votes",
         pub(super) agreed: Table<(JobId, u32), AgreedCheckpoint, 64> = "step_checkpoints",
         pub(super) checks: Table<CheckKey, ShareCheck, 32> = "step_checks",
+        /// The hashes of records that an aggregator has signed, for checkpoints that are not agreed.
+        pub(super) signed: Table<(JobId, u32, Hash), (), 64> = "signed_records",
+        /// The first verifier and fingerprints of each check that its prover repeats or has repeated.
+        pub(super) rechecks: Table<CheckKey, (MachineId, StepFingerprints), 64> = "rechecks",
     }
 }
 
@@ -89,6 +95,15 @@ impl Steps {
             .filter(|((_, round, machine), vote)| selected(*round, *machine, vote))
             .map(|(key, _)| *key)
             .collect()
+    }
+
+    /// Forgets which of a job's records were signed, for these checkpoints.
+    pub(super) fn remove_signed(&mut self, job: JobId, rounds: RangeInclusive<u32>) {
+        let all =
+            self.signed.range((job, *rounds.start(), [0; 32])..=(job, *rounds.end(), [0xff; 32]));
+        for key in all.map(|(key, ())| *key).collect::<Vec<_>>() {
+            self.signed.remove(&key);
+        }
     }
 
     /// Removes the selected reports of a job.

@@ -1,7 +1,7 @@
 //! Read-only views of step-synchronous training jobs.
 
 use crate::{
-    ids::{Hash, JobId, MachineId},
+    ids::{Hash, JobId, Key, MachineId},
     power::speeds,
     rows::{
         jobs::{JobRow, JobState, Member, MemberStatus},
@@ -25,6 +25,12 @@ pub struct StepJob {
     pub verified: u32,
     /// The active members, in the order in which they joined the job.
     pub members: Vec<StepMember>,
+    /// The id of the cluster, which the signatures on steps cover.
+    pub cluster_id: Hash,
+    /// The node number and the key of each coordinator that may sign steps.
+    pub signers: Vec<(u64, Key)>,
+    /// Whether an active member keeps the signatures on steps, so that only signed steps are restored.
+    pub is_signed: bool,
 }
 
 /// An active member of a step-synchronous job.
@@ -74,6 +80,9 @@ impl State {
             aggregator: steps.aggregator.0,
             verified: steps.verified,
             members: steps.active(row).filter_map(member).collect(),
+            cluster_id: self.cluster_id,
+            signers: self.voters().map(|node| (node.id.0, node.key)).collect(),
+            is_signed: row.active().any(|member| self.is_protected(job, member.machine)),
         })
     }
 

@@ -1,23 +1,27 @@
 //! The election of verifiers, which happens after the commit. A verifier's owner is neither the
 //! prover's owner nor the buyer. Machines outside the job that are offered within its price limit
 //! and satisfy its verifier query are preferred, and members, which can read the job in any case,
-//! are the fallback. A pool counts as one owner.
+//! are the fallback. Machines that play in disputes precede all that do not. A pool counts as one owner.
 
 use super::{
     replay_leases::{self, Candidate},
-    settle,
+    settle, unchecked,
 };
 use crate::{
     beacon,
+    closing::CloseReason,
     command::arrays::Abilities,
     context::Context,
+    disputes::vote,
     ids::{AccountId, Hash, JobId, MachineId},
-    jobs::members,
+    jobs::{language, members},
     market::attributes::OfferRows,
     rows::{
+        disputes::{Subject, Verdict},
         jobs::{JobRow, JobState, MemberStatus},
         market::PriceClass,
         replays::{ReplayRow, ReplayState},
+        time::Timer,
     },
     state::State,
 };
@@ -28,6 +32,12 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeMap;
 
+/// The time within which a job must be verified after its challenges were sampled or its latest
+/// dispute has ended, in ms.
+pub const VERIFY_MS_MAX: u64 = 600_000;
+/// The number of eliminated challengers after which a segment gets no further verifier. A prover
+/// gains nothing from this limit, because its accomplices could simply confirm the segment.
+const CHALLENGERS_MAX: usize = 3;
 /// The maximum number of verifiers elected at once. The rest are elected in the next beacon round.
 const VERIFIERS_PER_BEAT_MAX: usize = 64;
 /// The maximum number of market offers that are scanned to find verifiers for a training job.
@@ -36,46 +46,94 @@ const OFFERS_SCANNED_MAX: usize = 4_096;
 /// enough for any pool in which a tenth is eligible.
 const SAMPLES_MAX: usize = 64;
 
-/// Elects verifiers for the segments that lack one. Segments without an available verifier wait for
-/// the next beacon round.
+/// Restarts the time within which a job must be verified.
+pub(super) fn extend_deadline(state: &mut State, now_ms: u64, job: JobId) {
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
+    let extra_ms =
+        language::verification_ms(row, (row.spec.spot_checks as usize).saturating_add(2));
+    row.due_ms = now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
+    state.timers.set(row.due_ms, Timer::Job(job));
+}
+
+/// Elects verifiers for the segments that lack one, and settles a job whose segments are all decided.
+/// Segments without an available verifier wait for the next beacon round.
 pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
-    let Some((row, rho)) =
-        state.jobs.get(&job).filter(|row| row.state == JobState::Verifying).zip(rho(state, job))
-    else {
-        return;
-    };
-    let outside = external_candidates(state, ctx.now_ms, row);
-    let members = members(state, row);
     let lacking =
         |replay: &&ReplayRow| replay.state == ReplayState::Waiting && replay.verifier.is_none();
     let segments: Vec<u64> =
         state.replays_of(job).filter(lacking).map(|replay| replay.segment).collect();
-    let mut waiting = segments.len() > VERIFIERS_PER_BEAT_MAX;
-    for segment in segments.into_iter().take(VERIFIERS_PER_BEAT_MAX) {
-        let barred = barred(state, job, segment);
-        let Some(attempt) = state.jobs.get_mut_for_verdicts(&job).map(JobRow::next_attempt) else {
-            return;
-        };
-        let mut draw = verifier_draw(&rho, segment, attempt);
-        let found =
-            pick(&mut draw, &outside, &barred).or_else(|| pick(&mut draw, &members, &barred));
-        let disputed = state
-            .verdicts
-            .replays
-            .get(&(job, segment))
-            .is_some_and(|replay| replay.dissenter.is_some());
-        match found {
-            Some(verifier) => replay_leases::lease(state, ctx, job, segment, attempt, verifier),
-            None if disputed && !member_may_return(state, job, &barred) => {
-                return settle::reject_undecided(state, ctx, job, segment);
-            }
-            None => waiting = true,
-        }
-    }
-    if waiting {
+    if !segments.is_empty() && !elect(state, ctx, job, &segments) {
         let next = state.beats.newest().number.saturating_add(1);
         beacon::wait_for(state, job, next);
     }
+    settle::conclude(state, ctx, job);
+}
+
+/// Returns whether none of these segments has to wait for a verifier any longer.
+fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> bool {
+    let Some((row, rho)) =
+        state.jobs.get(&job).filter(|row| row.state == JobState::Verifying).zip(rho(state, job))
+    else {
+        return true;
+    };
+    let (outside, members) = (external_candidates(state, ctx.now_ms, row), members(state, row));
+    let mut is_complete = segments.len() <= VERIFIERS_PER_BEAT_MAX;
+    for &segment in segments.iter().take(VERIFIERS_PER_BEAT_MAX) {
+        let (key, subject) = ((job, segment), Subject::Replay(segment));
+        let is_vacant = |replay: &ReplayRow| replay.state == ReplayState::Waiting;
+        if state.jobs.get(&job).is_none_or(|row| row.state.closed())
+            || !state.verdicts.replays.get(&key).is_some_and(is_vacant)
+        {
+            continue;
+        }
+        let accused = state.verdicts.dissents.get(&key).map(|dissent| dissent.accused);
+        let accused = accused.or_else(|| {
+            state
+                .verdicts
+                .replays
+                .get(&key)
+                .and_then(|replay| replay.dissenter.and(Some(replay.prover)))
+        });
+        let is_immune =
+            accused.is_some_and(|accused| vote::is_immune(state, job, subject, accused));
+        let eliminated = vote::count(state, job, subject, Verdict::ChallengerLost);
+        let barred = barred(state, job, segment);
+        let Some(attempt) = state.jobs.get_mut_for_verdicts(&job).map(JobRow::next_attempt) else {
+            break;
+        };
+        // Only a machine that plays can press an objection to a machine that plays.
+        let fits = |machine: MachineId, party: AccountId| {
+            eliminated < CHALLENGERS_MAX
+                && !barred.contains(&party)
+                && (!is_immune || state.plays_disputes(machine))
+        };
+        let mut draw = verifier_draw(&rho, segment, attempt);
+        let prefers = |players: bool, of: &Candidate| {
+            fits(of.machine, of.party) && (!players || state.plays_disputes(of.machine))
+        };
+        let tiers = [(true, &outside), (true, &members), (false, &outside), (false, &members)];
+        let mut tiers = tiers.into_iter().filter(|(players, _)| !players || state.is_refereed(job));
+        let found =
+            tiers.find_map(|(players, from)| pick(&mut draw, from, |of| prefers(players, of)));
+        let is_hopeless =
+            (accused.is_some() || eliminated > 0) && !member_may_return(state, job, fits);
+        match (found, accused) {
+            (Some(verifier), _) => {
+                replay_leases::lease(state, ctx, job, segment, attempt, verifier)
+            }
+            (None, Some(accused)) if is_hopeless && !is_immune => {
+                let text = format!(
+                    "A replay of segment {segment} differs from its proof, and no third machine can tell who is wrong."
+                );
+                settle::reject(state, ctx, key, accused, (CloseReason::Undecided, &text));
+            }
+            (None, _) if is_hopeless && unchecked::storage_failures(state, key) == 0 => {
+                unchecked::give_up(state, ctx, key)
+            }
+            (None, _) => is_complete = false,
+        }
+    }
+    is_complete
 }
 
 /// Returns the machines outside the job that are offered within its price limit and satisfy its
@@ -103,7 +161,9 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
             row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads
         });
         let is_trusted = || query.is_none_or(|query| query.accepts(&OfferRows::of(state, offer)));
-        if free && offer.owner != job.owner && is_trusted() {
+        let is_dismissed =
+            job.external_verifiers.iter().any(|of| of.machine == offer.machine && of.guilty);
+        if free && offer.owner != job.owner && !is_dismissed && is_trusted() {
             let Candidate { price_per_hour, .. } =
                 found.entry(offer.machine).or_insert(Candidate {
                     machine: offer.machine,
@@ -149,21 +209,29 @@ fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
 }
 
 /// Returns whether a member that is offline now could verify the segment later.
-fn member_may_return(state: &State, job: JobId, barred: &[AccountId]) -> bool {
+fn member_may_return(
+    state: &State,
+    job: JobId,
+    fits: impl Fn(MachineId, AccountId) -> bool,
+) -> bool {
     let usable = |machine: MachineId| {
         state.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong())
     };
     state.jobs.get(&job).is_some_and(|row| {
         row.members.iter().any(|member| {
             member.status != MemberStatus::Guilty
-                && !barred.contains(&state.party_of_owner(member.owner))
+                && fits(member.machine, state.party_of_owner(member.owner))
                 && usable(member.machine)
         })
     })
 }
 
-fn pick(draw: &mut Draw, from: &[Candidate], barred: &[AccountId]) -> Option<Candidate> {
-    let fits = |candidate: &&Candidate| !barred.contains(&candidate.party);
+fn pick(
+    draw: &mut Draw,
+    from: &[Candidate],
+    fits: impl Fn(&Candidate) -> bool,
+) -> Option<Candidate> {
+    let fits = |candidate: &&Candidate| fits(candidate);
     from.iter().find(fits)?;
     let sampled = (0..SAMPLES_MAX)
         .find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));

@@ -97,3 +97,19 @@ pub(crate) fn verifier_gone(
     );
     leases::end(state, ctx, machine, replay_lease(job, segment, attempt));
 }
+
+/// Ends a replay's lease, if it has one, and puts the replay into a state that needs no verifier.
+pub(super) fn withdraw(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, segment): (JobId, u64),
+    next: ReplayState,
+) {
+    let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
+    let is_leased = std::mem::replace(&mut replay.state, next) == ReplayState::Waiting;
+    let (attempt, due_ms) = (replay.attempt, replay.due_ms);
+    if let Some(machine) = replay.verifier.take_if(|_| is_leased && replay.report.is_none()) {
+        state.timers.cancel(due_ms, Timer::Lease { job, attempt });
+        leases::end(state, ctx, machine, replay_lease(job, segment, attempt));
+    }
+}

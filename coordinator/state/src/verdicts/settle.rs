@@ -1,11 +1,13 @@
 //! Settlement of training jobs. Once every challenged segment matches, lease times are converted
 //! into payments and computing power.
 
+use super::replay_leases;
 use crate::{
     accounts::keys,
     blocks::weights,
     closing::CloseReason,
     context::Context,
+    disputes::{claims, opening, vote},
     earning,
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
@@ -19,8 +21,9 @@ use crate::{
     power, rewards,
     rows::{
         agreements::Earning,
+        disputes::Subject,
         jobs::{Accuracy, ExternalVerifier, JobRow, JobState, MemberStatus},
-        replays::ReplayState,
+        replays::{ReplayRow, ReplayState},
     },
     stakes,
     state::State,
@@ -64,26 +67,63 @@ pub(super) fn bill(
     earning::job_verified(state, job, owner, machine);
 }
 
-/// Settles a job whose challenged segments are all decided. A strict majority of the verifiers'
-/// owners must have measured the same accuracy. If a single differing count could end the job
-/// unpaid, a buyer would need only one machine of its own to avoid paying.
+/// Settles a job whose challenged segments are all decided.
 pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
-    let decided = |state: ReplayState| matches!(state, ReplayState::Equal | ReplayState::Unopened);
-    if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying)
-        || !state.replays_of(job).all(|replay| decided(replay.state))
-    {
+    let is_open = |of: ReplayState| {
+        matches!(of, ReplayState::Waiting | ReplayState::Replayed | ReplayState::Disputed)
+    };
+    let Some(row) = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying) else {
+        return;
+    };
+    if state.disputes.delay(job) || state.replays_of(job).any(|replay| is_open(replay.state)) {
         return;
     }
-    let Some((accuracy, others)) = majority_accuracy(state, job) else {
+    if row.accepted == Some(false) {
+        let text = row.reason.clone();
+        pay(state, ctx, job);
+        return close::close(
+            state,
+            ctx,
+            job,
+            JobState::Rejected,
+            CloseReason::ProofRejected,
+            &text,
+        );
+    }
+    let (reports, is_language) = (accuracies(state, job), row.spec.language().is_some());
+    if let Some(((defender, claimed), challenger)) =
+        vote::next_game(state, (job, Subject::Accuracy), &reports, |one, other| one != other)
+    {
+        return opening::challenge(
+            state,
+            ctx,
+            Subject::Accuracy,
+            claims::accuracy(state, job, defender, claimed),
+            challenger,
+        );
+    }
+    let (protected, others): (Vec<_>, Vec<_>) =
+        reports.iter().partition(|(machine, _)| state.is_protected(job, *machine));
+    let accuracy =
+        majority_accuracy(state, if protected.is_empty() { &others } else { &protected });
+    if accuracy.is_none() && !state.is_refereed(job) {
         let text = "Its verifiers counted different right answers.";
         return close::close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
-    };
-    for machine in others {
+    }
+    for (machine, _) in
+        others.into_iter().filter(|(_, counted)| accuracy.is_some_and(|of| of != *counted))
+    {
         member_status::mark_guilty(state, job, machine);
     }
+    // A language model has no accuracy, which a settled job shows as a count of no rows.
+    let accuracy = accuracy.or(is_language.then_some(Accuracy {
+        first_correct: 0,
+        last_correct: 0,
+        total: 0,
+    }));
     let credits = credit_work(state, ctx, job);
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
-    row.accuracy = Some(accuracy);
+    row.accuracy = accuracy;
     row.accepted = Some(true);
     pay(state, ctx, job);
     for (machine, micro_ut) in credits {
@@ -94,45 +134,37 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     close::close(state, ctx, job, JobState::Settled, CloseReason::Completed, "");
 }
 
-/// Returns the accuracy that a strict majority of the verifiers' owners measured, and the machines
-/// that reported a different one.
-fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
-    let reports: Vec<(MachineId, AccountId, Accuracy)> = state
+/// Returns the accuracy that each verifier has measured, unless the verifier has forfeited its pay.
+fn accuracies(state: &State, job: JobId) -> Vec<(MachineId, Accuracy)> {
+    let reports = state
         .replays_of(job)
-        .filter_map(|replay| {
-            let machine = replay.verifier?;
-            let party = state.party_of(state.machines.get(&machine)?);
-            Some((machine, party, replay.report.as_ref()?.accuracy))
-        })
-        .collect();
-    let mut counts: Vec<Accuracy> = Vec::new();
-    for (_, _, accuracy) in &reports {
-        if !counts.contains(accuracy) {
-            counts.push(*accuracy);
-        }
-    }
-    let owners: BTreeSet<AccountId> = reports.iter().map(|(_, owner, _)| *owner).collect();
-    let agree = |accuracy: &Accuracy| {
-        let by: BTreeSet<AccountId> = reports
-            .iter()
-            .filter(|(_, _, other)| other == accuracy)
-            .map(|(_, owner, _)| *owner)
-            .collect();
-        by.len().saturating_mul(2) > owners.len()
+        .filter_map(|replay| Some((replay.verifier?, replay.report.as_ref()?.accuracy)));
+    let is_credible = |machine| {
+        !state.is_refereed(job) || state.jobs.get(&job).is_some_and(|row| !row.is_guilty(machine))
     };
-    counts.retain(agree);
-    // An owner whose machines report different accuracies counts towards each of them, which could
-    // produce two majorities.
-    let [accuracy] = *counts.as_slice() else { return None };
-    let others = reports
-        .iter()
-        .filter(|(_, _, other)| *other != accuracy)
-        .map(|(machine, _, _)| *machine)
-        .collect();
-    Some((accuracy, others))
+    reports.filter(|(machine, _)| is_credible(*machine)).collect()
 }
 
-/// Excludes the leases with an unopened segment from pay and credit, and credits all others.
+/// Returns the accuracy that a strict majority of the verifiers' owners measured. If a single
+/// differing count could end a job unpaid, a buyer would need only one machine to avoid paying.
+fn majority_accuracy(state: &State, reports: &[(MachineId, Accuracy)]) -> Option<Accuracy> {
+    let owners = |counted: Option<Accuracy>| {
+        let selected =
+            reports.iter().filter(|(_, of)| counted.is_none_or(|counted| counted == *of));
+        let parties =
+            selected.filter_map(|(machine, _)| Some(state.party_of(state.machines.get(machine)?)));
+        parties.collect::<BTreeSet<AccountId>>().len()
+    };
+    let all = owners(None);
+    let mut majorities =
+        reports.iter().map(|(_, of)| *of).filter(|of| owners(Some(*of)).saturating_mul(2) > all);
+    // An owner whose machines report different accuracies counts towards each of them, which could
+    // produce two majorities.
+    majorities.next().filter(|first| majorities.all(|other| other == *first))
+}
+
+/// Excludes the leases with an unopened segment from pay and credit, and credits all others
+/// unless a segment has stayed unchecked.
 /// Returns each member's credit in micro-ut.
 fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
     let unopened: BTreeSet<(u32, MachineId, u32)> = state
@@ -153,6 +185,7 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
             *tasks = tasks.saturating_add(1);
         }
     }
+    let is_checked = state.replays_of(job).all(|replay| replay.state != ReplayState::Unchecked);
     let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return Vec::new() };
     let credit = row.spec.credit_micro_ut();
     let mut credits = Vec::new();
@@ -160,7 +193,7 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
         let (unpaid_ms, unpaid_tasks) = unpaid.get(&member.machine).copied().unwrap_or_default();
         member.unpaid_ms = unpaid_ms;
         let tasks = member.tasks.saturating_sub(unpaid_tasks);
-        credits.push((member.machine, credit.saturating_mul(tasks.into())));
+        credits.extend(is_checked.then_some((member.machine, credit.saturating_mul(tasks.into()))));
     }
     let replayed = replayers(state, job);
     for machine in &replayed {
@@ -180,17 +213,8 @@ fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(Machine
 /// compared bit for bit.
 fn replayers(state: &State, job: JobId) -> Vec<MachineId> {
     let Some(row) = state.jobs.get(&job) else { return Vec::new() };
-    let guilty = |machine: &MachineId| {
-        row.members
-            .iter()
-            .any(|member| member.machine == *machine && member.status == MemberStatus::Guilty)
-            || row
-                .external_verifiers
-                .iter()
-                .any(|verifier| verifier.machine == *machine && verifier.guilty)
-    };
     let equal = state.replays_of(job).filter(|replay| replay.state == ReplayState::Equal);
-    equal.filter_map(|replay| replay.verifier).filter(|machine| !guilty(machine)).collect()
+    equal.filter_map(|replay| replay.verifier).filter(|machine| !row.is_guilty(*machine)).collect()
 }
 
 /// One payment in the settlement of a training job, with its cause and its recipient.
@@ -282,29 +306,38 @@ fn record_payment(state: &mut State, job: JobId, payment: &Payment, paid: Money)
     }
 }
 
-/// Rejects a proof because one replay differs from the claim and no other machine can decide which
-/// is wrong.
-pub(super) fn reject_undecided(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let reason = format!(
-        "A replay of segment {segment} differs from its proof, and no third machine can tell who \
-         is wrong."
-    );
-    reject_as(state, ctx, job, segment, CloseReason::Undecided, &reason);
+/// Names a segment or, if its round is given, a model.
+pub(super) fn describe(segment: u64, model: Option<u32>) -> String {
+    model.map_or_else(
+        || format!("segment {segment} of a training"),
+        |round| format!("model {round} of a training"),
+    )
 }
 
-pub(super) fn reject_as(
+/// Rejects a job's proof because a machine's claim in a replay has fallen. A refereed job still pays
+/// the other machines, or a buyer would need only one cheating machine of its own to train for free.
+pub(super) fn reject(
     state: &mut State,
     ctx: &mut Context,
-    job: JobId,
-    segment: u64,
-    reason: CloseReason,
-    text: &str,
+    key @ (job, _): (JobId, u64),
+    accused: MachineId,
+    (reason, text): (CloseReason, &str),
 ) {
-    if let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) {
-        replay.state = ReplayState::Unequal;
+    replay_leases::withdraw(state, ctx, key, ReplayState::Unequal);
+    if let Some(row) = state.jobs.get_mut_for_verdicts(&job).filter(|row| row.accepted.is_none()) {
+        (row.accepted, row.reason) = (Some(false), text.to_owned());
     }
-    if let Some(row) = state.jobs.get_mut_for_verdicts(&job) {
-        row.accepted = Some(false);
+    if !state.is_refereed(job) {
+        return close::close(state, ctx, job, JobState::Rejected, reason, text);
     }
-    close::close(state, ctx, job, JobState::Rejected, reason, text);
+    member_status::mark_guilty(state, job, accused);
+    let is_moot = |replay: &&ReplayRow| {
+        replay.prover == accused
+            && matches!(replay.state, ReplayState::Waiting | ReplayState::Replayed)
+    };
+    for segment in
+        state.replays_of(job).filter(is_moot).map(|replay| replay.segment).collect::<Vec<_>>()
+    {
+        replay_leases::withdraw(state, ctx, (job, segment), ReplayState::Unchecked);
+    }
 }

@@ -1,9 +1,9 @@
 //! The table of the replays that verify segments of training jobs.
 
 use crate::{
-    ids::{Hash, JobId},
+    ids::JobId,
     part::subsystem,
-    rows::replays::ReplayRow,
+    rows::replays::{Dissent, ReplayRow},
     table::Table,
 };
 
@@ -11,8 +11,8 @@ subsystem! {
     /// The replays of the training segments that were selected for verification.
     Verdicts {
         pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays",
-        /// The fingerprint of the first replay that has contradicted a segment's claim.
-        pub(super) dissents: Table<(JobId, u64), Hash, 64> = "dissents",
+        /// The objection of each replay's dissenter.
+        pub(super) dissents: Table<(JobId, u64), Dissent, 64> = "dissents",
     }
 }
 

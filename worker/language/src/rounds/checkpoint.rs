@@ -98,11 +98,7 @@ pub fn evaluate_with_loss(
 ) -> Result<(CheckpointReading, Vec<u8>), Stopped> {
     let excerpt = Excerpt::encode(training_run, weights, throttle)?;
     model.restart(weights);
-    let mut millionths = |examples: &[Example<'_>]| {
-        model
-            .loss(examples, throttle)
-            .map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
-    };
+    let mut millionths = |examples: &[Example<'_>]| model.loss(examples, throttle).map(loss_e6_of);
     let [training, validation] = training_run.eval_examples();
     let loss_e6 = loss_e6.map_or_else(|| millionths(&training), Ok)?;
     let held_back_loss_e6 =
@@ -111,4 +107,10 @@ pub fn evaluate_with_loss(
         CheckpointReading { excerpt: sha256(&[&excerpt]), loss_e6, held_back_loss_e6, diverged_at },
         excerpt,
     ))
+}
+
+/// Converts a loss in nats to millionths of a nat. NaN becomes the largest number.
+#[must_use]
+pub fn loss_e6_of(loss: f64) -> u32 {
+    if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 }
 }

@@ -16,7 +16,7 @@ const DIVERGED: u8 = 0;
 const FULL_PRECISION: u8 = 1;
 const QUANTISED: u8 = 2;
 /// The number of values of a weight delta that share a quantisation scale.
-const GROUP: usize = 256;
+pub const GROUP: usize = 256;
 /// Adding 1.5 · 2²³ to a small number leaves that number, rounded to nearest even, in the lowest
 /// bits, without a library call.
 const ROUNDER: f32 = 12_582_912.0;
@@ -28,8 +28,13 @@ pub struct BadDelta;
 /// Returns the size in bytes of the delta of a segment that did not diverge.
 #[must_use]
 pub fn bytes(spec: &LanguageSpec) -> u64 {
-    let numbers = spec.trainable_parameters();
-    1 + if spec.lora.is_some() { 4 * numbers } else { numbers + 4 * numbers.div_ceil(GROUP as u64) }
+    1 + payload_bytes(spec, spec.trainable_parameters())
+}
+
+/// Returns the size in bytes of the payload for this many weights.
+#[must_use]
+pub const fn payload_bytes(spec: &LanguageSpec, numbers: u64) -> u64 {
+    if spec.lora.is_some() { 4 * numbers } else { numbers + 4 * numbers.div_ceil(GROUP as u64) }
 }
 
 #[must_use]
@@ -46,15 +51,25 @@ pub fn is_divergence(delta: &[u8]) -> bool {
 /// finite.
 #[must_use]
 pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
+    let mut delta = Vec::with_capacity(bytes(spec) as usize);
+    delta.push(kind(spec));
+    append_payload(spec, start, end, &mut delta);
+    delta
+}
+
+/// Returns the first byte of the delta of a segment that did not diverge.
+#[must_use]
+pub const fn kind(spec: &LanguageSpec) -> u8 {
+    if spec.lora.is_some() { FULL_PRECISION } else { QUANTISED }
+}
+
+/// Appends the payload for a range of the weights, which must start at a multiple of [`GROUP`].
+pub fn append_payload(spec: &LanguageSpec, start: &[f32], end: &[f32], delta: &mut Vec<u8>) {
     // Clamping keeps the difference finite, which avoids NaNs, whose bits depend on the CPU.
     let difference = |(start, end): (&f32, &f32)| (start - end).clamp(f32::MIN, f32::MAX);
-    let mut delta = Vec::with_capacity(bytes(spec) as usize);
     if spec.lora.is_some() {
-        delta.push(FULL_PRECISION);
-        delta.extend(start.iter().zip(end).map(difference).flat_map(f32::to_le_bytes));
-        return delta;
+        return delta.extend(start.iter().zip(end).map(difference).flat_map(f32::to_le_bytes));
     }
-    delta.push(QUANTISED);
     for (start, end) in start.chunks(GROUP).zip(end.chunks(GROUP)) {
         let group = start.iter().zip(end).map(difference);
         let largest =
@@ -63,7 +78,6 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
         delta.extend(scale.to_le_bytes());
         delta.extend(group.map(|number| (number / scale + ROUNDER).to_bits() as u8));
     }
-    delta
 }
 
 /// Decodes a delta and adds it to `sum`. For a segment that diverged, it adds nothing and returns
@@ -73,26 +87,34 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
 /// Fails if the delta has the wrong kind or length for the job or contains a non-finite value.
 /// `sum` is then invalid.
 pub fn add(spec: &LanguageSpec, delta: &[u8], sum: &mut [f32]) -> Result<Option<u32>, BadDelta> {
-    let fits = delta.len() as u64 == bytes(spec);
     match delta {
-        &[DIVERGED, a, b, c, d] => return Ok(Some(u32::from_le_bytes([a, b, c, d]))),
-        [FULL_PRECISION, numbers @ ..] if fits && spec.lora.is_some() => {
-            for (sum, number) in sum.iter_mut().zip(numbers.as_chunks().0) {
-                *sum += finite(number)?;
-            }
+        &[DIVERGED, a, b, c, d] => Ok(Some(u32::from_le_bytes([a, b, c, d]))),
+        [first, payload @ ..] if *first == kind(spec) && delta.len() as u64 == bytes(spec) => {
+            add_payload(spec, payload, sum).map(|()| None)
         }
-        [QUANTISED, groups @ ..] if fits && spec.lora.is_none() => {
-            for (sums, group) in sum.chunks_mut(GROUP).zip(groups.chunks(4 + GROUP)) {
-                let (scale, numbers) = group.split_first_chunk().ok_or(BadDelta)?;
-                let scale = finite(scale)?;
-                sums.iter_mut()
-                    .zip(numbers)
-                    .for_each(|(sum, number)| *sum += f32::from(number.cast_signed()) * scale);
-            }
-        }
-        _ => return Err(BadDelta),
+        _ => Err(BadDelta),
     }
-    Ok(None)
+}
+
+/// Adds the payload for a range of the weights to the same range of a sum.
+///
+/// # Errors
+/// Fails if the payload contains a value that is not finite.
+pub fn add_payload(spec: &LanguageSpec, payload: &[u8], sum: &mut [f32]) -> Result<(), BadDelta> {
+    if spec.lora.is_some() {
+        for (sum, number) in sum.iter_mut().zip(payload.as_chunks().0) {
+            *sum += finite(number)?;
+        }
+        return Ok(());
+    }
+    for (sums, group) in sum.chunks_mut(GROUP).zip(payload.chunks(4 + GROUP)) {
+        let (scale, numbers) = group.split_first_chunk().ok_or(BadDelta)?;
+        let scale = finite(scale)?;
+        sums.iter_mut()
+            .zip(numbers)
+            .for_each(|(sum, number)| *sum += f32::from(number.cast_signed()) * scale);
+    }
+    Ok(())
 }
 
 fn finite(bytes: &[u8; 4]) -> Result<f32, BadDelta> {

@@ -34,15 +34,20 @@ impl Excerpt {
         weights: &[f32],
         throttle: &mut dyn Throttle,
     ) -> Result<Vec<u8>, Stopped> {
+        let ranges = training_run.excerpt_ranges().into_iter();
+        let numbers = ranges.flat_map(|run| &weights[run]).flat_map(|number| number.to_le_bytes());
+        let proof = Self::proof(training_run, &merkle::leaves(weights, throttle)?);
+        Ok(numbers.chain(proof).collect())
+    }
+
+    /// Returns the part of the artifact that follows the values, from the leaves of all weights.
+    #[must_use]
+    pub fn proof(training_run: &TrainingRun<'_>, leaves: &[Hash]) -> Vec<u8> {
         let ranges = training_run.excerpt_ranges();
         let indices: Vec<usize> = ranges.iter().map(|run| run.start / LEAF_VALUES).collect();
         let mut siblings = Vec::new();
-        merkle::multiproof(&merkle::leaves(weights, throttle)?, 0, &indices, &mut siblings);
-        let numbers = ranges
-            .into_iter()
-            .flat_map(|run| &weights[run])
-            .flat_map(|number| number.to_le_bytes());
-        Ok(numbers.chain(siblings.into_iter().flatten()).collect())
+        merkle::multiproof(leaves, 0, &indices, &mut siblings);
+        siblings.into_flattened()
     }
 
     /// Parses an excerpt and computes the Merkle root that it commits to.

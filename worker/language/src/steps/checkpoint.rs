@@ -76,7 +76,8 @@ pub fn evaluate(
 }
 
 /// Returns the mean loss of the last steps in millionths of a nat, rounded down.
-fn recent_loss_e6(step_losses: &[u64]) -> Option<u32> {
+#[must_use]
+pub fn recent_loss_e6(step_losses: &[u64]) -> Option<u32> {
     let recent = step_losses.rchunks(RECENT_STEPS).next()?;
     let sum: u128 = recent.iter().copied().map(u128::from).sum();
     let mean_e6 = sum * 1_000_000 / (recent.len() as u128 * u128::from(LOSS_UNITS));

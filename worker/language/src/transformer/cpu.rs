@@ -362,7 +362,7 @@ impl CpuLayers<'_> {
     }
 
     /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
-    fn add_gradient(
+    pub(super) fn add_gradient(
         &mut self,
         id: TensorId,
         [left, right]: [Matrix<'_>; 2],

@@ -12,7 +12,11 @@ pub(super) fn initialise(
     stream: usize,
     numbers: &mut [f32],
 ) {
-    let mut rng = Draw::new(seed, stream as u32);
+    initialise_from(initialiser, Draw::new(seed, stream as u32), numbers);
+}
+
+/// Works like [`initialise`], from any position of the random stream.
+pub(super) fn initialise_from(initialiser: Initialiser, mut rng: Draw, numbers: &mut [f32]) {
     match initialiser {
         Initialiser::Loaded => {}
         Initialiser::Constant(value) => numbers.fill(value),

@@ -131,7 +131,12 @@ impl Optimiser {
                 .take(tensor.range.len().div_ceil(PIECE))
                 .fold(0.0, |total, sum| total + sum);
         }
-        let factor = limit / (square.sqrt() + 1e-6);
-        Ok(if factor < 1.0 { factor } else { 1.0 })
+        Ok(clip_factor(limit, square))
     }
+}
+
+/// Returns the factor that limits the norm of a gradient whose squares have the sum `square`.
+pub(super) fn clip_factor(limit: f32, square: f32) -> f32 {
+    let factor = limit / (square.sqrt() + 1e-6);
+    if factor < 1.0 { factor } else { 1.0 }
 }

@@ -27,8 +27,8 @@ const INITIAL_SCALE: f32 = f32::from_bits((127 - 26) << 23);
 /// The finest scale, which is 2⁻⁶⁰.
 const SCALE_MIN: f32 = f32::from_bits((127 - 60) << 23);
 /// A second moment counts as at least this fraction of its tensor's mean, and at least 2⁻¹⁰⁰.
-const FLOOR_FRACTION: f32 = 1.0 / 4096.0;
-const FLOOR_MIN: f32 = f32::from_bits((127 - 100) << 23);
+pub(super) const FLOOR_FRACTION: f32 = 1.0 / 4096.0;
+pub(super) const FLOOR_MIN: f32 = f32::from_bits((127 - 100) << 23);
 /// The number of values that a thread rounds at a time.
 const RUN_VALUES: usize = 4 * PIECE;
 
@@ -62,8 +62,23 @@ impl ExamplePlace {
         Self { step, position, examples: batch.len() as u32, loss_tokens }
     }
 
+    /// Returns the constants with which the example's gradient is rounded, from the parameter at
+    /// position `first` on.
+    pub(super) fn dither(&self, salt: &Hash, first: usize) -> ExampleDither {
+        let Self { step, position, examples: batch, .. } = *self;
+        let stratum = (u64::from(position) << 32) / u64::from(batch);
+        ExampleDither {
+            batch,
+            limit: gradient_limit(batch).cast_unsigned(),
+            dither: (mix64(step.into()) >> 32).wrapping_add(stratum) as u32,
+            key: u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]),
+            first: first as u32,
+        }
+    }
+
     /// Converts the sum of the example's token losses in nats to [`ExampleOutcome::loss`].
-    pub(crate) fn loss_units(&self, loss: f64) -> u64 {
+    #[must_use]
+    pub fn loss_units(&self, loss: f64) -> u64 {
         let units = loss / self.loss_tokens as f64 * LOSS_UNITS as f64;
         // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
         units.min(EXAMPLE_LOSS_MAX as f64).round() as u64
@@ -115,7 +130,15 @@ pub(super) struct ExampleRounding<'a> {
 }
 
 impl TensorLevel {
-    fn scale(self, batch: u32) -> GradientScale {
+    /// Returns the constants for a run of the tensor that starts `offset` parameters after the
+    /// first one of `constants`.
+    pub(super) fn rounding(self, constants: ExampleDither, offset: usize) -> Rounding {
+        let ExampleDither { batch, limit, dither, key, first } = constants;
+        let first = first.wrapping_add(offset as u32);
+        Rounding { scale: self.scale(batch), limit: limit.cast_signed(), dither, key, first }
+    }
+
+    pub(super) fn scale(self, batch: u32) -> GradientScale {
         if self.level > 0.0 {
             let factor = COARSENESS * (self.level / batch as f32).sqrt();
             GradientScale { floor: self.floor, factor, finest: SCALE_MIN }
@@ -145,15 +168,7 @@ impl Rounder {
 
     /// Returns the constants with which an example's gradient is rounded.
     pub(super) fn dither(&self, place: &ExamplePlace, salt: &Hash) -> ExampleDither {
-        let ExamplePlace { step, position, examples: batch, .. } = *place;
-        let stratum = (u64::from(position) << 32) / u64::from(batch);
-        ExampleDither {
-            batch,
-            limit: gradient_limit(batch).cast_unsigned(),
-            dither: (mix64(step.into()) >> 32).wrapping_add(stratum) as u32,
-            key: u32::from_le_bytes([salt[0], salt[1], salt[2], salt[3]]),
-            first: self.offset as u32,
-        }
+        place.dither(salt, self.offset)
     }
 
     pub(super) fn begin_example<'a>(
@@ -225,14 +240,8 @@ impl ExampleRounding<'_> {
             let lengths = || block.runs.iter().map(|run| run.range.len());
             let slices = split(gradients, lengths()).into_iter().zip(split(sums, lengths()));
             scope.each(slices.zip(&block.runs), |thread, ((gradients, sums), run)| {
-                let ExampleDither { batch, limit, dither, key, first } = self.constants;
-                let rounding = Rounding {
-                    scale: self.rounder.levels[run.tensor].scale(batch),
-                    limit: limit.cast_signed(),
-                    dither,
-                    key,
-                    first: first.wrapping_add(run.range.start as u32),
-                };
+                let (level, first) = (self.rounder.levels[run.tensor], run.range.start);
+                let rounding = level.rounding(self.constants, first);
                 let second = &self.second[run.range.clone()];
                 let digest =
                     thread.instructions.round_gradients(&rounding, gradients, second, sums);
@@ -251,7 +260,8 @@ impl ExampleRounding<'_> {
 }
 
 /// Returns the hash of the tensors' digests.
-pub(super) fn combined_digest(digests: &[u32]) -> Hash {
+#[must_use]
+pub fn combined_digest(digests: &[u32]) -> Hash {
     let mut hasher = Sha256::new();
     digests.iter().for_each(|digest| hasher.update(&digest.to_le_bytes()));
     hasher.finish()

@@ -95,6 +95,25 @@ impl ParameterStore {
         Self::assemble(plan, frozen, trained, &[0; 32], scope)
     }
 
+    /// Holds only these tensors, whose values are not checked. The trainable ones are laid out in
+    /// the given order.
+    pub(super) fn of_tensors(
+        plan: &Plan,
+        frozen: Vec<(TensorId, StoredTensor)>,
+        trained: &[(TensorId, StoredTensor)],
+    ) -> Self {
+        let (mut slots, mut values) = (vec![Slot::Absent; plan.tensors.len()], Vec::new());
+        for (id, stored) in trained {
+            let start = values.len();
+            values.extend(widened(stored));
+            slots[*id] = Slot::Trained(start..values.len());
+        }
+        frozen.into_iter().for_each(|(id, stored)| slots[id] = frozen_slot(plan, id, stored));
+        let mut trained = Floats::zeros(values.len());
+        trained.copy_from_slice(&values);
+        Self { layout: Vec::new(), layout_ids: Vec::new(), trained, slots, frozen: Vec::new() }
+    }
+
     fn assemble(
         plan: &Plan,
         frozen: Vec<(TensorId, StoredTensor)>,
@@ -121,12 +140,7 @@ impl ParameterStore {
         check_finite(&frozen, scope)?;
         for (id, stored) in frozen {
             let tensor = TensorInfo { name: stored.name.clone(), ..plan.tensors[id].clone() };
-            let is_matrix = id == plan.embedding || plan.linears().any(|one| one.weight == id);
-            store.slots[id] = if is_matrix {
-                Slot::Stored(stored)
-            } else {
-                Slot::Widened(widened(&stored).into())
-            };
+            store.slots[id] = frozen_slot(plan, id, stored);
             store.frozen.push((id, tensor));
         }
         Ok(store)
@@ -267,7 +281,7 @@ impl ParameterStore {
     }
 
     /// Merges a LoRA adapter into its layer as fma(α / rank, B · A, W), in W's stored layout.
-    fn merge(
+    pub(super) fn merge(
         &self,
         linear: &Linear,
         weights: &mut [f32],
@@ -312,10 +326,16 @@ const fn stored_columns(linear: &Linear) -> usize {
     if linear.is_input_major { linear.outputs } else { linear.inputs }
 }
 
-/// Converts a tensor that has passed [`check_finite`] to f32.
-fn widened(stored: &StoredTensor) -> Vec<f32> {
+fn frozen_slot(plan: &Plan, id: TensorId, stored: StoredTensor) -> Slot {
+    let is_matrix = id == plan.embedding || plan.linears().any(|one| one.weight == id);
+    if is_matrix { Slot::Stored(stored) } else { Slot::Widened(widened(&stored).into()) }
+}
+
+/// Converts a tensor to f32, whether or not its values are finite.
+#[must_use]
+pub fn widened(stored: &StoredTensor) -> Vec<f32> {
     let mut values = vec![0.0; stored.shape.iter().product()];
-    stored.widen(&mut values).expect("frozen weights are finite");
+    stored.widen(&mut values).ok();
     values
 }
 

@@ -57,6 +57,11 @@ pub(super) const fn type_code(format: WeightFormat) -> u32 {
 
 impl<'a> GgufContents<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self> {
+        Self::parse_header(bytes, bytes.len())
+    }
+
+    /// Parses the beginning of a file that has `length` bytes.
+    pub(crate) fn parse_header(bytes: &'a [u8], length: usize) -> Result<Self> {
         let metadata = GgufMetadata::parse(bytes)?;
         let architecture = GgufArchitecture::of(&metadata)?;
         let alignment =
@@ -73,7 +78,7 @@ impl<'a> GgufContents<'a> {
         }
         tensors.sort_by_key(|tensor| tensor.range.start);
         let data_start = cursor.position().next_multiple_of(alignment);
-        let data_bytes = bytes.len().saturating_sub(data_start);
+        let data_bytes = length.saturating_sub(data_start);
         let (mut names, mut previous_end) = (BTreeSet::new(), 0);
         for GgufTensor { name, range, .. } in &mut tensors {
             let faults = [

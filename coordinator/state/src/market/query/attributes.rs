@@ -140,6 +140,8 @@ attributes! {
         Pool = "pool",
         /// Whether the machine's worker runs verified programs and the virtual machine: `yes` or `no`.
         VerifiedPrograms = "verified_programs",
+        /// Whether the machine's worker plays in disputes: `yes` or `no`.
+        Disputes = "disputes",
     }
 }
 

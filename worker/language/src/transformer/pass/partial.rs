@@ -26,12 +26,31 @@ impl<L: Layers> Pass<'_, L> {
         }
         let mut witness = Witness::new();
         for index in 2 * layers.start..2 * layers.end {
-            self.sublayers_forward(micro_batch, index..index + 1, saves_activations)?;
-            let saved = &self.buffers.saved[if saves_activations { index } else { 0 }];
-            let width = self.plan.sublayers[index].output_projection.inputs;
-            witness.add_rows(self.layers.row_bits(&saved.mixed, width)?);
+            witness.add_rows(self.sublayer_forward(micro_batch, index, saves_activations)?);
         }
         Ok(witness)
+    }
+
+    /// Runs the forward pass of one sublayer, and returns the [`row_bits`] of the input of its
+    /// output projection.
+    pub(in crate::transformer) fn sublayer_forward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        index: usize,
+        saves_activations: bool,
+    ) -> Result<Vec<u64>, Stopped> {
+        self.sublayers_forward(micro_batch, index..index + 1, saves_activations)?;
+        let saved = &self.buffers.saved[if saves_activations { index } else { 0 }];
+        self.layers.row_bits(&saved.mixed, self.plan.sublayers[index].output_projection.inputs)
+    }
+
+    /// Runs the backward pass of one sublayer, whose activations must have been saved.
+    pub(in crate::transformer) fn sublayer_backward(
+        &mut self,
+        micro_batch: &MicroBatch,
+        index: usize,
+    ) -> Result<(), Stopped> {
+        self.sublayers_backward(micro_batch, index..index + 1, &mut |_, _| Ok(()))
     }
 
     /// Continues a forward pass after the model's last layer, and returns the sum of the targets'

@@ -1,0 +1,163 @@
+//! The money of a dispute: its cost, the parties' bonds, and the loser's payment.
+//!
+//! A party's bond is the cost, or as much of it as its owner has. The rest of a challenger's cover is
+//! the pay that it forfeits to the buyer if it loses, and that the buyer then passes on. In a training
+//! job the unspent part of the job's hold counts too. A dear provider could otherwise be out of reach
+//! of a cheap verifier that has no savings.
+
+use crate::{
+    context::Context,
+    earning,
+    effect::Cause,
+    ids::{AgreementId, JobId, MachineId},
+    ledger::{bonds, job_holds},
+    limits,
+    money::Money,
+    rows::{
+        agreements::AgreementRow,
+        disputes::{DisputeRow, Side, Subject},
+    },
+    state::State,
+};
+use std::collections::BTreeSet;
+
+/// The number of times that a party repeats the work in a game.
+pub(super) const REPETITIONS: u64 = 2;
+/// The shortest time that is billed for a game, in ms.
+const BILLED_MS_MIN: u64 = 1_000;
+
+/// Returns the price of a defender's repeated work.
+pub(super) fn cost(state: &State, job: JobId, defender: MachineId, work_ms: u64) -> Money {
+    let price = match state.jobs.get(&job) {
+        Some(row) => row.member(defender).map(|member| member.price_per_hour).or_else(|| {
+            row.external_verifiers
+                .iter()
+                .find(|of| of.machine == defender)
+                .map(|of| of.price_per_hour)
+        }),
+        None => rentals(state, job, defender).map(|rental| rental.price_per_hour).max(),
+    };
+    let billed_ms = work_ms.saturating_mul(REPETITIONS).max(BILLED_MS_MIN);
+    price.unwrap_or_default().rent_rounded_up(billed_ms).unwrap_or(Money::MAX)
+}
+
+/// Returns a machine's rentals with locked pay under which it may have worked for an array job.
+pub(super) fn rentals(
+    state: &State,
+    job: JobId,
+    machine: MachineId,
+) -> impl Iterator<Item = &AgreementRow> {
+    let all: Vec<AgreementId> = state
+        .machines
+        .get(&machine)
+        .map(|row| earning::agreements_of(state, row.owner, machine))
+        .unwrap_or_default();
+    let array = state.arrays.get(&job);
+    let is_for_job = move |rental: &&AgreementRow| {
+        array.is_some_and(|array| {
+            // A served answer can be checked after its job, by a machine that is rented only then.
+            let has_overlapped = rental.closed_ms >= array.submitted_ms
+                && (!array.state.closed() || rental.matched_ms <= array.closed_ms);
+            let is_exclusive =
+                state.agreements.exclusive_job(rental.id).is_some_and(|other| other != job);
+            rental.buyer == array.owner
+                && !is_exclusive
+                && (rental.closed.is_none() || has_overlapped)
+        })
+    };
+    all.into_iter().filter_map(|id| state.agreement(id)).filter(is_for_job)
+}
+
+/// Returns the buyer's money that becomes free if a party loses.
+pub(super) fn forfeit(state: &State, row: &DisputeRow, side: Side) -> Money {
+    let sum = |sum: Money, amount: Money| sum.checked_add(amount).unwrap_or(Money::MAX);
+    let Some(machine) = row.machine(side) else { return Money::ZERO };
+    let Some((job, hold)) = state.jobs.get(&row.job).zip(state.hold(row.job)) else {
+        let rentals = rentals(state, row.job, machine);
+        return rentals.map(|rental| rental.locked_at(state.now_ms())).fold(Money::ZERO, sum);
+    };
+    let members = job.members.iter().map(|member| member.machine);
+    let paid: BTreeSet<_> =
+        members.chain(job.external_verifiers.iter().map(|of| of.machine)).collect();
+    let owed = paid
+        .into_iter()
+        .filter(|other| *other != machine)
+        .map(|other| earning::job_pay(job, other))
+        .fold(Money::ZERO, sum);
+    hold.remaining().saturating_sub(sum(owed, owed.fee_held(job.fee_bp).unwrap_or(Money::MAX)))
+}
+
+/// Returns whether the challenger could pay the cost.
+pub(super) fn is_covered(state: &State, row: &DisputeRow) -> bool {
+    row.party(Side::Challenger).is_none_or(|party| {
+        let shortfall = row
+            .cost
+            .saturating_sub(party.bond)
+            .saturating_sub(limits::spendable(state, party.owner));
+        shortfall <= forfeit(state, row, Side::Challenger)
+    })
+}
+
+/// Reserves the parties' bonds. The pay of a settled training is locked again, as far as its
+/// recipient still has it.
+pub(super) fn lock_bonds(state: &mut State, ctx: &mut Context, row: &mut DisputeRow) {
+    let settled = state.jobs.get(&row.job).filter(|_| matches!(row.subject, Subject::Challenge(_)));
+    let mut refundable =
+        settled.and_then(|job| job.member(row.accused)).map_or(Money::ZERO, |member| member.paid());
+    for party in &mut row.parties {
+        let available = limits::spendable(state, party.owner);
+        let refund = std::mem::take(&mut refundable).at_most(available);
+        let wanted = row.cost.saturating_sub(party.bond).checked_add(refund).unwrap_or(Money::MAX);
+        let amount = wanted.at_most(available);
+        bonds::lock(state, ctx, row.job, party.owner, amount);
+        party.bond = party.bond.checked_add(amount).unwrap_or(Money::MAX);
+        row.refund = row.refund.max(refund);
+    }
+}
+
+pub(super) fn unlock_bonds(state: &mut State, ctx: &mut Context, row: &DisputeRow) {
+    for party in &row.parties {
+        bonds::unlock(state, ctx, row.job, party.owner, party.bond);
+    }
+}
+
+/// The part of a cost that the buyer passes on once the loser's pay has been forfeited.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Shortfall(Money);
+
+/// Pays what the loser's unlocked bond covers, and frees the rest of the cost from a training's hold.
+pub(super) fn charge(
+    state: &mut State,
+    ctx: &mut Context,
+    row: &mut DisputeRow,
+    loser: Side,
+) -> Shortfall {
+    let Some((from, to)) = row.party(loser).zip(row.party(loser.other())) else {
+        return Shortfall::default();
+    };
+    let (mut bond, from, to) = (from.bond, from.owner, to.owner);
+    if loser == Side::Defender {
+        bonds::pay(state, ctx, (row.job, Cause::PayReturned), (from, row.buyer), row.refund);
+        bond = bond.saturating_sub(row.refund);
+    }
+    row.paid =
+        bonds::pay(state, ctx, (row.job, Cause::DisputeCost), (from, to), bond.at_most(row.cost));
+    let shortfall = row.cost.saturating_sub(row.paid).at_most(forfeit(state, row, loser));
+    if let Some(hold) = state.hold(row.job).filter(|_| state.jobs.contains(&row.job)) {
+        job_holds::release(state, ctx, row.job, hold.held.saturating_sub(shortfall));
+    }
+    Shortfall(shortfall)
+}
+
+/// Pays the winner the rest of the cost.
+pub(super) fn pass_on(
+    state: &mut State,
+    ctx: &mut Context,
+    row: &mut DisputeRow,
+    winner: Side,
+    shortfall: Shortfall,
+) {
+    let Some(to) = row.party(winner).map(|party| party.owner) else { return };
+    let paid = bonds::pay(state, ctx, (row.job, Cause::DisputeCost), (row.buyer, to), shortfall.0);
+    row.paid = row.paid.checked_add(paid).unwrap_or(Money::MAX);
+}

@@ -1,0 +1,84 @@
+//! Names the verifier whose fingerprints are false.
+//!
+//! If the fingerprints of a segment's shares do not add up to those of its totals, either a verifier
+//! or the aggregator has lied. Each prover therefore repeats the check of its own shares, and
+//! challenges a verifier whose fingerprints differ. If none differs, the aggregator is blamed.
+
+use super::{billing, deadlines, tables::CheckKey};
+use crate::{
+    context::Context,
+    disputes::{claims, opening},
+    ids::{JobId, MachineId},
+    rows::{disputes::Subject, jobs::JobRow, steps::StepFingerprints},
+    state::State,
+};
+
+/// Has the provers of a segment repeat the checks that were not repeated yet. Returns whether there
+/// are any.
+pub(super) fn begin(state: &mut State, ctx: &Context, job: JobId, segment: u32) -> bool {
+    let Some((row, steps)) = state.step_rows(job) else { return false };
+    let checks = state
+        .steps
+        .checks_in(job, segment..=segment)
+        .filter(|(key, _)| !state.steps.rechecks.contains(key));
+    let repeated = checks.filter_map(|(key, check)| {
+        let prover = row.active().find(|member| member.machine == check.work.machine)?;
+        let verifier = check.verifier.filter(|verifier| *verifier != prover.machine)?;
+        let can_play = |machine| {
+            state.is_protected(job, machine)
+                && state.steps.has_reported(job, segment.saturating_add(1), machine)
+        };
+        let allowed_ms = deadlines::check_ms(
+            row,
+            steps,
+            prover,
+            billing::checked_tokens(&row.spec, segment, &check.work),
+        );
+        (can_play(prover.machine) && can_play(verifier)).then_some((
+            key,
+            (verifier, check.fingerprints?),
+            allowed_ms,
+        ))
+    });
+    let repeated: Vec<_> = repeated.collect();
+    for &(key, first, allowed_ms) in &repeated {
+        let attempt = state.jobs.get_mut_for_steps(&job).map(JobRow::next_attempt);
+        let Some((attempt, check)) = attempt.zip(state.steps.checks.get_mut(&key)) else {
+            continue;
+        };
+        (check.verifier, check.fingerprints) = (Some(check.work.machine), None);
+        (check.attempt, check.due_ms) = (attempt, ctx.now_ms.saturating_add(allowed_ms));
+        state.steps.rechecks.insert(key, first);
+    }
+    !repeated.is_empty()
+}
+
+/// Handles a report of a check if the check is being repeated, and returns whether it is.
+/// `fingerprints` is `None` if the report does not open the commitment.
+pub(super) fn compare(
+    state: &mut State,
+    ctx: &mut Context,
+    key @ (job, segment, position): CheckKey,
+    machine: MachineId,
+    fingerprints: Option<StepFingerprints>,
+) -> bool {
+    let Some((&first, check)) =
+        state.steps.rechecks.get(&key).zip(state.steps.checks.get_mut(&key))
+    else {
+        return false;
+    };
+    let ((verifier, claimed), prover) = (first, check.work.machine);
+    (check.verifier, check.fingerprints) = (Some(verifier), Some(claimed));
+    if fingerprints.is_some_and(|own| own != claimed)
+        && machine != verifier
+        && state.plays_disputes(machine)
+    {
+        let record =
+            state.steps.agreed.get(&(job, segment.saturating_add(1))).map(|agreed| agreed.record);
+        let claim = record.and_then(|record| {
+            claims::shares(state, (job, segment), (prover, &record), Some(first))
+        });
+        opening::challenge(state, ctx, Subject::Fingerprints(segment, position), claim, machine);
+    }
+    true
+}

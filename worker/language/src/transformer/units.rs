@@ -1,0 +1,207 @@
+//! The passes of one sequence in parts that are small enough for a referee (protocol.md §2.7). Each
+//! part needs only a few tensors, and together they give the bits of a whole pass.
+//!
+//! The output head is divided into *tiles* of consecutive rows. A tile that is not the last must
+//! have a multiple of [`BLOCK`] rows, so that it ends where a block of a sum does.
+
+pub mod optimiser;
+
+pub use super::{
+    rounding::combined_digest,
+    store::widened,
+    witness::{Witness, canonical, row_bits},
+};
+
+use super::{
+    attention::Attention,
+    cpu::CpuLayers,
+    initialisation::initialise_from,
+    layers::{Columns, Layers, Normalised},
+    micro_batch::MicroBatch,
+    pass::{Activations, Pass},
+    store::ParameterStore,
+};
+use matrixai_kernels::{
+    Stopped,
+    exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
+};
+use matrixai_model::{
+    plan::{Initialiser, Linear, Plan, TensorId},
+    weights::StoredTensor,
+};
+use matrixai_protocol::{Hash, philox::Draw};
+use std::{collections::BTreeMap, ops::Range};
+
+/// The number of rows in a *band*. Bands start where the blocks of sums over a sequence do, so any
+/// operation except attention can be applied to one band after another.
+pub const BAND_ROWS: usize = BLOCK;
+
+/// Some of a model's tensors, and the gradients that the trainable ones have accumulated.
+#[derive(Debug)]
+pub struct PartialModel<'a> {
+    plan: &'a Plan,
+    store: ParameterStore,
+    /// The gradients of the trainable tensors, in the order in which these were given.
+    pub gradients: Vec<f32>,
+    attention: Attention,
+    scratch: [Floats; 2],
+}
+
+impl<'a> PartialModel<'a> {
+    /// Holds these tensors. `gradients` must have one entry for each value in `trained`.
+    #[must_use]
+    pub fn new(
+        plan: &'a Plan,
+        frozen: Vec<(TensorId, StoredTensor)>,
+        trained: &[(TensorId, StoredTensor)],
+        gradients: Vec<f32>,
+    ) -> Self {
+        let store = ParameterStore::of_tensors(plan, frozen, trained);
+        Self {
+            plan,
+            store,
+            gradients,
+            attention: Attention::new(plan),
+            scratch: Default::default(),
+        }
+    }
+
+    /// Runs a sublayer on the residual stream `x`, and returns the stream after it and the
+    /// sublayer's part of a [`Witness`]. With `g`, the gradient of the stream after the sublayer, it
+    /// returns the gradient of `x` instead.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the computation, as do all other methods.
+    pub fn sublayer<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        index: usize,
+        (x, g): (&[f32], Option<&[f32]>),
+    ) -> Result<(Vec<f32>, Vec<u64>), Stopped> {
+        let mut micro_batch = MicroBatch::default();
+        micro_batch.push(&vec![0; x.len() / self.plan.width()], 0);
+        let (plan, buffers) = (self.plan, &mut Activations::default());
+        let mut pass = Pass { plan, layers: self.layers(scope), buffers };
+        pass.set_residual(x);
+        let witness = pass.sublayer_forward(&micro_batch, index, true)?;
+        if let Some(g) = g {
+            pass.set_residual(g);
+            pass.sublayer_backward(&micro_batch, index)?;
+        }
+        Ok((pass.residual()?, witness))
+    }
+
+    /// Applies the final norm to a band, and returns the rows that have targets.
+    pub fn final_norm<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        x: &[f32],
+        targets: &[(usize, u32)],
+    ) -> Result<Vec<f32>, Stopped> {
+        let (norm, mut layers) = (self.plan.norm, self.layers(scope));
+        let (mut y, mut rows) = Default::default();
+        layers.norm(&norm, &buffer(x), &mut y, &mut Normalised::default())?;
+        layers.gather(targets, &y, &mut rows);
+        Ok(rows.to_vec())
+    }
+
+    /// Returns the gradient of a band before the final norm, from that of the rows with targets.
+    pub fn final_norm_backward<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        (x, g): (&[f32], &[f32]),
+        targets: &[(usize, u32)],
+    ) -> Result<Vec<f32>, Stopped> {
+        let (norm, rows) = (self.plan.norm, x.len() / self.plan.width());
+        let (mut layers, mut saved) = (self.layers(scope), Normalised::default());
+        let [mut side, mut dx] = [x.len(); 2].map(Floats::zeros);
+        layers.norm(&norm, &buffer(x), &mut Floats::default(), &mut saved)?;
+        layers.scatter(targets, &buffer(g), &mut side);
+        layers.norm_backward(&norm, &saved, &mut side, &[rows], &mut dx)?;
+        Ok(dx.to_vec())
+    }
+
+    /// Returns the logits of normalised rows for the tile of the head that this model holds, which
+    /// has `outputs` rows.
+    pub fn logits<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        x: &[f32],
+        outputs: usize,
+    ) -> Result<Vec<f32>, Stopped> {
+        let tile = Linear { outputs, ..self.plan.head };
+        let mut logits = Floats::zeros(x.len() / tile.inputs * outputs);
+        let y = (&mut logits, Columns::all(outputs));
+        self.layers(scope).linear(&tile, &buffer(x), &mut Floats::default(), y)?;
+        Ok(logits.to_vec())
+    }
+
+    /// Adds a tile's part of the gradient of the normalised rows `x` to `dx`, given the gradient `g`
+    /// of the tile's logits.
+    pub fn logits_backward<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        (x, g): (&[f32], &[f32]),
+        dx: &mut [f32],
+    ) -> Result<(), Stopped> {
+        let x = Matrix::new(x, self.plan.width());
+        let tile = Linear { outputs: g.len() / x.rows(), ..self.plan.head };
+        let (g, mut layers) = (Matrix::new(g, tile.outputs), self.layers(scope));
+        layers.add_gradient(tile.weight, [g, x], &[x.rows()])?;
+        let product = Product::new(g, layers.store.backward(&tile)).accumulating();
+        layers.scope.multiply(product, MatrixMut::new(dx, tile.inputs))
+    }
+
+    /// Returns the loss of each target. `logits` has rows of `pitch` values, which must be a
+    /// multiple of 16, and is replaced by the gradient of `share` times the loss if that is given.
+    pub fn cross_entropy<'s>(
+        &'s mut self,
+        scope: PoolScope<'s>,
+        (logits, pitch): (&mut Floats, usize),
+        targets: &[(usize, u32)],
+        share: Option<f32>,
+    ) -> Result<Vec<f32>, Stopped> {
+        let columns = Columns { pitch, range: 0..self.plan.head.outputs };
+        let mut losses = vec![0.0; targets.len()];
+        let mut layers = self.layers(scope);
+        layers.cross_entropy(targets, (logits, columns), share, &mut losses).map(|()| losses)
+    }
+
+    /// Merges a linear layer's adapter into the layer's weights.
+    pub fn merge(
+        &self,
+        mut scope: PoolScope<'_>,
+        linear: &Linear,
+        weights: &mut [f32],
+    ) -> Result<(), Stopped> {
+        self.store.merge(linear, weights, &mut scope)
+    }
+
+    fn layers<'s>(&'s mut self, scope: PoolScope<'s>) -> CpuLayers<'s> {
+        let Self { plan, store, gradients, attention, scratch } = self;
+        let (kv_cache, embedded) = (None, BTreeMap::new());
+        CpuLayers { plan, scope, store, gradients, scratch, attention, kv_cache, embedded }
+    }
+}
+
+/// Returns a range of the initial values of the trainable tensor at position `stream` of the layout.
+#[must_use]
+pub fn initial_values(
+    initialiser: Initialiser,
+    (seed, stream): (&Hash, usize),
+    range: Range<usize>,
+) -> Vec<f32> {
+    let (mut rng, mut values) = (Draw::new(seed, stream as u32), vec![0.0; range.len()]);
+    // Each value takes one word of the stream.
+    for _ in 0..range.start {
+        rng.next_u32();
+    }
+    initialise_from(initialiser, rng, &mut values);
+    values
+}
+
+fn buffer(values: &[f32]) -> Floats {
+    let mut buffer = Floats::zeros(values.len());
+    buffer.copy_from_slice(values);
+    buffer
+}

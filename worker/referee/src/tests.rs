@@ -1,0 +1,250 @@
+//! Plays whole games about results that the workers' own code has computed.
+#![allow(clippy::unwrap_used)]
+
+mod answers;
+mod models;
+mod trainings;
+
+use crate::{
+    Fault, Input, Inputs, Limits, Machine, Player, TextRules, evidence::Evidence, judge,
+    value::Bytes,
+};
+use matrixai_kernels::Unthrottled;
+use matrixai_proto::v1::{DisputeCase, DisputeFinding};
+use matrixai_protocol::{Hash, philox::Draw, sha256};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Sizes at which the small models of these tests have several tiles, chunks and pieces.
+const SMALL: Limits = Limits { chunk_values: 4_096, piece_bytes: 10_000, unit_ops: u64::MAX };
+const DEFENDER: usize = 0;
+const CHALLENGER: usize = 1;
+
+#[derive(Debug, Clone, Default)]
+struct Files {
+    by_hash: BTreeMap<Hash, Bytes>,
+    records: Option<Bytes>,
+    totals: BTreeMap<u32, Bytes>,
+}
+
+impl Files {
+    fn add(&mut self, bytes: Vec<u8>) -> Hash {
+        let hash = sha256(&[&bytes]);
+        self.by_hash.insert(hash, bytes.into());
+        hash
+    }
+}
+
+impl Inputs for Files {
+    fn get(&self, input: Input) -> Option<Bytes> {
+        match input {
+            Input::File(hash) => self.by_hash.get(&hash).cloned(),
+            Input::Records => self.records.clone(),
+            Input::Total(step) => self.totals.get(&step).cloned(),
+        }
+    }
+}
+
+/// A true claim, the same claim with one changed bit, and the inputs of both.
+struct Work {
+    name: String,
+    honest: DisputeCase,
+    forged: DisputeCase,
+    files: Files,
+}
+
+fn machine(limits: Limits) -> Machine {
+    let mut machine = Machine::new(1, TextRules::Given(Arc::new(answers::NoRepetition)));
+    machine.limits = limits;
+    machine
+}
+
+impl Work {
+    fn player(&self, case: &DisputeCase, fault: Option<Fault>) -> Player {
+        let mut player = Player::new(case.clone(), Box::new(self.files.clone()), machine(SMALL));
+        player.fault = fault;
+        player
+    }
+}
+
+/// Plays a game to its end, and returns the findings. `last` makes the move of the last round.
+fn play(
+    (case, limits): (&DisputeCase, Limits),
+    players: &mut [Player; 2],
+    last: usize,
+) -> Vec<DisputeFinding> {
+    let (mut rounds, mut findings, mut referee) =
+        (Vec::new(), Vec::<DisputeFinding>::new(), machine(limits));
+    while findings.last().is_none_or(|finding| finding.kind == "narrowed") {
+        let path: Vec<u32> = findings.iter().map(|finding| finding.index).collect();
+        let is_last = findings.last().is_some_and(|finding| finding.is_last);
+        rounds.push([DEFENDER, CHALLENGER].map(|side| {
+            (!is_last || side == last)
+                .then(|| Bytes::from(players[side].play(&path, &mut Unthrottled).unwrap().evidence))
+        }));
+        findings.push(judge(case, &rounds, &mut referee, &mut Unthrottled).unwrap());
+    }
+    findings
+}
+
+fn losers(findings: &[DisputeFinding]) -> [bool; 2] {
+    let verdict = findings.last().unwrap();
+    assert_eq!(verdict.kind, "decided", "{findings:?}");
+    [verdict.defender, verdict.challenger]
+}
+
+fn all_work() -> Vec<Work> {
+    trainings::all().into_iter().chain(answers::all()).collect()
+}
+
+#[test]
+fn honest_results_hold_and_forged_ones_do_not() {
+    let mut wrong = Vec::new();
+    for work in all_work() {
+        for (limits, kept_bytes_max) in [(SMALL, 0), (Limits::default(), usize::MAX)] {
+            for (case, expected) in [(&work.honest, true), (&work.forged, false)] {
+                let mut player =
+                    Player::new(case.clone(), Box::new(work.files.clone()), machine(limits));
+                player.kept_bytes_max = kept_bytes_max;
+                let holds = player.play(&[], &mut Unthrottled).map(|played| played.holds);
+                wrong.extend(
+                    (holds != Ok(Some(expected))).then(|| format!("{}: {holds:?}", work.name)),
+                );
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The figure of `bench/disputes.py`. The liar defends a forged claim or challenges a true one.
+#[test]
+#[allow(clippy::print_stdout)]
+fn the_party_that_changes_one_bit_loses() {
+    const GAMES: usize = 1_000;
+    let (all, mut draw) = (all_work(), Draw::new(&sha256(&[b"one bit"]), 0));
+    let (mut recomputed, mut hashed, mut rounds_max) = (0, 0, 0);
+    for (index, work) in all.iter().enumerate() {
+        let leaves = work.player(&work.honest, None).leaves(&mut Unthrottled).unwrap();
+        for game in (index..GAMES).step_by(all.len()) {
+            let path = leaves[draw.below(leaves.len() as u64) as usize].clone();
+            let (fault, liar) = (Fault { path, bit: draw.next_u64() }, draw.below(2) as usize);
+            let case = if liar == DEFENDER { &work.forged } else { &work.honest };
+            let mut players = [DEFENDER, CHALLENGER]
+                .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
+            players[1 - liar].kept_bytes_max = [0, 50_000, usize::MAX][game % 3];
+            // A changed length or position can stop the liar's own computation, which is a forfeit.
+            let first = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                players[liar].play(&[], &mut Unthrottled)
+            }));
+            if !first.is_ok_and(|played| played.is_ok()) {
+                players[liar] = work.player(case, None);
+            }
+            let findings = play((case, SMALL), &mut players, draw.below(2) as usize);
+            assert_eq!(
+                losers(&findings),
+                [liar == DEFENDER, liar == CHALLENGER],
+                "{} {fault:?} {findings:?}",
+                work.name
+            );
+            let verdict = &findings[findings.len() - 1].text;
+            recomputed += usize::from(verdict.contains("recomputed"));
+            hashed += usize::from(verdict.contains("hashed"));
+            rounds_max = rounds_max.max(findings.len());
+        }
+    }
+    println!(
+        "figure: the right party lost {GAMES} of {GAMES} games about {} results; {recomputed} ended at a \
+         recomputed unit and {hashed} at a piece of a file; the longest had {rounds_max} rounds",
+        all.len()
+    );
+    assert!(recomputed > GAMES / 2 && hashed > GAMES / 50, "the games did not reach the referee");
+}
+
+#[test]
+fn mutated_evidence_never_defeats_an_honest_party() {
+    let mut draw = Draw::new(&sha256(&[b"mutations"]), 0);
+    for work in all_work().iter().step_by(7) {
+        let leaves = work.player(&work.honest, None).leaves(&mut Unthrottled).unwrap();
+        for _ in 0..12 {
+            // The fault only leads the game to deeper rounds. A low bit changes no length or position much.
+            let fault =
+                Fault { path: leaves[draw.below(leaves.len() as u64) as usize].clone(), bit: 0 };
+            let mut players =
+                [work.player(&work.honest, None), work.player(&work.honest, Some(fault))];
+            if players[CHALLENGER].play(&[], &mut Unthrottled).is_err() {
+                continue;
+            }
+            let (mutated, seed) = (draw.below(4) as usize, draw.next_u64());
+            let (mut rounds, mut path, mut is_last) = (Vec::new(), Vec::new(), false);
+            let verdict = loop {
+                // After a mutation, the liar may be asked about a step that it does not have.
+                let mut lie = players[CHALLENGER]
+                    .play(&path, &mut Unthrottled)
+                    .map(|of| of.evidence)
+                    .unwrap_or_default();
+                if path.len() == mutated {
+                    mutate(&mut lie, seed);
+                }
+                let truth = players[DEFENDER].play(&path, &mut Unthrottled).unwrap().evidence;
+                rounds.push([(!is_last).then(|| truth.into()), Some(lie.into())]);
+                let finding =
+                    judge(&work.honest, &rounds, &mut machine(SMALL), &mut Unthrottled).unwrap();
+                if finding.kind != "narrowed" {
+                    break finding;
+                }
+                is_last = finding.is_last;
+                path.push(finding.index);
+            };
+            assert_eq!(losers(&[verdict]), [false, true], "{}", work.name);
+        }
+    }
+}
+
+/// Changes the bytes of evidence, or its list in a way that keeps it well-formed.
+fn mutate(bytes: &mut Vec<u8>, seed: u64) {
+    let mut draw = Draw::new(&sha256(&[&seed.to_le_bytes()]), 0);
+    let mut below = |length: usize| draw.below(length as u64) as usize;
+    let Some(mut evidence) = Evidence::decode(&bytes.clone().into()) else { return };
+    let (step, position) = (below(evidence.steps.len()), below(bytes.len()));
+    match below(7) {
+        0 => return bytes.truncate(position),
+        1 => return bytes[position] ^= 1 << below(8),
+        2 => evidence.steps.truncate(step),
+        3 => evidence.steps.insert(step, vec![0]),
+        4 => evidence.steps.iter_mut().skip(step).for_each(|entry| entry.reverse()),
+        5 => evidence.values.clear(),
+        _ => evidence.witnesses.values_mut().for_each(|witness| *witness = vec![0; 40].into()),
+    }
+    *bytes = evidence.encode();
+}
+
+#[test]
+fn a_restarted_player_makes_the_same_move() {
+    let work = trainings::all().swap_remove(5);
+    let path = work
+        .player(&work.honest, None)
+        .leaves(&mut Unthrottled)
+        .unwrap()
+        .into_iter()
+        .max_by_key(Vec::len)
+        .unwrap();
+    assert!(path.len() >= 3);
+    let mut player = work.player(&work.honest, None);
+    for round in 0..=path.len() {
+        let restarted =
+            work.player(&work.honest, None).play(&path[..round], &mut Unthrottled).unwrap();
+        assert!(
+            player.play(&path[..round], &mut Unthrottled).unwrap().evidence == restarted.evidence
+        );
+    }
+}
+
+#[test]
+fn a_unit_beyond_the_limits_is_undecided() {
+    let work = trainings::all().swap_remove(0);
+    let leaves = work.player(&work.honest, None).leaves(&mut Unthrottled).unwrap();
+    let fault = Fault { path: leaves.into_iter().find(|path| path.len() == 2).unwrap(), bit: 30 };
+    let mut players = [work.player(&work.honest, None), work.player(&work.honest, Some(fault))];
+    let findings = play((&work.honest, Limits { unit_ops: 1, ..SMALL }), &mut players, DEFENDER);
+    let kinds: Vec<&str> = findings.iter().map(|finding| finding.kind.as_str()).collect();
+    assert_eq!(kinds, ["narrowed", "undecided"]);
+}
