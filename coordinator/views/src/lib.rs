@@ -13,6 +13,7 @@
 mod account;
 mod catalog;
 mod common;
+mod disputes;
 mod inference;
 mod job;
 mod machine;
@@ -26,6 +27,7 @@ mod workspace;
 pub use account::account;
 pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{age, list, mai, sorted, ut};
+pub use disputes::{DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView};
 pub use inference::ModelJob;
 pub use job::{
     accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,

@@ -24,7 +24,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "gpu_model": of.gpu_model, "gpu_ram_bytes": of.gpu_ram_bytes, "step_sync": of.step_sync,
             "decoder_features": of.decoder_features, "streams": of.streams, "private_networks": of.private_networks,
             "inference": of.inference, "models_on_gpu": of.models_on_gpu,
-            "verified_programs": of.verified_programs,
+            "verified_programs": of.verified_programs, "disputes": of.disputes,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),
