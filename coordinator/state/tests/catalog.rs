@@ -10,6 +10,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::philox::Draw;
 use matrixai_state::{
     Outcome, Task,
+    arrays::ProverStanding,
     catalog::LISTINGS_PER_ACCOUNT_MAX,
     effect::Cause,
     ids::{AccountId, JobId},
@@ -138,7 +139,10 @@ impl RandomMarket {
         });
         let (signer, (subject, line)) = match (report, state.comparisons().next()) {
             (Some(report), _) => (machine, report),
-            (None, Some(due)) => ("n1", (due.job.0, "compared job=j".to_owned())),
+            (None, Some(due)) => (
+                ["n1", "n2"][self.draw.below(2) as usize],
+                (due.job.0, "compared job=j".to_owned()),
+            ),
             (None, None) => return ("n1", format!("online machine={machine}")),
         };
         self.world.names.insert("j".to_owned(), subject);
@@ -228,7 +232,8 @@ fn royalties_conserve_money_over_100_000_random_commands() {
         paid += billed.len();
         served += billed.iter().filter(|job| state.meter(**job).is_some()).count();
         shared += billed.iter().filter(|job| state.listings_of(**job).count() > 1).count();
-        rejected += state.machines().filter(|row| row.proven_wrong()).count();
+        let provers = state.newest_job_ids().flat_map(|job| state.provers(job));
+        rejected += provers.filter(|(_, standing)| *standing == ProverStanding::Rejected).count();
     }
     // The commands must reach every kind of payment, or the test would prove nothing.
     let reached = [purchases, paid, shared, rejected, served];

@@ -90,6 +90,12 @@ const COMMANDS: &[&str] = &[
     "verified job=j check=3 attempt=2 finding=differs",
     "rerun job=j attempt=2",
     "compared job=j attempt=2 fuel=9",
+    "dispute job=j segment=4 bond=2MAI",
+    "dispute job=j checkpoint=1",
+    "dispute job=j task=3",
+    "dispute job=j by=rig1",
+    "play dispute=d round=2",
+    "judge dispute=d hearing=3 finding=narrowed index=7 last=yes wrong=both",
     "create_pool admit=cores>=2",
     "update_pool price=2MAI fee=0 admit=false",
     "join machine=m1",
@@ -98,6 +104,7 @@ const COMMANDS: &[&str] = &[
     "unlist name=a",
     "buy listing=a",
     "allow job=a tokens=7",
+    "allow job=a tokens=7 delivered=5",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -120,6 +127,7 @@ const ACTIONS: &[&str] = &[
     "stake amount=5MAI",
     "disagreement policy=wrong_lose",
     "blocks bp=5000 epochs=75",
+    "outage seconds=7200",
 ];
 
 #[test]
@@ -254,7 +262,7 @@ fn rerun_rows_keep_their_bytes() {
          m1: blocks job=j records=r count=1 fuel=500 => done
          beats 2
          m2: rerun job=j => done
-         n1: compared job=j fuel=1000 => done
+         majority: compared job=j fuel=1000 => done
          m1: rerun job=j => done",
     );
     let tables = "reruns rerun_provers comparisons withheld track_records contingent";
@@ -266,6 +274,30 @@ fn rerun_rows_keep_their_bytes() {
     }
     assert_eq!(now.lines().count(), 6, "a table is empty:\n{now}");
     check("rerun_rows", include_str!("golden/rerun_rows.txt"), &now);
+}
+
+/// Checks the hashes of the tables of disputes, while one dispute is closed and another waits for a
+/// second finding.
+#[test]
+fn dispute_rows_keep_their_bytes() {
+    let mut world = language::world_of(include_str!("scenarios/dispute_rules.txt"));
+    language::run_lines(
+        &mut world,
+        "bob: dispute job=a task=1 => done as last
+         game last finding=narrowed index=3 last=yes
+         m1: play dispute=last => done
+         n1: judge dispute=last wrong=challenger => done",
+    );
+    world.begin_rules();
+    let tables = "disputes job_disputes pending_disputes machine_disputes hearings voting_jobs dispute_outage";
+    let mut now = String::new();
+    for (name, hash) in world.state.part_hashes() {
+        if tables.split(' ').any(|table| table == name) {
+            writeln!(now, "{name} {}", hex::encode(hash)).unwrap();
+        }
+    }
+    assert_eq!(now.lines().count(), 7, "a table is empty:\n{now}");
+    check("dispute_rows", include_str!("golden/dispute_rows.txt"), &now);
 }
 
 #[test]

@@ -214,7 +214,7 @@ fn a_lie_is_named_with_the_steps_in_which_it_begins() {
 }
 
 #[test]
-fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
+fn who_withholds_a_false_delta_is_outvoted_and_the_others_finish() {
     let mut sim = market(&[256_000_000; 5], 5);
     for name in ["m1", "m3", "m4"] {
         sim.behaviour(name).computes_deltas = true;
@@ -236,7 +236,7 @@ fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
         let lied = member.status == MemberStatus::Guilty;
         assert_eq!(
             (suspended, member.paid() == Money::ZERO, member.tasks == 1),
-            (lied, lied, lied)
+            (false, lied, lied)
         );
     }
     for (round, weights) in (0..3).zip(models(&sim, job)) {
@@ -297,7 +297,7 @@ fn wrong_loss_is_fraud_but_missing_base_model_is_not() {
         [sim.standing(job, "m1"), sim.standing(job, "m2")],
         [MemberStatus::Guilty, MemberStatus::Left]
     );
-    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
+    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 0);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use crate::common::{
     World,
     language::{self, command_of, run_lines},
 };
+use matrixai_proto::v1::dispute_case::Claim;
 use matrixai_state::{arrays::ArrayState, closing::CloseReason, ids::MachineId};
 
 pub(crate) const MACHINES: [&str; 3] = ["m1", "m2", "m3"];
@@ -32,7 +33,7 @@ fn running_with_order(machines: u32, options: &str) -> World {
         run_lines(
             &mut world,
             &format!(
-                "{machine}: capacity programs=renters containers=none verified_programs=yes => done
+                "{machine}: capacity programs=renters containers=none verified_programs=yes disputes=yes => done
              at +1s
              {owner}: offer machine={machine} => done
              agreement r{machine}"
@@ -47,7 +48,7 @@ fn try_command(world: &mut World, signer: &str, line: &str) {
     world.submit_one(signer, command);
 }
 
-/// Lets these machines work for one beacon round, and compares their reruns as a coordinator would if
+/// Lets these machines work for one beacon round, and judges their reruns as the coordinators would if
 /// `m1` falsified the tasks for which `is_false` holds.
 pub(crate) fn work(world: &mut World, machines: &[&str], is_false: impl Fn(u32) -> bool) {
     for name in machines {
@@ -65,7 +66,22 @@ pub(crate) fn work(world: &mut World, machines: &[&str], is_false: impl Fn(u32) 
         } else {
             "differs"
         };
-        try_command(world, "n1", &format!("compared job=j check={} finding={finding}", due.check));
+        for node in ["n1", "n2"] {
+            try_command(
+                world,
+                node,
+                &format!("compared job=j check={} finding={finding}", due.check),
+            );
+        }
+    }
+    for row in world.state.hearings().cloned().collect::<Vec<_>>() {
+        let Some(Claim::Task(claim)) = row.case().claim else { panic!("{row:?} is about no task") };
+        let is_forged = row.accused == world.machine("m1") && is_false(claim.task);
+        let wrong = if is_forged { "defender" } else { "challenger" };
+        world.names.insert("heard".to_owned(), row.id.0);
+        for node in ["n1", "n2"] {
+            try_command(world, node, &format!("judge dispute=heard wrong={wrong}"));
+        }
     }
     world.now_ms += 1_000;
     world.beat();
@@ -136,8 +152,9 @@ fn a_comparison_that_arrives_after_a_cancellation_rejects_nobody() {
          m1: blocks job=j records=r => done
          beats 2
          m2: rerun job=j => done
-         bob: cancel job=j => done
          n1: compared job=j finding=bad_original => done
+         bob: cancel job=j => done
+         n2: compared job=j finding=bad_original => done
          see checks j verdicts=unchecked rejected=none read_by_buyer=m1",
     );
 }

@@ -29,6 +29,7 @@ scenarios![
     containers,
     cut,
     deposits,
+    dispute_rules,
     disputes,
     drilling,
     each,

@@ -1,5 +1,5 @@
-//! Training jobs in which a machine lies, does not answer or fails: which machines are caught, and
-//! which are paid.
+//! Training jobs of older workers, in which a machine lies, does not answer or fails: which machines
+//! are outvoted, and which are paid.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{
@@ -33,8 +33,7 @@ fn a_wrong_delta_is_rejected_and_refunded() {
     assert_eq!(unequal.prover, liar);
     assert!(unequal.dissenter.is_some(), "two others found the same");
     assert_eq!(sim.standing(job, "m2"), MemberStatus::Guilty);
-    assert!(sim.world.state.machine(liar).unwrap().suspended);
-    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
+    assert!(sim.world.state.machines().all(|row| !row.suspended), "a vote suspends nobody");
     for worker in &sim.workers {
         assert_eq!(sim.world.state.power(worker.id).unwrap().training_micro_ut, 0);
     }
@@ -181,7 +180,7 @@ fn a_dissenter_in_a_reduction_is_guilty_and_unpaid() {
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(models(&sim, job), expected_models(12, 2));
     assert_eq!(sim.standing(job, "m3"), MemberStatus::Guilty);
-    assert!(sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
+    assert!(!sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
     assert_eq!(sim.balance("t3"), Money::ZERO);
     assert!(sim.balance("t1") > Money::ZERO && sim.balance("t2") > Money::ZERO);
     check_escrow(&sim, job);
@@ -302,6 +301,6 @@ fn lone_member_cannot_forge_a_model() {
         sim.job(job).reason
     );
     assert_eq!(sim.standing(job, &sim.name_of(maker)), MemberStatus::Guilty);
-    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
+    assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 0);
     check_refunded(&sim, job, CloseReason::ProofRejected);
 }

@@ -8,7 +8,7 @@ use crate::common::{
 };
 use matrixai_state::{
     Outcome,
-    arrays::{ArrayState, LeaseState},
+    arrays::{ArrayState, LeaseState, ProverStanding},
 };
 
 /// The machines of [`market`], each of another owner.
@@ -44,7 +44,7 @@ pub(crate) fn market() -> World {
     world
 }
 
-/// Returns the share of jobs in which `m1` is convicted. It answers all 40 tasks of each job in
+/// Returns the share of jobs in which `m1` is outvoted. It answers all 40 tasks of each job in
 /// reports of `report_tasks`, and forges tasks 19 and 39.
 fn caught_share(share_e6: u32, report_tasks: u32) -> f64 {
     // The verifiers are offline until the job is leased, so that all tasks go to the forger.
@@ -70,9 +70,10 @@ fn caught_share(share_e6: u32, report_tasks: u32) -> f64 {
         for name in ["m2", "m3", "m2"] {
             language::answer(&mut world, name);
         }
-        let convicted =
-            MACHINES.map(|name| world.state.machine(world.machine(name)).unwrap().proven_wrong());
-        assert_eq!(convicted, [is_sampled, false, false, false], "trial {trial}");
+        let rejected = MACHINES.map(|name| {
+            world.state.provers(job).any(|of| of == (world.machine(name), ProverStanding::Rejected))
+        });
+        assert_eq!(rejected, [is_sampled, false, false, false], "trial {trial}");
         let keeps_answers =
             world.state.array_reports(job, 0).any(|(_, of)| of.machine == world.machine("m1"));
         let is_completed = world.state.array(job).unwrap().state == ArrayState::Completed;

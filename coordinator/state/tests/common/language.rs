@@ -9,6 +9,8 @@
 //! alice: offer machine=m1 price=1MAI => done as o1
 //! alice [id=7 expires=-1s]: faucet amount=1 ; faucet amount=0 => done ; zero_amount
 //! alice [beat=1]: faucet amount=1 => done         # in the same entry, after a beacon round
+//! majority: compared job=j => done                # each of a majority of the coordinators signs
+//! wait 10m                                        # advances the clock, with an entry every 30 s
 //! beats 3                                         # three beacon rounds, one per second
 //! tick                                            # an entry without envelopes
 //! repeat 3 alice: transfer to=bob amount=1 => done
@@ -31,6 +33,7 @@ mod assertions;
 mod blocks;
 mod catalog;
 mod commands;
+pub mod disputes;
 mod market;
 mod pools;
 mod reruns;
@@ -44,6 +47,9 @@ use matrixai_protocol::{drilling::Kernel, sha256};
 use matrixai_state::{Outcome, Refusal, Task};
 use std::collections::BTreeSet;
 use words::expand_amount;
+
+/// The interval between the entries of a `wait` line, in ms. The clocks of disputes count no long gaps.
+const WAIT_STEP_MS: u64 = 30_000;
 
 /// Runs a scenario, and panics with the line number at the first unexpected result.
 pub fn run(name: &str, text: &str) {
@@ -167,6 +173,16 @@ fn step(world: &mut World, line: &str, place: &str) {
         }
     } else if let Some(time) = line.strip_prefix("at ") {
         world.now_ms = world.now_ms.checked_add_signed(duration_ms(time)).unwrap();
+    } else if let Some(time) = line.strip_prefix("wait ") {
+        let end_ms = world.now_ms.checked_add_signed(duration_ms(time)).unwrap();
+        while world.now_ms < end_ms {
+            world.now_ms = end_ms.min(world.now_ms + WAIT_STEP_MS);
+            world.tick();
+        }
+    } else if let Some(rest) = line.strip_prefix("dispute ") {
+        disputes::bind(world, rest, place);
+    } else if let Some(rest) = line.strip_prefix("game ") {
+        disputes::game(world, rest, place);
     } else if line == "tick" {
         world.tick();
     } else if let Some(count) = line.strip_prefix("beats ") {
@@ -233,6 +249,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
                 | Task::Block(_)
                 | Task::CheckAnswer { .. }
                 | Task::Rerun { .. }
+                | Task::Dispute { .. }
         );
         if may_have_ended && !still_owed() {
             continue;
@@ -274,6 +291,10 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
             Task::Block(task) => blocks::answer(world, name, task),
             Task::Member(task) => steps::answer(world, task),
             Task::Show { .. } => Vec::new(),
+            Task::Dispute { dispute, .. } => {
+                world.names.insert("owed".into(), dispute.0);
+                vec!["play dispute=owed".to_owned()]
+            }
             Task::Rerun { check, task, .. } => {
                 let Task::Array { job, .. } = **task else { panic!("a rerun has no array task") };
                 world.names.insert("owed".into(), job.0);
@@ -318,6 +339,12 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
 
 /// Runs a line of the form `signer [options]: command ; command => outcome ; outcome`.
 fn run_command_line(world: &mut World, line: &str, place: &str) {
+    if let Some(rest) = line.strip_prefix("majority: ") {
+        for node in 1..=world.state.majority() {
+            run_command_line(world, &format!("n{node}: {rest}"), place);
+        }
+        return;
+    }
     let (request, wanted) = line
         .split_once("=>")
         .unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));

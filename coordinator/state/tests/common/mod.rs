@@ -328,6 +328,16 @@ impl World {
         self.submit(signer, vec![command]).outcomes[0].clone()
     }
 
+    /// Switches all replicas to this build's rules, as an upgrade does. The log does not record the
+    /// switch, so [`Self::finish`] cannot replay it.
+    pub fn begin_rules(&mut self) {
+        let index = self.state.index() + 1;
+        self.state.begin_rules(index);
+        self.twin.begin_rules(index);
+        #[cfg(feature = "measure")]
+        self.naive.begin_rules(index);
+    }
+
     /// Applies an entry without envelopes, so that time passes.
     pub fn tick(&mut self) {
         self.apply(Vec::new());

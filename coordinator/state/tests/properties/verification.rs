@@ -6,7 +6,7 @@ use crate::{
     common::{World, language},
     verification::{MACHINES, market},
 };
-use matrixai_state::arrays::CheckVerdict;
+use matrixai_state::arrays::{CheckVerdict, ProverStanding};
 use proptest::{collection::vec, prelude::*, sample::select};
 
 /// The templates of the dishonest machine's commands, for the jobs `batch` and `served`. Its reports
@@ -101,6 +101,8 @@ proptest! {
             prop_assert_eq!(state.verification(job).unwrap().open, 0);
         }
         for name in MACHINES.into_iter().filter(|name| *name != "m3") {
+            let rejected = (world.machine(name), ProverStanding::Rejected);
+            prop_assert!(state.provers(batch).all(|prover| prover != rejected));
             prop_assert!(!state.machine(world.machine(name)).unwrap().proven_wrong());
         }
         for check in state.answer_checks(batch) {

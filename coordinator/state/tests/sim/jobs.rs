@@ -173,6 +173,7 @@ pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
             | Task::Show { .. }
             | Task::CheckAnswer { .. }
             | Task::Rerun { .. }
+            | Task::Dispute { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

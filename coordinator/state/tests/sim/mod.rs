@@ -68,6 +68,8 @@ pub struct Behaviour {
     pub computes_deltas: bool,
     /// A virtual worker whose delta the machine reports as false, regardless of its value.
     pub slanders: Option<u32>,
+    /// Whether the machine never moves in a dispute.
+    pub mute_dispute: bool,
 }
 
 /// A simulated machine with its worker.
@@ -429,6 +431,7 @@ impl Sim {
             | Task::Show { .. }
             | Task::CheckAnswer { .. }
             | Task::Rerun { .. }
+            | Task::Dispute { .. }
             | Task::Member(_)
             | Task::Block(_)
             | Task::Array { .. }

@@ -21,6 +21,7 @@ pub fn needs_slot(task: &Task) -> bool {
         | Task::Show { .. }
         | Task::CheckAnswer { .. }
         | Task::Rerun { .. }
+        | Task::Dispute { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::ReturnBlocks { .. }
@@ -148,6 +149,12 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
         | Task::Member(_) => {
             return None;
         }
+        Task::Dispute { .. } if behaviour.mute_dispute => return None,
+        Task::Dispute { dispute, path, .. } => Kind::PlayDispute(v1::PlayDispute {
+            dispute: dispute.0.to_vec(),
+            round: path.len() as u32,
+            evidence: salt(name, &dispute.0).to_vec(),
+        }),
         // The machines of this simulation run no array jobs.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
         Task::Begin { agreement } => {

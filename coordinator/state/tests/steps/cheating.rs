@@ -1,4 +1,4 @@
-//! Step-synchronous training with members and aggregators that lie.
+//! Step-synchronous training in which older workers and aggregators lie.
 
 use super::{
     cancel,
@@ -14,28 +14,31 @@ use matrixai_state::{
     steps::UNDECIDED_ROLLBACKS_MAX,
 };
 
-/// Returns the names of the machines that have been suspended.
-pub fn suspended(cluster: &StepCluster) -> Vec<&str> {
-    let is_suspended = |id| cluster.sim.world.state.machine(id).unwrap().proven_wrong();
-    let workers = cluster.sim.workers.iter().filter(|worker| is_suspended(worker.id));
+/// Returns the names of the members that have forfeited their pay.
+pub fn dismissed(cluster: &StepCluster) -> Vec<&str> {
+    let members = &cluster.row().members;
+    let is_guilty =
+        |id| members.iter().any(|of| (of.machine, of.status) == (id, MemberStatus::Guilty));
+    let workers = cluster.sim.workers.iter().filter(|worker| is_guilty(worker.id));
     workers.map(|worker| worker.name.as_str()).collect()
 }
 
-pub fn assert_convicted(cluster: &StepCluster, name: &str) {
+/// Asserts that only this member has lost a vote, which has cost its pay and has not suspended it.
+pub fn assert_outvoted(cluster: &StepCluster, name: &str) {
     let member = cluster.member(name);
-    assert_eq!((member.status, member.paid()), (MemberStatus::Guilty, Money::ZERO));
-    assert_eq!(suspended(cluster), [name]);
-    assert!(cluster.has_event("job.convicted", &member.machine.to_string()));
+    assert_eq!((dismissed(cluster), member.paid()), (vec![name], Money::ZERO));
+    assert!(cluster.sim.world.state.machines().all(|row| !row.proven_wrong()));
+    assert!(cluster.has_event("job.outvoted", &member.machine.to_string()));
 }
 
 #[test]
-fn lying_prover_is_convicted_and_replaced() {
+fn lying_prover_is_outvoted_and_replaced() {
     let mut cluster = start(4, 3, 320);
     cluster.until_verified(2);
     cluster.inject("m2", MemberFault::FalseShares);
     cluster.until_closed();
     cluster.assert_settled(320);
-    assert_convicted(&cluster, "m2");
+    assert_outvoted(&cluster, "m2");
     assert!(cluster.has_event("job.false_share", &cluster.member("m2").machine.to_string()));
     assert_eq!(cluster.summary().rollbacks, 1);
     assert!(cluster.member("m4").paid_training > Money::ZERO);
@@ -47,7 +50,7 @@ fn dispute_between_two_members_recruits_a_third() {
     cluster.inject("m1", MemberFault::FalseShares);
     cluster.until_closed();
     cluster.assert_settled(96);
-    assert_convicted(&cluster, "m1");
+    assert_outvoted(&cluster, "m1");
     assert_eq!((cluster.summary().rollbacks, cluster.sim.count("job.promoted")), (2, 1));
 }
 
@@ -59,7 +62,7 @@ fn prover_that_does_not_endorse_a_false_share_is_only_removed() {
     cluster.inject("m1", MemberFault::Disowns);
     cluster.until_closed();
     cluster.assert_settled(96);
-    assert_eq!((cluster.member("m1").status, suspended(&cluster)), (MemberStatus::Left, vec![]));
+    assert_eq!((cluster.member("m1").status, dismissed(&cluster)), (MemberStatus::Left, vec![]));
     assert_ne!(cluster.summary().aggregator, aggregator, "it could have forged the share");
 }
 
@@ -73,12 +76,12 @@ fn shares_that_are_not_endorsed_are_not_paid() {
 }
 
 #[test]
-fn verifier_that_copies_the_records_is_convicted_without_a_rollback() {
+fn verifier_that_copies_the_records_is_outvoted_without_a_rollback() {
     let mut cluster = start(3, 3, 160);
     cluster.inject("m3", MemberFault::CopiesRecords);
     cluster.until_closed();
     cluster.assert_settled(160);
-    assert_convicted(&cluster, "m3");
+    assert_outvoted(&cluster, "m3");
     assert_eq!(cluster.summary().rollbacks, 0);
 }
 
@@ -87,9 +90,9 @@ fn verifiers_that_contradict_each_other_convict_nobody() {
     let mut cluster = start(3, 3, 96);
     cluster.inject("m1", MemberFault::FalseShares);
     cluster.inject("m2", MemberFault::CopiesRecords);
-    cluster.until("a verdict", |of| of.summary().rollbacks > 0 || !suspended(of).is_empty());
+    cluster.until("a verdict", |of| of.summary().rollbacks > 0 || !dismissed(of).is_empty());
     // The copying verifier may be caught on the honest third member's shares first.
-    assert!(suspended(&cluster).iter().all(|name| *name == "m2"));
+    assert!(dismissed(&cluster).iter().all(|name| *name == "m2"));
     assert_eq!(cluster.sim.count("job.false_share"), 0);
 }
 
@@ -102,22 +105,22 @@ fn lying_aggregator_is_named_and_replaced() {
     cluster.until_closed();
     cluster.assert_settled(160);
     assert!(cluster.has_event("job.false_total", &format!("coordinator {aggregator} ")));
-    assert_eq!((cluster.summary().rollbacks, suspended(&cluster)), (1, vec![]));
+    assert_eq!((cluster.summary().rollbacks, dismissed(&cluster)), (1, vec![]));
 }
 
 #[test]
-fn dissenter_is_convicted_only_if_it_has_the_same_records() {
+fn dissenter_is_outvoted_only_if_it_has_the_same_records() {
     let mut cluster = start(3, 3, 96);
     cluster.inject("m1", MemberFault::FalseWeights);
     cluster.until_closed();
     cluster.assert_settled(96);
-    assert_convicted(&cluster, "m1");
+    assert_outvoted(&cluster, "m1");
 
     let mut cluster = start(3, 3, 96);
     cluster.inject("m1", MemberFault::OtherRecords);
     cluster.until_closed();
     cluster.assert_settled(96);
-    assert_eq!((cluster.member("m1").status, suspended(&cluster)), (MemberStatus::Left, vec![]));
+    assert_eq!((cluster.member("m1").status, dismissed(&cluster)), (MemberStatus::Left, vec![]));
 }
 
 #[test]
@@ -126,7 +129,7 @@ fn tie_is_broken_by_a_recruit() {
     cluster.inject("m1", MemberFault::FalseWeights);
     cluster.until_closed();
     cluster.assert_settled(96);
-    assert_convicted(&cluster, "m1");
+    assert_outvoted(&cluster, "m1");
     assert_eq!(cluster.summary().rollbacks, 1);
 }
 
@@ -137,7 +140,7 @@ fn job_that_keeps_rolling_back_ends_with_its_verified_segments() {
     assert_eq!(cluster.until_closed(), JobState::Rejected);
     check_refunded(&cluster.sim, cluster.job, CloseReason::Undecided);
     assert_eq!(cluster.summary().rollbacks, UNDECIDED_ROLLBACKS_MAX - 1);
-    assert!(suspended(&cluster).is_empty(), "one accusation proves nothing");
+    assert!(dismissed(&cluster).is_empty(), "one accusation proves nothing");
 
     let mut cluster = start(2, 2, 320);
     cluster.until("two segments are agreed", |cluster| cluster.row().rounds_done() == 2);
@@ -155,10 +158,10 @@ fn rollback_after_a_cut_repeats_nothing() {
     assert_eq!((cancel(&mut cluster), cluster.row().spec.rounds), ("done", 3));
     cluster.until_closed();
     cluster.assert_settled(64);
-    assert_convicted(&cluster, "m1");
+    assert_outvoted(&cluster, "m1");
 }
 
-/// Whatever fails, honest machines are not suspended, and only a correct model is paid for.
+/// Whatever fails, honest machines are not dismissed, and only a correct model is paid for.
 #[test]
 fn random_faults_never_settle_a_wrong_model() {
     use MemberFault::{CopiesRecords, Disowns, FalseShares, FalseWeights, OtherRecords};
@@ -184,7 +187,7 @@ fn random_faults_never_settle_a_wrong_model() {
             }
             cluster.tick();
         }
-        assert!(suspended(&cluster).iter().all(|name| *name == liar), "seed {seed}");
+        assert!(dismissed(&cluster).iter().all(|name| *name == liar), "seed {seed}");
         if cluster.row().state == JobState::Settled {
             cluster.assert_settled(cluster.row().spec.steps());
             settled += 1;

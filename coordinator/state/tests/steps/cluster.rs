@@ -300,6 +300,7 @@ impl StepCluster {
             record: unless(MemberFault::OtherRecords, steps::record_hash(records)),
             contributions: contributions.iter().map(Into::into).collect(),
             endorses: !self.has(machine, MemberFault::Disowns),
+            signature: None,
             cpu_us: 1_000,
         })
     }

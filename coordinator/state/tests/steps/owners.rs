@@ -1,7 +1,7 @@
 //! Step-synchronous training with several machines of one owner, which never count as independent.
 
 use super::{
-    cheating::{assert_convicted, suspended},
+    cheating::{assert_outvoted, dismissed},
     cluster::{MemberFault, StepCluster, step_market_of},
 };
 use crate::common::language::{command_of, steps::step_spec};
@@ -67,7 +67,7 @@ fn an_owner_with_most_machines_cannot_outvote_the_others() {
         let mut cluster = start(4, 4);
         OF_FIRST_OWNER.into_iter().for_each(|name| cluster.inject(name, fault));
         assert_ne!(cluster.until_closed(), JobState::Settled, "{fault:?}");
-        assert!(suspended(&cluster).is_empty(), "{fault:?}");
+        assert!(dismissed(&cluster).is_empty(), "{fault:?}");
     }
 }
 
@@ -79,15 +79,15 @@ fn a_tie_between_two_owners_recruits_a_third_owner() {
     cluster.until("a machine is recruited", |cluster| cluster.row().members.len() > 3);
     assert_eq!(members(&cluster), ["m1", "m2", "m4", "m5"]);
     settle(&mut cluster);
-    assert_eq!(suspended(&cluster), ["m1", "m2"]);
+    assert_eq!(dismissed(&cluster), ["m1", "m2"]);
 }
 
 #[test]
-fn one_faulty_machine_is_convicted_without_its_owners_other_machines() {
+fn one_faulty_machine_is_outvoted_without_its_owners_other_machines() {
     let mut cluster = start(4, 4);
     cluster.inject("m2", MemberFault::FalseWeights);
     settle(&mut cluster);
-    assert_convicted(&cluster, "m2");
+    assert_outvoted(&cluster, "m2");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn two_results_with_a_majority_convict_nobody() {
     let mut cluster = start(5, 5);
     ["m1", "m4"].into_iter().for_each(|name| cluster.inject(name, MemberFault::FalseWeights));
     assert_eq!(cluster.until_closed(), JobState::Failed);
-    assert!(suspended(&cluster).is_empty());
+    assert!(dismissed(&cluster).is_empty());
 }
 
 #[test]
@@ -171,5 +171,5 @@ fn members_of_a_pool_train_together_but_cannot_outvote_or_verify_each_other() {
         .into_iter()
         .for_each(|name| colluding.inject(name, MemberFault::FalseWeights));
     assert_ne!(colluding.until_closed(), JobState::Settled);
-    assert!(suspended(&colluding).is_empty());
+    assert!(dismissed(&colluding).is_empty());
 }

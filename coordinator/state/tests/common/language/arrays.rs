@@ -296,6 +296,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         verified_programs: args.get("verified_programs").is_some(),
         private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),
+        disputes: args.get("disputes") == Some("yes"),
         containers: args.get("containers")?.to_owned(),
         internet: args.get("internet").unwrap_or("none").to_owned(),
         arch: args.get("arch").unwrap_or("amd64").replace("ESC", "\x1b"),

@@ -41,6 +41,9 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("rtt", row.round_trip_us.to_string());
             let stake = world.state.stake(row.id).map(|row| row.locked).unwrap_or_default();
             fields.insert("stake", stake.to_string());
+            let word = |is_true: bool| if is_true { "yes" } else { "no" }.to_owned();
+            fields.insert("frozen", word(world.state.is_deposit_frozen(row.id)));
+            fields.insert("plays", word(world.state.plays_disputes(row.id)));
             fields.insert("reliability", reliability(row.reliability));
             // The values of effective computing power are in micro-ut per day.
             let standing = world.state.power_summary(row.id);
@@ -126,6 +129,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("minimum", policy.minimum_balance.to_string());
             fields.insert("power", policy.power.combination.as_str().to_owned());
             fields.insert("stake", policy.stake.to_string());
+            fields.insert("outage", world.state.dispute_outage_s().to_string());
             fields.insert("rules", world.state.rules_version().to_string());
             fields.insert("proposals", world.state.proposals().count().to_string());
             fields.insert("majority", world.state.majority().to_string());
@@ -135,6 +139,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
+        "dispute" => fields = super::disputes::fields(world, name, place),
         "pool" => fields = super::pools::fields(world, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
         "listing" => {

@@ -7,6 +7,7 @@
 //! alice: unlist name=a
 //! bob: array model=inference vault=v bundle=b listings=x tokens=1000
 //! bob: allow job=j meter=first tokens=100         # raises a serving job's allowance
+//! bob: allow job=j tokens=100 delivered=40        # also states the tokens that have arrived
 //! m1: blocks job=j tokens=10
 //! see listing x bob=none m1=host alice=any        # who can read the contents, and in whose name
 //! ```
@@ -57,6 +58,7 @@ pub(super) fn command(world: &World, verb: &str, args: &Args<'_>) -> Option<Kind
             job: world.named(args.required("job")).into(),
             meter: vault(args.get("meter").unwrap_or("first")),
             allowance: args.number("tokens", 0),
+            delivered: args.get("delivered").map(|tokens| tokens.parse().unwrap()),
         }),
         "unlist" => Kind::WithdrawListing(v1::WithdrawListing { name }),
         "buy" => {

@@ -218,6 +218,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         other => arrays::command(world, signer, other, args)
             .or_else(|| blocks::command(world, signer, other, args))
             .or_else(|| verification::command(world, signer, other, args))
+            .or_else(|| super::disputes::command(world, signer, other, args))
             .or_else(|| pools::command(world, other, args))
             .or_else(|| super::catalog::command(world, other, args))
             .unwrap_or_else(|| market::command(world, other, args)),

@@ -4,7 +4,7 @@
 //! bob: array vault=v bundle=b alone=1 verify=50000 unrented=yes   # `model=wasm` for the VM
 //! m1: blocks job=j records=r fuel=1000   # every task has used this fuel; `peak` overrides that
 //! m2: rerun job=j                        # stores the record of its first rerun
-//! n1: compared job=j finding=differs     # compares the first stored rerun; the default is "confirms"
+//! majority: compared job=j finding=differs   # compares the first stored rerun; default "confirms"
 //! ```
 
 use super::{Args, World, named_hash};

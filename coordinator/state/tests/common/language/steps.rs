@@ -110,6 +110,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 record: steps::record_hash(&records).to_vec(),
                 contributions: contributions.iter().map(Into::into).collect(),
                 endorses: true,
+                signature: None,
                 cpu_us: 1_000,
             }))
         }

@@ -86,7 +86,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
     }
 }
 
-fn sample(world: &World, args: &Args<'_>) -> v1::SampleAnswer {
+pub(super) fn sample(world: &World, args: &Args<'_>) -> v1::SampleAnswer {
     let (job, by) = (world.job(args.required("job")), args.required("by"));
     let (prover, evidence) = (world.machine(by).0, named_hash("evidence"));
     let root = tree(job, &prover, 0..1, args.number("forged", 0) as u32).root();
