@@ -5,6 +5,7 @@
 //! on the coordinators' signatures.
 
 mod attestation;
+mod challenge;
 mod claims;
 mod directory;
 mod initial_weights;
@@ -18,8 +19,12 @@ mod transcript;
 mod verify;
 
 pub use attestation::{RecordKind, SignedRecord, TrustAnchor};
+pub use challenge::find_difference;
 pub use claims::ProofClaims;
+pub use directory::{disputable, unproven};
 pub use make::{SavedProof, job_of, make, make_with_local_weights};
+pub use model::check_model_files;
 pub use plot::Plot;
+pub use readme::write_staged_readme;
 pub use receipt::read_receipt_file;
 pub use verify::{CheckFinding, ReplayDepth, Verification};

@@ -15,6 +15,7 @@ use crate::{
     input::{BatchInput, EMPTY_PROMPT_BODY},
     journal::{Journal, replace},
     market::PinnedBundle,
+    records,
     served::frontend_at,
 };
 use chrono::{DateTime, Local};
@@ -53,7 +54,6 @@ const INPUT: &str = "proof/input.jsonl";
 const MODEL: &str = "proof/model.pb";
 const TEXTS: &str = "proof/texts.json";
 const ANSWERS: &str = "proof/answers.pb";
-const JOBS: &str = "proof/jobs";
 /// The version of the directory's format, which is that of the front end that derives its files.
 const FORMAT: u32 = FrontendVersion::CURRENT as u32;
 /// The maximum size in bytes of the file of answers, and of each output file.
@@ -399,7 +399,7 @@ impl Batch {
 
     /// Returns the directory with a job's bundle and signed record.
     pub(crate) fn job_directory(&self, job: &[u8]) -> PathBuf {
-        self.path(JOBS).join(hex::encode(job))
+        records::job_directory(&self.directory, job)
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {

@@ -73,7 +73,7 @@ fn next_record(mut bytes: &[u8]) -> Option<(v1::ProvenAnswer, &[u8])> {
         .map(|of| (of, rest))
 }
 
-fn encode<'a>(answers: impl Iterator<Item = &'a v1::ProvenAnswer>) -> Vec<u8> {
+pub(crate) fn encode<'a>(answers: impl Iterator<Item = &'a v1::ProvenAnswer>) -> Vec<u8> {
     answers.flat_map(|answer| answer.encode_length_delimited_to_vec()).collect()
 }
 

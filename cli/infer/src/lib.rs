@@ -12,13 +12,17 @@
 //! The router also serves a model online. It rents machines through `fleet`, keeps a stream to each
 //! (`link`), and carries every sequence through a `pipeline` of stages. `training` uses the same
 //! fleet to fine-tune a model in stages, one `pass` at a time. With a model that is sold by use, each
-//! stream also keeps up an `allowance` of tokens. The crate never prints or prompts.
+//! stream also keeps up an `allowance` of tokens. A training in stages is saved with a
+//! `training_proof`, which rests on the same signed `records` as a batch's proof.
+//!
+//! The crate never prints or prompts.
 #![forbid(unsafe_code)]
 
 mod allowance;
 mod array_job;
 mod batch;
 mod budget;
+mod challenge;
 mod checking;
 mod fleet;
 mod input;
@@ -30,15 +34,19 @@ mod pass;
 mod pipeline;
 mod plan;
 mod queries;
+mod records;
 mod router;
 mod run;
 mod served;
 mod shortage;
 mod staged;
 mod training;
+mod training_proof;
 mod verify;
+mod verify_training;
 
 pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
+pub use challenge::{BatchChallenge, find_wrong_answer};
 pub use input::{BatchInput, PromptOptions, read_input};
 pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
@@ -47,4 +55,6 @@ pub use router::{Router, RouterSettings};
 pub use run::{BatchRun, LatestJob, MarketTotals};
 pub use served::{ServedRouter, frontend_of};
 pub use training::{CONTRADICTED, TrainingStages};
+pub use training_proof::{TrainingEvidence, is_staged_training_directory, save_training_records};
 pub use verify::{Recomputation, verify};
+pub use verify_training::verify_training;

@@ -50,6 +50,8 @@ pub(crate) struct PassResults {
     pub(crate) losses: Vec<f64>,
     pub(crate) gradients: Vec<Vec<i32>>,
     pub(crate) samples: Vec<Sample>,
+    /// Each stage's signed receipt.
+    pub(crate) receipts: Vec<v1::StageReceipt>,
 }
 
 #[derive(Debug)]
@@ -65,8 +67,9 @@ pub(crate) struct TrainingPass<'a> {
 }
 
 impl<'a> TrainingPass<'a> {
-    /// Starts a pass of at least one micro-batch. Each stage comes with its adapter and with
-    /// whether its pass is sampled for a check, which the machine cannot tell.
+    /// Starts a pass. Each stage comes with its adapter and with whether its pass is sampled for a
+    /// check, which the machine cannot tell. A pass without micro-batches computes nothing, belongs
+    /// to no step, and only makes the machines sign the adapter.
     pub(crate) fn new(
         model: (&'a PinnedModel, &'a Hash),
         id: u32,
@@ -74,7 +77,8 @@ impl<'a> TrainingPass<'a> {
         stages: Vec<(StageMachine, StageAdapter, bool)>,
     ) -> Self {
         let (losses, gradients) = (vec![0.0; batch.len()], vec![Vec::new(); stages.len()]);
-        let results = PassResults { losses, gradients, samples: Vec::new() };
+        let receipts = vec![v1::StageReceipt::default(); stages.len()];
+        let results = PassResults { losses, gradients, samples: Vec::new(), receipts };
         let mut pass = Self { model, id, batch, stages: Vec::new(), outbox: Vec::new(), results };
         for (stage, (machine, adapter, is_sampled)) in stages.into_iter().enumerate() {
             pass.stages.push(StageTrace {
@@ -89,12 +93,15 @@ impl<'a> TrainingPass<'a> {
             let (id, start) = (id.into(), Some(v1::InferenceRequest::default()));
             pass.outbox.push((stage, v1::SequenceInput { id, start, ..Default::default() }));
             let state = v1::AdapterState {
-                step: adapter.step,
+                step: if batch.is_empty() { 0 } else { adapter.step },
                 weights: float_bytes(&adapter.weights),
                 second_moments: float_bytes(&adapter.second_moments),
                 levels: float_bytes(&adapter.levels),
             };
             pass.call(stage, Awaited::Adapter, Call::Adapter(state));
+            if batch.is_empty() {
+                pass.close(stage);
+            }
         }
         (0..batch.len()).for_each(|index| pass.forward(0, index, Vec::new()));
         pass
@@ -171,6 +178,10 @@ impl<'a> TrainingPass<'a> {
         if trains {
             self.call(stage, Awaited::Gradient, Call::Gradient(true));
         }
+        self.close(stage);
+    }
+
+    fn close(&mut self, stage: usize) {
         let id = self.id.into();
         self.outbox.push((stage, v1::SequenceInput { id, close: true, ..Default::default() }));
     }
@@ -199,8 +210,9 @@ impl<'a> TrainingPass<'a> {
         let answer = v1::Answer { output_sha256, ..Default::default() };
         let input = (mem::take(&mut trace.evidence), &v1::InferenceRequest::default(), &[][..]);
         let signed = (output.seal, output.signature);
-        let (_, sample) = trace.machine.receipt(self.model, input, answer, signed)?;
+        let (receipt, sample) = trace.machine.receipt(self.model, input, answer, signed)?;
         self.results.samples.extend(sample);
+        self.results.receipts[stage] = receipt;
         trace.has_receipt = true;
         Ok(())
     }

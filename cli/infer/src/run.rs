@@ -9,6 +9,7 @@ use crate::{
     journal::replace,
     market::{Buyer, MarketTerms, checks_of},
     plan::{Plan, Workload},
+    records::BUNDLE,
     router::{Router, RouterSettings},
     staged,
 };
@@ -29,8 +30,6 @@ use std::{collections::BTreeSet, time::Duration};
 const ROUNDS_MAX: usize = 3;
 /// The maximum number of sequences in a stage's forward pass.
 const STAGE_BATCH: u32 = 16;
-/// The name of a job's bundle in its directory.
-pub(crate) const BUNDLE: &str = "bundle.pb";
 
 /// The jobs of a batch, their cost and their checks.
 #[derive(Debug, Clone, Default, Serialize)]

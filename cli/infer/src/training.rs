@@ -11,6 +11,7 @@ use crate::{
     pipeline::StageMachine,
     plan::Plan,
     router::{LOADING_MAX, LOSSES_MAX, RETRY_AFTER, UNAVAILABLE_MAX},
+    training_proof::TrainingEvidence,
 };
 use matrixai_answers::{PinnedModel, training::NOT_FINITE};
 use matrixai_client::{Error, Result, transfer};
@@ -55,6 +56,7 @@ pub struct TrainingStages {
     passes: u32,
     /// The number of machines that have been lost since the last complete pass.
     losses: u32,
+    evidence: TrainingEvidence,
 }
 
 impl std::fmt::Debug for TrainingStages {
@@ -85,6 +87,7 @@ impl TrainingStages {
             share_e6: plan.workload.share_e6(),
             passes: 0,
             losses: 0,
+            evidence: TrainingEvidence::default(),
         };
         (0..stages.layers.len()).for_each(|stage| stages.request(stage));
         Ok(stages)
@@ -113,6 +116,7 @@ impl TrainingStages {
                 continue;
             }
             self.losses = 0;
+            self.evidence.add_step(trainer.step(), trainer.checkpoint(), results.receipts);
             let mut losses = places.iter().zip(results.losses);
             let added = losses.try_for_each(|(place, loss)| trainer.add_loss(*place, loss));
             return added.and_then(|()| trainer.finish_step()).map_err(unexpected);
@@ -127,7 +131,27 @@ impl TrainingStages {
         let sequences = trainer.validation_sequences().into_iter();
         let batch: Vec<_> = sequences.map(|sequence| (sequence, None)).collect();
         let results = self.run_pass(trainer, &batch).await?;
-        results.map_or(Ok(f64::NAN), |of| trainer.validation_loss(&of.losses).map_err(unexpected))
+        let loss = results.map_or(Ok(f64::NAN), |of| trainer.validation_loss(&of.losses));
+        loss.map_err(unexpected).inspect(|loss| self.evidence.add_validation_loss(*loss))
+    }
+
+    /// Has the machines sign the trainer's weights as the result of the training, which costs no
+    /// computation. This resets the optimiser, so that a verifier needs only the weights.
+    ///
+    /// # Errors
+    /// Fails like [`Self::step`].
+    pub async fn sign_weights(&mut self, trainer: &mut PipelineTrainer<'_>) -> Result<()> {
+        let weights = trainer.trained().to_vec();
+        trainer.adapter_model().restart(&weights);
+        let results = self.run_pass(trainer, &[]).await?;
+        self.evidence.delivery = results.map(|results| results.receipts).unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns the evidence of the steps since the training last started.
+    #[must_use]
+    pub const fn evidence(&self) -> &TrainingEvidence {
+        &self.evidence
     }
 
     /// Waits for the verdicts on all sampled passes.
@@ -193,7 +217,7 @@ impl TrainingStages {
             let layers = machine.layers.start as usize..machine.layers.end as usize;
             let is_sampled = !is_proven || self.sampler.below(E6.into()) < self.share_e6.into();
             let adapter = trainer.stage_adapter(layers).map_err(unexpected)?;
-            stages.push((machine.clone(), adapter, is_sampled));
+            stages.push((machine.clone(), adapter, is_sampled && !batch.is_empty()));
         }
         let ((model, cluster), id) = (self.model.clone(), self.passes);
         let mut pass = TrainingPass::new((&model, &cluster), id, batch, stages);
@@ -216,7 +240,7 @@ impl TrainingStages {
                 }
             }
         }
-        self.stages.iter_mut().flatten().for_each(|stage| stage.is_proven = true);
+        self.stages.iter_mut().flatten().for_each(|stage| stage.is_proven |= !batch.is_empty());
         pass.results.samples.drain(..).for_each(|of| self.tell_fleet(FleetCommand::Check(of)));
         Ok(Ok(pass.results))
     }

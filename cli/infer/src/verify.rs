@@ -7,30 +7,21 @@
 use crate::{
     batch::{ANSWERS_BYTES_MAX, Batch, BatchSettings, ERRORS, OUTPUT},
     local,
-    run::BUNDLE,
+    records::{self, Records, finding},
 };
-use matrixai_answers::{
-    convert::token_ids,
-    hashes::{committed_tree, request_hash, sealed_leaf},
-};
+use matrixai_answers::{convert::token_ids, hashes::request_hash};
 use matrixai_client::{
     Error, Result,
-    format::{count, short_id},
+    format::count,
     inference::InferenceSource,
-    proof::{CheckFinding, RecordKind, SignedRecord, TrustAnchor, Verification},
+    proof::{TrustAnchor, Verification, disputable, unproven},
     text,
     training::{InputReader, language::Pretrained},
 };
 use matrixai_kernels::{exact::ThreadPool, gpu::exact::ComputeDevice};
-use matrixai_proto::{bounded, v1};
-use matrixai_protocol::{
-    Hash, array::BUNDLE_BYTES_MAX, blocks::is_signed, sha256, verification::AnswerCommitment,
-};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Display,
-    path::Path,
-};
+use matrixai_proto::v1;
+use matrixai_protocol::{Hash, sha256};
+use std::{collections::BTreeSet, path::Path};
 
 /// The number of answers that are recomputed by default.
 const SAMPLE_SIZE: usize = 16;
@@ -45,9 +36,6 @@ pub enum Recomputation {
     Requests(Vec<String>),
     Everything,
 }
-
-/// A job's record, and the id of the cluster whose coordinators have signed it.
-type Records = BTreeMap<Vec<u8>, (v1::InferenceRecord, Hash)>;
 
 /// Verifies a batch. `open` finds the model, and is called only if answers are recomputed. The call
 /// blocks.
@@ -66,7 +54,6 @@ pub fn verify(
         let batch = Batch::read(directory).map_err(|error| unproven(error.message()))?;
         check_files(&batch, &mut found)?;
         let records = check_records(&batch, anchor, &mut found)?;
-        check_commitments(&batch, &records, &mut found)?;
         let mut receipts = batch.journal.answers.values().flat_map(|proven| &proven.stages);
         if *recomputation == Recomputation::Sample
             && Pretrained::base_listing(Some(&batch.settings().source), None, &InputReader::new(""))
@@ -82,7 +69,7 @@ pub fn verify(
             found.unchecked.push(finding("answers", "no answer was recomputed on this computer"));
             return Ok(());
         }
-        recompute(&batch, &open(batch.settings())?, &positions, thread_pool)?;
+        recompute((&batch, directory), &open(batch.settings())?, &positions, thread_pool)?;
         let text = format!(
             "{} recomputed here, with the same tokens and scores",
             count(positions.len() as u64, "answer")
@@ -91,14 +78,6 @@ pub fn verify(
         Ok(())
     })();
     (Verification { holds: verdict.is_ok(), ..found }, verdict)
-}
-
-fn unproven(reason: impl Display) -> Error {
-    Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
-}
-
-fn finding(check: &'static str, text: impl Into<String>) -> CheckFinding {
-    CheckFinding { check, text: text.into() }
 }
 
 fn answer_of(stage: &v1::StageReceipt) -> Result<&v1::Answer> {
@@ -151,139 +130,27 @@ fn check_files(batch: &Batch, found: &mut Verification) -> Result<()> {
     Ok(())
 }
 
+/// Checks the records of the batch's jobs, and that the machines have committed to its answers.
 fn check_records(batch: &Batch, anchor: &TrustAnchor, found: &mut Verification) -> Result<Records> {
-    let receipts = || batch.journal.answers.values().flat_map(|proven| &proven.stages);
-    let jobs: BTreeSet<&Vec<u8>> =
-        receipts().map(|stage| &stage.job).filter(|job| !job.is_empty()).collect();
-    let (mut records, mut signers) = (Records::new(), None);
-    for job in jobs {
-        let directory = batch.job_directory(job);
-        if !directory.exists() {
-            let text = format!("job {} has no signed record yet", short_id(job));
-            return Err(
-                unproven(text).with_hint("; `matrixai infer --out DIRECTORY` completes the batch")
-            );
-        }
-        let signed = SignedRecord::read(&directory, RecordKind::Inference)?;
-        signers = Some(signed.check(anchor)?);
-        let cluster = hex::encode(signed.cluster_id());
-        let record: v1::InferenceRecord = signed.job()?;
-        let bytes = text::bytes_of(&directory.join(BUNDLE), BUNDLE_BYTES_MAX)
-            .map_err(|error| unproven(error.message()))?;
-        let bundle = bounded::decode::<v1::InferenceBundle>(&bytes)
-            .ok()
-            .filter(|_| record.bundle == sha256(&[&bytes]));
-        let is_own = bundle.is_some_and(|of| {
-            v1::InferenceBundle { parts: Vec::new(), ..of } == batch.pinned.bundle
-        });
-        if !is_own
-            || record.job != *job
-            || *found.cluster_id.get_or_insert(cluster.clone()) != cluster
-        {
-            return Err(unproven(format!(
-                "the record of job {} is not one of this batch",
-                short_id(job)
-            )));
-        }
-        records.insert(job.clone(), (record, signed.cluster_id()));
-    }
-    found.job = records.keys().next().filter(|_| records.len() == 1).map(hex::encode);
-    if let Some(signers) = signers {
-        found.confirmed.push(finding("signatures", signers));
-        found.confirmed.push(finding(
-            "model",
-            "the jobs name these weights, this tokenizer and this chat template",
-        ));
-    }
-    let local = receipts().filter(|stage| stage.job.is_empty()).count() as u64;
+    let receipts: Vec<_> =
+        batch.journal.answers.values().flat_map(|proven| &proven.stages).collect();
+    let hint = "; `matrixai infer --out DIRECTORY` completes the batch";
+    let records = records::read((&batch.path(""), hint), &batch.pinned, &receipts, anchor, found)?;
+    let text = "the jobs name these weights, this tokenizer and this chat template";
+    found.confirmed.extend((!records.is_empty()).then(|| finding("model", text)));
+    let local = receipts.iter().filter(|stage| stage.job.is_empty()).count() as u64;
     if local > 0 && (anchor.cluster_id.is_some() || !anchor.coordinators.is_empty()) {
         return Err(unproven(format!("no cluster vouches for {}", count(local, "answer"))));
     }
     let text =
         format!("no cluster vouches for {} from the buyer's own computer", count(local, "answer"));
     found.unchecked.extend((local > 0).then(|| finding("origin", text)));
+    records::check_commitments(&batch.pinned.model.key, &receipts, &records, "answer", found)?;
     Ok(records)
 }
 
-fn check_commitments(batch: &Batch, records: &Records, found: &mut Verification) -> Result<()> {
-    let (key, mut reported) = (&batch.pinned.model.key, BTreeMap::new());
-    let summaries = || records.values().flat_map(|(record, _)| &record.summary);
-    for stage in batch.journal.answers.values().flat_map(|proven| &proven.stages) {
-        let Some((record, cluster)) = records.get(&stage.job) else { continue };
-        let machine = short_id(&stage.machine);
-        if summaries()
-            .any(|of| of.rejected.contains(&stage.machine) || of.disputed.contains(&stage.machine))
-        {
-            return Err(unproven(format!("a check has contradicted machine {machine}")));
-        }
-        if stage.signature.is_empty() {
-            reported.insert((&stage.job, stage.task), stage);
-        } else if is_signed_receipt(key, (record, cluster), stage) != Some(true) {
-            return Err(unproven(format!("machine {machine} has not signed one of its answers")));
-        }
-    }
-    for (job, (record, _)) in records {
-        for report in &record.reports {
-            let commitment = AnswerCommitment::try_from(report).map_err(unproven)?;
-            let tasks = commitment.first..commitment.first.saturating_add(commitment.count);
-            let stages: Vec<_> = tasks.filter_map(|task| reported.remove(&(job, task))).collect();
-            let own = stages.iter().filter(|stage| stage.machine == commitment.prover);
-            let answers: Vec<_> = own.filter_map(|stage| stage.sealed.clone()).collect();
-            if !stages.is_empty() && committed_tree(key, &commitment, &answers).is_none() {
-                return Err(unproven(format!(
-                    "answers differ from the commitment of machine {}",
-                    short_id(&commitment.prover)
-                )));
-            }
-        }
-        let owner = |id: &[u8]| {
-            record.machines.iter().find(|machine| machine.id == id).map(|machine| &machine.owner)
-        };
-        for check in record.checks.iter().filter(|check| check.verdict == "equal") {
-            let prover = check.commitment.as_ref().and_then(|commitment| owner(&commitment.prover));
-            if prover
-                .zip(owner(&check.verifier))
-                .is_none_or(|(prover, verifier)| prover == verifier)
-            {
-                return Err(unproven("a check was not made by a machine of another owner"));
-            }
-        }
-    }
-    if !reported.is_empty() {
-        return Err(unproven("an answer is in no report of its job"));
-    }
-    if !records.is_empty() {
-        found
-            .confirmed
-            .push(finding("commitments", "the machines have committed to exactly these answers"));
-        let (equal, unchecked) = summaries().fold((0, 0), |(equal, unchecked), of| {
-            (equal + u64::from(of.equal), unchecked + u64::from(of.unchecked))
-        });
-        let text = format!("machines of other owners confirmed {}", count(equal, "sampled answer"));
-        if equal > 0 { &mut found.confirmed } else { &mut found.unchecked }
-            .push(finding("checks", text));
-        let text = format!("no machine could check {}", count(unchecked, "sampled answer"));
-        found.unchecked.extend((unchecked > 0).then(|| finding("sample", text)));
-    }
-    Ok(())
-}
-
-fn is_signed_receipt(
-    key: &Hash,
-    (record, cluster): (&v1::InferenceRecord, &Hash),
-    stage: &v1::StageReceipt,
-) -> Option<bool> {
-    let machine = record.machines.iter().find(|machine| machine.id == stage.machine)?;
-    let (prover, evidence) =
-        (stage.machine[..].try_into().ok()?, stage.evidence[..].try_into().ok()?);
-    let root = sealed_leaf(key, 0, stage.sealed.as_ref()?)?;
-    let statement = AnswerCommitment { prover, first: 0, count: 1, root, evidence }
-        .statement(cluster, stage.job[..].try_into().ok()?);
-    Some(is_signed(machine.key[..].try_into().ok()?, &statement, &stage.signature))
-}
-
 /// Returns the positions of the answers to recompute.
-fn choose(batch: &Batch, recomputation: &Recomputation) -> Result<BTreeSet<u32>> {
+pub(crate) fn choose(batch: &Batch, recomputation: &Recomputation) -> Result<BTreeSet<u32>> {
     let mut answered: Vec<u32> = batch.journal.answers.keys().copied().collect();
     match recomputation {
         Recomputation::Nothing => answered.clear(),
@@ -319,12 +186,13 @@ fn choose(batch: &Batch, recomputation: &Recomputation) -> Result<BTreeSet<u32>>
     Ok(answered.into_iter().collect())
 }
 
-fn recompute(
+/// Recomputes the answers at these positions, and returns the position of one that differs.
+pub(crate) fn first_wrong(
     batch: &Batch,
     source: &InferenceSource,
     positions: &BTreeSet<u32>,
     thread_pool: ThreadPool,
-) -> Result<()> {
+) -> Result<Option<u32>> {
     if !source.is(&batch.pinned.model) {
         let error = Error::usage("the model's files are not those that answered the batch")
             .named("no_base_model");
@@ -359,6 +227,16 @@ fn recompute(
         wrong.is_none()
     })
     .map_err(|error| Error::local("recompute", error))?;
+    Ok(wrong)
+}
+
+fn recompute(
+    (batch, directory): (&Batch, &Path),
+    source: &InferenceSource,
+    positions: &BTreeSet<u32>,
+    thread_pool: ThreadPool,
+) -> Result<()> {
+    let wrong = first_wrong(batch, source, positions, thread_pool)?;
     let has_position = |of: &v1::InferenceRequest| Some(of.position) == wrong;
     match batch
         .entries
@@ -366,7 +244,12 @@ fn recompute(
         .find(|entry| entry.prepared.iter().flat_map(|of| &of.sequences).any(has_position))
     {
         Some(entry) => {
-            Err(unproven(format!("the model gives another answer to line {}", entry.line.number)))
+            let error =
+                unproven(format!("the model gives another answer to line {}", entry.line.number));
+            let claimed = wrong.and_then(|position| batch.journal.answers.get(&position));
+            let is_from_cluster =
+                claimed.iter().flat_map(|of| &of.stages).any(|stage| !stage.job.is_empty());
+            Err(if is_from_cluster { disputable(error, directory) } else { error })
         }
         None => Ok(()),
     }

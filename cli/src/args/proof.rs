@@ -26,7 +26,9 @@ pub(crate) enum ProofCommand {
     ///
     /// For a model, this checks every claim of its receipt and replays the challenged training
     /// segments. For a batch, it traces every answer to its machine's commitment and recomputes 16.
-    /// For a job in the virtual machine, it traces every result and replays 16 tasks.
+    /// For a job in the virtual machine, it traces every result and replays 16 tasks. For an adapter
+    /// that was trained in stages, it checks every step's signatures and repeats the first and the
+    /// last step.
     ///
     /// To check only the signatures of a receipt file, use `verify`. To recompute a job that is in
     /// the cluster, without a downloaded proof, use `job verify`.
@@ -42,7 +44,8 @@ pub(crate) enum ProofCommand {
         /// Recompute the answer to the request with this `custom_id`. May be repeated.
         #[arg(long = "answer", value_name = "ID", conflicts_with_all = ["quick", "all"])]
         answers: Vec<String>,
-        /// Path or name of the model that answered the batch, if it has moved.
+        /// Path or name of the model that answered the batch, or of the base model of a training in
+        /// stages, if it has moved.
         #[arg(long, value_name = "MODEL", conflicts_with = "quick")]
         model: Option<String>,
         /// Require the proof to come from the cluster with this id (64 hex digits).

@@ -13,15 +13,31 @@ use matrixai_client::{
     Error, Result,
     format::short_id,
     ids::IdKind,
+    inference::InferenceSource,
     proof::{ReplayDepth, TrustAnchor, Verification},
 };
-use matrixai_infer::{Recomputation, is_batch_directory};
+use matrixai_infer::{
+    Recomputation, is_batch_directory, is_staged_training_directory, save_training_records,
+};
 use matrixai_views::VerifiedJob;
 use serde_json::json;
 use std::path::Path;
 
 pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
     match subcommand {
+        ProofCommand::Make { folder, job: None } if is_staged_training_directory(&folder) => {
+            complete_staged_training(context, &folder).await
+        }
+        ProofCommand::Show { folder } if is_staged_training_directory(&folder) => {
+            let anchor = TrustAnchor::default();
+            verify_staged_training(context, &folder, &anchor, ReplayDepth::Nothing, None)
+        }
+        ProofCommand::Verify { folder, quick, all, answers, model, cluster_id, coordinators }
+            if answers.is_empty() && is_staged_training_directory(&folder) =>
+        {
+            let (anchor, depth) = (TrustAnchor { cluster_id, coordinators }, depth(quick, all));
+            verify_staged_training(context, &folder, &anchor, depth, model.as_deref())
+        }
         ProofCommand::Make { folder, job } => make(context, &folder, job.as_deref()).await,
         ProofCommand::Show { folder } if WasmReceipt(&folder).exists() => {
             let (found, verdict) =
@@ -51,11 +67,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
             Err(Error::usage(format!("--answer and --model need a batch, and {folder} holds none")))
         }
         ProofCommand::Verify { folder, quick, all, cluster_id, coordinators, .. } => {
-            let depth = match (quick, all) {
-                (true, _) => ReplayDepth::Nothing,
-                (_, true) => ReplayDepth::Everything,
-                _ => ReplayDepth::Challenged,
-            };
+            let depth = depth(quick, all);
             let (anchor, receipt) =
                 (TrustAnchor { cluster_id, coordinators }, WasmReceipt(&folder));
             let (found, verdict) = if receipt.exists() {
@@ -66,6 +78,46 @@ pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Resul
             context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
         }
     }
+}
+
+const fn depth(quick: bool, all: bool) -> ReplayDepth {
+    match (quick, all) {
+        (true, _) => ReplayDepth::Nothing,
+        (_, true) => ReplayDepth::Everything,
+        _ => ReplayDepth::Challenged,
+    }
+}
+
+/// Verifies an adapter that was trained in stages. Its base model is `model`, or else the one that
+/// its configuration names.
+fn verify_staged_training(
+    context: &CliContext,
+    folder: &Path,
+    anchor: &TrustAnchor,
+    depth: ReplayDepth,
+    model: Option<&str>,
+) -> Result<()> {
+    let open = || {
+        let name = model.map_or_else(|| folder.to_string_lossy(), Into::into);
+        let source = InferenceSource::open(&name, None, &crate::inputs::reader());
+        source.map(InferenceSource::without_adapter).map_err(|error| {
+            error.with_hint("; --model names the base model's files, and --quick needs none")
+        })
+    };
+    let thread_pool = || resources::thread_pool(None);
+    let (found, verdict) =
+        matrixai_infer::verify_training(folder, anchor, (depth, &thread_pool), open);
+    context.print_result(found.to_json(), verdict, || proof::verification_text(&found))
+}
+
+/// Downloads the signed records that the proof of a training in stages lacks.
+async fn complete_staged_training(context: &CliContext, folder: &Path) -> Result<()> {
+    let jobs = save_training_records(&context.client().await?, folder).await?;
+    let (jobs, name) = (jobs.iter().map(hex::encode).collect::<Vec<_>>(), folder.display());
+    output::show(context.format, &json!({ "jobs": jobs, "folder": name.to_string() }), || {
+        format!("The proof is complete, and `matrixai proof verify {name}` checks it.")
+    });
+    Ok(())
 }
 
 fn verify_batch(

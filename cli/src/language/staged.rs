@@ -1,6 +1,6 @@
 //! Fine-tunes a model that is split over rented machines (`train --stages`), or one that is sold by
 //! use, which is a single stage on one of its hosts. This process holds the adapter, and gets the
-//! same weights as `--here --sync step`.
+//! same weights as `--here --sync step`. The adapter is saved with its proof.
 
 use super::{
     interrupt::Interrupt,
@@ -17,16 +17,17 @@ use matrixai_client::{
     money,
     training::{
         InputReader,
-        language::{LanguageFile, LanguageJob, LanguageOptions, SyncMode, local_output_directory},
+        language::{LanguageFile, LanguageJob, LanguageOptions, SyncMode, staged_output_directory},
     },
-    transfer,
 };
-use matrixai_infer::{Buyer, CONTRADICTED, PinnedBundle, Plan, TrainingStages, Workload};
+use matrixai_infer::{
+    Buyer, CONTRADICTED, PinnedBundle, Plan, TrainingStages, Workload, save_training_records,
+};
 use matrixai_language::{
     rounds::run::TrainingRun,
     steps::pipeline::PipelineTrainer,
     tokens::Example,
-    transformer::{StepOutcome, Transformer},
+    transformer::{StepOutcome, Transformer, WeightFile},
 };
 use matrixai_protocol::{language::LanguageSpec, money::rounded};
 use matrixai_training::Context;
@@ -74,7 +75,7 @@ pub(super) async fn run(
     let mut terms = market.terms(file.name.as_deref().unwrap_or("train"), Some(1))?;
     let base = (options.model.as_deref(), options.adapter.as_deref());
     let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
-    let directory = local_output_directory(out, &options.job_name()?)?;
+    let directory = staged_output_directory(out, &options.job_name()?)?;
     let admit = |language: &LanguageSpec| match language.lora {
         Some(_) => Ok(()),
         None => {
@@ -87,7 +88,7 @@ pub(super) async fn run(
     let run = TrainingRun::new(&job, prepared.tokens());
     let listing = terms.listing.as_ref().map(|listing| listing.reference());
     let (source, pinned) =
-        block_in_place(|| pin(&options, listing.as_deref(), run.language, &reader))?;
+        block_in_place(|| pin((&prepared, &options), listing.as_deref(), run.language, &reader))?;
 
     let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
     let workload = Workload { sequences, tokens: PASSES_PER_TOKEN * tokens_max, tokens_max };
@@ -101,11 +102,13 @@ pub(super) async fn run(
 
     let interrupt = Interrupt::catch()?;
     let mut stages = TrainingStages::start((&buyer, &terms, &plan), &pinned).await?;
-    let outcome =
-        block_in_place(|| train((&prepared, &options), run, &mut stages, &interrupt, &directory));
+    let outcome = block_in_place(|| {
+        train((&prepared, &options, &pinned), run, &mut stages, &interrupt, &directory)
+    });
     let jobs = stages.close().await;
     let mut outcome = outcome?;
     outcome.value["jobs"] = json!(jobs.iter().map(hex::encode).collect::<Vec<_>>());
+    add_proof(&mut outcome, &buyer).await;
     // The adapter is saved, so an unreachable cluster only keeps the cost unknown.
     add_cost(&mut outcome, &buyer, &jobs).await.ok();
     context.print_result(outcome.value, outcome.verdict, || outcome.page)
@@ -131,9 +134,10 @@ fn check_options(subject: &str, file: &LanguageFile) -> Result<()> {
     Err(Error::usage(format!("{subject} {reason}")))
 }
 
-/// Trains until no check contradicts the machines, and saves the adapter. The call blocks.
+/// Trains until no check contradicts the machines, and saves the adapter with its evidence. The
+/// call blocks.
 fn train(
-    (prepared, options): (&LanguageJob, &LanguageOptions),
+    (prepared, options, pinned): (&LanguageJob, &LanguageOptions, &PinnedBundle),
     run: TrainingRun<'_>,
     stages: &mut TrainingStages,
     interrupt: &Interrupt,
@@ -145,12 +149,24 @@ fn train(
             .map_err(|error| Error::usage(format!("the adapter cannot be used: {error}")))?;
         let mut source = StagedSteps { trainer, stages: &mut *stages };
         let steps = TrainingProgress::run(run, &mut source, interrupt);
+        let mut failure = steps.failure().cloned();
+        if failure.is_none() && !steps.diverged {
+            // Without these signatures, a verifier has to repeat the whole training.
+            let signing = source.stages.sign_weights(&mut source.trainer);
+            failure = Handle::current().block_on(signing).err();
+        }
         output::hint("Waiting for the last checks.");
         let is_confirmed = Handle::current().block_on(source.stages.settle()).is_ok();
-        if is_confirmed && steps.failure().is_none_or(|error| error.name() != CONTRADICTED) {
-            let model = &*source.model();
+        if is_confirmed && failure.is_none_or(|error| error.name() != CONTRADICTED) {
+            let (model, evidence) = (&*source.trainer.adapter_model(), source.stages.evidence());
+            let (start, result) =
+                (adapter.as_ref().map(WeightFile::bytes), (steps.weights_step, model.trained()));
             return save_or_rescue(directory, |to| {
-                local::conclude((prepared, options), run, &steps, model, to)
+                let outcome = local::conclude((prepared, options), run, &steps, model, to)?;
+                if !steps.diverged {
+                    evidence.write(to, (prepared, pinned), start, result)?;
+                }
+                Ok(outcome)
             });
         }
         if interrupt.is_requested() {
@@ -178,6 +194,21 @@ fn save_or_rescue(
     })
 }
 
+/// Completes the proof of a saved adapter with the ledger's records. The user can repeat this later,
+/// so a failure is only reported.
+async fn add_proof(outcome: &mut LocalOutcome, buyer: &Buyer) {
+    let Some(directory) = outcome.value["model_path"].as_str().map(str::to_owned) else { return };
+    let saved = save_training_records(&buyer.client, Path::new(&directory)).await;
+    outcome.value["has_proof"] = json!(saved.is_ok());
+    let text = match saved {
+        Ok(_) => format!("`matrixai proof verify {directory}` checks the training"),
+        Err(error) => {
+            format!("incomplete ({error}); `matrixai proof make {directory}` completes it")
+        }
+    };
+    outcome.page = format!("{}\n{}", line("Proof", &text), outcome.page);
+}
+
 async fn add_cost(outcome: &mut LocalOutcome, buyer: &Buyer, jobs: &[Vec<u8>]) -> Result<()> {
     let (rent, (royalty, tokens)) = (buyer.committed(jobs).await?, buyer.royalties(jobs).await?);
     let mut lines = vec![line("Cost", &format!("{} MAI", rounded(rent + royalty)))];
@@ -197,7 +228,7 @@ async fn add_cost(outcome: &mut LocalOutcome, buyer: &Buyer, jobs: &[Vec<u8>]) -
 /// Opens the base model, and pins it together with the training's specification. It is divided into
 /// pieces unless it is a listing.
 fn pin(
-    options: &LanguageOptions,
+    (prepared, options): (&LanguageJob, &LanguageOptions),
     listing: Option<&str>,
     language: &LanguageSpec,
     reader: &InputReader,
@@ -205,7 +236,7 @@ fn pin(
     let name = listing.or(options.model.as_deref()).unwrap_or_default();
     let source =
         InferenceSource::open(name, options.revision.as_deref(), reader)?.without_adapter();
-    let mut pinned = PinnedBundle::new(source.describe_training(language), transfer::random()?)?;
+    let mut pinned = PinnedBundle::for_training(source.describe_training(language), prepared)?;
     if listing.is_none() {
         pinned.divide(&source)?;
     }

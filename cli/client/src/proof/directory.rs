@@ -5,10 +5,11 @@ use crate::{Error, Result};
 use matrixai_model::WeightFile;
 use matrixai_proof::audit::EvidenceFile;
 use std::{
+    borrow::Cow,
     fmt::Display,
     fs::{self, File},
     io::{self, Read as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 pub(super) const RECEIPT: &str = "receipt.json";
@@ -22,9 +23,20 @@ pub(super) const RECORD_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, Clone)]
 pub(super) struct ModelDirectory(pub(super) PathBuf);
 
-/// Builds the error for a model directory whose proof of training is invalid.
-pub(super) fn unproven(reason: impl Display) -> Error {
+/// Builds the error for a directory whose proof is invalid.
+pub fn unproven(reason: impl Display) -> Error {
     Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
+}
+
+/// Adds the remedy to the error about a wrong result that a machine has committed to, and that the
+/// job's owner can challenge.
+pub fn disputable(error: Error, directory: &Path) -> Error {
+    let directory = directory.display().to_string();
+    let directory = shlex::try_quote(&directory).unwrap_or(Cow::Borrowed("DIRECTORY"));
+    error.with_hint(format!(
+        "; if you bought this result, run `matrixai dispute open {directory}` while the machine's \
+         pay is still locked"
+    ))
 }
 
 /// Returns the path of an evidence file relative to the model directory.

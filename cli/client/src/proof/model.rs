@@ -23,6 +23,7 @@ use matrixai_protocol::{
 };
 use matrixai_tables::Recipe;
 use matrixai_training::weights::to_safetensors;
+use std::path::Path;
 
 const WHOLE_MODEL: &str = "model.safetensors";
 const ADAPTER: &str = "adapter_model.safetensors";
@@ -160,23 +161,32 @@ impl<'a> ProvenModel<'a> {
             Self::WithMetadata(auditor, metadata) => metadata.files(auditor.trained_model()),
             Self::WeightsOnly { name, bytes, .. } => vec![((*name).to_owned(), bytes.clone())],
         };
-        for (name, bytes) in &files {
-            if !directory.has_contents(name, bytes)? {
-                return Err(unproven(format!(
-                    "`{name}` does not match the job's spec and last checkpoint"
-                )));
-            }
-        }
-        let names: Vec<String> = files.into_iter().map(|(name, _)| name).collect();
-        // A program that opens the directory would load such an extra file instead of, or on top
-        // of, a verified one.
-        let mut loaded = metadata_file_names().chain([WHOLE_MODEL, ADAPTER]);
-        let foreign =
-            loaded.find(|name| directory.has(name) && !names.iter().any(|own| own == name));
-        foreign.map_or(Ok(names), |name| {
-            Err(unproven(format!("`{name}` was not produced by this training job")))
-        })
+        check_model_files(&directory.0, files)
     }
+}
+
+/// Compares a directory's model files byte for byte with the proven names and contents, and returns
+/// the names.
+///
+/// # Errors
+/// Fails with the name `unproven` if a file differs, or if the directory has another model file.
+pub fn check_model_files(directory: &Path, files: Vec<(String, Vec<u8>)>) -> Result<Vec<String>> {
+    let directory = ModelDirectory(directory.to_owned());
+    for (name, bytes) in &files {
+        if !directory.has_contents(name, bytes)? {
+            return Err(unproven(format!(
+                "`{name}` does not match the job's spec and last checkpoint"
+            )));
+        }
+    }
+    let names: Vec<String> = files.into_iter().map(|(name, _)| name).collect();
+    // A program that opens the directory would load such an extra file instead of, or on top
+    // of, a verified one.
+    let mut loaded = metadata_file_names().chain([WHOLE_MODEL, ADAPTER]);
+    let foreign = loaded.find(|name| directory.has(name) && !names.iter().any(|own| own == name));
+    foreign.map_or(Ok(names), |name| {
+        Err(unproven(format!("`{name}` was not produced by this training job")))
+    })
 }
 
 pub(super) fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
@@ -197,7 +207,7 @@ pub(super) fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
 
 /// Maps a base model or adapter file and verifies its hash. A file that is available on the Hub is
 /// not copied into the proof, but is used if it is placed there.
-fn map_initial_weights(
+pub(super) fn map_initial_weights(
     directory: &ModelDirectory,
     hub: Option<&HubModel>,
     file: &ModelFile,

@@ -4,6 +4,7 @@
 use super::directory::ModelDirectory;
 use crate::Result;
 use matrixai_tables::{PredictionTask, Recipe};
+use std::path::Path;
 
 const README: &str = "README.md";
 /// The README's first line. A README that starts differently belongs to the user and is not
@@ -21,6 +22,16 @@ pub(super) enum Usage<'a> {
     /// An MLP that was trained on a file of integers without column names.
     Integers,
     Language,
+    /// An adapter that was trained in stages, whose proof has no receipt and no plot.
+    StagedAdapter,
+}
+
+/// Writes the README of an adapter that was trained in stages, unless the user has written one.
+///
+/// # Errors
+/// Fails if the directory cannot be written.
+pub fn write_staged_readme(directory: &Path) -> Result<()> {
+    write(&ModelDirectory(directory.to_owned()), Usage::StagedAdapter)
 }
 
 pub(super) fn write(directory: &ModelDirectory, usage: Usage<'_>) -> Result<()> {
@@ -45,7 +56,7 @@ fn text(usage: Usage<'_>) -> String {
                 .to_owned(),
             "the training rows, with their labels",
         ),
-        Usage::Language => (
+        Usage::Language | Usage::StagedAdapter => (
             "Run this command in this folder:\n\n    matrixai generate . \"PROMPT\"\n".to_owned(),
             "the training examples as tokens, which anyone can decode",
         ),
@@ -54,7 +65,17 @@ fn text(usage: Usage<'_>) -> String {
     // one file that should be shared.
     let sharing = match usage {
         Usage::Table(_) | Usage::Integers => "pass on `model.safetensors` alone",
-        Usage::Language => "leave out the `proof` folder",
+        Usage::Language | Usage::StagedAdapter => "leave out the `proof` folder",
+    };
+    let evidence = match usage {
+        Usage::Table(_) | Usage::Integers | Usage::Language => {
+            "`receipt.json` records the results, the machines and the cost. `proof/` holds the \
+             evidence for them, and `proof.svg` shows the\ntraining curves."
+        }
+        Usage::StagedAdapter => {
+            "`proof/` holds the machines' signatures on every step, and the ledger's records of \
+             their jobs.\nThe base model is needed to repeat steps."
+        }
     };
     format!(
         "{TITLE}
@@ -66,9 +87,7 @@ only the model, {sharing}: the model works without the proof.
 {how}
 ## Checking the training
 
-`receipt.json` records the results, the machines and the cost. `proof/` holds the evidence for \
-         them, and `proof.svg` shows the
-training curves. This command checks the model against the evidence without a network:
+{evidence} This command checks the model against the evidence without a network:
 
     matrixai proof verify .
 "

@@ -28,7 +28,10 @@ mod work;
 
 pub use choice::PredictedTimes;
 pub use job_file::LanguageFile;
-pub use metadata::{ModelMetadata, local_output_directory, metadata_file_names, output_directory};
+pub use metadata::{
+    ModelMetadata, STAGES_MANIFEST, local_output_directory, metadata_file_names, output_directory,
+    staged_output_directory,
+};
 pub use options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
 pub use preparation::LanguageJob;
 pub use pretrained::Pretrained;

@@ -22,6 +22,8 @@ use std::{
 
 const MANIFEST: &str = ".matrixai";
 const RECEIPT: &str = "receipt.json";
+/// The file that marks the proof of a training in stages, relative to its output directory.
+pub const STAGES_MANIFEST: &str = "proof/stages.json";
 const PAID_FOR: &str =
     "holds a model that was paid for, with its receipt, and will not be overwritten";
 /// The refusal to save a whole model without a `config.json`, which only GGUF models lack.
@@ -73,7 +75,7 @@ impl ModelMetadata {
     }
 
     /// Serialises the metadata as a JSON object that maps file names to contents.
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(&self.0).expect("texts by names are JSON")
     }
 
@@ -177,8 +179,23 @@ pub fn output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
 /// a model that was paid for.
 ///
 /// # Errors
-/// Fails like [`output_directory`], and if the directory holds a receipt.
+/// Fails like [`output_directory`], and if the directory holds a proof.
 pub fn local_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
+    let directory = staged_output_directory(out, name)?;
+    if directory.join(STAGES_MANIFEST).exists() {
+        let reason =
+            "holds an adapter that was paid for, with its proof, and will not be overwritten";
+        return Err(directory_in_use(&directory, reason));
+    }
+    Ok(directory)
+}
+
+/// Returns the output directory for a training in stages. It may replace an earlier such training
+/// with its proof, but not the result of a training job.
+///
+/// # Errors
+/// Fails like [`output_directory`], and if the directory holds a receipt.
+pub fn staged_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let directory = output_directory(out, name)?;
     if directory.join(RECEIPT).exists() {
         Err(directory_in_use(&directory, PAID_FOR))
