@@ -121,12 +121,19 @@ fn cost_lines(job: &v1::Job) -> String {
 
 /// States whether the job's work was verified, and how.
 fn verdict(job: &v1::Job) -> String {
-    let (outcome, replays) =
-        job.proof.as_ref().map_or(("", 0), |proof| (proof.verdict.as_str(), proof.replayed.len()));
+    let outcome = job.proof.as_ref().map_or("", |proof| proof.verdict.as_str());
+    let sampled = || job.proof.iter().flat_map(|proof| &proof.replayed);
+    let unchecked = sampled().filter(|replay| replay.state == "unchecked").count();
+    let replays = sampled().count() - unchecked;
     match (outcome, &job.steps) {
         ("accepted", Some(steps)) => format!(
             "yes: other owners recomputed {:.1} % of the work, bit for bit",
             100.0 * steps.checked_tokens as f64 / steps.tokens.max(1) as f64
+        ),
+        ("accepted", None) if unchecked > 0 => format!(
+            "not fully: no verifier replayed {unchecked} of {}, which `matrixai proof verify` \
+             repeats",
+            count((replays + unchecked) as u64, "sampled segment")
         ),
         ("accepted", None) => {
             let workers = job.spec.as_ref().map_or(0, |spec| spec.virtual_workers);

@@ -98,6 +98,8 @@ fn altered_files(folder: &Path) {
         .find(|name| !folder.join(name).exists());
     copy.write(other.unwrap(), b"other weights");
     copy.refused(&[], "not produced by this training job");
+    let damaged = copy.answer(&["verify"], 1).to_string();
+    assert!(!damaged.contains("dispute open"), "a damaged file is no reason for a dispute");
 }
 
 fn other_signers(folder: &Path) {
@@ -150,6 +152,30 @@ fn lying_coordinators(folder: &Path) {
         receipt["proof"]["replayed"][0]["trace_root"] = json!("00".repeat(32))
     });
     copy.refused(&["--coordinator", &liar], "segment 0 gives a different trace");
+    copy.refused(&["--coordinator", &liar], "run `matrixai dispute open");
+    absent_verifiers(folder);
+}
+
+/// A job that was paid without a replay and without an accuracy still has a valid proof.
+fn absent_verifiers(folder: &Path) {
+    let copy = FolderCopy::of(folder);
+    let signer = copy.sign_again(|job| {
+        let replay = &mut job.proof.as_mut().unwrap().replayed[0];
+        (replay.state, replay.verifier, replay.trace_root) = ("unchecked".into(), vec![], vec![]);
+        job.accuracy = None;
+    });
+    let derived =
+        matrixai_client::receipt::to_json(&v1::Job::decode(&copy.read(RECORD)[..]).unwrap());
+    copy.edit(RECEIPT, |receipt| {
+        ["proof", "accuracy"].into_iter().for_each(|name| receipt[name] = derived[name].clone());
+    });
+    let answer = copy.answer(&["verify", "--coordinator", &signer], 0);
+    let sample = answer["not_checked"]["sample"].as_str().unwrap();
+    assert!(
+        sample.ends_with("segment 0") && answer["confirmed"]["replays"].is_string(),
+        "{answer}"
+    );
+    assert!(answer["confirmed"]["accuracy"].is_null(), "{answer}");
 }
 
 /// Returns the sorted files of a model's directory and of its proof.

@@ -34,18 +34,21 @@ fn replays(ProofClaims { job, transcript, .. }: &ProofClaims) -> Vec<String> {
         "Training  {} parameters, {}; {} of {} replayed",
         spec.parameters(),
         count(spec.rounds.into(), "round"),
-        transcript.replays.len(),
+        transcript.replays.len() - transcript.unchecked_segments().len(),
         count(spec.segments(), "segment")
     )];
     lines.extend(job.proof.iter().flat_map(|proof| &proof.replayed).map(|replay| {
+        let verifier = match replay.state.as_str() {
+            "unchecked" => "no verifier".to_owned(),
+            _ => short_id(&replay.verifier),
+        };
         format!(
-            "          segment {} (round {}, virtual worker {}): computed by {}, replayed by {}: \
-             {}",
+            "          segment {} (round {}, virtual worker {}): computed by {}, replayed by \
+             {verifier}: {}",
             replay.segment,
             replay.round,
             replay.virtual_worker,
             short_id(&replay.prover),
-            short_id(&replay.verifier),
             replay.state.escape_debug()
         )
     }));

@@ -9,12 +9,16 @@
 use matrixai_client::{
     Client, Error, Result,
     array::task_index,
-    proof::{CheckFinding, RecordKind, ReplayDepth, SignedRecord, TrustAnchor, Verification},
+    disputes::Challenge,
+    proof::{
+        CheckFinding, RecordKind, ReplayDepth, SignedRecord, TrustAnchor, Verification, disputable,
+        unproven,
+    },
 };
 use matrixai_proto::{
     bounded, envelope, records,
     results::{ResultPart, TaskResult},
-    v1,
+    v1::{self, open_dispute::Claim},
 };
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -25,7 +29,6 @@ use matrixai_protocol::{
 use matrixai_worker::wasm::WasmJob;
 use std::{
     collections::BTreeSet,
-    fmt::Display,
     fs,
     path::{Path, PathBuf},
 };
@@ -132,7 +135,12 @@ impl WasmReceipt<'_> {
                     paths.insert(path);
                 }
                 if replayed.contains(&position) {
-                    replay(&program, &task, &lines, &indices)?;
+                    replay(&program, &task, &lines, &indices).map_err(|error| {
+                        match error.name() {
+                            "unproven" => disputable(error, self.0),
+                            _ => error,
+                        }
+                    })?;
                 }
                 (fuel, position) = (fuel.saturating_add(task.fuel), position + 1);
             }
@@ -156,6 +164,40 @@ impl WasmReceipt<'_> {
             found.unchecked.push(finding("cluster", text.to_owned()));
         }
         Ok(())
+    }
+
+    /// Replays tasks as [`WasmReceipt::verify`] does, and returns the first whose result differs.
+    pub(crate) fn find_difference(self, depth: ReplayDepth) -> Result<Option<Challenge>> {
+        let record: v1::InferenceRecord =
+            SignedRecord::read(self.0, RecordKind::Inference)?.job()?;
+        let (program, lines, indices) =
+            (self.program(&record)?, self.lines(&record.lines)?, self.lines(&record.indices)?);
+        let replayed =
+            sample(record.reports.iter().map(|report| u64::from(report.count)).sum(), depth)?;
+        let mut positions = 0..;
+        for report in &record.reports {
+            for (task, position) in self.tasks(&record, report)?.into_iter().zip(&mut positions) {
+                match replayed
+                    .contains(&position)
+                    .then(|| replay(&program, &task, &lines, &indices))
+                {
+                    Some(Err(error)) if error.name() == "unproven" => {
+                        let (job, result) = (
+                            record.job[..].try_into().map_err(unproven)?,
+                            Claim::Task(task.index as u32),
+                        );
+                        return Ok(Some(Challenge {
+                            job,
+                            result,
+                            inputs: Default::default(),
+                            uploads: Vec::new(),
+                        }));
+                    }
+                    replayed => replayed.transpose()?,
+                };
+            }
+        }
+        Ok(None)
     }
 
     /// Refuses files among the results that no task has produced.
@@ -278,10 +320,6 @@ fn result_files(task: &v1::TaskRecord) -> Result<Vec<(PathBuf, ResultPart<'_>)>>
 
 fn artifact_path(hash: &[u8]) -> PathBuf {
     Path::new(ARTIFACTS).join(hex::encode(hash))
-}
-
-fn unproven(reason: impl Display) -> Error {
-    Error::refused(format!("the proof does not hold: {reason}")).named("unproven")
 }
 
 #[cfg(test)]

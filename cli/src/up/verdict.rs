@@ -49,7 +49,11 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     let is_language = !losses.is_empty();
     require(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
     require(
-        is_language || accuracy.total > 0 && reached,
+        is_language || accuracy.total > 0,
+        "the verifiers have not established the model's accuracy".to_owned(),
+    );
+    require(
+        is_language || reached,
         format!(
             "{} of {} validation rows are correct, which is below the target",
             accuracy.last_correct, accuracy.total

@@ -47,22 +47,23 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
 }
 
 /// Checks that each replay names the prover recorded in the chain, ran on another owner's machine
-/// and reproduced the result bit for bit.
+/// and reproduced the result bit for bit. An unchecked segment has only a prover.
 pub(super) fn check_verifiers(job: &v1::Job, transcript: &Transcript) -> Result<()> {
     let share = |machine: &[u8]| job.shares.iter().find(|share| share.machine == machine);
     for replay in job.proof.iter().flat_map(|proof| &proof.replayed) {
         let (round, worker) = transcript.round_and_worker(replay.segment);
         let key = transcript.checkpoints[round as usize + 1].machine_keys[worker as usize];
-        let problem = match share(&replay.prover).zip(share(&replay.verifier)) {
-            None => "names a machine without a share",
-            Some((prover, _)) if prover.machine_key != key => {
+        let problem = match (share(&replay.prover), share(&replay.verifier)) {
+            (Some(prover), _) if prover.machine_key != key => {
                 "names a different prover than the checkpoint chain"
-            }
-            Some((prover, verifier)) if prover.account == verifier.account => {
-                "was made by the prover's own owner"
             }
             _ if (replay.round, replay.virtual_worker) != (round, worker) => {
                 "names another round or virtual worker"
+            }
+            (Some(_), _) if replay.state == "unchecked" => continue,
+            (None, _) | (_, None) => "names a machine without a share",
+            (Some(prover), Some(verifier)) if prover.account == verifier.account => {
+                "was made by the prover's own owner"
             }
             _ if !["equal", "unopened"].contains(&replay.state.as_str()) => {
                 "did not reproduce the same result"

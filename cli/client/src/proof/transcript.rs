@@ -19,8 +19,13 @@ pub(super) fn of(cluster_id: Hash, job: &v1::Job) -> Result<Transcript, ProofErr
     let (challenge_beacon, replays, checks) = if spec.sync.is_step() {
         ([0; 32], Vec::new(), checks(job, &proof)?)
     } else {
-        let replays =
-            proof.replayed.iter().map(|replay| Ok((replay.segment, to_array(&replay.trace_root)?)));
+        let replays = proof.replayed.iter().map(|replay| match replay.state.as_str() {
+            "unchecked" => Ok((replay.segment, Transcript::NO_TRACE)),
+            _ if replay.trace_root == Transcript::NO_TRACE => {
+                Err(ProofError::Malformed("a replayed segment has no trace".to_owned()))
+            }
+            _ => Ok((replay.segment, to_array(&replay.trace_root)?)),
+        });
         let replays = replays.collect::<Result<_, ProofError>>()?;
         (to_array(&proof.beacon)?, replays, RecordedChecks::default())
     };

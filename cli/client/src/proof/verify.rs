@@ -3,11 +3,11 @@
 
 use super::{
     attestation::{RecordKind, SignedRecord, TrustAnchor},
-    directory::{EVIDENCE, ModelDirectory, RECEIPT, unproven},
+    directory::{EVIDENCE, ModelDirectory, RECEIPT, disputable, unproven},
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
-use crate::{Notice, Observer, Result, format::count, model::Evaluation};
+use crate::{Error, Notice, Observer, Result, format::count, model::Evaluation};
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
@@ -104,13 +104,14 @@ impl Verification {
             "model",
             format!("these files match the last checkpoint: {}", names.join(", ")),
         );
-        let conditions = self.check_conditions(&transcript, model.auditor())?;
+        let explain = |flaw| explain(flaw, &transcript, &directory.0);
+        let conditions = self.check_conditions(&transcript, model.auditor()).map_err(explain)?;
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
-        self.check_training(&transcript, model.auditor(), depth, observer)?;
+        self.check_training(&transcript, model.auditor(), depth, observer).map_err(explain)?;
         let others = directory
             .names()?
             .into_iter()
@@ -162,7 +163,19 @@ impl Verification {
             );
             settlement::check_verifiers(&job, &transcript)?;
         }
-        self.confirm("verifiers", "each has a different owner than the machine that it verified");
+        let unchecked = transcript.unchecked_segments();
+        if unchecked.is_empty() || unchecked.len() < transcript.replays.len() {
+            self.confirm(
+                "verifiers",
+                "each has a different owner than the machine that it verified",
+            );
+        }
+        if !unchecked.is_empty() {
+            let noun = if unchecked.len() == 1 { "segment" } else { "segments" };
+            let numbers: Vec<String> = unchecked.iter().map(u64::to_string).collect();
+            let numbers = numbers.join(", ");
+            self.skip("sample", format!("no verifier in the cluster replayed {noun} {numbers}"));
+        }
         Ok((job, transcript))
     }
 
@@ -170,13 +183,13 @@ impl Verification {
         &mut self,
         transcript: &Transcript,
         auditor: &dyn ProofAuditor,
-    ) -> Result<Vec<Condition>> {
+    ) -> std::result::Result<Vec<Condition>, ProofError> {
         let (conditions, _) = auditor.conditions()?;
         if conditions
             .iter()
             .any(|condition| condition.kind == ConditionKind::Start && condition.failed())
         {
-            return Err(ProofError::Start.into());
+            return Err(ProofError::Start);
         }
         let spec = &transcript.context.spec;
         let origin = match (spec.language().and_then(|language| language.base.as_ref()), spec.sync)
@@ -211,7 +224,7 @@ impl Verification {
         auditor: &mut dyn ProofAuditor,
         depth: ReplayDepth,
         observer: &dyn Observer,
-    ) -> Result<()> {
+    ) -> std::result::Result<(), ProofError> {
         let spec = &transcript.context.spec;
         auditor.check_metrics()?;
         match spec.language() {
@@ -219,7 +232,12 @@ impl Verification {
                 "losses",
                 "the first and last are recomputed; excerpts match the stored weights",
             ),
-            None => self.confirm("accuracy", "the first and last are recomputed"),
+            None if transcript.has_accuracy() => {
+                self.confirm("accuracy", "the first and last are recomputed");
+            }
+            None => {
+                self.skip("accuracy", "the verifiers established none, so the record claims none")
+            }
         }
         let segments = transcript.replayed_segments().len() as u64;
         let (challenged, all) = (count(segments, "segment"), count(spec.segments(), "segment"));
@@ -227,7 +245,13 @@ impl Verification {
             self.skip("division", "which machine computed which example rests on the signatures");
             ("weights and optimiser state", "other segments and intermediate metrics")
         } else {
-            ("deltas and traces", "other segments, delta reductions and intermediate metrics")
+            let has_all_traces = transcript.unchecked_segments().is_empty();
+            let compared = if has_all_traces {
+                "deltas and traces"
+            } else {
+                "deltas and, where recorded, traces"
+            };
+            (compared, "other segments, delta reductions and intermediate metrics")
         };
         if depth == ReplayDepth::Nothing {
             self.skip(
@@ -264,5 +288,26 @@ impl Verification {
 
     fn skip(&mut self, check: &'static str, reason: impl Into<String>) {
         self.unchecked.push(CheckFinding { check, text: reason.into() });
+    }
+}
+
+/// Converts a flaw into an error. If a machine has committed to a wrong result that the job's owner
+/// can challenge, the error says so. The ledger accepts no challenge of a step-synchronous job, or of
+/// the accuracy that an MLP's verifiers have measured.
+fn explain(flaw: ProofError, transcript: &Transcript, directory: &Path) -> Error {
+    let spec = &transcript.context.spec;
+    let is_wrong_result = match flaw {
+        ProofError::Start
+        | ProofError::Excerpt(_)
+        | ProofError::Delta(_)
+        | ProofError::Trace(_)
+        | ProofError::Checkpoint(_) => true,
+        ProofError::Metrics(_) => spec.language().is_some(),
+        _ => false,
+    };
+    if is_wrong_result && !spec.sync.is_step() {
+        disputable(flaw.into(), directory)
+    } else {
+        flaw.into()
     }
 }

@@ -67,6 +67,9 @@ impl ProofAuditor for PerceptronAuditor<'_> {
     }
 
     fn check_metrics(&mut self) -> Result<(), ProofError> {
+        if !self.transcript.has_accuracy() {
+            return Ok(());
+        }
         let (spec, rows) = (&self.transcript.context.spec, &self.data.validation);
         let [first, last, total] = self.transcript.accuracy;
         [(0, first), (spec.rounds, last)].into_iter().try_for_each(|(round, claimed)| {

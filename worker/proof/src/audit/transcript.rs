@@ -43,14 +43,14 @@ pub struct Transcript {
     /// The evaluation of each checkpoint of a language model. It is empty for an MLP.
     pub readings: Vec<CheckpointReading>,
     /// An MLP's number of correct predictions with the first and the last weights, and its number
-    /// of validation rows.
+    /// of validation rows. All are 0 if the verifiers have not established an accuracy.
     pub accuracy: [u32; 3],
     pub committed: Chain,
     /// The value R of the randomness beacon that followed the commitment to the checkpoint chain's
     /// Merkle root. A step-synchronous job has one value per segment in `checks` instead.
     pub challenge_beacon: Hash,
-    /// The replayed segments in ascending order, each with the Merkle root of its trace. It is
-    /// empty for a step-synchronous job.
+    /// The replayed segments in ascending order, each with the Merkle root of its trace or
+    /// [`Transcript::NO_TRACE`]. It is empty for a step-synchronous job.
     pub replays: Vec<(u64, Hash)>,
     /// The checks of a step-synchronous job's shares.
     pub checks: RecordedChecks,
@@ -76,6 +76,23 @@ impl EvidenceFile {
 }
 
 impl Transcript {
+    /// The trace root of a challenged segment that no verifier has replayed. An audit can compare
+    /// only the delta of such a segment.
+    pub const NO_TRACE: Hash = [0xff; 32];
+
+    /// Returns the challenged segments that no verifier has replayed, in ascending order.
+    #[must_use]
+    pub fn unchecked_segments(&self) -> Vec<u64> {
+        let unchecked = self.replays.iter().filter(|(_, root)| *root == Self::NO_TRACE);
+        unchecked.map(|&(segment, _)| segment).collect()
+    }
+
+    /// Returns whether the record claims an MLP's accuracy.
+    #[must_use]
+    pub fn has_accuracy(&self) -> bool {
+        self.accuracy != [0; 3]
+    }
+
     /// Checks the transcript's structure.
     ///
     /// # Errors

@@ -95,6 +95,7 @@ fn each_false_claim_is_named() {
         Some(ProofError::Leaf(1))
     );
     assert_eq!(with(|claims| claims.replays[1].1[0] ^= 1), Some(ProofError::Trace(1)));
+    assert_eq!(with(|claims| claims.replays[1].1 = Transcript::NO_TRACE), None);
     assert_eq!(with(|claims| claims.committed.root[0] ^= 1), Some(ProofError::Root));
     assert!(matches!(
         with(|claims| claims.replays.truncate(1)),
