@@ -5,9 +5,12 @@
 //! order could take. The conditions for that are part of the search's query, because a coordinator
 //! returns only each machine's cheapest matching offer, and only one page of machines at a time.
 
+mod disputes;
 mod owners;
 mod verifiers;
 
+pub(crate) use disputes::is_affordable;
+pub use disputes::{OLDER_WORKER_VOTE, PLAYS_DISPUTES, plays_disputes, program_vote_text};
 pub use owners::{
     OWNERS_WANTED, Owned, count_owners, further_verifiers, owners_first, sole_verifying_owner,
 };

@@ -8,7 +8,7 @@ use crate::market::{Buyer, Candidate, MarketTerms};
 use matrixai_client::{
     Result,
     format::short_id,
-    market::{Owned, count_owners, further_verifiers},
+    market::{OLDER_WORKER_VOTE, Owned, count_owners, further_verifiers},
 };
 use matrixai_protocol::money::{reserved_amount, rounded};
 
@@ -17,7 +17,7 @@ use matrixai_protocol::money::{reserved_amount, rounded};
 pub(crate) struct Checking {
     /// The machines that a batch rents only to verify.
     pub(crate) verifiers: Vec<Candidate>,
-    /// The machines that a fleet would rent for a check or a dispute.
+    /// The machines that a fleet would rent for a check, and to repeat a contested one.
     on_demand: Vec<Candidate>,
     /// The machines that the account rents already and that could verify.
     held: Vec<Candidate>,
@@ -25,6 +25,8 @@ pub(crate) struct Checking {
     independent_owners: usize,
     /// Whether the user has asked for a batch on a single machine.
     is_single: bool,
+    /// Whether a vote would decide about the results of one of the placement's machines.
+    has_older_worker: bool,
 }
 
 impl Checking {
@@ -47,6 +49,7 @@ impl Checking {
             let query = terms.among_hosts(query);
             let mut offered = buyer.offered(&[&query], ram_bytes).await?;
             offered.retain(|machine| machine.ram_bytes >= ram_bytes);
+            offered.sort_by_key(|machine| !machine.plays_disputes);
             let mut held = buyer.held_machines(&query).await?;
             held.retain(|machine| machine.is_rented && machine.ram_bytes >= ram_bytes);
             Ok((offered, held))
@@ -81,7 +84,8 @@ impl Checking {
         };
         let independent_owners = provers.iter().map(others).min().unwrap_or(0);
         held.retain(|machine| machine.has_verifier_in(provers));
-        Ok(Self { verifiers, on_demand, held, independent_owners, is_single })
+        let has_older_worker = provers.iter().any(|prover| !prover.plays_disputes);
+        Ok(Self { verifiers, on_demand, held, independent_owners, is_single, has_older_worker })
     }
 
     /// Returns the lines of a plan on the checks, as labels and texts. `share` says what is sampled.
@@ -92,8 +96,8 @@ impl Checking {
                     .into()
             }
             0 => "none, because no machine of a second owner is available".to_owned(),
-            1 => {
-                format!("{share}, by machines of other owners; no third owner can decide a dispute")
+            1 if self.has_older_worker => {
+                format!("{share}, by machines of other owners; too few owners are left for a vote")
             }
             _ => format!("{share}, by machines of other owners"),
         };
@@ -116,11 +120,14 @@ impl Checking {
                 "checks rent another machine, now {}, for at least a minute each time",
                 priced(first)
             ));
-            texts.extend(others.iter().map(|of| format!("a dispute also rents {}", priced(of))));
+            texts.extend(
+                others.iter().map(|of| format!("a repeated check also rents {}", priced(of))),
+            );
             texts.push("this rent is within the limit, but not part of the price".to_owned());
         }
         let labels = std::iter::once("Verifiers").chain(std::iter::repeat(""));
-        std::iter::once(("Checks", checks)).chain(labels.zip(texts)).collect()
+        let vote = self.has_older_worker.then(|| ("Disputes", OLDER_WORKER_VOTE.to_owned()));
+        std::iter::once(("Checks", checks)).chain(labels.zip(texts)).chain(vote).collect()
     }
 }
 

@@ -276,7 +276,7 @@ impl Fleet {
     }
 
     /// Starts a job on the best of the candidates that has this much memory, and opens its stream.
-    /// Machines of new owners come first, because they can check the others.
+    /// Machines of new owners come first, because they can check the others, and older workers last.
     async fn rent(
         &mut self,
         mut candidates: Vec<Candidate>,
@@ -298,6 +298,7 @@ impl Fleet {
                 planned != Some(&of.id),
                 is_planned(&of.id),
                 is_known_owner,
+                !of.plays_disputes,
             )
         });
         let mut last = Error::refused("no suitable machine is available").named("no_machines");

@@ -7,7 +7,7 @@ use matrixai_client::{
     Client, Error, Result, Signer, ask,
     catalog::{CatalogListing, royalty_cost},
     inference::InferenceSource,
-    market::{OfferSearch, Owned, Ranking, VerifierQuery, all_of},
+    market::{OfferSearch, Owned, Ranking, VerifierQuery, all_of, plays_disputes},
     money::units,
     training::{InputReader, language::Pretrained},
     transfer::{self, Readers},
@@ -218,6 +218,8 @@ pub(crate) struct Candidate {
     pub(crate) offer: Option<v1::Offer>,
     /// Whether the buyer rents the machine already.
     pub(crate) is_rented: bool,
+    /// Whether the machine's worker takes part in refereed disputes.
+    pub(crate) plays_disputes: bool,
 }
 
 impl Owned for Candidate {
@@ -235,8 +237,18 @@ impl Candidate {
         let measured = machine.speeds.iter().find(|of| of.kernel == "fgemm" && of.ops_per_s > 0);
         let speed = measured.map_or(SPEED_DEFAULT, |of| of.ops_per_s);
         let (owner, is_rented) = (machine.party().to_vec(), !machine.agreement.is_empty());
+        let plays_disputes = plays_disputes(&machine);
         let ram_bytes = machine.inventory.map_or(0, |inventory| inventory.ram_bytes);
-        Self { id: machine.id, key: machine.key, owner, ram_bytes, speed, offer, is_rented }
+        Self {
+            id: machine.id,
+            key: machine.key,
+            owner,
+            ram_bytes,
+            speed,
+            offer,
+            is_rented,
+            plays_disputes,
+        }
     }
 
     /// Returns the machine's price in minor units per hour.

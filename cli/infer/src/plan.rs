@@ -224,7 +224,8 @@ impl Placement {
 
 impl Plan {
     /// Plans a workload on the current market. A model with pieces is split, unless the terms ask
-    /// for one stage.
+    /// for one stage. Older workers are rented only if the others cannot do the work, verify each
+    /// other and stay within the budget.
     ///
     /// # Errors
     /// Fails if too few machines can hold the model, if the user's query leaves no verifier, or if
@@ -234,6 +235,28 @@ impl Plan {
         terms: &MarketTerms,
         model: &PinnedModel,
         workload: Workload,
+    ) -> Result<Self> {
+        let plan = Self::among(buyer, terms, model, workload, |_| true).await?;
+        let machines = &plan.placement.machines;
+        if terms.uses_own_machines || machines.iter().all(|of| of.plays_disputes) {
+            return Ok(plan);
+        }
+        let suffices = |current: &Self| {
+            let others = &current.placement.machines;
+            count_owners(others) >= count_owners(machines).min(2)
+                && (terms.machines.is_none() || others.len() >= machines.len())
+        };
+        let current = Self::among(buyer, terms, model, workload, |of| of.plays_disputes).await;
+        Ok(current.ok().filter(suffices).unwrap_or(plan))
+    }
+
+    /// Plans a workload on the machines that `admits` accepts.
+    async fn among(
+        buyer: &Buyer,
+        terms: &MarketTerms,
+        model: &PinnedModel,
+        workload: Workload,
+        admits: fn(&Candidate) -> bool,
     ) -> Result<Self> {
         if terms.listing.as_ref().is_some_and(|listing| listing.entry.withdrawn_ms > 0) {
             return Err(
@@ -250,7 +273,8 @@ impl Plan {
             verifying_owner = sole_verifying_owner(&all, &eligible);
         }
         let place = |all: &[Candidate]| {
-            let may_answer = |of: &&Candidate| verifying_owner.as_ref() != Some(&of.owner);
+            let may_answer =
+                |of: &&Candidate| admits(of) && verifying_owner.as_ref() != Some(&of.owner);
             let all: Vec<Candidate> = all.iter().filter(may_answer).cloned().collect();
             match is_staged {
                 true => Placement::staged(model, &all, terms.stages),

@@ -23,6 +23,7 @@ use matrixai_client::{
     duration,
     format::{count, short_id},
     ids::IdKind,
+    market::program_vote_text,
     money::{mai, wire_mai},
 };
 use matrixai_proto::{
@@ -32,6 +33,7 @@ use matrixai_proto::{
 use matrixai_protocol::array::Work;
 use matrixai_views as views;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// Implements `job run … -- PROGRAM ARGUMENTS`.
 pub(crate) async fn run(context: &CliContext, args: RunArgs) -> Result<()> {
@@ -50,6 +52,8 @@ pub(super) async fn confirm_and_submit(
 ) -> Result<(Vec<PreparedArray>, Vec<Vec<u8>>)> {
     let plan = client.plan_arrays(signer, arrays).await?;
     let mut costs: Vec<String> = plan.commands().filter_map(describe_rental).collect();
+    let renting = plan.commands().filter(|job| job.rent.is_some());
+    costs.extend(renting.filter_map(program_vote_text).collect::<BTreeSet<_>>());
     if plan.royalty_limit() > 0 {
         costs.push(format!(
             "the royalties add at most {} MAI, fees included",
@@ -206,7 +210,7 @@ fn describe_rental(job: &v1::SubmitArray) -> Option<String> {
     ))
 }
 
-/// Returns the sentences of a plan on a job's reruns and royalties, if it has any.
+/// Returns the sentences of a plan on a job's reruns, disputes and royalties, if it has any.
 pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
     let command = &array.command;
     let reruns = command.reruns.filter(|terms| terms.checks_unrented || command.rent.is_some());
@@ -223,7 +227,8 @@ pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
     let verifiers = verifiers.filter(|_| !command.verifier_query.is_empty());
     let verifiers =
         verifiers.map(|_| format!("Verifiers must match `{}`.", command.verifier_query));
-    reruns.into_iter().chain(verifiers).chain(royalties).collect()
+    let vote = reruns.as_ref().and_then(|_| program_vote_text(command));
+    reruns.into_iter().chain(verifiers).chain(vote).chain(royalties).collect()
 }
 
 /// Describes how machines are billed when a rental ends early.

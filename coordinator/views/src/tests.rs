@@ -141,7 +141,8 @@ fn machines_keep_their_fields() {
          features features.containers features.internet features.arch features.limits \
          features.gpus features.gpu_model features.gpu_ram_bytes features.provenance \
          features.step_sync features.decoder_features features.streams features.private_networks \
-         features.inference features.models_on_gpu features.verified_programs",
+         features.inference features.models_on_gpu features.verified_programs \
+         features.disputes",
     );
 }
 

@@ -3,10 +3,11 @@
 //! The verifiers of a program are machines that its account rents, owns or borrows. They are usually
 //! the job's own machines, so its order is steered towards several owners.
 
-use super::{offers, prepare::PreparedArray, pricing::matching_offers};
+use super::{offers, prepare::PreparedArray, pricing::matching_offers, spec::is_budget};
 use crate::{
     Client, Error, JobState, Result,
-    market::{self, Owned},
+    market::{self, OWNERS_WANTED, OfferedMachine, Owned},
+    money::units,
 };
 use matrixai_proto::v1;
 
@@ -17,7 +18,8 @@ const UNCHECKED: &str = "unchecked";
 
 /// Restricts an order to machines that include three owners, if its best offers have fewer. If they
 /// still cannot verify each other, machines that match `--verifiers` are added, which get no tasks.
-/// Any other order stays as it is, so that every machine can replace a lost one.
+/// Any other order stays as it is, so that every machine can replace a lost one, except that older
+/// workers are avoided if possible.
 pub(super) async fn diversify(
     client: &Client,
     buyer: &[u8],
@@ -25,10 +27,11 @@ pub(super) async fn diversify(
 ) -> Result<()> {
     let (terms, command) = (array.verifier_terms(), &mut array.command);
     let Some((terms, order)) = terms.zip(command.rent.as_mut()) else { return Ok(()) };
+    let best = offers::affordable(client, buyer, order, &[&order.query]).await?;
+    let best = prefer_current_workers(client, order, best).await?;
     if order.machines as usize > NAMED_MAX {
         return Ok(());
     }
-    let best = offers::affordable(client, buyer, order, &[&order.query]).await?;
     let mut eligible = Vec::new();
     if let Some(query) = terms.query.explicit() {
         eligible = offers::affordable(client, buyer, order, &[query, &terms.requirements]).await?;
@@ -47,6 +50,34 @@ pub(super) async fn diversify(
         order.query = format!("{} && {named}", order.query);
     }
     Ok(())
+}
+
+/// Restricts an order to workers that take part in disputes, if it would otherwise rent an older
+/// one and if they provide as many machines and owners within its limit. Returns the offers among
+/// `best` that the order can still take.
+async fn prefer_current_workers(
+    client: &Client,
+    order: &mut v1::PlaceOrder,
+    best: Vec<OfferedMachine>,
+) -> Result<Vec<OfferedMachine>> {
+    let plays = |of: &OfferedMachine| market::plays_disputes(&of.machine);
+    let current: Vec<_> = best.iter().filter(|of| plays(of)).cloned().collect();
+    let [chosen, preferred] =
+        [&best, &current].map(|offers| market::owners_first(offers, order.machines as usize));
+    let owners = |machines: &[OfferedMachine]| market::count_owners(machines).min(OWNERS_WANTED);
+    if chosen.iter().all(plays)
+        || preferred.len() < chosen.len()
+        || owners(&preferred) < owners(&chosen)
+    {
+        return Ok(best);
+    }
+    let duration_s = if is_budget(order) { offers::RENTAL_S_MIN } else { order.duration_s };
+    let terms = (duration_s, client.policy().await?.fee_bp);
+    if !market::is_affordable(&preferred, terms, units(&order.total_limit)) {
+        return Ok(best);
+    }
+    order.query = market::all_of(&[order.query.as_str(), market::PLAYS_DISPUTES]);
+    Ok(current)
 }
 
 /// Refuses a planned job if its verifier query excludes every machine that could verify one of its

@@ -16,8 +16,6 @@ const NAMES: &[TextAttribute] =
 /// The attributes that are evaluated here. Conditions on any others are assumed to hold.
 const EVALUATED: &[TextAttribute] =
     &[TextAttribute::Machine, TextAttribute::Owner, TextAttribute::Pool, TextAttribute::Programs];
-/// The number of owners that a dispute about a result needs.
-const DISPUTE_OWNERS: usize = 3;
 
 /// The enrolled machines that are hosts of a listing when it is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -98,7 +96,7 @@ impl fmt::Display for HostCount {
         }
         match self.owners {
             0 => f.write_str("\nNo job can use the listing until one of these machines qualifies."),
-            1..DISPUTE_OWNERS => f.write_str("\nChecking its results takes hosts of three owners."),
+            1 => f.write_str("\nChecking its results takes hosts of two owners."),
             _ => Ok(()),
         }
     }

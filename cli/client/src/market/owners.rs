@@ -4,7 +4,8 @@
 use matrixai_proto::v1;
 use std::collections::BTreeSet;
 
-/// The number of owners that a verdict needs: the prover's, the verifier's and the tie-breaker's.
+/// The number of owners that planners aim for. A refereed dispute needs only the prover's and the
+/// verifier's. A third one repeats a check whose verifier was wrong, and completes a vote.
 pub const OWNERS_WANTED: usize = 3;
 
 /// A machine, as far as its independence from others is concerned.
@@ -53,7 +54,7 @@ pub fn sole_verifying_owner<T: Owned>(offered: &[T], eligible: &[T]) -> Option<V
 
 /// Returns the machines that a job must rent only to verify its provers. `eligible` are the machines
 /// that may verify the job, best first. If the eligible provers can verify all provers, none is
-/// needed. Otherwise enough are taken to decide a dispute, as far as there are any.
+/// needed. Otherwise two owners are taken for each prover, as far as there are any.
 pub fn further_verifiers<T: Owned + Clone>(provers: &[T], eligible: &[T]) -> Vec<T> {
     let is_prover = |machine: &&T| provers.iter().any(|prover| prover.id() == machine.id());
     let (mut verifiers, others): (Vec<&T>, Vec<&T>) = eligible.iter().partition(is_prover);

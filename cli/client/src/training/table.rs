@@ -12,6 +12,7 @@ mod options;
 mod plan;
 mod prediction;
 mod spec;
+mod submission;
 mod summary;
 #[cfg(test)]
 mod tests;

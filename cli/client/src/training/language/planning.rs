@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Client, Error, Result, ask,
-    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners},
+    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners, plays_disputes},
     money,
     training::{RentalOptions, split_speed},
 };
@@ -40,6 +40,8 @@ struct Market<'a> {
     client: &'a Client,
     buyer: Vec<u8>,
     options: &'a RentalOptions,
+    /// Whether machines whose workers do not take part in disputes are left out.
+    avoids_older_workers: bool,
 }
 
 /// The machines that meet the requirements of one mode.
@@ -70,7 +72,8 @@ impl Demand {
 impl LanguageJob {
     /// Selects machines from those currently offered to this buyer, and plans their rental. Unless
     /// the options select a synchronisation mode, the one that is predicted to reach the result
-    /// soonest is chosen. Planning changes nothing on the cluster.
+    /// soonest is chosen. Older workers are used only if the others cannot run the job within its
+    /// limits. Planning changes nothing on the cluster.
     ///
     /// # Errors
     /// Fails with the name `no_machines` if too few suitable machines are offered or the queries
@@ -84,7 +87,8 @@ impl LanguageJob {
     ) -> Result<RentalPlan> {
         let mode = requested_mode(self.sync, options)?;
         self.check_upload_sizes()?;
-        let market = Market { client, buyer: client.own_account(buyer).await?, options };
+        let buyer = client.own_account(buyer).await?;
+        let market = Market { client, buyer, options, avoids_older_workers: false };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
         options.verifier_query().warn_if_ignored(client).await?;
@@ -93,6 +97,21 @@ impl LanguageJob {
             duration_s: options.duration_s,
             fee_bp: policy.fee_bp,
         };
+        let terms = (mode, policy.rules_version, &limits);
+        let plan = self.plan_on(&market, terms).await?;
+        if !plan.has_older_worker {
+            return Ok(plan);
+        }
+        let current = Market { avoids_older_workers: true, ..market };
+        Ok(self.plan_on(&current, terms).await.unwrap_or(plan))
+    }
+
+    async fn plan_on(
+        &self,
+        market: &Market<'_>,
+        (mode, rules_version, limits): (Option<SyncMode>, u32, &SpendingLimits),
+    ) -> Result<RentalPlan> {
+        let options = market.options;
         let work = TrainingCost::of(self.language(), work::counted_share(&self.tokens));
         let rounds = RoundsPlanner {
             spec: &self.spec,
@@ -101,14 +120,14 @@ impl LanguageJob {
             options,
         };
         if mode == Some(SyncMode::Rounds) {
-            return market.plan_rounds(&rounds, Vec::new(), &limits).await;
+            return market.plan_rounds(&rounds, Vec::new(), limits).await;
         }
-        let steps = self.step_planner(work, options, policy.rules_version);
+        let steps = self.step_planner(work, options, rules_version);
         if mode == Some(SyncMode::Step) {
-            return market.plan_best(&steps?, None, &limits).await;
+            return market.plan_best(&steps?, None, limits).await;
         }
         let obstacle = match steps {
-            Ok(steps) => match market.plan_best(&steps, Some(&rounds), &limits).await {
+            Ok(steps) => match market.plan_best(&steps, Some(&rounds), limits).await {
                 Err(error) if error.name() == "no_machines" => error,
                 planned => return planned,
             },
@@ -116,7 +135,7 @@ impl LanguageJob {
         };
         let reason =
             vec!["rounds, because step is not possible".to_owned(), obstacle.message().to_owned()];
-        market.plan_rounds(&rounds, reason, &limits).await
+        market.plan_rounds(&rounds, reason, limits).await
     }
 
     /// Describes the job and its plan, as a user should see them before funds are reserved.
@@ -244,9 +263,13 @@ impl Market<'_> {
             demand.disk_gib = disk_gib(&spec);
         } else {
             let verifiers = self.options.verifier_query();
-            let plan = RentalPlan::of(choice, &supply.order_query(), verifiers, limits)?;
+            let mut plan = RentalPlan::of(choice, &supply.order_query(), verifiers, limits)?;
             let duration_s = plan.order.duration_s;
             if supply.offered.iter().all(|offered| offered.allows(duration_s)) {
+                let is_older = |id: &[u8]| {
+                    supply.offered.iter().any(|of| of.id() == id && !plays_disputes(&of.machine))
+                };
+                plan.has_older_worker = plan.machines().iter().any(|(id, _)| is_older(id));
                 return Ok(Some(plan));
             }
             demand.durations_s.push(duration_s);
@@ -258,6 +281,7 @@ impl Market<'_> {
     async fn supply(&self, spec: &TrainingSpec, demand: Demand) -> Result<Supply> {
         let mut requirements = Requirement::all(spec, demand.disk_gib, self.options)?;
         requirements.extend(demand.durations_s.iter().copied().map(Requirement::Duration));
+        requirements.extend(self.avoids_older_workers.then_some(Requirement::Disputes));
         let offered = self.search(&requirements).await?;
         let offers = offered.iter().filter_map(candidate).collect();
         let mut verifiers = Vec::new();

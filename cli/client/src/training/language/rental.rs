@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Error, Result, duration,
     format::{count, short_id, speed},
-    market::VerifierQuery,
+    market::{OLDER_WORKER_VOTE, VerifierQuery},
     money::{mai, parse_mai},
 };
 use matrixai_proto::v1;
@@ -44,6 +44,8 @@ pub struct RentalPlan {
     pub verifiers: VerifierQuery,
     reason: Vec<String>,
     selection: MachineSelection,
+    /// Whether the order would rent a machine whose worker does not take part in disputes.
+    pub(super) has_older_worker: bool,
 }
 
 impl RentalPlan {
@@ -96,6 +98,7 @@ impl RentalPlan {
             verifiers,
             reason,
             selection,
+            has_older_worker: false,
         })
     }
 
@@ -130,6 +133,7 @@ impl RentalPlan {
             };
         }
         lines.push(summary::line("Verifiers", &verifiers));
+        lines.extend(self.has_older_worker.then(|| summary::line("Disputes", OLDER_WORKER_VOTE)));
         lines
     }
 

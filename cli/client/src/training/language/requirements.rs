@@ -38,6 +38,8 @@ pub(super) enum Requirement {
     StepSync,
     /// The worker supports decoder features and GGUF files.
     DecoderFeatures,
+    /// The worker takes part in refereed disputes. The planner drops this if it cannot be met.
+    Disputes,
 }
 
 impl Requirement {
@@ -107,6 +109,7 @@ impl Requirement {
             Self::Price(price) => format!("price <= {}", mai(*price)),
             Self::Query(query) | Self::Verifier(query) => format!("({query})"),
             Self::DecoderFeatures => "decoder_features == \"yes\"".to_owned(),
+            Self::Disputes => market::PLAYS_DISPUTES.to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
         }
     }
@@ -192,6 +195,9 @@ impl Requirement {
             ),
             Self::DecoderFeatures => {
                 format!("the job needs workers of a version that supports this model; {too_few}")
+            }
+            Self::Disputes => {
+                format!("the job needs workers that take part in disputes; {too_few}")
             }
             Self::StepSync => format!(
                 "--sync step needs workers of a version that supports it, unlike --sync rounds; \

@@ -1,4 +1,4 @@
-//! A training job on a table: reading it from options or a job file, and submitting it.
+//! A training job on a table: reading it from options or a job file.
 
 use super::{
     job_file::{DataSection, JobFile},
@@ -6,17 +6,8 @@ use super::{
     spec::{DEFAULT_MACHINES, check, expected_s, guess_shape, order, plain_spec, spec},
     summary::{self, Summary, TrainingEstimate},
 };
-use crate::{
-    Client, Error, Result,
-    market::VerifierQuery,
-    text,
-    training::InputReader,
-    transfer::{Readers, Uploader},
-};
-use matrixai_proto::{
-    envelope::Signer,
-    v1::{self, command::Kind},
-};
+use crate::{Error, Result, market::VerifierQuery, text, training::InputReader};
+use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, PerceptronSpec, TrainingSpec};
 use matrixai_tables::{
     PreparedTable, Setting, SettingStyle, TableError, default_spec, prepare_decoded_table,
@@ -133,25 +124,6 @@ impl TableJob {
     /// Fails if the workers would reject the job.
     pub fn validate(&self) -> Result<()> {
         check(&self.spec, &self.data)
-    }
-
-    /// Uploads the data, submits the job and returns its id. The order's total limit is reserved
-    /// until the job ends.
-    ///
-    /// # Errors
-    /// Fails if the upload fails or the cluster refuses the job. After an error of the kind
-    /// [`Unknown`](crate::ErrorKind::Unknown), the job may exist.
-    pub async fn submit(&self, client: &Client, signer: &Signer) -> Result<Vec<u8>> {
-        let readers = Readers::of_training(client, self.public).await?;
-        Uploader { client, signer, readers }.put(&self.data).await?;
-        let command = v1::SubmitTraining {
-            name: self.name.clone(),
-            verifier_query: self.verifier_query().text().to_owned(),
-            spec: Some(self.spec.clone()),
-            order: Some(self.order.clone()),
-            vault: readers.vault(),
-        };
-        client.submit_one(signer, Kind::SubmitTraining(command)).await
     }
 }
 

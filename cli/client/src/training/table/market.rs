@@ -13,7 +13,10 @@ use super::{
 use crate::{
     Client, Error, Result, Signer, ask, convert,
     format::count,
-    market::{OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners},
+    market::{
+        OfferSearch, OfferedMachine, Owned as _, Ranking, count_owners, is_affordable,
+        plays_disputes,
+    },
     money::{mai, units, wire_mai},
     text,
     training::split_speed,
@@ -169,10 +172,11 @@ impl MarketSnapshot {
         self.fitting.is_complete.then_some(owners as u32)
     }
 
-    /// The machines that the order would get now: the cheapest of each owner. There may be fewer
-    /// than it needs.
+    /// The machines that the order would get now: the cheapest of each owner, without older workers
+    /// if possible. There may be fewer than it needs.
     pub(super) fn machines(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Vec<&Candidate> {
-        self.fitting.matching(spec, order).take(order.machines as usize).collect()
+        let preferred = self.fitting.instead_of_older_workers(spec, order, self.fee_bp);
+        preferred.unwrap_or_else(|| self.fitting.chosen(spec, order, |_| true))
     }
 
     /// Checks that a job's verifier query leaves a machine that could verify it.
@@ -265,6 +269,19 @@ impl TableJobOptions {
     }
 }
 
+/// Returns whether a job's order should leave out older workers, by the same rule as its plan. This
+/// is only a preference, so a market that cannot be read leaves the order as it is.
+pub(super) async fn avoids_older_workers(client: &Client, signer: &Signer, job: &TableJob) -> bool {
+    let (order, duration_s) = (&job.order, Some(job.order.duration_s));
+    let decision = async {
+        let (buyer, spec) = (client.own_account(signer).await?, convert::spec(&job.spec)?);
+        let offers = Offers::query(client, &buyer, &order.query, duration_s).await?;
+        let fee_bp = client.policy().await?.fee_bp;
+        Ok::<_, Error>(offers.instead_of_older_workers(&spec, order, fee_bp).is_some())
+    };
+    matches!(tokio::time::timeout(ANSWER_WAIT, decision).await, Ok(Ok(true)))
+}
+
 /// Predicts a refusal of the job's name or order terms, which does not depend on the market.
 pub(super) fn check_terms(job_name: &str, order: &v1::OrderTerms) -> Result<()> {
     let (name, reason) = if job_name.is_empty() || text::job_name(job_name, job_name) != job_name {
@@ -319,21 +336,44 @@ impl Offers {
         })
     }
 
-    /// Iterates over each owner's first offer that would match the order.
-    fn matching<'a>(
-        &'a self,
+    /// Returns the machines that an order would get among the workers that take part in disputes, if
+    /// it would otherwise get an older worker, and if they suffice within its limit.
+    fn instead_of_older_workers(
+        &self,
         spec: &TrainingSpec,
         order: &v1::OrderTerms,
-    ) -> impl Iterator<Item = &'a Candidate> + use<'a> {
+        fee_bp: u32,
+    ) -> Option<Vec<&Candidate>> {
+        let has_older = self
+            .chosen(spec, order, |_| true)
+            .iter()
+            .any(|of| !plays_disputes(&of.offered.machine));
+        let current = self.chosen(spec, order, plays_disputes);
+        let (offers, terms) = (current.iter().map(|of| &of.offered), (order.duration_s, fee_bp));
+        let suffices = current.len() == order.machines as usize
+            && is_affordable(offers, terms, units(&order.total_limit));
+        (has_older && suffices).then_some(current)
+    }
+
+    /// Returns each owner's first admitted offer that would match the order, up to the number of
+    /// machines that it needs.
+    fn chosen(
+        &self,
+        spec: &TrainingSpec,
+        order: &v1::OrderTerms,
+        admits: fn(&v1::Machine) -> bool,
+    ) -> Vec<&Candidate> {
         let (memory_bytes, price_limit, duration_s) =
             (memory_bytes(spec), units(&order.price_limit), order.duration_s);
         let mut owners = BTreeSet::new();
-        self.candidates.iter().filter(move |Candidate { offered, rate }| {
-            offered.allows(duration_s)
+        let matching = self.candidates.iter().filter(|Candidate { offered, rate }| {
+            admits(&offered.machine)
+                && offered.allows(duration_s)
                 && rate.price_per_hour <= price_limit
                 && offered.ram_bytes() >= memory_bytes
                 && owners.insert(offered.owner().to_vec())
-        })
+        });
+        matching.take(order.machines as usize).collect()
     }
 }
 

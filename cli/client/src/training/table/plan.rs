@@ -10,6 +10,7 @@ use super::{
 use crate::{
     Error, Result, convert,
     format::{short_id, speed},
+    market::{OLDER_WORKER_VOTE, plays_disputes},
     money::mai,
 };
 
@@ -77,6 +78,7 @@ impl TableJob {
         let estimate = market
             .filter(|_| !rates.is_empty())
             .map(|market| Estimate::of(&spec, &rates, market.fee_bp));
+        let has_older_worker = candidates.iter().any(|of| !plays_disputes(&of.offered.machine));
         let machines: Vec<_> = candidates.into_iter().map(PlannedMachine::of).collect();
         let mut lines: Vec<String> =
             machines.iter().take(NAMED_MAX).map(PlannedMachine::line).collect();
@@ -99,6 +101,7 @@ impl TableJob {
             (None, Some(_)) => obstacle,
         };
         let summary = std::iter::once(table.text(order, &self.verifier_query(), &forecast))
+            .chain(has_older_worker.then(|| OLDER_WORKER_VOTE.to_owned()))
             .chain(remark)
             .collect::<Vec<_>>()
             .join("\n");
