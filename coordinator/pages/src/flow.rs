@@ -8,7 +8,7 @@ use matrixai_proto::v1;
 pub enum Flow {
     /// Money paid to another account.
     Spent,
-    /// Money forfeited because a machine's result was proven wrong.
+    /// Money forfeited because a result was proven wrong or a dispute was lost.
     Lost,
     /// Money received for a machine's work.
     Earned,
@@ -23,7 +23,7 @@ pub enum Flow {
 }
 
 /// The causes of money movements that an account statement shows as losses.
-const LOSSES: [&str; 2] = ["pay_returned", "slash"];
+const LOSSES: [&str; 3] = ["dispute_cost", "pay_returned", "slash"];
 /// The causes of money movements that an account statement shows as earnings of machines, their
 /// owners and the catalog's sellers.
 const EARNINGS: [&str; 8] = [

@@ -5,6 +5,7 @@ pub(crate) mod account;
 pub(crate) mod blocks;
 pub(crate) mod catalog;
 pub(crate) mod check;
+mod disputes;
 pub(crate) mod drilling;
 pub(crate) mod economy;
 mod hardware;

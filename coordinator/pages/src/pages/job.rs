@@ -13,7 +13,7 @@ mod usage;
 mod verified;
 mod workspace;
 
-use super::{jobs, new_job::DEFAULT_BUDGET, orders};
+use super::{disputes::Disputes, jobs, new_job::DEFAULT_BUDGET, orders};
 use crate::{
     components::{self, badge, card, collapsible, paragraph, stack},
     downloads,
@@ -43,7 +43,9 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let agreements = agreements(context, &job).await?;
     let rented = !jobs::rentals_of(&job, &agreements).is_empty();
     let submitted = Submitted::fetch(context, &job).await;
-    let mut changes = open || stop::is_winding_down(&job, context.status.now_ms);
+    let disputes = Disputes::of_job(context, &job.id).await?;
+    let mut changes =
+        open || stop::is_winding_down(&job, context.status.now_ms) || disputes.is_pending();
     let (details, result) = match (&job.array, Workspace::of(&job)) {
         (Some(array), Some(of)) => {
             let settings = submitted.as_ref().and_then(|of| of.workspace.as_ref());
@@ -97,6 +99,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         } else {
             card("order", "Why the job is waiting for machines", &wait_reason)
         },
+        disputes.section(),
         details,
     ]);
     let title = format!("{} {}", components::job_name(&job), units::short(&id));
@@ -134,6 +137,12 @@ fn status_text(job: &v1::Job) -> String {
         }
         "challenging" | "verifying" => {
             "Training has finished. Other machines are verifying parts of it before anyone is paid."
+        }
+        "settled"
+            if job.proof.iter().flat_map(|of| &of.replayed).any(|of| of.state == "unchecked") =>
+        {
+            "The job is complete and paid, but no verifier replayed some of its sampled segments. \
+             `matrixai proof verify` repeats them."
         }
         "settled" => "The job is complete, verified and paid.",
         "completed" => "The job is complete.",

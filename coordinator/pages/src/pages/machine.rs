@@ -1,7 +1,7 @@
 //! The page of one machine, which separates verified measurements from the hardware that its worker
 //! claims.
 
-use super::{blocks, hardware, owner_controls, pools};
+use super::{blocks, disputes::Disputes, hardware, owner_controls, pools};
 use crate::{
     capability::Capabilities,
     chart,
@@ -32,6 +32,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     )?
     .trades;
     let machine = found.machine.clone().unwrap_or_default();
+    let disputes = Disputes::of_machine(context, &machine.id).await?;
     let own = context.is_own(&machine.owner);
     let action = match found.offers.iter().find(|offer| offer.status == "open") {
         _ if own => card(
@@ -87,9 +88,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             &card("doing", "Current activity", &sentences),
             &card("prices", "Price history", &chart::prices(&trades)),
         ),
+        disputes.section(),
     ]);
     Ok(Page::new(Section::Network, format!("{name} {}", units::short_hex(&machine.id)), content)
-        .refresh_often(own && owner_controls::is_benchmarking(&machine)))
+        .refresh_often(own && owner_controls::is_benchmarking(&machine) || disputes.is_pending()))
 }
 
 fn measured(machine: &v1::Machine, now_ms: u64) -> Html {
@@ -161,6 +163,10 @@ fn claimed(machine: &v1::Machine) -> Html {
         .collect();
     let or =
         |text: String, empty_text: &str| if text.is_empty() { empty_text.to_owned() } else { text };
+    let disputes = match machine.features.as_ref().is_some_and(|features| features.disputes) {
+        true => "refereed by the coordinators",
+        false => "decided by vote, because the worker is older",
+    };
     let reported = definition_list(&[
         ("CPU", &hardware::cpu(machine)),
         ("Instruction sets", &or(claimed.isa.join(", "), "–")),
@@ -168,6 +174,7 @@ fn claimed(machine: &v1::Machine) -> Html {
         ("Operating system", &claimed.os),
         ("Region", &or(claimed.region, "not specified")),
         ("Runs for buyers", &hardware::capabilities(machine)),
+        ("Contested results", &disputes),
     ]);
     let row = |quality: &v1::Quality| {
         let (name, value) = match quality.name.as_str() {

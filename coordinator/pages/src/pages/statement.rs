@@ -76,7 +76,9 @@ pub(super) fn summary(movements: &[v1::Movement]) -> Html {
             &money::rounded(spent),
             &money::rounded(earned),
             &components::timestamp(oldest.now_ms),
-            &(lost > 0).then(|| format!(" Wrong results cost you {} MAI.", money::rounded(lost))),
+            &(lost > 0).then(|| {
+                format!(" Wrong results and lost disputes cost you {} MAI.", money::rounded(lost))
+            }),
         ],
     )
 }
@@ -94,6 +96,8 @@ enum Subject<'a> {
     PoolFees,
     /// The statement line covers a seller's royalties from one job.
     Royalties(&'a [u8]),
+    /// The statement line covers the bonds and costs of the disputes in one job.
+    Disputes(&'a [u8]),
     /// The statement line covers a single money movement that belongs to no group.
     Single(u64),
 }
@@ -124,6 +128,7 @@ pub(super) fn lines<'a>(
             ("royalty", _) if !movement.job.is_empty() && Flow::of(movement) == Flow::Earned => {
                 Subject::Royalties(&movement.job)
             }
+            ("bond" | "dispute_cost", _) => Subject::Disputes(&movement.job),
             _ if !movement.job.is_empty() => Subject::Job(&movement.job),
             ("stake" | "slash", _) => Subject::Deposit(&movement.machine),
             (_, Some(agreement)) => Subject::Rental(&agreement.order),
@@ -256,6 +261,12 @@ async fn subject(
             html("Deposit of machine {}", &[&components::machine_link(machine)]),
             deposits(context, machine).await?,
         ),
+        (Subject::Disputes(job), _) => with_detail(
+            html("Disputes in job {}", &[&components::job_link(job)]),
+            "A bond is reserved until the verdict, and the loser pays for the winner's repeated \
+             work."
+                .to_owned(),
+        ),
         (Subject::PoolFees, _) => html("Pool fees", &[]),
         (Subject::Drilling, _) => html("Rewards for benchmarks and blocks", &[]),
         (Subject::Single(_), _) => match newest.cause.as_str() {
@@ -305,12 +316,14 @@ fn outcome(movements: &[&v1::Movement]) -> String {
         Flow::Spent.sum(movements.iter().copied().filter(|movement| movement.cause == "fee"));
     let still =
         if sum(Flow::Earned) > 0 { " MAI of that not paid out yet" } else { " MAI reserved" };
+    let is_dispute = movements.iter().any(|movement| movement.cause == "dispute_cost");
+    let loss = if is_dispute { " MAI in a dispute" } else { " MAI for a wrong result" };
     let phrases = [
         ("you spent ", sum(Flow::Spent), " MAI"),
         ("", fees, " MAI of that in fees"),
         ("you earned ", sum(Flow::Earned), " MAI"),
         ("you received ", sum(Flow::Received), " MAI"),
-        ("you lost ", sum(Flow::Lost), " MAI for a wrong result"),
+        ("you lost ", sum(Flow::Lost), loss),
         ("", sum(Flow::Refunded), " MAI refunded"),
         ("", held.max(0).unsigned_abs(), still),
         ("", if sum(Flow::Earned) > 0 { 0 } else { sum(Flow::PaidOut) }, " MAI paid out"),

@@ -48,6 +48,11 @@ pub(super) fn content(
                     curves::rows(measured.last_correct, measured.total)
                 ),
             ),
+            (None, None) if job.state == "settled" => (
+                "Training accuracy",
+                accuracy(job),
+                "on a sample of the training rows; no validation accuracy was verified".to_owned(),
+            ),
             (None, None) => (
                 "Training accuracy",
                 accuracy(job),
