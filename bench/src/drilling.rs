@@ -315,6 +315,7 @@ impl Run {
             | Task::Rerun { .. }
             | Task::Member(_)
             | Task::Block(_)
+            | Task::Dispute { .. }
             | Task::Begin { .. } => None,
         }
     }

@@ -6,6 +6,7 @@
 
 pub mod catalog;
 pub mod cost;
+pub mod disputes;
 pub mod inference;
 mod network;
 mod ordering;

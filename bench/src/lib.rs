@@ -21,7 +21,7 @@
 //! | [`sim`] | deterministic simulation of whole clusters on one thread, with fault injection |
 //! | [`market`] | the matching engine in isolation, a naive reference matcher and generated workloads |
 //! | [`drilling`] | simulates machines that cheat at drilling, and measures the consequences |
-//! | [`incentives`] | simulates machines that cheat at writing blocks, and measures their earnings |
+//! | [`incentives`] | simulates parties that cheat at blocks, jobs and disputes, and measures their gains |
 //! | [`hours`] | simulates long-running programs on machines that are benchmarked at the same time |
 //! | [`makespan`] | compares an array job on simulated machines with the best possible schedule |
 //! | [`timing`] | a thread's CPU time, memory use and medians |

@@ -116,7 +116,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 18] = [
+    let forbidden: [(&str, &[&str]); 19] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -179,6 +179,18 @@ fn forbidden_edges_are_absent() {
                 "matrixai-streams",
             ],
         ),
+        // Coordinators, workers and clients all run the referee, so it may depend on none of them.
+        (
+            "matrixai-referee",
+            &[
+                "matrixai-state",
+                "matrixai-consensus",
+                "matrixai-coordinator",
+                "matrixai-worker",
+                "matrixai-client",
+                "matrixai-streams",
+            ],
+        ),
         (
             "matrixai-worker",
             &["matrixai-state", "matrixai-consensus", "matrixai-coordinator", "raft"],
@@ -228,7 +240,7 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
 }
 
 /// The packages, besides the kernels, whose results other machines must reproduce bit for bit.
-const DETERMINISTIC: [&str; 9] = [
+const DETERMINISTIC: [&str; 10] = [
     "proto/gradients",
     "worker/answers",
     "worker/devices",
@@ -236,6 +248,7 @@ const DETERMINISTIC: [&str; 9] = [
     "worker/language",
     "worker/model",
     "worker/proof",
+    "worker/referee",
     "worker/training",
     "worker/vm",
 ];

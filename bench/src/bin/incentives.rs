@@ -7,13 +7,18 @@
 //! the machines. The exit status is 1 if a strategy gains more than the rules allow, if false shares
 //! or answers are caught later or less often than they say, or if checking 1,000 commands per second
 //! takes more than 5 % of a core.
+//!
+//! `incentives disputes [--count 10000] [--json]` plays the strategies that abuse disputes instead. Its
+//! exit status is 1 if the honest machine loses money, if a party gains any, or if a job never ends.
+//! `incentives disputes --replay SEED` prints the events of one of its jobs.
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use matrixai_bench::{
     incentives::{
         Strategy,
         catalog::CatalogStrategy,
         cost,
+        disputes::{self, DisputeIncentives, Tally},
         inference::InferenceStrategy,
         pools::PoolStrategy,
         steps::{NAMED_WITHIN_STEPS, StepIncentives},
@@ -29,6 +34,8 @@ const CHECKING_MAX: f64 = 0.05;
 
 #[derive(Debug, Parser)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Number of ledger blocks to simulate for each dishonest strategy.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     blocks: u64,
@@ -46,6 +53,88 @@ struct Args {
     /// Number of inference jobs to simulate for each dishonest strategy.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     batches: u32,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Measure what buyers with extra accounts and colluding providers gain from disputes.
+    Disputes {
+        /// Number of disputes in which an honest provider must face a buyer's accounts.
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+        count: u64,
+        /// Print only the line of JSON, without the tables.
+        #[arg(long)]
+        json: bool,
+        /// Print the events and the results of the job with this seed.
+        #[arg(long, value_name = "SEED", conflicts_with_all = ["count", "json"])]
+        replay: Option<u32>,
+    },
+}
+
+/// The number of failing seeds that are listed for each group of jobs.
+const SEEDS_LISTED: usize = 8;
+
+/// Converts a group of jobs to JSON. Amounts are minor units, as strings.
+fn tally_json(tally: &Tally) -> serde_json::Value {
+    let Tally { jobs, disputes, owed, loss, best_gain, forgers, convicted_forgers, .. } = *tally;
+    json!({
+        "jobs": jobs,
+        "disputes": disputes,
+        "honest_pay": owed.to_string(),
+        "honest_loss": {
+            "pay": loss.pay.to_string(),
+            "deposit": loss.deposit.to_string(),
+            "costs": loss.costs.to_string(),
+        },
+        "best_gain": best_gain.map(|gain| gain.to_string()),
+        "forgers": forgers,
+        "convicted_forgers": convicted_forgers,
+        "failing_jobs": tally.failing_seeds.len(),
+        "failing_seeds": tally.failing_seeds.iter().take(SEEDS_LISTED).collect::<Vec<_>>(),
+    })
+}
+
+/// Plays the strategies that abuse disputes. Returns their results as JSON, and whether all of them
+/// are within the protocol's guarantees.
+fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool) {
+    let results = DisputeIncentives::measure(count);
+    let by_work = results.by_work.iter().map(|(work, tally)| (format!("{work:?}"), tally));
+    let by_strategy = results.by_strategy.iter().map(|(of, tally)| (format!("{of:?}"), tally));
+    let buyers = &results.buyers;
+    let (loss, gain) = (buyers.loss.total(), buyers.best_gain.unwrap_or(0));
+    if prints_tables {
+        report::note(
+            "work or strategy        jobs disputes  honest loss    best gain  failing seeds",
+        );
+        for (name, tally) in by_work.clone().chain(by_strategy.clone()) {
+            let Tally { jobs, disputes, .. } = *tally;
+            let (loss, gain) = (tally.loss.total(), tally.best_gain.unwrap_or(0));
+            let seeds: Vec<_> = tally.failing_seeds.iter().take(SEEDS_LISTED).collect();
+            report::note(&format!(
+                "{name:21} {jobs:6} {disputes:8} {loss:12} {gain:12}  {seeds:?}"
+            ));
+        }
+        for (seed, error) in results.errors.iter().take(SEEDS_LISTED) {
+            report::note(&format!("seed {seed}: {error}"));
+        }
+        report::note(&format!(
+            "In {} disputes, the honest provider lost {loss} minor units; its work was worth {}.",
+            buyers.disputes, buyers.owed
+        ));
+        report::note(&format!("A buyer's best gain from extra accounts is {gain} minor units."));
+    }
+    let entry = |(name, tally): (String, &Tally)| (name, tally_json(tally));
+    let value = json!({
+        "disputes": buyers.disputes,
+        "jobs": buyers.jobs,
+        "honest_provider_pay": buyers.owed.to_string(),
+        "honest_provider_loss": loss.to_string(),
+        "buyer_best_gain": gain.to_string(),
+        "work": by_work.map(entry).collect::<serde_json::Map<_, _>>(),
+        "strategies": by_strategy.map(entry).collect::<serde_json::Map<_, _>>(),
+        "errors": results.errors,
+    });
+    (value, results.is_bounded() && buyers.disputes >= count)
 }
 
 /// Plays and prints the strategies for inference jobs. Returns their results as JSON, and whether
@@ -102,7 +191,17 @@ fn report_steps(steps: &StepIncentives) -> serde_json::Value {
 }
 
 fn main() -> ExitCode {
-    let Args { blocks, machines, accounts, epochs, jobs, batches } = Args::parse();
+    let Args { command, blocks, machines, accounts, epochs, jobs, batches } = Args::parse();
+    match command {
+        Some(Command::Disputes { replay: Some(seed), .. }) => {
+            disputes::replay(seed.into()).iter().for_each(|line| report::note(line));
+            return ExitCode::SUCCESS;
+        }
+        Some(Command::Disputes { count, json, .. }) => {
+            return report::finish(Ok(report_disputes(count, !json)));
+        }
+        None => {}
+    }
     let (machines, mut rows, mut good) = (usize::from(machines), Vec::new(), true);
     report::note("strategy            weight  formula  measured");
     for strategy in Strategy::ALL {

@@ -2,7 +2,8 @@
 //! prints a JSON object on the last line. `--kept` first runs the regression seeds, which found
 //! bugs in the past. The exit status is 1 on an invariant violation, which is printed with a replay
 //! command, or if a long run never sent some kind of command or never reached a required case.
-//! `--verified` runs only seeds that have verified jobs, and `N` then counts only those.
+//! `--verified` runs only seeds that have verified jobs, and `--models` only those that train and serve
+//! language models. `N` then counts only those.
 //!
 //! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those
 //! bugs. `--plant all` runs a process for each bug until the simulator detects it.
@@ -18,7 +19,7 @@ mod tests;
 
 use matrixai_bench::sim::{
     campaign::{self, Failure, Totals},
-    verified::has_verified_jobs,
+    verified::Workload,
 };
 use matrixai_coordinator::{memory, plants};
 use serde_json::json;
@@ -33,7 +34,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of seeds after which every kind of command must have been sent.
 const ALL_SENT_AFTER: u64 = 200;
-/// The number of seeds with verified jobs after which every required case must have occurred.
+/// The number of seeds of one workload after which all of its required cases must have occurred.
 const ALL_REACHED_AFTER: usize = 50;
 /// The number of simulation seeds that are run between two progress lines.
 const PROGRESS_EVERY: u64 = 100;
@@ -44,7 +45,7 @@ struct Args {
     keep_going: bool,
     plant: Option<String>,
     kept: bool,
-    verified: bool,
+    workload: Option<Workload>,
 }
 
 fn main() -> ExitCode {
@@ -57,8 +58,8 @@ fn main() -> ExitCode {
         Ok(args) => args,
         Err(reason) => {
             eprintln!(
-                "{reason}\nusage: sim --seeds N [--from S] [--kept] [--verified] [--keep-going] \
-                 [--plant NAME|list|all]"
+                "{reason}\nusage: sim --seeds N [--from S] [--kept] [--verified|--models] \
+                 [--keep-going] [--plant NAME|list|all]"
             );
             return ExitCode::from(2);
         }
@@ -103,13 +104,14 @@ fn main() -> ExitCode {
         }
     };
     let kept = campaign::regression_seeds().filter(|_| args.kept);
-    let range = (args.from..u64::MAX).filter(|seed| !args.verified || has_verified_jobs(*seed));
+    let range = (args.from..u64::MAX)
+        .filter(|seed| args.workload.is_none_or(|only| only == Workload::of(*seed)));
     let seeds: Vec<u64> = kept.chain(range.take(args.seeds as usize)).collect();
     let totals = campaign::run(&seeds, !args.keep_going, &progress);
     totals.failures.iter().for_each(|failure| print_failure(failure, args.plant.as_deref()));
     eprintln!("{:#}", totals.coverage.to_json());
     println!("{}", summary(&totals, started.elapsed().as_secs_f64()));
-    let is_long = totals.seeds >= ALL_SENT_AFTER && !args.verified;
+    let is_long = totals.seeds >= ALL_SENT_AFTER && args.workload.is_none();
     let unsent = if is_long { totals.coverage.unsent() } else { Vec::new() };
     if !unsent.is_empty() {
         eprintln!(
@@ -117,13 +119,11 @@ fn main() -> ExitCode {
             unsent.join(", ")
         );
     }
-    let verified =
-        seeds.iter().take(totals.seeds as usize).filter(|seed| has_verified_jobs(**seed));
-    let unreached = if verified.count() >= ALL_REACHED_AFTER {
-        totals.coverage.unreached()
-    } else {
-        Vec::new()
-    };
+    let mut unreached = totals.coverage.unreached();
+    unreached.retain(|case| {
+        let done = seeds.iter().take(totals.seeds as usize);
+        done.filter(|seed| Workload::of(**seed) == case.workload()).count() >= ALL_REACHED_AFTER
+    });
     if !unreached.is_empty() {
         eprintln!("no seed reached {unreached:?}: make the simulated customers cause these cases");
     }
@@ -136,7 +136,7 @@ fn main() -> ExitCode {
 
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
     let mut parsed =
-        Args { seeds: 1, from: 1, keep_going: false, kept: false, verified: false, plant: None };
+        Args { seeds: 1, from: 1, keep_going: false, kept: false, workload: None, plant: None };
     while let Some(flag) = args.next() {
         let mut number = || {
             let value = args.next().ok_or_else(|| format!("{flag} needs a number"))?;
@@ -146,7 +146,8 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
             "--seeds" => parsed.seeds = number()?,
             "--from" => parsed.from = number()?,
             "--kept" => parsed.kept = true,
-            "--verified" => parsed.verified = true,
+            "--verified" => parsed.workload = Some(Workload::VerifiedJobs),
+            "--models" => parsed.workload = Some(Workload::LanguageModels),
             "--keep-going" => parsed.keep_going = true,
             "--plant" => {
                 parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?)

@@ -21,7 +21,7 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// The machines of every job. The first one is the cheater, and the others can decide a dispute.
+/// The machines of every job. The first one is the cheater, and the others can continue without it.
 const MACHINES: usize = 3;
 const CHEATER: usize = 0;
 /// The number of requests in a job, and the share of them that the client has checked.
@@ -135,10 +135,7 @@ pub(super) fn market() -> Network {
     // A work unit that is left in a machine's slot would delay the start of its lease.
     network.fabricate_until(|state| state.units().all(|unit| unit.state.decided()));
     network.has_voters = false;
-    let stake = admin_action::Kind::SetStake(v1::SetStake { amount: REWARD.to_string() });
-    let action = Some(v1::AdminAction { kind: Some(stake) });
-    let proposal = v1::Propose { action, expires_ms: network.now_ms + 60_000 };
-    network.submit(signer("admin", 0).public_key(), Kind::Propose(proposal));
+    network.administer(admin_action::Kind::SetStake(v1::SetStake { amount: REWARD.to_string() }));
     for machine in 0..MACHINES {
         let (containers, internet) = ("none".to_owned(), "none".to_owned());
         let features = v1::Features {
@@ -146,6 +143,7 @@ pub(super) fn market() -> Network {
             internet,
             streams: true,
             inference: true,
+            disputes: true,
             ..Default::default()
         };
         let capacity = v1::DeclareCapacity {
@@ -155,7 +153,8 @@ pub(super) fn market() -> Network {
             ..Default::default()
         };
         network.submit(network.machines[machine].public_key(), Kind::DeclareCapacity(capacity));
-        let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: REWARD.to_string() });
+        // An owner draws its deposit, and as much again to cover the bond of a dispute at once.
+        let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: (2 * REWARD).to_string() });
         network.submit(signer("owner", machine as u64).public_key(), draw);
         network.offer(machine, REWARD);
     }
@@ -218,6 +217,7 @@ impl Batch {
     fn run(&mut self, network: &mut Network) {
         for _ in 0..BEATS_MAX {
             while (0..MACHINES).filter(|machine| self.work(network, *machine)).count() > 0 {
+                network.decide_games_against(self.cheater);
                 let state = &network.state;
                 if state.machine(self.cheater).is_some_and(|row| row.proven_wrong())
                     || state.array(self.job).is_some_and(|row| row.state == ArrayState::Completed)

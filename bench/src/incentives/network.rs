@@ -1,18 +1,20 @@
 //! A single-threaded cluster with the real state machine, three real coordinator cores as voters,
 //! and a leader that the simulation controls.
 
+use crate::sim::{behaviour::Evidence, referee};
 use matrixai_coordinator::core::{
     Action, Core, CoreConfig, DriverAction, Event, PresentedTicket, Role,
 };
 use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
-    v1::{self, command::Kind},
+    v1::{self, admin_action, command::Kind},
 };
 use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, sha256, vrf};
 use matrixai_state::{
     Applied, State, Task,
     assignments::BlockTask,
     blocks::{BlockFindings, BlockRow, BlockStage, hasher::BlockHasher},
+    disputes::{DisputeRow, DisputeStage, FindingKind, Side},
     drilling::InquiryCase,
     ids::{Key, MachineId, NodeId},
     rules,
@@ -43,12 +45,15 @@ pub(super) struct Network {
     /// Whether the voters and the block hashers follow the log. Without them no block is written,
     /// but the state may be replaced by an earlier one.
     pub(super) has_voters: bool,
+    /// The results of the log entries, if they are collected. That requires a network without voters.
+    pub(super) observed: Option<Vec<Applied>>,
+    /// The number of envelopes so far, from which the next command ID follows.
+    pub(super) envelopes: u128,
     voters: Vec<(Signer, Core)>,
     scribe: BlockHasher,
     hasty: BlockHasher,
     /// The signed envelopes that the voting coordinators have relayed to the leader.
     relayed: Vec<v1::Envelope>,
-    envelopes: u128,
 }
 
 pub(super) fn signer(kind: &str, number: u64) -> Signer {
@@ -63,6 +68,15 @@ pub(super) fn signed(by: &Signer, envelope: v1::Envelope) -> v1::Envelope {
 impl Network {
     /// Creates a network of online machines that have no weight yet, each with a separate owner.
     pub(super) fn new(machines: usize, block_epochs: u32) -> Self {
+        Self::create(machines, block_epochs, 0)
+    }
+
+    /// Creates a network without machines, in which pay stays locked for this many seconds.
+    pub(super) fn with_dispute_window(dispute_s: u64) -> Self {
+        Self::create(0, 1, dispute_s)
+    }
+
+    fn create(machines: usize, block_epochs: u32, dispute_s: u64) -> Self {
         let node = |id: u64| {
             let (grpc, web) = (format!("node-{id}:1"), format!("node-{id}:2"));
             v1::GenesisNode { id, key: signer("node", id).public_key().to_vec(), grpc, web }
@@ -73,6 +87,7 @@ impl Network {
             halving_epochs: 1 << 30,
             block_bp: 10_000,
             block_epochs,
+            dispute_s,
             ..Default::default()
         };
         let genesis = v1::Genesis {
@@ -124,6 +139,7 @@ impl Network {
             takes_tickets_below: usize::MAX,
             log: None,
             has_voters: true,
+            observed: None,
             relayed: Vec::new(),
             envelopes: 0,
         };
@@ -315,6 +331,46 @@ impl Network {
         state.open_block().map(|row| row.header.alpha).unwrap_or_default()
     }
 
+    /// Returns the signer of the coordinator with this node number.
+    pub(super) fn voter(&self, node: u64) -> &Signer {
+        &self.voters[node as usize - 1].0
+    }
+
+    /// Returns the keys of a majority of the voters.
+    pub(super) fn majority(&self) -> impl Iterator<Item = Key> + use<> {
+        [1, 2].map(|node| self.voter(node).public_key()).into_iter()
+    }
+
+    /// Executes an action of the only administrator.
+    pub(super) fn administer(&mut self, action: admin_action::Kind) {
+        let action = Some(v1::AdminAction { kind: Some(action) });
+        let proposal = v1::Propose { action, expires_ms: self.now_ms + 60_000 };
+        self.submit(signer("admin", 0).public_key(), Kind::Propose(proposal));
+    }
+
+    /// Applies commands in one log entry, each in an envelope of its own.
+    pub(super) fn submit_all(&mut self, commands: Vec<(Key, Kind)>) {
+        let envelopes = commands.into_iter().map(|(key, command)| self.unsigned(key, command));
+        let envelopes = envelopes.collect();
+        self.apply(envelopes);
+    }
+
+    /// Plays the games of the only dishonest machine at once, and has the voters find it wrong.
+    pub(super) fn decide_games_against(&mut self, cheater: MachineId) {
+        let is_playing = |row: &&DisputeRow| row.stage == DisputeStage::Playing;
+        for row in self.state.disputes().filter(is_playing).cloned().collect::<Vec<_>>() {
+            let players = row.machines().filter_map(|machine| self.state.machine(machine));
+            let turn = referee::play(row.id.0, 0, Evidence::Consistent);
+            let against = Side::BOTH.map(|side| row.machine(side) == Some(cheater));
+            assert!(against.contains(&true), "two honest machines have a dispute: {row:?}");
+            let finding = referee::judge(&row, FindingKind::Decided, against);
+            let moves = players.map(|machine| (machine.key, turn.clone()));
+            self.submit_all(
+                moves.chain(self.majority().map(|key| (key, finding.clone()))).collect(),
+            );
+        }
+    }
+
     /// Applies a command signed by the leader.
     fn submit_as_leader(&mut self, command: Kind) {
         self.submit(self.voters[0].0.public_key(), command);
@@ -360,7 +416,7 @@ impl Network {
         let (index, entry) = (self.state.index() + 1, self.entry(envelopes));
         let applied = self.state.apply(index, &entry);
         if !self.has_voters {
-            return;
+            return self.observed.iter_mut().for_each(|observed| observed.push(applied.clone()));
         }
         if let Some((block, findings)) =
             self.scribe.feed(index, &entry, self.state.landmark(&applied))

@@ -3,16 +3,12 @@
 //! best case for a cheater.
 
 use super::network::{Network, REWARD, signer};
-use crate::sim::{
-    people::spec,
-    worker::{Misbehaviour, report::Secrets},
-};
+use crate::sim::{behaviour::Misbehaviour, people::spec, worker::report::Secrets};
 use matrixai_coordinator::wire_assignment;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{State, jobs::JobState};
 use matrixai_worker::convert;
-use prost::Message as _;
 use std::ops::Range;
 
 /// The longest rental that is ordered, in seconds (four weeks).
@@ -132,19 +128,10 @@ impl Network {
                 for owed in self.state.assignments(self.id(machine)) {
                     let owed = convert::assignment(wire_assignment(owed, self.now_ms))
                         .expect("workers read every assignment");
-                    let opened = journal.open(&key, Misbehaviour::default(), &owed);
-                    for report in journal
-                        .compute(&key, Misbehaviour::default(), &owed)
-                        .into_iter()
-                        .chain(opened)
-                    {
-                        let commands = v1::Batch::decode(report.payload.as_slice())
-                            .unwrap_or_default()
-                            .commands;
-                        commands
-                            .into_iter()
-                            .filter_map(|command| command.kind)
-                            .for_each(|command| self.submit(key, command));
+                    let opened = journal.open(&key, Misbehaviour::none(), &owed.task);
+                    let computed = journal.compute(&key, Misbehaviour::none(), &owed.task);
+                    for report in computed.into_iter().map(|(_, report)| report).chain(opened) {
+                        self.submit(key, report);
                     }
                 }
             }

@@ -3,12 +3,11 @@
 //! are those that workers compute.
 
 use super::network::{Network, REWARD, signer};
+use crate::sim::{aggregator::true_share, training::language_model};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,
-    language::{AdamW, Decoder, E12, Family, LanguageSpec, RateDecay, RateSchedule},
     reading::CheckpointReading,
-    sha256,
     spec::TrainingSpec,
     steps::{self, CHECK_INTERVAL, ShareRecord, StepRecord, UNVERIFIED_SEGMENTS_MAX},
 };
@@ -24,7 +23,7 @@ use std::collections::BTreeMap;
 pub const NAMED_WITHIN_STEPS: u32 = 50;
 /// The cheater that falsifies only some steps falsifies one in this many.
 const FALSE_ONE_IN: u32 = 10;
-/// The members of every job. The first one is the cheater, and the others can decide a dispute.
+/// The members of every job. The first one is the cheater, and the others can continue without it.
 const MEMBERS: usize = 3;
 const CHEATER: usize = 0;
 const STEPS: u32 = 160;
@@ -139,8 +138,13 @@ impl Market {
         network.has_voters = false;
         for machine in 0..MEMBERS {
             let (containers, internet) = ("none".to_owned(), "none".to_owned());
-            let features =
-                v1::Features { containers, internet, step_sync: true, ..Default::default() };
+            let features = v1::Features {
+                containers,
+                internet,
+                step_sync: true,
+                disputes: true,
+                ..Default::default()
+            };
             let capacity = v1::DeclareCapacity {
                 programs: "none".to_owned(),
                 features: Some(Box::new(features)),
@@ -207,6 +211,7 @@ impl Market {
                     }
                 }
             }
+            network.decide_games_against(cheater);
             let state = &network.state;
             if matches!(conduct, Conduct::Falsifies(_))
                 && state.machine(cheater).is_some_and(|row| row.proven_wrong())
@@ -307,6 +312,7 @@ impl Training {
             contributions: contributions.iter().map(Into::into).collect(),
             endorses: true,
             cpu_us: 0,
+            signature: None,
         }))
     }
 
@@ -331,50 +337,6 @@ impl Training {
     }
 }
 
-/// Returns the correct share of some examples in a step, with its trace.
-fn true_share(machine: MachineId, step: u32, examples: Vec<u32>) -> (ShareRecord, Hash) {
-    let bytes: Vec<u8> = examples.iter().flat_map(|example| example.to_le_bytes()).collect();
-    let sum = sha256(&[&step.to_le_bytes(), &bytes]);
-    let trace = steps::trace(&steps::digest_salt(&[0; 20], &machine.0, step), [&sum]);
-    (ShareRecord { machine: machine.0, examples, loss: 1, sum, seal: steps::seal(&trace) }, trace)
-}
-
 fn spec(seeded: bool) -> TrainingSpec {
-    let decoder = Decoder {
-        family: Family::Llama,
-        vocabulary: 1_024,
-        positions: SEQUENCE,
-        width: 256,
-        layers: 4,
-        heads: 4,
-        key_heads: 4,
-        head_width: 64,
-        inner: 1_024,
-        norm_epsilon_e12: 10_000_000,
-        rotary_base: 10_000,
-        biased: Vec::new(),
-        tied: true,
-        features: Default::default(),
-    };
-    let schedule = RateSchedule {
-        peak_e12: E12 / 100,
-        floor_e12: 0,
-        decline: RateDecay::Cosine,
-        steps: STEPS,
-        warmup_steps: 0,
-        round_warmup_steps: 0,
-    };
-    let language = LanguageSpec {
-        decoder,
-        base: None,
-        lora: None,
-        optimiser: AdamW::default(),
-        schedule,
-        sequence: SEQUENCE,
-        mean_tokens: SEQUENCE,
-        watched: 4,
-        patience: 0,
-        papers: None,
-    };
-    TrainingSpec::of_language(language, b"tokens", BATCH, 1).step_synchronous(seeded, SEGMENT_STEPS)
+    language_model(256, SEQUENCE, BATCH, STEPS).step_synchronous(seeded, SEGMENT_STEPS)
 }

@@ -3,6 +3,7 @@
 //! state machine's own invariant checks.
 
 pub mod archive;
+pub mod disputes;
 pub mod durable;
 pub mod election;
 pub mod keys;
@@ -43,6 +44,8 @@ pub struct Checks {
     pub pools: pools::PoolChecker,
     /// Checks the verdicts, results and payments of verified jobs.
     pub verified: verified::VerifiedJobChecker,
+    /// Checks that only liars are convicted, and only by the referee.
+    pub disputes: disputes::DisputeChecker,
     /// Checks that an account's replaced key can no longer be used.
     pub keys: keys::KeyChecker,
     /// Checks that only the holder of a lease can report under it.
@@ -89,6 +92,7 @@ impl Checks {
                 && (0..of.envelope).all(|earlier| id(earlier) != id(of.envelope))
         };
         let accepted: Vec<_> = commands.iter().filter(|of| of.done && is_new(of)).collect();
+        self.disputes.applied(first, &accepted, coverage)?;
         self.pools.applied(first, &accepted, coverage)?;
         self.verified.applied(first, &accepted, &self.pools, coverage)
     }

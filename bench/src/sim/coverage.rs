@@ -4,6 +4,7 @@
 use super::{
     entries::LoggedCommand,
     faults::{CrashPoint, TASKS},
+    verified::Workload,
 };
 use matrixai_coordinator::core::Reply;
 use matrixai_proto::{
@@ -26,21 +27,11 @@ static COMMANDS: LazyLock<Vec<String>> = LazyLock::new(|| variants("Command"));
 /// The names of all administrative actions, as the variants of [`Action`].
 static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction"));
 
-const STEP_JOBS: &str = "step-synchronous training is not simulated";
-const SERVING_JOBS: &str = "jobs that serve a model are not simulated";
-
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 6] = [
-    ("CheckpointReached", STEP_JOBS),
-    ("SharesChecked", STEP_JOBS),
-    ("AggregatorLost", STEP_JOBS),
-    ("ModelDelivered", STEP_JOBS),
-    ("SampleAnswer", SERVING_JOBS),
-    ("ReserveTokens", SERVING_JOBS),
-];
+const NOT_SIMULATED: [(&str, &str); 0] = [];
 
-/// A situation that a campaign must reach, because a check of verified jobs or pools would otherwise
+/// A situation that a campaign must reach, because a check of jobs, disputes or pools would otherwise
 /// pass without having tested anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Case {
@@ -62,10 +53,19 @@ pub enum Case {
     RoyaltyAfterRejection,
     RentedMachineIsNoHost,
     PoolFeeChangedDuringRental,
+    Outvoted,
+    BatchDisputed,
+    WasmDisputed,
+    LanguageRoundsSettled,
+    StepJobSettled,
+    RoundsDisputed,
+    StepsDisputed,
+    ServedAnswerDisputed,
+    BuyerChallenged,
 }
 
 impl Case {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 27] = [
         Self::ProgramCompleted,
         Self::NoisyProgramCompleted,
         Self::WasmCompleted,
@@ -84,7 +84,29 @@ impl Case {
         Self::RoyaltyAfterRejection,
         Self::RentedMachineIsNoHost,
         Self::PoolFeeChangedDuringRental,
+        Self::Outvoted,
+        Self::BatchDisputed,
+        Self::WasmDisputed,
+        Self::LanguageRoundsSettled,
+        Self::StepJobSettled,
+        Self::RoundsDisputed,
+        Self::StepsDisputed,
+        Self::ServedAnswerDisputed,
+        Self::BuyerChallenged,
     ];
+
+    /// Returns the workload whose seeds must reach this case.
+    pub fn workload(self) -> Workload {
+        match self {
+            Self::LanguageRoundsSettled
+            | Self::StepJobSettled
+            | Self::RoundsDisputed
+            | Self::StepsDisputed
+            | Self::ServedAnswerDisputed
+            | Self::BuyerChallenged => Workload::LanguageModels,
+            _ => Workload::VerifiedJobs,
+        }
+    }
 }
 
 /// Counts of the commands, outcomes and events that occurred in simulations.
@@ -277,14 +299,13 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_are_not_simulated_are_reported_but_do_not_fail_a_campaign() {
+    fn every_command_without_an_exemption_must_be_sent() {
         let nothing = Coverage::default();
         let (unsent, report) = (nothing.unsent(), nothing.to_json());
         assert_eq!(unsent.len(), COMMANDS.len() + ACTIONS.len() - NOT_SIMULATED.len());
-        for (name, reason) in NOT_SIMULATED {
-            assert!(!unsent.contains(&name) && report["not_simulated"][name] == reason);
-            let never_done = report["never"]["done"].as_array();
-            assert!(never_done.is_some_and(|names| names.contains(&json!(name))), "{name}");
+        assert_eq!(report["never"]["done"], json!(*COMMANDS));
+        for name in ["CheckpointReached", "SampleAnswer", "JudgeDispute", "SetDisputeOutage"] {
+            assert!(unsent.contains(&name), "{name}");
         }
     }
 }

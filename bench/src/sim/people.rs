@@ -9,6 +9,7 @@ mod catalog;
 mod customers;
 mod fuzz;
 mod keys;
+mod models;
 mod pools;
 mod renting;
 
@@ -149,6 +150,7 @@ impl SimulatedUsers {
             inventory: Some(v1::Inventory {
                 cores,
                 ram_bytes: 8 << 30,
+                isa: vec!["fma".to_owned()],
                 ..v1::Inventory::default()
             }),
         })

@@ -1,18 +1,25 @@
-//! The ground truth of simulated verified jobs: verified programs, jobs in the virtual machine and
-//! inference batches.
+//! The ground truth of simulated verified jobs: verified programs, jobs in the virtual machine,
+//! inference batches and jobs that serve a model.
 //!
 //! Artifacts are not simulated. A job's bundle hash instead encodes a `JobScript`, which determines
 //! every machine's results, and the hash of a machine's task records encodes that machine's number.
-//! Workers, the leader and the checkers can therefore derive any result without shared state.
+//! Workers, coordinators and the checkers can therefore derive any result without shared state.
 
 use super::{bootstrap, rng::mix};
-use matrixai_protocol::Hash;
+use matrixai_proto::{envelope::Signer, v1};
+use matrixai_protocol::{
+    Hash,
+    inclusion::MerkleTree,
+    sha256,
+    verification::{AnswerCommitment, AnswerOpening},
+};
 use matrixai_state::{
     State,
     arrays::Comparison,
     command::RerunFinding,
-    ids::{JobId, Key},
+    ids::{JobId, Key, MachineId},
 };
+use std::ops::Range;
 
 /// The number of machines in a simulation with verified jobs, which leaves enough parties after
 /// several convictions.
@@ -20,7 +27,7 @@ pub(super) const MACHINES: u64 = 10;
 /// The number of machines that may join the pool. They have the lowest numbers.
 pub(super) const POOL_MACHINES: u64 = 2;
 /// The number of cores that every simulated worker declares.
-pub(super) const CORES: u32 = 4;
+pub(crate) const CORES: u32 = 4;
 /// The largest difference between honest results of a noisy program, in the unit of tolerances.
 pub(super) const NOISE_E15: u64 = 2;
 
@@ -70,23 +77,31 @@ impl Customer {
 
 /// The kind of a verified job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobKind {
+pub(crate) enum JobKind {
     /// An ordinary program that is deterministic.
     Program,
     /// An ordinary program whose results differ slightly between honest machines.
     NoisyProgram,
     Wasm,
     Inference,
+    Serving,
 }
 
 impl JobKind {
-    pub(super) const ALL: [Self; 4] =
+    const ALL: [Self; 5] =
+        [Self::Program, Self::NoisyProgram, Self::Wasm, Self::Inference, Self::Serving];
+    /// The kinds whose results are reported to the ledger.
+    pub(super) const REPORTED: [Self; 4] =
         [Self::Program, Self::NoisyProgram, Self::Wasm, Self::Inference];
+
+    pub(super) fn runs_model(self) -> bool {
+        matches!(self, Self::Inference | Self::Serving)
+    }
 }
 
 /// The way in which the dishonest machines of a job cheat. They all collude.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cheat {
+pub(crate) enum Cheat {
     /// Every result is false, in reports and in checks.
     AllResults,
     /// The result of every third task is false, in reports and in checks.
@@ -111,40 +126,68 @@ impl Cheat {
 
 /// The result of one task on one machine.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct TaskResult {
+pub(crate) struct TaskResult {
     /// The number that the task prints, in the unit of tolerances.
     pub(super) value: u64,
-    pub(super) fuel: u64,
+    pub(crate) fuel: u64,
     /// Whether the machine has falsified the value or the fuel.
     pub(super) is_false: bool,
 }
 
 /// The behaviour of a job's program and of its machines.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct JobScript {
-    pub(super) kind: JobKind,
-    pub(super) cheat: Cheat,
+pub(crate) struct JobScript {
+    pub(crate) kind: JobKind,
+    pub(crate) cheat: Cheat,
     /// The dishonest machines, with one bit for each machine number.
-    pub(super) cheaters: u16,
+    pub(crate) cheaters: u64,
     /// Whether the job uses the listings that suit its kind.
-    pub(super) is_listed: bool,
+    pub(crate) is_listed: bool,
 }
 
 impl JobScript {
-    pub(super) fn to_bundle(self) -> Hash {
-        let (mut bundle, [low, high]) = ([0; 32], self.cheaters.to_le_bytes());
-        let fields = [self.kind as u8, self.cheat as u8, low, high, self.is_listed.into()];
-        bundle[..fields.len()].copy_from_slice(&fields);
+    fn to_bundle(self) -> Hash {
+        let mut bundle = [0; 32];
+        bundle[..3].copy_from_slice(&[self.kind as u8, self.cheat as u8, self.is_listed.into()]);
+        bundle[24..].copy_from_slice(&self.cheaters.to_le_bytes());
         bundle
     }
 
-    pub(super) fn from_bundle(&[kind, cheat, low, high, is_listed, ..]: &Hash) -> Option<Self> {
+    pub(super) fn from_bundle(bundle @ &[kind, cheat, is_listed, ..]: &Hash) -> Option<Self> {
         Some(Self {
             kind: *JobKind::ALL.get(usize::from(kind))?,
             cheat: *Cheat::ALL.get(usize::from(cheat))?,
-            cheaters: u16::from_le_bytes([low, high]),
+            cheaters: u64::from_le_bytes(*bundle.last_chunk()?),
             is_listed: is_listed == 1,
         })
+    }
+
+    /// Returns a job with this script, in which every task is checked. It has no order yet.
+    pub(crate) fn job(self, tasks: u64) -> v1::SubmitArray {
+        let kind = match self.kind {
+            JobKind::Program | JobKind::NoisyProgram => "bundle",
+            JobKind::Wasm => "wasm",
+            JobKind::Inference => "inference",
+            JobKind::Serving => "serving",
+        };
+        let (runs_model, share_e6) = (self.kind.runs_model(), 1_000_000);
+        let reruns = v1::RerunTerms { share_e6, tolerance_e15: 0, checks_unrented: false };
+        let verification = v1::VerificationTerms { share_e6, at_once: 4, verifier_wait_s: 10 };
+        v1::SubmitArray {
+            name: "verified".to_owned(),
+            tasks,
+            cores: 1,
+            no_copies: true,
+            program: Some(v1::Program { kind: kind.to_owned(), ..Default::default() }),
+            custody: Some(v1::Custody {
+                vault: vec![9; 16],
+                bundle: self.to_bundle().into(),
+                ..Default::default()
+            }),
+            reruns: (!runs_model).then_some(reruns),
+            verification: runs_model.then_some(verification),
+            ..Default::default()
+        }
     }
 
     /// Returns a job's script, or `None` if it is not a verified job.
@@ -155,7 +198,7 @@ impl JobScript {
     pub(super) fn listings(self) -> &'static [Listing] {
         match self.kind {
             JobKind::Wasm if self.is_listed => &LISTINGS[..2],
-            JobKind::Inference if self.is_listed => &LISTINGS[2..],
+            JobKind::Inference | JobKind::Serving if self.is_listed => &LISTINGS[2..],
             _ => &[],
         }
     }
@@ -166,7 +209,7 @@ impl JobScript {
     }
 
     /// Returns a machine's result for a task that it has leased, or that it checks if `is_check`.
-    pub(super) fn result(self, machine: u64, task: u32, is_check: bool) -> TaskResult {
+    pub(crate) fn result(self, machine: u64, task: u32, is_check: bool) -> TaskResult {
         let (is_wasm, is_third) = (self.kind == JobKind::Wasm, task.is_multiple_of(3));
         let (has_false_value, has_false_fuel) = match self.cheat_of(machine) {
             Some(Cheat::AllResults) => (true, false),
@@ -186,16 +229,71 @@ impl JobScript {
     }
 
     /// Returns the number of the machine that stored these records, or `None` if they are missing.
-    pub(super) fn author(self, records: &Hash) -> Option<u64> {
-        let machine = u64::from(records[0]).checked_sub(1)?;
+    pub(super) fn author(self, records: &[u8]) -> Option<u64> {
+        let machine = u64::from(*records.first()?).checked_sub(1)?;
         (self.cheat_of(machine) != Some(Cheat::MissingRecords)).then_some(machine)
+    }
+
+    /// Returns whether these records are missing or have a false result for a task.
+    pub(super) fn is_false(self, records: &[u8], task: u32, is_check: bool) -> bool {
+        self.author(records).is_none_or(|machine| self.result(machine, task, is_check).is_false)
+    }
+
+    /// Returns the hashes of a machine's answer to a request.
+    pub(super) fn opening(self, machine: u64, task: u32, is_check: bool) -> AnswerOpening {
+        let value = self.result(machine, task, is_check).value.to_le_bytes();
+        AnswerOpening {
+            result: sha256(&[b"result", &value]),
+            witness: sha256(&[b"witness", &value]),
+        }
+    }
+
+    /// Returns the tree over the answers of the machine with this number and ID.
+    pub(super) fn answers(self, (machine, id): (u64, MachineId), tasks: Range<u32>) -> MerkleTree {
+        let leaves = tasks.map(|task| self.opening(machine, task, false).leaf(&id.0, task));
+        MerkleTree::new(leaves.collect())
+    }
+
+    /// Returns the signed commitment that a host sends with an answer of a serving job.
+    pub(crate) fn receipt(
+        self,
+        cluster_id: &Hash,
+        job: JobId,
+        (machine, host): (u64, &Signer),
+    ) -> v1::SampleAnswer {
+        let id = MachineId::of_key(cluster_id, &host.public_key());
+        let (root, evidence) = (self.answers((machine, id), 0..1).root(), records(machine));
+        let commitment = AnswerCommitment { prover: id.0, first: 0, count: 1, root, evidence };
+        v1::SampleAnswer {
+            job: job.0.into(),
+            commitment: Some(commitment.into()),
+            signature: host.sign_raw(&commitment.statement(cluster_id, &job.0)).into(),
+            memory_bytes: 0,
+        }
     }
 }
 
-/// Returns whether a seed's simulation has verified jobs. They need most of the machines, so they
-/// have seeds of their own. No regression seed of the general workload has this remainder.
-pub fn has_verified_jobs(seed: u64) -> bool {
-    seed % 8 == 3
+/// The jobs that a seed runs besides the general load. They need most of the machines, so they have
+/// seeds of their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    General,
+    /// Customers run verified programs and inference batches.
+    VerifiedJobs,
+    /// Customers train language models, in rounds and step by step, and have them served.
+    LanguageModels,
+}
+
+impl Workload {
+    /// Returns a seed's workload. No regression seed of the general workload has the remainders of
+    /// the other two.
+    pub fn of(seed: u64) -> Self {
+        match seed % 16 {
+            3 | 11 => Self::VerifiedJobs,
+            13 => Self::LanguageModels,
+            _ => Self::General,
+        }
+    }
 }
 
 /// Returns the hash that stands for a machine's task records.
@@ -208,12 +306,12 @@ pub(super) fn tokens(task: u32) -> u64 {
     20 + mix(task.into()) % 80
 }
 
-/// Returns the leader's finding on a rerun, and the fuel that the rerun used.
+/// Returns a coordinator's finding on a rerun, and the fuel that the rerun used.
 pub(super) fn compare(state: &State, due: &Comparison) -> Option<(RerunFinding, u64)> {
     let script = JobScript::of(state, due.job)?;
     let tolerance = state.reruns(due.job)?.terms.tolerance_e15;
     let read =
-        |records, is_check| Some(script.result(script.author(&records)?, due.task, is_check));
+        |records: Hash, is_check| Some(script.result(script.author(&records)?, due.task, is_check));
     let Some(original) = read(due.original.evidence, false) else {
         return Some((RerunFinding::BadOriginal, 0));
     };

@@ -4,9 +4,17 @@
 
 pub(crate) mod blocks;
 pub(crate) mod report;
+pub(crate) mod steps;
 mod verified;
 
-use super::{bootstrap, clock::Micros, rng::Rng, verified::CORES};
+use super::{
+    aggregator::Aggregator,
+    behaviour::Misbehaviour,
+    bootstrap,
+    clock::Micros,
+    rng::Rng,
+    verified::{CORES, JobKind},
+};
 use blocks::SimBlockWriter;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
@@ -20,7 +28,7 @@ use matrixai_worker::{
 };
 use report::Secrets;
 use std::collections::BTreeMap;
-use verified::Participant;
+use steps::{StepReport, StepTasks};
 
 /// The simulated time that a worker needs to answer from its journal of saved results.
 const RECALL_US: Micros = 1_000;
@@ -29,52 +37,18 @@ const CHUNK_OPS: u64 = 1_000_000;
 /// The number of operations in one task of a verified job, which is large enough for faults to hit
 /// running leases and checks.
 const VERIFIED_TASK_OPS: u64 = 200_000_000;
+/// The time for which a machine serves a model, and the time that it needs for a move in a dispute.
+const SERVING_US: Micros = 25_000_000;
+const MOVE_US: Micros = 300_000;
+/// The interval at which a member repeats that it has lost its aggregator, in milliseconds.
+const LOSS_REPORT_MS: u64 = 5_000;
+/// One machine in this many has an older worker, which does not play in disputes.
+const OLD_ONE_IN: u64 = 5;
 /// The simulated time that a worker needs to combine the weight updates of a training round.
 const REDUCE_US: Micros = 50_000;
 /// The time needed for a machine's own work unit. The time is long because these units are
 /// repetitive and would otherwise dominate a seed's commands.
 const OWN_UNIT_US: Micros = 10_000_000;
-
-/// The ways in which a simulated machine deviates from honest behaviour.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Misbehaviour {
-    pub(super) lies_about_drills: bool,
-    pub(super) lies_about_deltas: bool,
-    pub(super) lies_about_traces: bool,
-    pub(super) lies_about_models: bool,
-    pub(super) lies_about_replays: bool,
-    pub(super) unresponsive: bool,
-    pub(super) fails: bool,
-    /// Whether the machine keeps working after its lease expires and reports late.
-    pub(super) ignores_deadlines: bool,
-    /// The factor by which the machine is slower than normal.
-    pub(super) slow: u64,
-}
-
-impl Misbehaviour {
-    /// Returns the behaviour of an honest and punctual machine.
-    pub fn none() -> Self {
-        Self { slow: 1, ..Self::default() }
-    }
-
-    /// Samples a machine's behaviour. A little over half of the machines are well behaved.
-    pub fn sample(rng: &mut Rng) -> Self {
-        let mut behaviour = Self::none();
-        match rng.below(24) {
-            0 => behaviour.lies_about_drills = true,
-            1 => behaviour.lies_about_deltas = true,
-            2 => behaviour.lies_about_traces = true,
-            3 => behaviour.lies_about_models = true,
-            4 => behaviour.lies_about_replays = true,
-            5 => behaviour.unresponsive = true,
-            6 => behaviour.fails = true,
-            7 => behaviour.slow = 40,
-            8 | 9 => (behaviour.slow, behaviour.ignores_deadlines) = (400, true),
-            _ => {}
-        }
-        behaviour
-    }
-}
 
 /// An action that a simulated worker asks its driver to perform.
 #[derive(Debug)]
@@ -129,6 +103,7 @@ pub struct SimWorker {
     agent: Agent,
     behaviour: Misbehaviour,
     has_misbehaved: bool,
+    plays_disputes: bool,
     ops_per_s: u64,
     /// The factor by which the operation counts of training and array tasks are scaled. Simulated
     /// jobs are small compared with the work units that measure new machines.
@@ -145,6 +120,9 @@ pub struct SimWorker {
     /// crash.
     journal: BTreeMap<(String, u32), Report>,
     secrets: Secrets,
+    step_tasks: StepTasks,
+    /// The local time in milliseconds at which the machine last reported the loss of an aggregator.
+    loss_reported_ms: u64,
     /// The block writer, or `None` if the machine's key is only a placeholder.
     block_writer: Option<SimBlockWriter>,
 }
@@ -159,11 +137,14 @@ impl SimWorker {
             cluster_id: *cluster_id,
             findings: None,
         });
+        let (key, plays_disputes) = (bootstrap::key("machine", number), number % OLD_ONE_IN != 3);
         Self {
+            agent: Agent::new(key, vec![capacity(0, false, plays_disputes)]),
             behaviour,
+            plays_disputes,
             weight: 16,
             block_writer,
-            ..Self::honest(bootstrap::key("machine", number), cluster_id, ops_per_s)
+            ..Self::honest(key, cluster_id, ops_per_s)
         }
     }
 
@@ -176,9 +157,10 @@ impl SimWorker {
             call: 0,
             up: true,
             cut_until: 0,
-            agent: Agent::new(key, vec![capacity(0, false)]),
+            agent: Agent::new(key, vec![capacity(0, false, false)]),
             behaviour: Misbehaviour::none(),
             has_misbehaved: false,
+            plays_disputes: false,
             ops_per_s,
             weight: 1,
             programs: None,
@@ -188,6 +170,8 @@ impl SimWorker {
             spare_reported_ms: 0,
             journal: BTreeMap::new(),
             secrets: Secrets::default(),
+            step_tasks: StepTasks::default(),
+            loss_reported_ms: 0,
             block_writer: None,
         }
     }
@@ -205,10 +189,56 @@ impl SimWorker {
         Self { programs: Some(programs), ..self }
     }
 
-    /// Makes a new machine accept verified jobs, whose scripts refer to it by this number.
-    pub fn accept_verified_jobs(&mut self, number: u64) {
-        self.secrets.participant = Some(Participant { number, id: self.machine });
-        self.agent = Agent::new(self.key, vec![capacity(0, true)]);
+    /// Makes a new machine accept all kinds of jobs, whose scripts refer to it by this number. It
+    /// misbehaves only later, because few machines would otherwise be measured in time.
+    pub fn accept_customers(&mut self, number: u64) {
+        self.secrets = Secrets::of_participant(number, self.machine);
+        self.behaviour = Misbehaviour::none();
+        self.agent = Agent::new(self.key, vec![capacity(0, true, self.plays_disputes)]);
+    }
+
+    /// Returns the machine's current behaviour.
+    pub fn behaviour(&self) -> Misbehaviour {
+        self.behaviour
+    }
+
+    /// Returns whether the worker declares that it plays in disputes.
+    pub fn plays_disputes(&self) -> bool {
+        self.plays_disputes
+    }
+
+    /// Returns whether the machine computes the examples that an aggregator deals to it.
+    pub fn follows_steps(&self) -> bool {
+        self.step_tasks.has_lease() && self.session.is_some() && !self.behaviour.unresponsive
+    }
+
+    /// Reports the machine's new checkpoints and checks, or that it cannot reach the aggregator.
+    pub(crate) fn report_steps(
+        &mut self,
+        from: Option<&Aggregator>,
+        now: u64,
+    ) -> Vec<WorkerAction> {
+        let mut actions = Vec::new();
+        let Some(aggregator) = from else {
+            if let Some(lost) = self.step_tasks.aggregator_lost()
+                && now >= self.loss_reported_ms + LOSS_REPORT_MS
+            {
+                self.loss_reported_ms = now;
+                let report = convert::report(&format!("aggregator/{now}"), 0, lost);
+                self.after(RECALL_US, Later::Declared { report }, &mut actions);
+            }
+            return actions;
+        };
+        let reports = self.step_tasks.reports(aggregator, (&self.key, self.behaviour));
+        for (position, StepReport { key, round, command }) in (0..).zip(reports) {
+            let at_us = REDUCE_US * self.behaviour.slow + 2 * position;
+            let report = convert::report(&key, round.unwrap_or(0), command);
+            self.after(at_us, Later::Produced { key: key.clone(), report }, &mut actions);
+            if round.is_none() {
+                self.after(at_us + 1, Later::Finished { key, end: TaskEnd::Done }, &mut actions);
+            }
+        }
+        actions
     }
 
     /// Sets the machine's behaviour in its future tasks, and returns whether an earlier call
@@ -230,6 +260,7 @@ impl SimWorker {
         self.up = false;
         self.session = None;
         self.later.clear();
+        self.step_tasks = StepTasks::default();
     }
 
     /// Restarts the worker's process from its journal of saved results.
@@ -237,7 +268,8 @@ impl SimWorker {
         self.up = true;
         self.starts += 1;
         let kept = self.journal.values().cloned();
-        let declared = capacity(self.starts, self.secrets.participant.is_some());
+        let declared =
+            capacity(self.starts, self.secrets.participant.is_some(), self.plays_disputes);
         self.agent = Agent::new(self.key, kept.chain([declared]).collect());
     }
 
@@ -326,9 +358,11 @@ impl SimWorker {
                         self.run_program(&assignment, now, &mut actions)
                     }
                     Task::Block(work) => self.run_for_blocks(&assignment.key, work, &mut actions),
+                    task if self.step_tasks.start(&assignment.key, task) => {}
                     _ => self.run(&assignment, &mut actions),
                 },
                 Action::Cancel { key } => {
+                    self.step_tasks.cancel(&key);
                     if let Some(programs) = &mut self.programs
                         && let Some(begins_us) = programs.begins_us.remove(&key)
                     {
@@ -352,7 +386,8 @@ impl SimWorker {
                     );
                 }
                 Action::Recall(assignment) => {
-                    let report = self.secrets.open(&self.key, self.behaviour, &assignment);
+                    let opened = self.secrets.open(&self.key, self.behaviour, &assignment.task);
+                    let report = opened.map(|kind| convert::report(&assignment.key, 0, kind));
                     self.after(
                         RECALL_US,
                         Later::Recalled { key: assignment.key, report },
@@ -390,11 +425,16 @@ impl SimWorker {
         actions.push(WorkerAction::Later { after_us, number: self.next });
     }
 
+    fn compute(&mut self, assignment: &Assignment) -> Vec<Report> {
+        let reports = self.secrets.compute(&self.key, self.behaviour, &assignment.task).into_iter();
+        reports.map(|(part, kind)| convert::report(&assignment.key, part, kind)).collect()
+    }
+
     /// Schedules a lease of one long-running program, which starts when the earlier ones have
     /// finished.
     fn run_program(&mut self, assignment: &Assignment, now: u64, actions: &mut Vec<WorkerAction>) {
         let (key, now_us) = (assignment.key.clone(), now * 1_000);
-        let reports = self.secrets.compute(&self.key, self.behaviour, assignment);
+        let reports = self.compute(assignment);
         let Some(programs) = &mut self.programs else { return };
         let (shortest, longest) = programs.lasts_us;
         let begins_us = programs.free_us.max(now_us);
@@ -442,6 +482,12 @@ impl SimWorker {
             Task::Drill(drill) => drill.workload.ops(),
             Task::Train(train) => self.weight * train.context.spec.task_ops(),
             Task::Replay(replay) => self.weight * replay.context.spec.task_ops(),
+            Task::Array(array)
+                if verified::script_of(array).is_some_and(|of| of.kind == JobKind::Serving) =>
+            {
+                self.ops_per_s * (SERVING_US / 1_000_000)
+            }
+            Task::Dispute(_) => self.ops_per_s * MOVE_US / 1_000_000,
             Task::Array(array) if verified::script_of(array).is_some() => {
                 u64::from(array.end - array.first) * VERIFIED_TASK_OPS
             }
@@ -470,7 +516,7 @@ impl SimWorker {
                 self.after(each_us / 4, Later::Declared { report }, actions);
             }
         }
-        for report in self.secrets.compute(&self.key, self.behaviour, assignment) {
+        for report in self.compute(assignment) {
             at_us += each_us;
             self.after(at_us, Later::Produced { key: key.clone(), report }, actions);
         }
@@ -478,22 +524,28 @@ impl SimWorker {
     }
 }
 
-/// Builds the capacity declaration that a worker sends each time it starts.
-fn capacity(start: u64, verifies: bool) -> Report {
+/// Builds the report with the capacity declaration that a worker sends each time it starts.
+fn capacity(start: u64, runs_all_jobs: bool, plays_disputes: bool) -> Report {
+    convert::report(&format!("capacity/{start}"), 0, declaration(runs_all_jobs, plays_disputes))
+}
+
+/// Builds a worker's declaration of its capacity and its features.
+pub(crate) fn declaration(runs_all_jobs: bool, plays_disputes: bool) -> Kind {
     let (containers, internet) = ("renters".to_owned(), "none".to_owned());
     let features = Some(Box::new(v1::Features {
         containers,
         internet,
-        streams: verifies,
-        inference: verifies,
-        verified_programs: verifies,
+        streams: runs_all_jobs,
+        inference: runs_all_jobs,
+        verified_programs: runs_all_jobs,
+        step_sync: runs_all_jobs,
+        disputes: plays_disputes,
         ..v1::Features::default()
     }));
-    let declared = v1::DeclareCapacity {
+    Kind::DeclareCapacity(v1::DeclareCapacity {
         cores: CORES,
         programs: "renters".to_owned(),
         features,
         ..v1::DeclareCapacity::default()
-    };
-    convert::report(&format!("capacity/{start}"), 0, Kind::DeclareCapacity(declared))
+    })
 }

@@ -2,6 +2,7 @@
 //! network. Everything runs on one thread from an event queue in simulated time. The seed
 //! determines every event, which the trace hash verifies.
 
+mod disputes;
 mod end;
 mod faults;
 mod hosts;
@@ -12,6 +13,7 @@ mod sessions;
 mod verified;
 
 use super::{
+    aggregator::Aggregator,
     bootstrap,
     checks::{CheckResult, Checks, Violation},
     client::Clients,
@@ -24,7 +26,7 @@ use super::{
     process::{Identity, Process, Task},
     queue::Queue,
     rng::{Rng, Trace},
-    verified::{MACHINES, POOL_MACHINES, has_verified_jobs},
+    verified::{MACHINES, POOL_MACHINES, Workload},
     worker::SimWorker,
 };
 use matrixai_coordinator::{
@@ -34,7 +36,7 @@ use matrixai_coordinator::{
     snapshots::SnapshotRef,
 };
 use matrixai_proto::v1::{Outcome, PeerStatus};
-use matrixai_state::{State, ids::JobId};
+use matrixai_state::State;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -81,8 +83,10 @@ pub(super) enum Event {
     Frame { to: u64, frame: Rc<Frame> },
     /// Clients generate a burst of requests.
     Burst,
-    /// Customers act on their verified jobs, and leaders compare reruns.
-    VerifiedJobs,
+    /// Customers act on their jobs, and aggregators complete a segment.
+    Customers,
+    /// Voters compare reruns and judge hearings, and buyers play in their disputes.
+    Disputes,
     /// A client starts to read a balance.
     Read,
     /// Clients send or resend these requests.
@@ -241,9 +245,10 @@ pub struct World {
     /// requests.
     newest: Arc<State>,
     healing: bool,
-    has_verified_jobs: bool,
-    /// The start of each recent comparison of a rerun, by node, job, check and attempt.
-    comparisons: BTreeMap<(u64, JobId, u32, u32), Micros>,
+    workload: Workload,
+    aggregator: Aggregator,
+    /// The time of each recent comparison or finding, by node and encoded command.
+    findings: BTreeMap<(u64, Vec<u8>), Micros>,
     /// Whether the cluster's policy required a minimum account balance at any time in the
     /// simulation.
     minimum: bool,
@@ -321,8 +326,9 @@ impl World {
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
-        let has_verified_jobs = has_verified_jobs(seed);
-        let machines = if has_verified_jobs { MACHINES } else { rng.between(4, MACHINES_MAX) };
+        let workload = Workload::of(seed);
+        let machines =
+            if workload == Workload::General { rng.between(4, MACHINES_MAX) } else { MACHINES };
         let mut draw = rng.fork(3);
         let workers =
             (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
@@ -346,8 +352,9 @@ impl World {
             sessions: BTreeMap::new(),
             newest,
             healing: false,
-            has_verified_jobs,
-            comparisons: BTreeMap::new(),
+            workload,
+            aggregator: Aggregator::default(),
+            findings: BTreeMap::new(),
             minimum: false,
             readers: [1; READERS],
             canary: Vec::new(),
@@ -371,7 +378,7 @@ impl World {
             self.schedule_request(request, 1_500_000);
         }
         // A machine with an offer of its own would rarely be idle for long enough to join the pool.
-        let pooled = if self.has_verified_jobs { POOL_MACHINES as usize } else { 0 };
+        let pooled = if self.has_customers() { POOL_MACHINES as usize } else { 0 };
         for request in self.users.offers(START_MS + 20_000).into_iter().skip(pooled) {
             self.schedule_request(request, 20_000_000);
         }
@@ -392,9 +399,20 @@ impl World {
             self.after(FAULT_PHASE_US - before, Event::Leave);
         }
         self.after(FAULT_PHASE_US, Event::Heal);
-        if self.has_verified_jobs {
-            self.begin_verified_jobs();
+        self.after(3_200_000, Event::Disputes);
+        if self.has_customers() {
+            self.begin_customers();
         }
+        for (number, worker) in (0..).zip(&self.workers) {
+            self.checks.disputes.add_machine(worker.machine, number);
+            if worker.behaviour().lies_in_jobs() {
+                self.checks.disputes.add_liar(worker.machine);
+            }
+        }
+    }
+
+    fn has_customers(&self) -> bool {
+        self.workload != Workload::General
     }
 
     /// Runs the simulation to its end.
@@ -443,7 +461,8 @@ impl World {
                 self.fetched(node, incarnation, from, &reference)
             }
             Event::Burst => self.burst(),
-            Event::VerifiedJobs => self.step_verified_jobs(),
+            Event::Customers => self.step_customers(),
+            Event::Disputes => self.step_disputes(),
             Event::Read => self.begin_read(),
             Event::Send { requests } => self.send(&requests),
             Event::Submit { node, envelopes } => self.submit(node, envelopes),

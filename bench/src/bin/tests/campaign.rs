@@ -20,3 +20,12 @@ fn verified_jobs_complete_and_are_paid() {
         assert!(!unreached.contains(&case), "the simulation never reached {case:?}");
     }
 }
+
+/// The seed 13 is the first with language models.
+#[test]
+fn step_jobs_are_settled_and_disputed() {
+    let unreached = run_seed(13).unwrap().coverage.unreached();
+    for case in [Case::StepJobSettled, Case::StepsDisputed] {
+        assert!(!unreached.contains(&case), "the simulation never reached {case:?}");
+    }
+}

@@ -5,6 +5,7 @@ use matrixai_bench::incentives::{
     Strategy,
     catalog::{CatalogStrategy, ROYALTY},
     cost,
+    disputes::{DisputeIncentives, DisputeStrategy, Loss, Work},
     inference::InferenceStrategy,
     pools::{PRICE, PoolStrategy},
     steps::StepIncentives,
@@ -54,6 +55,22 @@ fn cheating_in_inference_gains_nothing_and_is_caught_as_predicted() {
         // An honest machine must keep its pay and its deposit, or the losses would prove nothing.
         assert!(strategy != Honest || income.profit.abs() < 1e-9, "{income:?}");
     }
+}
+
+#[test]
+fn extra_accounts_cost_an_honest_provider_nothing_and_gain_nothing() {
+    let results = DisputeIncentives::measure(100);
+    assert!(results.is_bounded(), "{results:#?}");
+    assert_eq!(results.buyers.loss, Loss::default());
+    assert!(results.buyers.disputes >= 100 && results.buyers.best_gain <= Some(0));
+    // Every kind of work must be paid and disputed, or a loss of 0 would prove nothing.
+    for work in Work::ALL {
+        let tally = &results.by_work[&work];
+        assert!(tally.owed > 0 && tally.disputes > 0, "{work:?}: {tally:?}");
+    }
+    let alone = &results.by_strategy[&DisputeStrategy::ForgesAlone];
+    assert_eq!(alone.convicted_forgers, Work::ALL.len() as u64, "{alone:?}");
+    assert!(results.by_strategy[&DisputeStrategy::ChallengesFrivolously].disputes > 0);
 }
 
 #[test]

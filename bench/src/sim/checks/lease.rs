@@ -161,6 +161,7 @@ fn exclusive_work(assignment: &Assignment) -> Vec<Vec<u8>> {
         | Task::Show { .. }
         | Task::CheckAnswer { .. }
         | Task::Rerun { .. }
+        | Task::Dispute { .. }
         | Task::Member(_)
         | Task::Block(_)
         | Task::Begin { .. } => Vec::new(),

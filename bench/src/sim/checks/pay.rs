@@ -1,4 +1,4 @@
-//! Checks that nothing is paid twice. A job must be paid only in the entry that settles it, and
+//! Checks that nothing is paid twice. A job must be paid only in the entry that closes it, and
 //! never more than its hold. A client's transfer, identified by its unique memo, must move money
 //! only once.
 
@@ -47,7 +47,10 @@ impl PaymentChecker {
                 // An array job pays its royalties and their fee however it has ended.
                 let is_closed_array = matches!(movement.cause, Cause::Royalty | Cause::Fee)
                     && first.after.array(job).is_some_and(|row| row.closed.is_some());
-                ensure(NAME, row == Some(JobState::Settled) || is_closed_array, || {
+                // A refereed job whose proof is rejected still pays the machines that did not lie.
+                let is_paid = row == Some(JobState::Settled)
+                    || row == Some(JobState::Rejected) && first.after.is_refereed(job);
+                ensure(NAME, is_paid || is_closed_array, || {
                     format!("job {job} is paid at {index}, before it has ended")
                 })?;
                 let hold_row = first.after.hold(job);

@@ -109,7 +109,7 @@ impl VerifiedJobChecker {
         pools: &PoolChecker,
     ) -> Option<WatchedJob> {
         let id = JobId(command.created?);
-        let script = JobScript::of(first.after, id)?;
+        let script = JobScript::of(first.after, id).filter(|of| of.kind != JobKind::Serving)?;
         let is_all_rented = command.key != Customer::Borrowing.key();
         let cheaters = self.machines.iter().filter(|(_, of)| script.cheat_of(**of).is_some());
         let is_pool = cheaters.clone().all(|(machine, _)| pools.is_affiliated(*machine));

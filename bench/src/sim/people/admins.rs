@@ -144,7 +144,7 @@ impl SimulatedUsers {
             self.account(&bootstrap::key("buyer", buyer)),
             self.account(&bootstrap::key("owner", owner)),
         );
-        match self.rng.below(16) {
+        match self.rng.below(17) {
             0 => Action::SetFee(v1::SetFee {
                 fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]),
             }),
@@ -212,6 +212,9 @@ impl SimulatedUsers {
                     block_epochs: self.rng.between(1, 2) as u32,
                 })
             }
+            16 => Action::SetDisputeOutage(v1::SetDisputeOutage {
+                outage_s: *self.rng.pick(&[0, 0, 10, 3_600, 700_000]),
+            }),
             11 => Action::SetStake(v1::SetStake {
                 amount: self.rng.pick(&[0, 1, MAI, 50 * MAI]).to_string(),
             }),

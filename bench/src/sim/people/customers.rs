@@ -70,7 +70,7 @@ impl SimulatedUsers {
     }
 
     /// Returns the numbers of the machines that a new job is likely to rent.
-    fn free_machines(&self, state: &State) -> Vec<u64> {
+    pub(super) fn free_machines(&self, state: &State) -> Vec<u64> {
         let is_free = |number: &u64| {
             let id = self.machine(*number);
             state.machine(id).is_some_and(|row| row.serves() && row.is_free())
@@ -102,12 +102,12 @@ impl SimulatedUsers {
         Some((key, Kind::CancelJob(v1::CancelJob { job: row.id.0.into() })))
     }
 
-    fn listing_id(&self, listing: &Listing) -> [u8; 20] {
+    pub(super) fn listing_id(&self, listing: &Listing) -> [u8; 20] {
         listing_id(&self.account(&bootstrap::key(listing.kind, 0)).0, listing.kind)
     }
 
     /// Publishes a listing, unless it exists already.
-    fn publish(&self, state: &State, listing: &Listing) -> Option<(Key, Kind)> {
+    pub(super) fn publish(&self, state: &State, listing: &Listing) -> Option<(Key, Kind)> {
         if state.catalog_entry(ListingId(self.listing_id(listing))).is_some() {
             return None;
         }
@@ -130,7 +130,7 @@ impl SimulatedUsers {
     }
 
     /// Puts a random machine on the market, through the pool if it may join.
-    fn supply(&mut self, state: &State) -> (Key, Kind) {
+    pub(super) fn supply(&mut self, state: &State) -> (Key, Kind) {
         let number = self.rng.below(self.machines);
         let command = if number < POOL_MACHINES {
             Kind::JoinPool(v1::JoinPool {
@@ -148,8 +148,9 @@ impl SimulatedUsers {
 
     /// Occasionally cancels a job, most often during a dispute, or ends a rental during a lease.
     fn disturb(&mut self, state: &State, row: &ArrayRow) -> Option<(Key, Kind)> {
-        let is_disputed = state.comparisons().any(|of| of.job == row.id && of.dissent.is_some());
-        if self.rng.one_in(if is_disputed { 8 } else { 200 }) {
+        let is_disputed = state.comparisons().any(|of| of.job == row.id && of.dissent.is_some())
+            || state.disputes_in(row.id).any(|of| of.verdict.is_none());
+        if self.rng.one_in(if is_disputed { 16 } else { 200 }) {
             return self.cancel(row);
         }
         let (_, lease) = state.array_leases(row.id).last().filter(|_| self.rng.one_in(25))?;
@@ -191,11 +192,11 @@ impl SimulatedUsers {
     fn submit_verified(&mut self, now_ms: u64, free: &[u64]) -> (Key, Kind) {
         let script = self.script(free);
         let (tasks, share_e6) = (self.rng.between(1, 32), *self.rng.pick(&[50_000, 1_000_000]));
-        let (kind, tolerance_e15, checks_unrented) = match script.kind {
-            JobKind::Program => ("bundle", 0, true),
-            JobKind::NoisyProgram => ("bundle", self.rng.between(0, NOISE_E15 + 1), true),
-            JobKind::Wasm => ("wasm", 0, self.rng.one_in(3)),
-            JobKind::Inference => ("inference", 0, false),
+        let (tolerance_e15, checks_unrented) = match script.kind {
+            JobKind::Program => (0, true),
+            JobKind::NoisyProgram => (self.rng.between(0, NOISE_E15 + 1), true),
+            JobKind::Wasm => (0, self.rng.one_in(3)),
+            JobKind::Inference | JobKind::Serving => (0, false),
         };
         let is_inference = script.kind == JobKind::Inference;
         let listings: Vec<_> =
@@ -205,16 +206,7 @@ impl SimulatedUsers {
         let machines = *self.rng.pick(&[1, 2, 3, 3, 4, 4, 4, 5]);
         let duration_s = if self.rng.one_in(6) { self.rng.between(4, 20) } else { RENTAL_S };
         let job = v1::SubmitArray {
-            name: "verified".to_owned(),
-            tasks,
-            cores: 1,
             no_copies: !is_inference || self.rng.one_in(2),
-            program: Some(v1::Program { kind: kind.to_owned(), ..Default::default() }),
-            custody: Some(v1::Custody {
-                vault: vec![9; 16],
-                bundle: script.to_bundle().into(),
-                ..Default::default()
-            }),
             rent: Some(self.rental_order(machines, duration_s, now_ms)),
             away_s: *self.rng.pick(&[Some(0), Some(5), None]),
             grace_s: *self.rng.pick(&[0, 2]),
@@ -229,7 +221,7 @@ impl SimulatedUsers {
                 verifier_wait_s: 10,
             }),
             listings: (!listings.is_empty()).then_some(v1::ListingUse { listings, tokens_max }),
-            ..Default::default()
+            ..script.job(tasks)
         };
         (self.rng.pick(&Customer::ALL).key(), Kind::SubmitArray(Box::new(job)))
     }
@@ -241,7 +233,7 @@ impl SimulatedUsers {
             4 => 1 << self.rng.pick(free) | 1 << self.rng.pick(free),
             _ => 1 << self.rng.pick(free),
         };
-        let (kind, cheat) = (*self.rng.pick(&JobKind::ALL), *self.rng.pick(&Cheat::ALL));
+        let (kind, cheat) = (*self.rng.pick(&JobKind::REPORTED), *self.rng.pick(&Cheat::ALL));
         let cheat = match (kind, cheat) {
             (JobKind::Wasm, _) if self.rng.one_in(4) => Cheat::InflatedFuel,
             // Only the virtual machine counts fuel.
@@ -251,7 +243,12 @@ impl SimulatedUsers {
         JobScript { kind, cheat, cheaters, is_listed: self.rng.one_in(2) }
     }
 
-    fn rental_order(&mut self, machines: u32, duration_s: u64, now_ms: u64) -> v1::PlaceOrder {
+    pub(super) fn rental_order(
+        &mut self,
+        machines: u32,
+        duration_s: u64,
+        now_ms: u64,
+    ) -> v1::PlaceOrder {
         v1::PlaceOrder {
             machines,
             least: 1,

@@ -328,6 +328,7 @@ fn forge_report(task: Task, off: u32) -> Option<Kind> {
         | Task::Block(_)
         | Task::CheckAnswer { .. }
         | Task::Rerun { .. }
+        | Task::Dispute { .. }
         | Task::Member(_) => {
             return None;
         }

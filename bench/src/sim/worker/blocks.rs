@@ -2,8 +2,7 @@
 //! a block's findings from a coordinator instead of replaying the log, which the simulator's
 //! checkers already do often enough.
 
-use super::Misbehaviour;
-use crate::sim::drills;
+use crate::sim::{behaviour::Misbehaviour, drills};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},

@@ -1,19 +1,20 @@
 //! Builds the reports of simulated machines. A correct result is a hash of the inputs, and
 //! dishonest machines report a different hash.
 
-use super::{Misbehaviour, verified::Participant};
-use crate::sim::drills;
+use super::verified::Participant;
+use crate::sim::{
+    behaviour::Misbehaviour,
+    drills, referee,
+    training::{self as truth, ACCURACY, Checkpoint},
+};
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{Hash, drilling, sha256, training};
+use matrixai_protocol::{Hash, drilling, reading::CheckpointReading, sha256, training};
+use matrixai_state::ids::MachineId;
 use matrixai_worker::{
-    agent::{Array, Assignment, FAILED_PART, Reduce, Report, Task},
+    agent::{Array, FAILED_PART, Reduce, Replay, Report, Task},
     convert,
 };
 use std::{collections::BTreeMap, ops::Range};
-
-/// The numbers of correct predictions by the initial and the final model, and the number of
-/// validation rows.
-const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
 /// The values that a worker's journal stores in order to reveal its commitments later.
 #[derive(Debug, Default)]
@@ -27,20 +28,25 @@ pub(crate) struct Secrets {
 }
 
 impl Secrets {
-    /// Returns a task's reports in the order in which they are produced.
+    /// Creates the journal of a machine to which the scripts of verified jobs refer by this number.
+    pub(crate) fn of_participant(number: u64, id: MachineId) -> Self {
+        Self { participant: Some(Participant { number, id }), ..Self::default() }
+    }
+
+    /// Returns a task's reports in the order in which they are produced, each with its part number.
     pub(crate) fn compute(
         &mut self,
         key: &Hash,
         behaviour: Misbehaviour,
-        assignment: &Assignment,
-    ) -> Vec<Report> {
-        let lie =
-            |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, key]) } else { truth };
-        let report = |part, kind| convert::report(&assignment.key, part, kind);
-        if behaviour.unresponsive {
+        task: &Task,
+    ) -> Vec<(u32, Kind)> {
+        let lie = |truth: Hash, lies: bool| behaviour.report(key, truth, lies);
+        let report = |part: u32, kind: Kind| (part, kind);
+        let is_check = matches!(task, Task::Replay(_) | Task::Rerun(_) | Task::CheckAnswer(_));
+        if behaviour.unresponsive || behaviour.ignores_checks && is_check {
             return Vec::new();
         }
-        match &assignment.task {
+        match task {
             Task::Drill(drill) => {
                 let digest = lie(drills::digest(&drill.seed), behaviour.lies_about_drills);
                 self.digests.insert(drill.unit, digest);
@@ -59,10 +65,8 @@ impl Secrets {
             Task::Train(train) => {
                 let (job, round) = (train.context.job, train.round);
                 let done = |v: &u32| {
-                    let trace = lie(
-                        segment(b"trace", round, *v, &train.weights),
-                        behaviour.lies_about_traces,
-                    );
+                    let trace =
+                        lie(truth::trace(round, *v, &train.weights), behaviour.lies_about_traces);
                     self.traces.insert((job, round, *v), trace);
                     let seal = training::seal(
                         &job,
@@ -72,10 +76,8 @@ impl Secrets {
                         &trace,
                         &segment_salt(key, &job, round, *v),
                     );
-                    let delta = lie(
-                        segment(b"delta", round, *v, &train.weights),
-                        behaviour.lies_about_deltas,
-                    );
+                    let delta =
+                        lie(truth::delta(round, *v, &train.weights), behaviour.lies_about_deltas);
                     let done = v1::TaskDone {
                         job: job.to_vec(),
                         round,
@@ -90,39 +92,24 @@ impl Secrets {
                 };
                 train.virtual_workers.iter().map(done).collect()
             }
+            Task::Reduce(reduce) if behaviour.slanders && !reduce.deltas.is_empty() => {
+                vec![report(0, accusation(reduce, key))]
+            }
             Task::Reduce(reduce) => {
-                let (weights, momentum) = reduced_model(reduce);
+                let ((weights, momentum), reading) = (reduced_model(reduce), reading(reduce));
                 let reduced = v1::RoundReduced {
                     job: reduce.context.job.to_vec(),
                     round: reduce.round,
                     weights: lie(weights, behaviour.lies_about_models).to_vec(),
                     momentum: momentum.to_vec(),
-                    watch_correct: 50,
-                    watch_total: 80,
+                    watch_correct: if reading.is_some() { 0 } else { 50 },
+                    watch_total: if reading.is_some() { 0 } else { 80 },
                     cpu_us: 500,
-                    reading: None,
+                    reading: reading.map(Into::into),
                 };
                 vec![report(0, Kind::RoundReduced(reduced))]
             }
-            Task::Replay(replay) => {
-                let (round, v) = (replay.round, replay.virtual_worker);
-                let delta =
-                    lie(segment(b"delta", round, v, &replay.weights), behaviour.lies_about_replays);
-                let replayed = v1::SegmentReplayed {
-                    job: replay.context.job.to_vec(),
-                    segment: replay.segment,
-                    attempt: replay.attempt,
-                    trace_root: segment(b"trace", round, v, &replay.weights).to_vec(),
-                    delta: delta.to_vec(),
-                    first_correct: COUNTS.0,
-                    last_correct: COUNTS.1,
-                    validation_total: COUNTS.2,
-                    cpu_us: 2_000,
-                    remade: replay.remake.iter().map(|of| fingerprint(of).to_vec()).collect(),
-                    ..Default::default()
-                };
-                vec![report(0, Kind::SegmentReplayed(replayed))]
-            }
+            Task::Replay(replay) => vec![report(0, replayed(replay, key, behaviour))],
             Task::Array(array) if behaviour.fails => {
                 vec![report(FAILED_PART, failed(array.job, array.attempt))]
             }
@@ -195,7 +182,8 @@ impl Secrets {
                 finding.into_iter().map(|kind| report(0, kind)).collect()
             }
             Task::CheckAnswer(check) => {
-                let finding = self.participant.and_then(|of| of.check_answer(check));
+                let finding =
+                    self.participant.and_then(|of| of.check_answer(check, behaviour.slanders));
                 finding.into_iter().map(|kind| report(0, kind)).collect()
             }
             Task::RowChallenge(rows) => {
@@ -205,12 +193,19 @@ impl Secrets {
                     Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }),
                 )]
             }
+            Task::Deliver(deliver) => {
+                let (job, attempt) = (deliver.job.into(), deliver.attempt);
+                vec![report(0, Kind::ModelDelivered(v1::ModelDelivered { job, attempt }))]
+            }
+            Task::Dispute(_) if behaviour.ignores_disputes => Vec::new(),
+            Task::Dispute(turn) => {
+                vec![report(0, referee::play(turn.id, turn.path.len(), behaviour.evidence))]
+            }
             Task::Reveal(_)
             | Task::Open(_)
             | Task::PublishArtifacts(_)
             | Task::Steps(_)
             | Task::Check(_)
-            | Task::Deliver(_)
             | Task::Block(_)
             | Task::ReturnChunks(_)
             | Task::BeginRental(_) => Vec::new(),
@@ -219,13 +214,8 @@ impl Secrets {
 
     /// Returns a report that needs no computation, such as a reveal or the start of an agreement.
     /// Returns `None` if the journal lacks the data or the machine is unresponsive.
-    pub(crate) fn open(
-        &self,
-        key: &Hash,
-        behaviour: Misbehaviour,
-        assignment: &Assignment,
-    ) -> Option<Report> {
-        let kind = match &assignment.task {
+    pub(crate) fn open(&self, key: &Hash, behaviour: Misbehaviour, task: &Task) -> Option<Kind> {
+        let kind = match task {
             Task::Reveal(reveal) => drills::reveal(
                 &reveal.unit,
                 self.digests.get(&reveal.unit)?,
@@ -258,6 +248,7 @@ impl Secrets {
             | Task::Check(_)
             | Task::CheckAnswer(_)
             | Task::Rerun(_)
+            | Task::Dispute(_)
             | Task::Deliver(_)
             | Task::Block(_)
             | Task::RowChallenge(_)
@@ -268,25 +259,57 @@ impl Secrets {
                 return None;
             }
         };
-        (!behaviour.unresponsive).then(|| convert::report(&assignment.key, 0, kind))
+        (!behaviour.unresponsive).then_some(kind)
     }
 }
 
 /// Returns the hashes of the weights and momentum that a reduction produces.
-fn reduced_model(reduce: &Reduce) -> (Hash, Hash) {
-    let (weights, momentum) =
-        reduce.before.map_or(([0; 32], [0; 32]), |state| (state.weights, state.momentum));
-    let deltas = reduce.deltas.as_flattened();
-    (sha256(&[b"weights", &weights, deltas]), sha256(&[b"momentum", &momentum, deltas]))
+fn reduced_model(reduce: &Reduce) -> Checkpoint {
+    let before = reduce.before.map(|state| (state.weights, state.momentum));
+    truth::reduced(before, reduce.deltas.as_flattened())
+}
+
+fn reading(reduce: &Reduce) -> Option<CheckpointReading> {
+    reduce.context.spec.language().map(|_| truth::reading(reduce.round))
 }
 
 fn fingerprint(reduce: &Reduce) -> Hash {
     let (weights, momentum) = reduced_model(reduce);
-    sha256(&[&weights, &momentum])
+    sha256(&[&weights, &reading(reduce).map_or(momentum, |reading| reading.bound_to(&momentum))])
 }
 
-fn segment(what: &[u8], round: u32, virtual_worker: u32, weights: &Hash) -> Hash {
-    sha256(&[what, &round.to_le_bytes(), &virtual_worker.to_le_bytes(), weights])
+fn replayed(replay: &Replay, key: &Hash, behaviour: Misbehaviour) -> Kind {
+    let (round, virtual_worker) = (replay.round, replay.virtual_worker);
+    let delta = truth::delta(round, virtual_worker, &replay.weights);
+    let (first_correct, last_correct, validation_total) = match replay.context.spec.language() {
+        Some(_) => (0, 0, 0),
+        None => (ACCURACY.0, ACCURACY.1 - u32::from(behaviour.lies_about_metrics), ACCURACY.2),
+    };
+    Kind::SegmentReplayed(v1::SegmentReplayed {
+        job: replay.context.job.to_vec(),
+        segment: replay.segment,
+        attempt: replay.attempt,
+        trace_root: truth::trace(round, virtual_worker, &replay.weights).to_vec(),
+        delta: behaviour.report(key, delta, behaviour.lies_about_replays).to_vec(),
+        first_correct,
+        last_correct,
+        validation_total,
+        cpu_us: 2_000,
+        remade: replay.remake.iter().map(|of| fingerprint(of).to_vec()).collect(),
+        ..Default::default()
+    })
+}
+
+/// Builds the report that one of a reduction's deltas is false. The machine's key selects the delta.
+fn accusation(reduce: &Reduce, key: &Hash) -> Kind {
+    let accused = usize::from(key[0]) % reduce.deltas.len();
+    let (virtual_worker, delta) = (accused as u32, reduce.deltas[accused].into());
+    Kind::TaskFailed(v1::TaskFailed {
+        job: reduce.context.job.into(),
+        reason: "bad_data".into(),
+        false_delta: Some(v1::FalseDelta { virtual_worker, delta }),
+        ..Default::default()
+    })
 }
 
 fn salt(key: &Hash, of: &[u8]) -> Hash {

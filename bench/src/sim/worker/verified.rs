@@ -1,13 +1,10 @@
 //! Builds a simulated machine's reports on the tasks and checks of verified jobs.
 
-use crate::sim::verified::{JobKind, JobScript, records, tokens};
+use crate::sim::verified::{JobScript, records, tokens};
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{
-    inclusion::MerkleTree, reruns::ReportedFuel, sha256, verification::AnswerOpening,
-};
+use matrixai_protocol::reruns::ReportedFuel;
 use matrixai_state::ids::MachineId;
 use matrixai_worker::agent::{Array, CheckAnswer, Rerun};
-use std::ops::Range;
 
 /// A machine that takes part in verified jobs.
 #[derive(Debug, Clone, Copy)]
@@ -22,9 +19,9 @@ impl Participant {
         let Some(script) = script_of(array) else { return };
         let tasks = report.first..report.first + report.count;
         report.records = records(self.number).into();
-        if script.kind == JobKind::Inference {
+        if script.kind.runs_model() {
             report.tokens = tasks.clone().map(tokens).sum();
-            report.root = self.answers(script, tasks).root().into();
+            report.root = script.answers((self.number, self.id), tasks).root().into();
         } else {
             let fuel = tasks.map(|task| (task, script.result(self.number, task, false).fuel));
             report.fuel = Some(ReportedFuel::of(fuel).into());
@@ -43,20 +40,20 @@ impl Participant {
         })
     }
 
-    /// Recomputes an answer of an inference batch, and reports the finding.
-    pub(super) fn check_answer(self, assigned: &CheckAnswer) -> Option<Kind> {
+    /// Recomputes an answer, and reports the finding. A machine that `slanders` calls it missing.
+    pub(super) fn check_answer(self, assigned: &CheckAnswer, slanders: bool) -> Option<Kind> {
         let CheckAnswer { job, check, attempt, commitment, task, decides, .. } = *assigned;
         let script = JobScript::from_bundle(&assigned.bundle)?;
         let mut report =
             v1::AnswerChecked { job: job.into(), check, attempt, ..Default::default() };
-        let Some(number) = script.author(&commitment.evidence) else {
+        let Some(number) = script.author(&commitment.evidence).filter(|_| !slanders) else {
             report.finding = "missing".to_owned();
             return Some(Kind::AnswerChecked(report));
         };
-        let prover = Self { number, id: MachineId(commitment.prover) };
-        let answers = prover.answers(script, commitment.first..commitment.first + commitment.count);
+        let tasks = commitment.first..commitment.first + commitment.count;
+        let answers = script.answers((number, MachineId(commitment.prover)), tasks);
         let path = answers.path((task - commitment.first) as usize);
-        let opening = self.opening(script, task, true);
+        let opening = script.opening(self.number, task, true);
         if decides || commitment.is_opened_by(task, &opening, &path) {
             report.finding = "opened".to_owned();
             (report.result, report.witness) = (opening.result.into(), opening.witness.into());
@@ -66,19 +63,6 @@ impl Participant {
             report.dissent = opening.leaf(&self.id.0, task).into();
         }
         Some(Kind::AnswerChecked(report))
-    }
-
-    fn answers(self, script: JobScript, tasks: Range<u32>) -> MerkleTree {
-        let leaves = tasks.map(|task| self.opening(script, task, false).leaf(&self.id.0, task));
-        MerkleTree::new(leaves.collect())
-    }
-
-    fn opening(self, script: JobScript, task: u32, is_check: bool) -> AnswerOpening {
-        let value = script.result(self.number, task, is_check).value.to_le_bytes();
-        AnswerOpening {
-            result: sha256(&[b"result", &value]),
-            witness: sha256(&[b"witness", &value]),
-        }
     }
 }
 

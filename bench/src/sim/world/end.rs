@@ -3,9 +3,9 @@
 
 use super::{Event, RECOVERY_PHASE_US, SimSummary, World};
 use crate::sim::{
+    behaviour::Misbehaviour,
     checks::{CheckResult, Violation, ensure},
     clock::Micros,
-    worker::Misbehaviour,
 };
 
 /// The time before the end of the simulation at which the canary requests are sent.
@@ -34,7 +34,7 @@ impl World {
         for worker in 0..self.workers.len() {
             self.workers[worker].cut_until = 0;
             // A verified job would keep waiting for the tasks of a slow or unresponsive machine.
-            if self.has_verified_jobs && self.workers[worker].set_behaviour(Misbehaviour::none()) {
+            if self.has_customers() && self.workers[worker].set_behaviour(Misbehaviour::none()) {
                 self.crash_worker(worker);
             }
             self.after(1_000, Event::WorkerRestart { worker });

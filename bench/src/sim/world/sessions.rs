@@ -28,7 +28,7 @@ impl World {
         self.now / 1_000
     }
 
-    fn perform_actions(&mut self, worker: usize, actions: Vec<WorkerAction>) {
+    pub(super) fn perform_actions(&mut self, worker: usize, actions: Vec<WorkerAction>) {
         for action in actions {
             match action {
                 WorkerAction::Later { after_us, number } => {
@@ -148,8 +148,9 @@ impl World {
             return Ok(());
         }
         // A worker declares its capacity once, which is refused before its enrolment. Verified jobs
-        // would stall on such a machine.
-        if self.has_verified_jobs && self.newest.machine(self.workers[worker].machine).is_none() {
+        // would stall on such a machine, and it would not play in disputes.
+        let waits = self.has_customers() || self.workers[worker].plays_disputes();
+        if waits && self.newest.machine(self.workers[worker].machine).is_none() {
             return Ok(());
         }
         let Some(process) = &self.host(node).process else {

@@ -1,85 +1,86 @@
-//! Drives the verified jobs of a simulation: the customers' requests and the leader's comparisons.
+//! Drives the jobs that have seeds of their own: verified jobs, and the training and serving of
+//! language models.
 
-use super::{Event, Requester, World};
+use super::{Event, World};
 use crate::sim::{
+    behaviour::Misbehaviour,
     checks::CheckResult,
-    client::waiting,
     clock::{Micros, START_MS},
-    verified,
-    worker::Misbehaviour,
+    rng::Rng,
+    verified::{MACHINES, Workload},
 };
-use matrixai_proto::v1::{self, command::Kind};
-use matrixai_state::{State, arrays::Comparison};
-use prost::Message as _;
+use matrixai_proto::envelope::Signer;
+use matrixai_state::{ids::JobId, steps::StepJob};
 
-/// The interval at which customers act and leaders look for reruns to compare.
+/// The interval at which customers act, and at which an aggregator completes a segment.
 const STEP_US: Micros = 400_000;
-/// The range of the duration of a comparison.
-const COMPARISON_US: (Micros, Micros) = (1_000, 600_000);
-/// The time after which a leader repeats a comparison that its state still lists.
-const RETRY_US: Micros = 5_000_000;
 
 impl World {
-    pub(super) fn begin_verified_jobs(&mut self) {
+    pub(super) fn begin_customers(&mut self) {
         self.users.leave_machines_to_customers();
         for (number, worker) in (0..).zip(&mut self.workers) {
-            // Machines misbehave only later, because few of them would otherwise be measured in time.
-            worker.set_behaviour(Misbehaviour::none());
-            worker.accept_verified_jobs(number);
+            worker.accept_customers(number);
             self.checks.verified.add_machine(worker.machine, number);
         }
         for request in self.users.open_customers(START_MS) {
             self.schedule_request(request, 1_500_000);
         }
-        self.after(3_000_000, Event::VerifiedJobs);
+        self.after(3_000_000, Event::Customers);
     }
 
-    pub(super) fn step_verified_jobs(&mut self) -> CheckResult {
-        self.after(STEP_US, Event::VerifiedJobs);
-        if !self.healing && self.newest.trade_count() > 0 && self.rng.one_in(100) {
-            let worker = self.rng.below(verified::MACHINES) as usize;
-            self.workers[worker].set_behaviour(Misbehaviour::sample(&mut self.rng));
+    pub(super) fn step_customers(&mut self) -> CheckResult {
+        self.after(STEP_US, Event::Customers);
+        let has_models = self.workload == Workload::LanguageModels;
+        if !self.healing && self.newest.trade_count() > 0 {
+            if self.rng.one_in(100) {
+                self.corrupt_worker(Misbehaviour::sample);
+            } else if has_models && self.rng.one_in(80) {
+                self.corrupt_worker(Misbehaviour::sample_liar);
+            }
         }
-        let requests = self.users.customer_requests(&self.newest, self.healing);
+        let requests = if has_models {
+            self.users.model_requests(&self.newest, self.healing)
+        } else {
+            self.users.customer_requests(&self.newest, self.healing)
+        };
         for (position, request) in (0..).zip(requests) {
             self.schedule_request(request, position * 5_000);
         }
-        let now = self.now;
-        self.comparisons.retain(|_, started| now < *started + RETRY_US);
-        for node in self.running() {
-            // A deposed leader that does not know it yet also compares, from its outdated view.
-            let host = self.host(node);
-            let leader =
-                host.process.as_ref().filter(|of| of.is_leader() && host.stopped_until <= now);
-            let Some(view) = leader.map(|process| process.view().clone()) else { continue };
-            for due in view.comparisons() {
-                let key = (node, due.job, due.check, due.attempt);
-                if *self.comparisons.entry(key).or_insert(now) == now {
-                    self.compare(node, &view, &due);
-                }
-            }
+        let state = self.newest.clone();
+        for row in state.jobs().filter(|_| has_models) {
+            state.step_job(row.id).into_iter().for_each(|view| self.aggregate(row.id, view));
         }
         Ok(())
     }
 
-    fn compare(&mut self, node: u64, view: &State, due: &Comparison) {
-        let Some(signer) = view.nodes().find(|row| row.id.0 == node) else { return };
-        let Some((finding, fuel)) = verified::compare(view, due) else { return };
-        let (job, finding) = (due.job.0.into(), finding.as_str().to_owned());
-        let compared =
-            v1::RerunCompared { job, check: due.check, attempt: due.attempt, finding, fuel };
-        let commands = vec![v1::Command { kind: Some(Kind::RerunCompared(compared)) }];
-        let envelope = v1::Envelope {
-            cluster_id: view.cluster_id().to_vec(),
-            key: signer.key.to_vec(),
-            method: "commands".to_owned(),
-            command_id: self.rng.word().to_le_bytes().repeat(2),
-            expires_ms: view.now_ms() + 60_000,
-            payload: v1::Batch { commands, linked: false }.encode_to_vec(),
-            signature: vec![0; 64],
-        };
-        let delay = self.rng.between(COMPARISON_US.0, COMPARISON_US.1);
-        let envelopes = vec![(Requester::Nobody, waiting(&envelope))];
-        self.after(delay, Event::Submit { node, envelopes });
+    fn corrupt_worker(&mut self, sample: fn(&mut Rng) -> Misbehaviour) {
+        let worker = &mut self.workers[self.rng.below(MACHINES) as usize];
+        worker.set_behaviour(sample(&mut self.rng));
+        if worker.behaviour().lies_in_jobs() {
+            self.checks.disputes.add_liar(worker.machine);
+        }
+    }
+
+    /// Advances a step-synchronous job by one segment if its aggregator runs, and has its members
+    /// report their progress or the loss of the aggregator.
+    fn aggregate(&mut self, job: JobId, view: StepJob) {
+        let (now, members) = (self.now, view.members.clone());
+        let host = self.host(view.aggregator);
+        let is_running = host.process.is_some() && host.stopped_until <= now;
+        let signer = Signer::from_seed(host.identity.key_seed).ok().filter(|_| is_running);
+        self.aggregator.follow(job, view);
+        if let Some(signer) = signer {
+            self.aggregator.compute(job, &signer, |machine| {
+                let worker = self.workers.iter().find(|worker| worker.machine == machine)?;
+                worker.follows_steps().then(|| worker.behaviour())
+            });
+        }
+        for worker in 0..self.workers.len() {
+            if members.iter().any(|member| member.machine == self.workers[worker].machine) {
+                let aggregator = is_running.then_some(&self.aggregator);
+                let actions = self.workers[worker].report_steps(aggregator, now / 1_000);
+                self.perform_actions(worker, actions);
+            }
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The facts about a verified job that the checks of its results and of its payments share.
 
-use crate::sim::verified::{JobKind, JobScript};
+use crate::sim::verified::JobScript;
 use matrixai_state::{
     State,
     arrays::ProverStanding,
@@ -32,12 +32,13 @@ pub(super) struct WatchedJob {
 impl WatchedJob {
     /// Returns whether the job is checked by reruns, so that its results and pay are withheld.
     pub(super) fn is_program(&self) -> bool {
-        self.script.kind != JobKind::Inference
+        !self.script.kind.runs_model()
     }
 
-    /// Returns whether the job is closed and all its checks have verdicts.
+    /// Returns whether the job is closed and all its checks and disputes have verdicts.
     pub(super) fn is_decided(&self, state: &State) -> bool {
         state.array(self.id).is_some_and(|row| row.closed.is_some())
+            && state.disputes_in(self.id).all(|row| row.verdict.is_some())
             && state.unsampled_reports(self.id) == 0
             && state.answer_checks(self.id).all(|check| check.verdict.is_some())
     }

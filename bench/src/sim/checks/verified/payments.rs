@@ -10,11 +10,13 @@ use crate::sim::{
     verified::{CORES, JobKind, tokens},
 };
 use matrixai_proto::v1::command::Kind;
+use matrixai_protocol::reruns::REPLAYED_FUEL_MAX;
 use matrixai_state::{
     State,
     agreements::AgreementRow,
     arrays::ProverStanding,
     closing::CloseReason,
+    disputes::{Side, Subject},
     effect::{Cause, Reference},
     ids::{AccountId, AgreementId, MachineId},
 };
@@ -58,8 +60,10 @@ impl Payments {
                 self.rentals.insert(row.id, Rental::default());
             }
         }
-        for command in accepted {
-            self.count_fuel(job, first, command);
+        for (position, command) in accepted.iter().enumerate() {
+            if !awaits_majority(first.after, command, &accepted[position + 1..]) {
+                self.count_fuel(job, first, command);
+            }
         }
         for movement in first.seen.applied.movements.iter().filter(|of| of.balance_change > 0) {
             let amount = movement.balance_change.unsigned_abs();
@@ -173,7 +177,7 @@ impl Payments {
         self.rentals.iter().filter_map(|(id, rental)| Some((state.agreement(*id)?, rental)))
     }
 
-    /// Adds the fuel of a report or of a confirmed rerun to the rentals that have earned it.
+    /// Adds the fuel of a report, or of a rerun that is confirmed or starts a dispute, to the rentals that have earned it.
     fn count_fuel(
         &mut self,
         job: &WatchedJob,
@@ -185,13 +189,23 @@ impl Payments {
                 let prover = MachineId::of_key(first.after.cluster_id(), &command.key);
                 ([Some(prover), None], report.fuel.map_or(0, |of| of.total))
             }
-            Kind::RerunCompared(of) if of.job == job.id.0 && of.finding.starts_with("confirms") => {
+            Kind::RerunCompared(of) if of.job == job.id.0 => {
                 let Some(check) = first.after.answer_checks(job.id).nth(of.check as usize) else {
                     return;
                 };
-                let dissent = check.dissent.filter(|_| of.finding == "confirms_dissent");
-                let verifier = check.verifier.filter(|_| check.verdict.is_some());
-                ([verifier, verifier.and(dissent).map(|(machine, _)| machine)], of.fuel)
+                let mut opened = first.after.disputes_in(job.id).filter(|row| {
+                    row.subject == Subject::Check(of.check)
+                        && first.before.dispute(row.id).is_none()
+                });
+                if let Some(dispute) = opened.next() {
+                    ([dispute.machine(Side::Challenger), None], of.fuel.min(REPLAYED_FUEL_MAX))
+                } else if of.finding.starts_with("confirms") {
+                    let dissent = check.dissent.filter(|_| of.finding == "confirms_dissent");
+                    let verifier = check.verifier.filter(|_| check.verdict.is_some());
+                    ([verifier, verifier.and(dissent).map(|(machine, _)| machine)], of.fuel)
+                } else {
+                    return;
+                }
             }
             _ => return,
         };
@@ -211,4 +225,16 @@ impl Payments {
             }
         }
     }
+}
+
+/// Returns whether a command is a comparison that has not completed a majority. `later` lists the
+/// commands that the same log entry accepted after it.
+fn awaits_majority(after: &State, command: &LoggedCommand, later: &[&LoggedCommand]) -> bool {
+    let rerun = |command: &LoggedCommand| match &command.kind {
+        Kind::RerunCompared(of) => Some((of.job.clone(), of.check, of.attempt)),
+        _ => None,
+    };
+    let Some(compared) = rerun(command) else { return false };
+    later.iter().any(|other| rerun(other).as_ref() == Some(&compared))
+        || after.comparisons().any(|due| (due.job.0.into(), due.check, due.attempt) == compared)
 }

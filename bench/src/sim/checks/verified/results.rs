@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 const HOSTS: &str = "only hosts work on a listing";
 const HONEST: &str = "one party cannot frame an honest machine";
-const DEPOSITS: &str = "only an exact job costs a cheater its deposit";
+const DEPOSITS: &str = "a cheater loses its deposit if the referee proves it wrong";
 const OUTPUT: &str = "the output has no result of a caught machine";
 const WITHHELD: &str = "results are released after the last verdict";
 const SAMPLED: &str = "the results of rented machines are checked";
@@ -99,7 +99,7 @@ impl Results {
             JobKind::Program => Case::ProgramCompleted,
             JobKind::NoisyProgram => Case::NoisyProgramCompleted,
             JobKind::Wasm => Case::WasmCompleted,
-            JobKind::Inference => Case::InferenceCompleted,
+            JobKind::Inference | JobKind::Serving => Case::InferenceCompleted,
         };
         coverage.case(completed, state.verification(job.id).is_some_and(|of| of.equal > 0));
         coverage.case(Case::CompletedAfterRejection, !self.caught.is_empty());
@@ -187,9 +187,16 @@ fn check_rejection(
         return Ok(());
     }
     coverage.case(Case::InflatedFuelCaught, cheat == Some(Cheat::InflatedFuel));
+    let mut parties = first.after.disputes_in(job.id).flat_map(|row| &row.parties);
+    let is_convicted = parties.any(|of| of.is_convicted && of.machine() == Some(machine));
+    // `DisputeChecker` checks that a vote and a machine's silence burn nothing.
+    if !is_convicted || !first.after.plays_disputes(machine) {
+        coverage.case(Case::Outvoted, !is_convicted && first.after.stake(machine).is_some());
+        return Ok(());
+    }
     coverage.case(Case::DepositBurned, first.before.stake(machine).is_some());
     let is_suspended = first.after.machine(machine).is_some_and(|row| row.proven_wrong());
     ensure(DEPOSITS, is_suspended && first.after.stake(machine).is_none(), || {
-        format!("{machine} is outvoted in {job}, but keeps its deposit or is not suspended")
+        format!("{machine} has lost a dispute in {job}, but keeps its deposit or is not suspended")
     })
 }

@@ -1,0 +1,123 @@
+//! Plays the strategies that abuse disputes (protocol.md §2.7) against the real state machine, over
+//! every kind of refereed work. Results are hashes of their inputs, and the referee is the simulator's
+//! model, so the figures test the ledger's rules and not the bisection.
+//!
+//! `trial` runs one seeded job, `strategies` defines who lies in it, and `accounts` measures the money.
+
+mod accounts;
+mod market;
+mod strategies;
+mod trial;
+
+pub use accounts::Loss;
+pub use market::Work;
+pub use strategies::DisputeStrategy;
+
+use market::Market;
+use std::collections::BTreeMap;
+use trial::TrialResult;
+
+/// The number of jobs between two checks of the state machine's invariants, after the first job of
+/// each kind and strategy.
+const INVARIANTS_EVERY: u64 = 31;
+/// The number of jobs for each strategy of a provider and each kind of work, per 1,000 disputes.
+const PROVIDER_JOBS_PER_1000: u64 = 2;
+
+/// The sums over a group of jobs.
+#[derive(Debug, Clone, Default)]
+pub struct Tally {
+    pub jobs: u64,
+    /// The number of disputes that were played, and in which the honest machine was a party.
+    pub disputes: u64,
+    /// The honest machine's pay for its work, and the money that it has lost, in minor units.
+    pub owed: u128,
+    pub loss: Loss,
+    /// The dishonest party's largest gain in one job, in minor units.
+    pub best_gain: Option<i128>,
+    /// The number of machines that reported forged results, and of those that were convicted.
+    pub forgers: u64,
+    pub convicted_forgers: u64,
+    /// The seeds of the jobs with a loss or a gain, and of those that never ended or broke an invariant.
+    pub failing_seeds: Vec<u64>,
+}
+
+impl Tally {
+    fn add(&mut self, seed: u64, result: &TrialResult) {
+        self.jobs += 1;
+        self.disputes += result.disputes;
+        self.owed += result.owed;
+        self.loss.add(result.loss);
+        self.best_gain = self.best_gain.max(Some(result.gain));
+        self.forgers += result.forgers;
+        self.convicted_forgers += result.convicted_forgers;
+        if result.loss.total() > 0 || result.gain > 0 || result.error.is_some() {
+            self.failing_seeds.push(seed);
+        }
+    }
+}
+
+/// The results of all strategies.
+#[derive(Debug, Clone, Default)]
+pub struct DisputeIncentives {
+    /// The jobs of buyers with 2 to 50 accounts.
+    pub buyers: Tally,
+    /// The same jobs, by kind of work.
+    pub by_work: BTreeMap<Work, Tally>,
+    /// The jobs of dishonest buyers and providers, by strategy.
+    pub by_strategy: BTreeMap<DisputeStrategy, Tally>,
+    /// The jobs that never ended or broke an invariant of the state machine, by seed.
+    pub errors: BTreeMap<u64, String>,
+}
+
+impl DisputeIncentives {
+    /// Runs jobs of dishonest buyers until the honest provider has been a party to `count` disputes
+    /// and every strategy has met every kind of work. Then runs the jobs of dishonest providers.
+    pub fn measure(count: u64) -> Self {
+        let (mut market, mut results) = (Market::new(), Self::default());
+        let combinations = (Work::ALL.len() * DisputeStrategy::ALL.len()) as u64;
+        let provider_seeds = combinations * (count * PROVIDER_JOBS_PER_1000).div_ceil(1_000);
+        // A state machine that opens no disputes must not make this loop endless.
+        for seed in 0..provider_seeds.max(combinations) + 10 * count {
+            let (work, strategy) = scenario(seed);
+            let needs_buyers = seed < combinations || results.buyers.disputes < count;
+            if !needs_buyers && seed >= provider_seeds {
+                break;
+            }
+            if if strategy.is_buyers() { !needs_buyers } else { seed >= provider_seeds } {
+                continue;
+            }
+            let checks = seed < combinations || seed.is_multiple_of(INVARIANTS_EVERY);
+            let result = trial::run(&mut market, (seed, work, strategy), checks);
+            if strategy.is_buyers() {
+                results.buyers.add(seed, &result);
+                results.by_work.entry(work).or_default().add(seed, &result);
+            }
+            results.by_strategy.entry(strategy).or_default().add(seed, &result);
+            results.errors.extend(result.error.map(|error| (seed, error)));
+        }
+        results
+    }
+
+    /// Returns whether every job ended, the honest machine lost nothing, nobody gained anything, and
+    /// a single honest verifier convicted every forger that it faced alone.
+    pub fn is_bounded(&self) -> bool {
+        let alone = &self.by_strategy[&DisputeStrategy::ForgesAlone];
+        self.by_strategy.values().all(|tally| tally.failing_seeds.is_empty())
+            && alone.convicted_forgers == alone.forgers
+    }
+}
+
+/// Runs the job with this seed again, and returns its events and its results as lines of text.
+pub fn replay(seed: u64) -> Vec<String> {
+    let (work, strategy) = scenario(seed);
+    let mut result = trial::run(&mut Market::new(), (seed, work, strategy), true);
+    let mut lines = std::mem::take(&mut result.events);
+    lines.push(format!("{work:?}, {strategy:?}: {result:?}"));
+    lines
+}
+
+/// Returns a seed's kind of work and its strategy. Consecutive seeds cycle through all combinations.
+fn scenario(seed: u64) -> (Work, DisputeStrategy) {
+    let (seed, kinds) = (seed as usize, Work::ALL.len());
+    (Work::ALL[seed % kinds], DisputeStrategy::ALL[seed / kinds % DisputeStrategy::ALL.len()])
+}

@@ -1,0 +1,62 @@
+//! Drives the work that coordinators do outside their replicas: every voter compares reruns and judges
+//! hearings. Buyers also open and play their challenges here.
+
+use super::{Event, Requester, World};
+use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, referee};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_state::State;
+use prost::Message as _;
+
+/// The interval at which voters look for work, and buyers for their turns.
+const STEP_US: Micros = 400_000;
+/// The range of the duration of a comparison or a hearing.
+const FINDING_US: (Micros, Micros) = (1_000, 600_000);
+/// The time after which a voter repeats a finding that its state still lacks.
+const RETRY_US: Micros = 5_000_000;
+
+impl World {
+    pub(super) fn step_disputes(&mut self) -> CheckResult {
+        self.after(STEP_US, Event::Disputes);
+        for request in self.users.challenges(&self.newest, self.healing) {
+            self.schedule_request(request, 0);
+        }
+        let now = self.now;
+        self.findings.retain(|_, started| now < *started + RETRY_US);
+        for node in self.running() {
+            // A voter that lags behind also reports, from its outdated view.
+            let host = self.host(node);
+            let process = host.process.as_ref().filter(|_| host.stopped_until <= now);
+            let Some((view, leader)) = process.map(|of| (of.view().clone(), of.leader())) else {
+                continue;
+            };
+            if leader == 0 || self.net.is_cut(node, leader) {
+                continue;
+            }
+            for finding in referee::findings(&view, &self.aggregator) {
+                self.report_finding((node, leader), &view, finding);
+            }
+        }
+        Ok(())
+    }
+
+    fn report_finding(&mut self, (node, leader): (u64, u64), view: &State, finding: Kind) {
+        let Some(signer) = view.voters().find(|row| row.id.0 == node) else { return };
+        let commands = vec![v1::Command { kind: Some(finding) }];
+        let payload = v1::Batch { commands, linked: false }.encode_to_vec();
+        if *self.findings.entry((node, payload.clone())).or_insert(self.now) != self.now {
+            return;
+        }
+        let envelope = v1::Envelope {
+            cluster_id: view.cluster_id().to_vec(),
+            key: signer.key.to_vec(),
+            method: "commands".to_owned(),
+            command_id: self.rng.word().to_le_bytes().repeat(2),
+            expires_ms: view.now_ms() + 60_000,
+            payload,
+            signature: vec![0; 64],
+        };
+        let delay = self.rng.between(FINDING_US.0, FINDING_US.1);
+        let envelopes = vec![(Requester::Nobody, waiting(&envelope))];
+        self.after(delay, Event::Submit { node: leader, envelopes });
+    }
+}
