@@ -23,7 +23,7 @@ use matrixai_state::{
 
 const EQUAL_SPEEDS: [u64; 3] = [256_000_000; 3];
 
-fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
+pub(crate) fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
     let decoder = Decoder {
         family: Family::Llama,
         vocabulary: 64,

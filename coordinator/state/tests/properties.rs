@@ -6,6 +6,7 @@
 //! --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
 #![allow(clippy::unwrap_used)]
 
+mod disputes;
 mod reruns;
 mod snapshots;
 pub(crate) mod steps;
@@ -39,6 +40,8 @@ enum TestEvent {
     Beats(u8),
     /// All participants take their steps for the open block, for the duration of a whole block.
     AdvanceBlock,
+    /// A majority of the coordinators reports this finding in every open hearing.
+    Judge(&'static str),
 }
 
 fn event() -> impl Strategy<Value = TestEvent> {
@@ -265,6 +268,19 @@ fn populated_world() -> World {
     world
 }
 
+/// Sends a majority's finding for every open hearing, and returns the number of commands submitted.
+fn judge(world: &mut World, finding: &str) -> usize {
+    let hearings: Vec<_> = world.state.hearings().map(|row| row.id.0).collect();
+    for id in &hearings {
+        world.names.insert("heard".into(), *id);
+        for node in ["n1", "n2"] {
+            let text = format!("judge dispute=heard {finding}");
+            world.submit_one(node, command_of(world, node, &text, "a hearing"));
+        }
+    }
+    2 * hearings.len()
+}
+
 /// Runs a sequence of events and returns the number of commands submitted.
 fn play(world: &mut World, events: &[TestEvent]) -> usize {
     let run_event = |world: &mut World, event: &TestEvent| match event {
@@ -294,6 +310,7 @@ fn play(world: &mut World, events: &[TestEvent]) -> usize {
             }
             40
         }
+        TestEvent::Judge(finding) => judge(world, finding),
         TestEvent::Beats(count) => {
             (0..*count).for_each(|_| world.beat());
             (*count).into()

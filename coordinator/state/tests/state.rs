@@ -6,6 +6,7 @@ mod blocks;
 mod catalog;
 mod chaos;
 mod common;
+mod disputes;
 mod drilling;
 mod format;
 mod genesis;

@@ -3,6 +3,7 @@
 
 mod cheating;
 mod cluster;
+mod disputes;
 mod failures;
 mod owners;
 

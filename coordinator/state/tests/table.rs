@@ -29,6 +29,8 @@ scenarios![
     containers,
     cut,
     deposits,
+    dispute_funds,
+    dispute_listings,
     dispute_rules,
     disputes,
     drilling,

@@ -144,7 +144,7 @@ impl Arrays {
             first,
             count,
             root,
-            evidence: records?,
+            evidence: records.unwrap_or_default(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::{
     claims::{self, Claimed},
-    funds, opening,
+    funds, opening, verdicts,
 };
 use crate::{
     agreements::periods,
@@ -17,7 +17,6 @@ use crate::{
     rows::{
         disputes::{Player, Subject},
         jobs::{JobRow, JobState},
-        verification::ProverStanding,
     },
     state::State,
 };
@@ -60,7 +59,7 @@ pub(crate) fn open(
     };
     let accused = claimed.accused;
     if state.machines.get(&accused).is_none_or(|row| row.proven_wrong())
-        || state.provers(job).any(|prover| prover == (accused, ProverStanding::Rejected))
+        || verdicts::is_dismissed(state, job, accused)
     {
         return cannot("its machine's results have already been rejected");
     }

@@ -86,6 +86,13 @@ pub(super) fn draft(
     let parties: Vec<Party> =
         players.iter().map(|player| party(state, claimed, *player)).collect::<Option<_>>()?;
     let cost = match &parties[..] {
+        // The defender of a task repeats nothing, and a verifier that is paid by fuel may have earned
+        // almost nothing. Only a buyer, who risks no deposit, pays for asking the coordinators.
+        [_, verifier]
+            if verifier.machine().is_some() && matches!(claimed.claim, Claim::Task(_)) =>
+        {
+            Money::ZERO
+        }
         [defender, _] => funds::cost(state, job, defender.machine()?, claimed.work_ms),
         _ => Money::ZERO,
     };

@@ -37,9 +37,15 @@ pub(super) fn eliminated(state: &State, row: &DisputeRow) -> Option<Side> {
 }
 
 /// Returns whether a machine has forfeited its pay for a job.
-fn is_dismissed(state: &State, job: JobId, machine: MachineId) -> bool {
+pub(super) fn is_dismissed(state: &State, job: JobId, machine: MachineId) -> bool {
+    // A settled training no longer changes, so only its disputes show who has refunded its pay.
+    let has_refunded = |row: &DisputeRow| {
+        matches!(row.subject, Subject::Challenge(_))
+            && row.accused == machine
+            && row.verdict.is_some_and(|verdict| verdict.is_against(Side::Defender))
+    };
     match state.jobs.get(&job) {
-        Some(row) => row.is_guilty(machine),
+        Some(row) => row.is_guilty(machine) || state.disputes.in_job(job).any(has_refunded),
         None => state.provers(job).any(|prover| prover == (machine, ProverStanding::Rejected)),
     }
 }

@@ -49,7 +49,7 @@ pub(crate) enum Referee {
 /// The consequence of a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tally {
-    /// The claim stands, and a dissenter is outvoted.
+    /// The claim stands. A dissenter is outvoted, unless only a game can take its pay.
     Confirmed(Option<MachineId>),
     /// The verifier becomes the dissenter. It challenges the accused if `challenges` is set, and
     /// otherwise another machine repeats the check.
@@ -83,7 +83,10 @@ pub(crate) fn tally(state: &State, poll: &Poll, ballot: Ballot) -> Tally {
         {
             Tally::Defended(dissenter)
         }
-        (Ballot::Confirms, _) => Tally::Confirmed(dissenter),
+        // Two accounts with older workers could otherwise take the pay of any verifier.
+        (Ballot::Confirms, _) => {
+            Tally::Confirmed(dissenter.filter(|of| !(is_refereed && state.plays_disputes(*of))))
+        }
         (Ballot::Seconds | Ballot::Differs, _) if is_refereed && is_able(accused) => {
             Tally::Contested { challenges: may_challenge(verifier) }
         }

@@ -96,7 +96,10 @@ pub(super) fn judge(
     match tally {
         Tally::Confirmed(outvoted) => {
             check.fingerprints = Some(fingerprints);
-            if let Some(dissenter) = outvoted.filter(|_| machine != prover) {
+            // A prover can avoid a game by not endorsing its shares, which must not expose its verifier
+            // to a vote.
+            let is_exposed = |of: &MachineId| !vote::is_immune(state, job, subject, *of);
+            if let Some(dissenter) = outvoted.filter(|of| machine != prover && is_exposed(of)) {
                 let reason = "its check differs from both the prover's shares and another check";
                 rollback::outvote(state, ctx, job, dissenter, reason);
             }

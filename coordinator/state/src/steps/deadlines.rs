@@ -150,6 +150,19 @@ pub(super) fn arm(state: &mut State, now_ms: u64, job: JobId) {
     state.timers.set(due_ms, Timer::Job(job));
 }
 
+/// Restarts the time for the remaining checks of a refereed job that was cut, after a member has missed
+/// a deadline. A buyer's accomplices could otherwise use up that time in turn, and leave the last
+/// segments unpaid. Each member can fail only a few times.
+pub(super) fn extend_closing(state: &mut State, now_ms: u64, job: JobId) {
+    let rows = state.training_step_rows(job).filter(|_| state.is_refereed(job));
+    let Some((row, steps)) = rows else { return };
+    let latest_ms = row.rental_end_ms().saturating_add(LEASE_MS_MAX);
+    let due_ms = now_ms.saturating_add(closing_ms(row, steps)).min(latest_ms);
+    if let Some(steps) = state.steps.rows.get_mut(&job) {
+        steps.closing_ms = steps.closing_ms.map(|before_ms| before_ms.max(due_ms));
+    }
+}
+
 /// Starts all deadlines of a job again, except for the end of its rental.
 pub(super) fn restart(state: &mut State, now_ms: u64, job: JobId) {
     let Some((row, steps)) = state.step_rows(job) else { return };

@@ -136,6 +136,10 @@ fn choose<'a>(
     if candidates.iter().any(|member| state.is_protected(job, member.machine)) {
         candidates.retain(|member| state.plays_disputes(member.machine));
     }
+    let first = state.steps.rechecks.get(&key).map(|(verifier, _)| *verifier);
+    if candidates.iter().any(|member| Some(member.machine) != first) {
+        candidates.retain(|member| Some(member.machine) != first);
+    }
     let best = candidates.iter().map(|member| finish(member)).min()?;
     candidates.retain(|member| finish(member) <= best.saturating_add(best / 2));
     let mut draw = verifier_draw(rho, position.into(), check.elections);

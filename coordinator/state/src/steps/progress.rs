@@ -87,9 +87,11 @@ fn enforce_deadlines(state: &mut State, ctx: &mut Context, job: JobId) {
         match overdue {
             Overdue::Report(machine) => {
                 members::fail(state, ctx, job, machine, "it did not report a checkpoint in time");
+                deadlines::extend_closing(state, now_ms, job);
             }
             Overdue::Check(machine) => {
                 members::fail(state, ctx, job, machine, "it did not report a check in time");
+                deadlines::extend_closing(state, now_ms, job);
             }
             Overdue::Checkpoint => {
                 let text = "No member reached the next checkpoint in time.";

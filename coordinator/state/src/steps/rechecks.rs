@@ -2,9 +2,10 @@
 //!
 //! If the fingerprints of a segment's shares do not add up to those of its totals, either a verifier
 //! or the aggregator has lied. Each prover therefore repeats the check of its own shares, and
-//! challenges a verifier whose fingerprints differ. If none differs, the aggregator is blamed.
+//! challenges a verifier whose fingerprints differ. Another member does so for a prover that has
+//! left. If none differs, the aggregator is blamed.
 
-use super::{billing, deadlines, tables::CheckKey};
+use super::{billing, deadlines, election, tables::CheckKey};
 use crate::{
     context::Context,
     disputes::{claims, opening},
@@ -13,40 +14,64 @@ use crate::{
     state::State,
 };
 
-/// Has the provers of a segment repeat the checks that were not repeated yet. Returns whether there
-/// are any.
+/// Discards a segment's checks whose verifiers have left and so cannot be challenged, and returns
+/// whether there are any. Other members are then elected for them.
+fn discard_abandoned(state: &mut State, job: JobId, segment: u32) -> bool {
+    let Some(row) = state.jobs.get(&job).filter(|_| state.is_refereed(job)) else { return false };
+    let abandoned = state.steps.checks_in(job, segment..=segment).filter(|(key, check)| {
+        !state.steps.rechecks.contains(key)
+            && row.active().all(|member| Some(member.machine) != check.verifier)
+    });
+    let keys: Vec<CheckKey> = abandoned.map(|(key, _)| key).collect();
+    for key in &keys {
+        if let Some(check) = state.steps.checks.get_mut(key) {
+            (check.verifier, check.fingerprints) = (None, None);
+        }
+    }
+    !keys.is_empty()
+}
+
+/// Has the checks of a segment repeated that were not repeated yet. Returns whether there are any.
 pub(super) fn begin(state: &mut State, ctx: &Context, job: JobId, segment: u32) -> bool {
+    if discard_abandoned(state, job, segment) {
+        return true;
+    }
     let Some((row, steps)) = state.step_rows(job) else { return false };
     let checks = state
         .steps
         .checks_in(job, segment..=segment)
         .filter(|(key, _)| !state.steps.rechecks.contains(key));
     let repeated = checks.filter_map(|(key, check)| {
-        let prover = row.active().find(|member| member.machine == check.work.machine)?;
-        let verifier = check.verifier.filter(|verifier| *verifier != prover.machine)?;
+        let verifier = check.verifier.filter(|verifier| *verifier != check.work.machine)?;
         let can_play = |machine| {
             state.is_protected(job, machine)
                 && state.steps.has_reported(job, segment.saturating_add(1), machine)
         };
+        let prover = row.active().find(|member| member.machine == check.work.machine);
+        let repeater = prover.or_else(|| {
+            let mut others = election::eligible(state, row, key, check).into_iter();
+            others.find(|member| member.machine != verifier && can_play(member.machine))
+        })?;
         let allowed_ms = deadlines::check_ms(
             row,
             steps,
-            prover,
+            repeater,
             billing::checked_tokens(&row.spec, segment, &check.work),
         );
-        (can_play(prover.machine) && can_play(verifier)).then_some((
+        (can_play(repeater.machine) && can_play(verifier)).then_some((
             key,
+            repeater.machine,
             (verifier, check.fingerprints?),
             allowed_ms,
         ))
     });
     let repeated: Vec<_> = repeated.collect();
-    for &(key, first, allowed_ms) in &repeated {
+    for &(key, repeater, first, allowed_ms) in &repeated {
         let attempt = state.jobs.get_mut_for_steps(&job).map(JobRow::next_attempt);
         let Some((attempt, check)) = attempt.zip(state.steps.checks.get_mut(&key)) else {
             continue;
         };
-        (check.verifier, check.fingerprints) = (Some(check.work.machine), None);
+        (check.verifier, check.fingerprints) = (Some(repeater), None);
         (check.attempt, check.due_ms) = (attempt, ctx.now_ms.saturating_add(allowed_ms));
         state.steps.rechecks.insert(key, first);
     }

@@ -8,6 +8,7 @@
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod jobs;
+pub mod referee;
 pub mod reports;
 
 use crate::common::{TestGenesis, World, key};
@@ -70,6 +71,14 @@ pub struct Behaviour {
     pub slanders: Option<u32>,
     /// Whether the machine never moves in a dispute.
     pub mute_dispute: bool,
+    /// Whether the machine, as a challenger, names evidence that it never stores.
+    pub withholds_evidence: bool,
+    /// Whether the machine, as a challenger, gives false evidence in order to lose.
+    pub loses_on_purpose: bool,
+    /// Whether the machine reports other hashes for the models that it recomputes in a replay.
+    pub lie_remade: bool,
+    /// Whether the machine copies the claimed delta into its replay.
+    pub confirms_anything: bool,
 }
 
 /// A simulated machine with its worker.
@@ -95,6 +104,10 @@ pub struct Sim {
     /// The kind, subject and text of every event so far.
     pub events: Vec<(&'static str, [u8; 20], String)>,
     pub step_ms: u64,
+    /// The ledger time after which [`Self::until`] gives up, in ms.
+    pub patience_ms: u64,
+    /// Whether the coordinators find the artifacts that a dispute about storage names.
+    pub stores_artifacts: bool,
     next_beat_ms: u64,
 }
 
@@ -121,6 +134,8 @@ impl Sim {
             refused: Vec::new(),
             events: Vec::new(),
             step_ms: STEP_MS,
+            patience_ms: 900_000,
+            stores_artifacts: true,
             next_beat_ms,
         };
         for speed in speeds {
@@ -206,7 +221,8 @@ impl Sim {
             .accounts()
             .map(|row| row.balance.units() + row.held.units())
             .sum::<u128>();
-        assert_eq!(all, self.world.state.minted().units(), "money is conserved");
+        let state = &self.world.state;
+        assert_eq!(all, state.minted().units() - state.burned().units(), "money is conserved");
         let events = self
             .world
             .last
@@ -336,13 +352,13 @@ impl Sim {
         self.world.state.account(self.world.account(name)).unwrap().balance
     }
 
-    /// Runs until a condition holds, and panics after a quarter of an hour of ledger time.
+    /// Runs until a condition holds, and panics after `patience_ms` of ledger time.
     pub fn until(&mut self, description: &str, condition: impl Fn(&Sim) -> bool) {
-        let end_ms = self.world.now_ms + 900_000;
+        let end_ms = self.world.now_ms + self.patience_ms;
         while !condition(self) {
             assert!(
                 self.world.now_ms < end_ms,
-                "{description}: not within 15 minutes; refused: {:?}",
+                "{description}: not in time; refused: {:?}",
                 self.refused
             );
             self.step();
@@ -385,6 +401,7 @@ impl Sim {
                 assert_eq!(self.send(node, reports::finding(&case)), Outcome::DONE);
             }
         }
+        self.judge_rounds();
         for index in 0..self.workers.len() {
             let worker = &self.workers[index];
             let online = self.world.state.machine(worker.id).unwrap().online;

@@ -39,7 +39,7 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         |lies: bool| (0..8).map(|station| station + u64::from(lies && station >= 2)).collect();
     let reading = |round: u32| CheckpointReading {
         excerpt: [8; 32],
-        loss_e6: 1_000_000 / (round + 1) - u32::from(behaviour.lie_count),
+        loss_e6: loss_e6(round) - u32::from(behaviour.lie_count),
         held_back_loss_e6: Some(round.abs_diff(2)),
         diverged_at: (behaviour.diverges && round == 2).then_some(7),
     };
@@ -49,10 +49,8 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         {
             done.marks = marks(behaviour.lie_delta);
         }
-        (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made))
-            if context.spec.language().is_some() =>
-        {
-            made.reading = Some(reading(*round).into());
+        (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made)) => {
+            made.reading = context.spec.language().map(|_| reading(*round).into());
             let is_false = |(worker, given): &(u32, &Hash)| {
                 let differs = before
                     .is_some_and(|(weights, _)| **given != delta(round - 1, *worker, &weights));
@@ -79,7 +77,17 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         }
         _ => {}
     }
+    if let Kind::SegmentReplayed(replay_report) = &mut report
+        && behaviour.lie_remade
+    {
+        replay_report.remade.iter_mut().for_each(|fingerprint| fingerprint[0] ^= 1);
+    }
     Some(report)
+}
+
+/// Returns the correct loss of a language model after this many rounds.
+pub fn loss_e6(round: u32) -> u32 {
+    1_000_000 / (round + 1)
 }
 
 fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Option<Kind> {
@@ -122,6 +130,9 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             context, segment, round, virtual_worker, attempt, weights, remake, ..
         } => {
             let delta = lie(delta(*round, *virtual_worker, weights), behaviour.lie_replay);
+            let claimed = state.tasks_of(context.job, *round).find(|(of, _)| of == virtual_worker);
+            let delta =
+                claimed.filter(|_| behaviour.confirms_anything).map_or(delta, |(_, of)| of.delta);
             let mut counts = COUNTS;
             counts.1 -= u32::from(behaviour.lie_count);
             let trace = trace(*round, *virtual_worker, weights);

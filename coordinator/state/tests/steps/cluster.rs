@@ -5,13 +5,19 @@
 //! rolled back every lie.
 
 use crate::{
-    common::language::{
-        command_of,
-        steps::{BATCH, SEQUENCE},
+    common::{
+        language::{
+            command_of,
+            steps::{BATCH, SEQUENCE},
+        },
+        node_seed,
     },
     sim::{Sim, jobs::market},
 };
-use matrixai_proto::v1::{self, command::Kind};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{self, command::Kind, dispute_case::Claim},
+};
 use matrixai_protocol::{
     reading::CheckpointReading,
     sha256,
@@ -38,6 +44,10 @@ pub enum MemberFault {
     Disowns,
     /// The member answers checks with the public seals instead of computing the traces.
     CopiesRecords,
+    /// The member confirms false shares, whose traces their prover has given to it.
+    ConfirmsAnything,
+    /// The member's checks open the commitments, but their fingerprints of the totals are false.
+    FalseFingerprints,
     FalseWeights,
     /// The member reports other records than the rest, as if the aggregator had deceived it.
     OtherRecords,
@@ -196,6 +206,7 @@ impl StepCluster {
     /// Runs one beacon round, computes one segment, and lets every member send its reports.
     pub fn tick(&mut self) {
         self.sim.step();
+        self.judge();
         self.compute_segment();
         let up = self.sim.workers.iter().filter(|worker| worker.up);
         for name in up.map(|worker| worker.name.clone()).collect::<Vec<_>>() {
@@ -208,6 +219,40 @@ impl StepCluster {
                 }
             }
         }
+    }
+
+    /// Judges the hearings about shares, fingerprints and checkpoints by the records.
+    fn judge(&mut self) {
+        for row in self.sim.world.state.hearings().cloned().collect::<Vec<_>>() {
+            let is_true = match row.case().claim.unwrap() {
+                Claim::Shares(of) => {
+                    let (segment, rho) = (of.recorded.unwrap().segment, of.rho.try_into().unwrap());
+                    let prover = MachineId(of.prover.try_into().unwrap());
+                    let honest = self.check(MachineId([0; 20]), segment, prover, &rho);
+                    let fingerprints = [honest.shares_fingerprint, honest.totals_fingerprint];
+                    let records = self.segments[segment as usize].iter();
+                    let mut shares = records.flat_map(|record| record.shares_of(&prover.0));
+                    shares.all(|share| share.sum != [0; 32])
+                        && (of.fingerprints.is_empty() || of.fingerprints == fingerprints)
+                }
+                Claim::Checkpoint(of) => {
+                    let round = of.recorded.map_or(0, |recorded| recorded.segment + 1);
+                    let records = self.segments[..round as usize].iter().flatten();
+                    of.after.unwrap().weights == weights_after(records.map(|record| record.total))
+                }
+                _ => continue,
+            };
+            self.sim.judge(&row, is_true);
+        }
+    }
+
+    /// Returns the aggregator's signature on the records of a segment.
+    fn signature(&self, records: &[StepRecord]) -> v1::StepSignature {
+        let (node, cluster) = (self.summary().aggregator, self.sim.world.state.cluster_id());
+        let statement =
+            steps::statement(cluster, &self.job.0, self.epoch, &steps::record_hash(records));
+        let signature = Signer::from_seed(node_seed(node)).unwrap().sign_raw(&statement).to_vec();
+        v1::StepSignature { node, signature }
     }
 
     /// Deals the next segment's examples to the computing members that are up.
@@ -300,7 +345,8 @@ impl StepCluster {
             record: unless(MemberFault::OtherRecords, steps::record_hash(records)),
             contributions: contributions.iter().map(Into::into).collect(),
             endorses: !self.has(machine, MemberFault::Disowns),
-            signature: None,
+            signature: (round > 0 && self.sim.world.state.plays_disputes(machine))
+                .then(|| self.signature(records)),
             cpu_us: 1_000,
         })
     }
@@ -315,7 +361,15 @@ impl StepCluster {
                 if self.has(by, MemberFault::CopiesRecords) {
                     return (share.clone(), share.seal);
                 }
-                true_share(prover.0, step, share.examples.clone())
+                let (correct, trace) = true_share(prover.0, step, share.examples.clone());
+                (
+                    if self.has(by, MemberFault::ConfirmsAnything) {
+                        share.clone()
+                    } else {
+                        correct
+                    },
+                    trace,
+                )
             };
             let shares: Vec<_> = records[index].shares_of(&prover.0).map(recompute).collect();
             report.openings.push((&steps::opening(records, index, &prover.0, &shares)).into());
@@ -324,7 +378,17 @@ impl StepCluster {
             report.totals_fingerprint +=
                 u64::from(BATCH) + u64::from(records[index].total != true_total(step));
         }
+        // A member's check of its own shares is honest, so that only other members can name it.
+        report.totals_fingerprint +=
+            u64::from(by != prover && self.has(by, MemberFault::FalseFingerprints));
         report
+    }
+
+    /// Asserts that the job's last checkpoint is the model of honest steps.
+    pub fn assert_correct_model(&self) {
+        let (last, spec) =
+            (self.sim.world.state.rounds_of(self.job).next_back().unwrap(), &self.row().spec);
+        assert_eq!((last.round, last.model.weights), (spec.rounds, expected_weights(spec.steps())));
     }
 
     /// Asserts that the job is settled with the model of this many honest steps, that members of
@@ -332,8 +396,7 @@ impl StepCluster {
     pub fn assert_settled(&self, steps: u32) {
         let (state, row) = (&self.sim.world.state, self.row());
         assert_eq!((row.state, row.spec.steps()), (JobState::Settled, steps), "{}", row.reason);
-        let last = state.rounds_of(self.job).next_back().unwrap();
-        assert_eq!((last.round, last.model.weights), (row.spec.rounds, expected_weights(steps)));
+        self.assert_correct_model();
         let owner = |machine| state.machine(machine).unwrap().owner;
         for (_, check) in state.share_checks(self.job) {
             assert!(check.fingerprints.is_some());

@@ -112,7 +112,12 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         let names: Vec<String> = sides.map(|side| player(world, row, side)).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(",") }
     };
+    let tokens = match row.case().claim {
+        Some(v1::dispute_case::Claim::Answer(claim)) => claim.tokens,
+        _ => None,
+    };
     BTreeMap::from([
+        ("tokens", tokens.map_or("none".to_owned(), |tokens| tokens.to_string())),
         ("stage", row.stage.as_str().to_owned()),
         ("verdict", row.verdict.map_or("none", |verdict| verdict.as_str()).to_owned()),
         ("defender", player(world, row, Side::Defender)),
