@@ -86,6 +86,7 @@ fn tally_json(tally: &Tally) -> serde_json::Value {
             "deposit": loss.deposit.to_string(),
             "costs": loss.costs.to_string(),
         },
+        "honest_discarded_steps": tally.discarded.to_string(),
         "best_gain": best_gain.map(|gain| gain.to_string()),
         "forgers": forgers,
         "convicted_forgers": convicted_forgers,
@@ -121,6 +122,10 @@ fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool)
             "In {} disputes, the honest provider lost {loss} minor units; its work was worth {}.",
             buyers.disputes, buyers.owed
         ));
+        report::note(&format!(
+            "It also computed steps worth {} that were rolled back or that nobody received.",
+            buyers.discarded
+        ));
         report::note(&format!("A buyer's best gain from extra accounts is {gain} minor units."));
     }
     let entry = |(name, tally): (String, &Tally)| (name, tally_json(tally));
@@ -129,6 +134,7 @@ fn report_disputes(count: u64, prints_tables: bool) -> (serde_json::Value, bool)
         "jobs": buyers.jobs,
         "honest_provider_pay": buyers.owed.to_string(),
         "honest_provider_loss": loss.to_string(),
+        "honest_provider_discarded_steps": buyers.discarded.to_string(),
         "buyer_best_gain": gain.to_string(),
         "work": by_work.map(entry).collect::<serde_json::Map<_, _>>(),
         "strategies": by_strategy.map(entry).collect::<serde_json::Map<_, _>>(),

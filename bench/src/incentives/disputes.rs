@@ -14,7 +14,7 @@ pub use market::Work;
 pub use strategies::DisputeStrategy;
 
 use market::Market;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::mpsc, thread};
 use trial::TrialResult;
 
 /// The number of jobs between two checks of the state machine's invariants, after the first job of
@@ -22,6 +22,9 @@ use trial::TrialResult;
 const INVARIANTS_EVERY: u64 = 31;
 /// The number of jobs for each strategy of a provider and each kind of work, per 1,000 disputes.
 const PROVIDER_JOBS_PER_1000: u64 = 2;
+
+/// The number of jobs by which a thread may run ahead of the others.
+const JOBS_AHEAD_MAX: usize = 16;
 
 /// The sums over a group of jobs.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +35,8 @@ pub struct Tally {
     /// The honest machine's pay for its work, and the money that it has lost, in minor units.
     pub owed: u128,
     pub loss: Loss,
+    /// The price of the honest machine's steps that nobody has received or that were rolled back.
+    pub discarded: u128,
     /// The dishonest party's largest gain in one job, in minor units.
     pub best_gain: Option<i128>,
     /// The number of machines that reported forged results, and of those that were convicted.
@@ -47,6 +52,7 @@ impl Tally {
         self.disputes += result.disputes;
         self.owed += result.owed;
         self.loss.add(result.loss);
+        self.discarded += result.discarded;
         self.best_gain = self.best_gain.max(Some(result.gain));
         self.forgers += result.forgers;
         self.convicted_forgers += result.convicted_forgers;
@@ -70,32 +76,52 @@ pub struct DisputeIncentives {
 }
 
 impl DisputeIncentives {
-    /// Runs jobs of dishonest buyers until the honest provider has been a party to `count` disputes
-    /// and every strategy has met every kind of work. Then runs the jobs of dishonest providers.
+    /// Runs the jobs of dishonest providers, and then those of dishonest buyers until the honest
+    /// provider has been a party to `count` disputes and every strategy has met every kind of work.
+    /// The results do not depend on the number of threads.
     pub fn measure(count: u64) -> Self {
-        let (mut market, mut results) = (Market::new(), Self::default());
         let combinations = (Work::ALL.len() * DisputeStrategy::ALL.len()) as u64;
-        let provider_seeds = combinations * (count * PROVIDER_JOBS_PER_1000).div_ceil(1_000);
-        // A state machine that opens no disputes must not make this loop endless.
-        for seed in 0..provider_seeds.max(combinations) + 10 * count {
-            let (work, strategy) = scenario(seed);
-            let needs_buyers = seed < combinations || results.buyers.disputes < count;
-            if !needs_buyers && seed >= provider_seeds {
-                break;
+        let is_buyers = |seed: &u64| scenario(*seed).1.is_buyers();
+        let providers = 0..combinations * (count * PROVIDER_JOBS_PER_1000).div_ceil(1_000);
+        // The upper bound ends the run if the state machine opens no disputes.
+        let buyers = (0..combinations + 10 * count).filter(is_buyers);
+        let seeds = providers.filter(|seed| !is_buyers(seed)).chain(buyers);
+        let threads = thread::available_parallelism().map_or(1, usize::from);
+        thread::scope(|scope| {
+            let start = |first| {
+                let (sender, receiver) = mpsc::sync_channel(JOBS_AHEAD_MAX);
+                let mut own = seeds.clone().skip(first).step_by(threads);
+                scope.spawn(move || {
+                    let mut market = Market::new();
+                    own.all(|seed| {
+                        let checks = seed < combinations || seed.is_multiple_of(INVARIANTS_EVERY);
+                        sender
+                            .send((seed, trial::run(&mut market, seed, scenario(seed), checks)))
+                            .is_ok()
+                    })
+                });
+                receiver
+            };
+            let (receivers, mut results): (Vec<_>, _) =
+                ((0..threads).map(start).collect(), Self::default());
+            for (seed, result) in receivers.iter().cycle().map_while(|from| from.recv().ok()) {
+                if is_buyers(&seed) && seed >= combinations && results.buyers.disputes >= count {
+                    break;
+                }
+                results.add(seed, result);
             }
-            if if strategy.is_buyers() { !needs_buyers } else { seed >= provider_seeds } {
-                continue;
-            }
-            let checks = seed < combinations || seed.is_multiple_of(INVARIANTS_EVERY);
-            let result = trial::run(&mut market, (seed, work, strategy), checks);
-            if strategy.is_buyers() {
-                results.buyers.add(seed, &result);
-                results.by_work.entry(work).or_default().add(seed, &result);
-            }
-            results.by_strategy.entry(strategy).or_default().add(seed, &result);
-            results.errors.extend(result.error.map(|error| (seed, error)));
+            results
+        })
+    }
+
+    fn add(&mut self, seed: u64, result: TrialResult) {
+        let (work, strategy) = scenario(seed);
+        if strategy.is_buyers() {
+            self.buyers.add(seed, &result);
+            self.by_work.entry(work).or_default().add(seed, &result);
         }
-        results
+        self.by_strategy.entry(strategy).or_default().add(seed, &result);
+        self.errors.extend(result.error.map(|error| (seed, error)));
     }
 
     /// Returns whether every job ended, the honest machine lost nothing, nobody gained anything, and
@@ -110,7 +136,7 @@ impl DisputeIncentives {
 /// Runs the job with this seed again, and returns its events and its results as lines of text.
 pub fn replay(seed: u64) -> Vec<String> {
     let (work, strategy) = scenario(seed);
-    let mut result = trial::run(&mut Market::new(), (seed, work, strategy), true);
+    let mut result = trial::run(&mut Market::new(), seed, (work, strategy), true);
     let mut lines = std::mem::take(&mut result.events);
     lines.push(format!("{work:?}, {strategy:?}: {result:?}"));
     lines

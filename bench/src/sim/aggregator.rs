@@ -28,6 +28,8 @@ pub(crate) struct Aggregator {
     jobs: BTreeMap<JobId, (StepJob, Vec<Segment>)>,
     /// The records of every segment that was ever computed, by their hash.
     records: BTreeMap<Hash, Vec<StepRecord>>,
+    /// The number of examples that each machine has computed, including those that were rolled back.
+    computed: BTreeMap<(JobId, MachineId), u64>,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,8 @@ struct Segment {
     weights: Hash,
     contributions: Vec<v1::SegmentContribution>,
     signature: v1::StepSignature,
+    /// Whether the job had more than one member, so that another machine has received the steps.
+    is_shared: bool,
 }
 
 impl Aggregator {
@@ -91,7 +95,12 @@ impl Aggregator {
                 .map(Into::into)
                 .collect(),
             signature: v1::StepSignature { node: view.aggregator, signature },
+            is_shared: view.members.len() > 1,
         });
+        for share in records.iter().flat_map(|record| &record.shares) {
+            let computed = self.computed.entry((job, MachineId(share.machine))).or_default();
+            *computed += share.examples.len() as u64;
+        }
         self.records.insert(record, records);
         true
     }
@@ -181,11 +190,17 @@ impl Aggregator {
         Some(with_optimiser(weights_after(start.unwrap_or_default(), records)))
     }
 
-    /// Returns the number of examples that a machine has computed in the steps of a job that are
-    /// correct and have not been rolled back.
-    pub(crate) fn standing_examples(&self, job: JobId, machine: MachineId) -> u64 {
+    /// Returns the number of examples that a machine has computed for a job.
+    pub(crate) fn computed_examples(&self, job: JobId, machine: MachineId) -> u64 {
+        self.computed.get(&(job, machine)).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of those examples whose steps are correct, have not been rolled back, and
+    /// have reached another member.
+    pub(crate) fn delivered_examples(&self, job: JobId, machine: MachineId) -> u64 {
         let segments = self.jobs.get(&job).into_iter().flat_map(|(_, segments)| segments);
-        let records = segments.flat_map(|segment| &self.records[&segment.record]);
+        let shared = segments.take_while(|segment| segment.is_shared);
+        let records = shared.flat_map(|segment| &self.records[&segment.record]);
         let correct = records.take_while(|record| record.total == true_total(record.step));
         let shares = correct.flat_map(|record| record.shares_of(&machine.0));
         shares.map(|share| share.examples.len() as u64).sum()

@@ -1,7 +1,8 @@
 //! Measures the money of one job: what each machine's work is worth, and what each account receives.
 //!
-//! The worth of the work does not depend on verdicts or on the job's ending. Work that a rollback has
-//! discarded because an accomplice's share was false is worth nothing, since nobody can use it.
+//! The worth of the work does not depend on verdicts or on the job's ending. The exception is a
+//! step-synchronous job, whose steps are worth nothing if a rollback has discarded them or if no other
+//! member has received them. The price of those steps is reported separately.
 
 use super::market::Identity;
 use crate::sim::{aggregator::Aggregator, verified::CORES};
@@ -11,7 +12,7 @@ use matrixai_state::{
     disputes::{Side, Verdict},
     effect::Cause,
     ids::{AccountId, AgreementId, JobId, MachineId},
-    jobs::JobRow,
+    jobs::{JobRow, Member},
 };
 use std::collections::BTreeMap;
 
@@ -94,17 +95,16 @@ impl Accounts {
     }
 
     fn owed_for_training(&self, row: &JobRow, aggregator: &Aggregator, machine: MachineId) -> u128 {
-        let Some(member) = row.members.iter().find(|member| member.machine == machine) else {
+        let Some(member) = member_of(row, machine) else {
             return 0;
         };
         let leased_ms = self.leased_ms.get(&machine).copied().unwrap_or(0);
         let trained_ms = member.trained_ms.max(leased_ms.saturating_sub(member.verified_ms));
         // The ledger bills only verified steps, but an accomplice also has the later correct ones.
         let unbilled =
-            aggregator.standing_examples(row.id, machine).saturating_sub(member.tasks.into());
-        let example_ops = row.spec.language().map_or(0, |language| language.example_ops());
-        let unbilled_ms = (unbilled * example_ops * 1_000).div_ceil(member.speed_matched);
-        let rent = |ms: u64| member.price_per_hour.units() * u128::from(ms) / HOUR_MS;
+            aggregator.delivered_examples(row.id, machine).saturating_sub(member.tasks.into());
+        let unbilled_ms = examples_ms(row, member, unbilled);
+        let rent = |ms| rent(member, ms);
         rent(trained_ms + unbilled_ms) + rent(member.verified_ms)
     }
 
@@ -130,4 +130,27 @@ impl Accounts {
             costs: shortfall(won.sum(), costs),
         }
     }
+}
+
+/// Returns the price of a machine's steps that are neither billed nor of use to anybody.
+pub(super) fn discarded(row: &JobRow, aggregator: &Aggregator, machine: MachineId) -> u128 {
+    member_of(row, machine).map_or(0, |member| {
+        let used = aggregator.delivered_examples(row.id, machine).max(member.tasks.into());
+        let examples = aggregator.computed_examples(row.id, machine).saturating_sub(used);
+        rent(member, examples_ms(row, member, examples))
+    })
+}
+
+fn member_of(row: &JobRow, machine: MachineId) -> Option<&Member> {
+    row.members.iter().find(|member| member.machine == machine)
+}
+
+/// Returns the time that a member needs for this many examples of a language model, in ms.
+fn examples_ms(row: &JobRow, member: &Member, examples: u64) -> u64 {
+    let example_ops = row.spec.language().map_or(0, |language| language.example_ops());
+    (examples * example_ops * 1_000).div_ceil(member.speed_matched)
+}
+
+fn rent(member: &Member, ms: u64) -> u128 {
+    member.price_per_hour.units() * u128::from(ms) / HOUR_MS
 }

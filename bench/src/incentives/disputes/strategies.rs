@@ -79,7 +79,7 @@ impl DisputeStrategy {
         let dissents = Misbehaviour { lies_about_replays: true, ..honest };
         let concedes = Misbehaviour { evidence: Evidence::Conceding, ..honest };
         match (self, position) {
-            (Self::Dissents | Self::Stalls, _) | (Self::LosesToAccomplice, 0) => dissents,
+            (Self::Dissents | Self::Stalls, _) | (Self::LosesToAccomplice, 1) => dissents,
             (Self::Colludes, _) => Misbehaviour { colludes: true, ..dissents },
             (Self::StaysSilent, _) => Misbehaviour { ignores_disputes: true, ..dissents },
             (Self::WithholdsEvidence, _) => {

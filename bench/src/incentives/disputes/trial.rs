@@ -2,7 +2,7 @@
 //! second, and time advances by up to a minute while the ledger waits for a deadline.
 
 use super::{
-    accounts::{Accounts, Loss},
+    accounts::{self, Accounts, Loss},
     market::{self, HONEST, MACHINES, Market, PRICE, PRICE_LIMIT, Work},
     strategies::DisputeStrategy,
 };
@@ -36,6 +36,7 @@ pub(super) struct TrialResult {
     pub(super) disputes: u64,
     pub(super) owed: u128,
     pub(super) loss: Loss,
+    pub(super) discarded: u128,
     /// The party's gain in minor units. A buyer is compared with one that pays for the honest machine's
     /// work, and a provider with one that is paid for all the work that it has really done.
     pub(super) gain: i128,
@@ -73,6 +74,8 @@ struct Trial<'a> {
     script: Option<JobScript>,
     rental_end_ms: u64,
     workers: BTreeMap<MachineId, Worker>,
+    /// The machine that reports before the others, and so gets the first tasks of an array job.
+    fastest: MachineId,
     /// The machines whose assignments may have changed.
     notified: BTreeSet<MachineId>,
     buyer_stage: BuyerStage,
@@ -84,7 +87,8 @@ struct Trial<'a> {
 /// Runs a job, and then the state machine's own checks if `checks_invariants` is set.
 pub(super) fn run(
     market: &mut Market,
-    (seed, work, strategy): (u64, Work, DisputeStrategy),
+    seed: u64,
+    (work, strategy): (Work, DisputeStrategy),
     checks_invariants: bool,
 ) -> TrialResult {
     let mut trial = Trial::submit(market, seed, work, strategy);
@@ -109,7 +113,7 @@ fn draw_party(rng: &mut Rng, strategy: DisputeStrategy) -> (Vec<usize>, usize) {
     }
     // The buyer's own account is the first of its 2 to 50.
     machines.truncate(rng.between(1, machines.len() as u64) as usize);
-    let rented_max = if rng.one_in(16) { 31 } else { 6 };
+    let rented_max = if rng.one_in(16) { 15 } else { 5 };
     let rented = rng.between(1, machines.len().min(rented_max) as u64) as usize;
     (machines, rented)
 }
@@ -166,6 +170,9 @@ impl<'a> Trial<'a> {
         market.offer(others);
         let job = market.network.state.newest_job_ids().next().expect("the job was accepted");
         let is_serving = work == Work::ServedInference;
+        let leads =
+            !strategy.is_buyers() || strategy == DisputeStrategy::Sabotages && rng.one_in(2);
+        let fastest = market.machines[if leads { party[0] } else { HONEST }].id;
         Self {
             market,
             work,
@@ -174,6 +181,7 @@ impl<'a> Trial<'a> {
             script,
             rental_end_ms: now_ms + 1_000 * duration_s,
             workers,
+            fastest,
             notified: BTreeSet::new(),
             buyer_stage: if is_serving { BuyerStage::Samples } else { BuyerStage::Challenges },
             aggregator: Aggregator::default(),
@@ -264,7 +272,9 @@ impl<'a> Trial<'a> {
     /// Returns the machines' reports on their new assignments, and on the next segment of steps.
     fn reports(&mut self) -> Vec<(Key, Kind)> {
         let mut reports = Vec::new();
-        for machine in std::mem::take(&mut self.notified) {
+        let mut notified = Vec::from_iter(std::mem::take(&mut self.notified));
+        notified.sort_by_key(|machine| *machine != self.fastest);
+        for machine in notified {
             reports.extend(self.start_assignments(machine));
         }
         let network = &self.market.network;
@@ -298,13 +308,11 @@ impl<'a> Trial<'a> {
             Task::Block(_) | Task::Show { .. } => false,
             // A host serves until the buyer stops its job.
             Task::Array { .. } => self.work != Work::ServedInference,
-            Task::Dispute { dispute, .. } if worker.stalls => {
-                let parties =
-                    network.state.dispute(dispute).into_iter().flat_map(|row| &row.parties);
-                parties
-                    .filter(|of| of.machine() == Some(machine))
-                    .any(|of| of.clock_ms <= 2 * PAUSE_MS)
-            }
+            // A party that has lost by silence does not try to release its deposit.
+            Task::Dispute { dispute, .. } => network.state.dispute(dispute).is_some_and(|row| {
+                let mut own = row.parties.iter().filter(|party| party.machine() == Some(machine));
+                own.any(|of| !of.is_silent && (!worker.stalls || of.clock_ms <= 2 * PAUSE_MS))
+            }),
             _ => true,
         });
         let started = std::mem::replace(&mut worker.started, assignments.clone());
@@ -454,10 +462,15 @@ impl<'a> Trial<'a> {
             (played.count() as u64, self.accounts.loss(state, self.job, honest, owed));
         let mut events = self.events;
         events.push(format!("The honest machine is {}.", honest.id));
+        let old = party().filter(|(_, worker)| !market::plays(worker.number));
+        events.extend(old.map(|(machine, _)| format!("Machine {machine} has an older worker.")));
         TrialResult {
             disputes,
             owed,
             loss,
+            discarded: state
+                .job(self.job)
+                .map_or(0, |row| accounts::discarded(row, &self.aggregator, honest.id)),
             gain,
             forgers: convictions.len() as u64,
             convicted_forgers: convictions.iter().filter(|is_convicted| **is_convicted).count()
