@@ -34,7 +34,7 @@ fn a_training_in_stages_has_a_proof_that_detects_tampering() {
     for path in files {
         let original = fs::read(&path).unwrap();
         fs::write(&path, flipped(&original, original.len() / 2)).unwrap();
-        assert_eq!(verify(&[])["error"]["name"], "unproven", "{path:?}");
+        assert_eq!(verify(&[])["error"]["code"], "unproven", "{path:?}");
         fs::write(&path, original).unwrap();
     }
 
