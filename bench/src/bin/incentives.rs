@@ -29,6 +29,9 @@ use matrixai_bench::{
 use serde_json::json;
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const COMMANDS_PER_S: u64 = 1_000;
 const CHECKING_MAX: f64 = 0.05;
 

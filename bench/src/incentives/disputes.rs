@@ -19,7 +19,7 @@ use trial::TrialResult;
 
 /// The number of jobs between two checks of the state machine's invariants, after the first job of
 /// each kind and strategy.
-const INVARIANTS_EVERY: u64 = 31;
+const INVARIANTS_EVERY: u64 = 101;
 /// The number of jobs for each strategy of a provider and each kind of work, per 1,000 disputes.
 const PROVIDER_JOBS_PER_1000: u64 = 2;
 
@@ -86,7 +86,10 @@ impl DisputeIncentives {
         // The upper bound ends the run if the state machine opens no disputes.
         let buyers = (0..combinations + 10 * count).filter(is_buyers);
         let seeds = providers.filter(|seed| !is_buyers(seed)).chain(buyers);
+        // Jobs are dealt in turn. If the number of threads shared a factor with the six kinds of work,
+        // some threads would get all jobs of the slowest kind.
         let threads = thread::available_parallelism().map_or(1, usize::from);
+        let threads = (threads..).find(|count| count % 2 != 0 && count % 3 != 0).unwrap_or(1);
         thread::scope(|scope| {
             let start = |first| {
                 let (sender, receiver) = mpsc::sync_channel(JOBS_AHEAD_MAX);

@@ -23,9 +23,9 @@ fn verified_jobs_complete_and_are_paid() {
 
 /// The seed 13 is the first with language models.
 #[test]
-fn step_jobs_are_settled_and_disputed() {
+fn step_jobs_are_settled_and_disputes_are_decided() {
     let unreached = run_seed(13).unwrap().coverage.unreached();
-    for case in [Case::StepJobSettled, Case::StepsDisputed] {
+    for case in [Case::StepJobSettled, Case::RoundsDisputed, Case::BuyerChallenged] {
         assert!(!unreached.contains(&case), "the simulation never reached {case:?}");
     }
 }

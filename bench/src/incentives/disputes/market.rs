@@ -82,7 +82,7 @@ impl Work {
         let spec = match self {
             Self::TableTraining => people::spec(machines, 2, 2 * machines),
             Self::LanguageRounds => (&language_in_rounds(machines, 2, 2 * machines)).into(),
-            _ => (&language_model(256, 64, machines.max(8), 8).step_synchronous(false, 2)).into(),
+            _ => (&language_model(256, 64, machines.max(8), 4).step_synchronous(false, 2)).into(),
         };
         let order =
             v1::OrderTerms { machines, price_limit, total_limit, duration_s, ..Default::default() };

@@ -111,9 +111,11 @@ fn draw_party(rng: &mut Rng, strategy: DisputeStrategy) -> (Vec<usize>, usize) {
         let rented = machines.len();
         return (machines, rented);
     }
-    // The buyer's own account is the first of its 2 to 50.
-    machines.truncate(rng.between(1, machines.len() as u64) as usize);
-    let rented_max = if rng.one_in(16) { 15 } else { 5 };
+    // The buyer's own account is the first of its 2 to 50. Small parties are drawn more often, because
+    // a job takes longer to simulate with every machine that replaces an eliminated one.
+    let most = *rng.pick(&[2, 2, 4, 4, 8, 8, 16, machines.len() as u64]);
+    machines.truncate(rng.between(1, most) as usize);
+    let rented_max = if rng.one_in(16) { 15 } else { 3 };
     let rented = rng.between(1, machines.len().min(rented_max) as u64) as usize;
     (machines, rented)
 }
