@@ -10,6 +10,7 @@ mod cluster;
 mod context;
 mod coordinator;
 mod description;
+mod dispute;
 mod drill;
 mod groups;
 mod infer;
@@ -37,6 +38,7 @@ pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
 pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
 pub(crate) use context::{ContextCommand, LoginArgs};
+pub(crate) use dispute::{DisputeCommand, OpenDisputeArgs};
 pub(crate) use drill::{Device, DrillCommand};
 pub(crate) use infer::{InferArgs, ModelMarketArgs};
 pub(crate) use job::{
@@ -236,6 +238,9 @@ pub(crate) enum Subcommands {
     /// Download, inspect and verify the proof of a training, a batch or a WASI program.
     #[command(subcommand)]
     Proof(ProofCommand),
+    /// Challenge a wrong result, and follow the disputes that the coordinators decide.
+    #[command(subcommand)]
+    Dispute(DisputeCommand),
     /// Verify a training job's receipt or an auditor's proof, offline.
     ///
     /// For a receipt, this checks that a signed block contains it. For a proof written by
@@ -554,6 +559,11 @@ pub(crate) struct ReplayArgs {
 pub(crate) enum AuditCommand {
     /// Replay the log up to the end of a block, and report which of its signers were correct.
     Block(AuditBlockArgs),
+    /// Repeat the coordinators' findings in a dispute. You must be able to read the dispute's job.
+    Dispute {
+        /// Dispute id, or a unique prefix of it.
+        dispute: String,
+    },
     /// Export the genesis, log, accounts, statements and jobs for independent checks.
     Export {
         /// Destination directory, created if it does not exist.

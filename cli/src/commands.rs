@@ -14,6 +14,7 @@ pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
 pub(crate) mod context;
+pub(crate) mod dispute;
 pub(crate) mod drill;
 pub(crate) mod dry_run;
 pub(crate) mod economy;

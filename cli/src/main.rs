@@ -225,6 +225,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Infer(args) => commands::infer::run(&context, &args).await,
         Subcommands::Predict(args) => commands::predict::run(&args, context.format),
         Subcommands::Proof(subcommand) => commands::proof::run(&context, subcommand).await,
+        Subcommands::Dispute(subcommand) => commands::dispute::run(&context, subcommand).await,
         Subcommands::Verify(args) => commands::verify::run(&context, &args),
         Subcommands::Block(subcommand) => commands::block::run(&context, subcommand).await,
         Subcommands::Artifact(subcommand) => commands::artifact::run(&context, subcommand).await,

@@ -2,6 +2,7 @@
 //! identified, and honest machines lose only the credit for the spoiled work units.
 #![allow(clippy::unwrap_used)]
 
+use crate::disputes::assert_convicted;
 use crate::harness::{
     Cluster,
     client::Client,
@@ -12,8 +13,8 @@ use matrixai_kernels::{Compute as _, KernelDispatcher, Unthrottled};
 use matrixai_proto::{
     envelope::Signer,
     v1::{
-        CommitUnit, DrillTask, EnrolMachine, GetUnitRequest, Gpu, Inventory, RevealUnit, ShowRows,
-        Unit, assignment::Task, command::Kind, drilling_client::DrillingClient,
+        CommitUnit, DrillTask, EnrolMachine, GetUnitRequest, Gpu, Inventory, Job, RevealUnit,
+        ShowRows, Unit, assignment::Task, command::Kind, drilling_client::DrillingClient,
     },
 };
 use matrixai_protocol::{
@@ -337,32 +338,48 @@ fn colluders_cannot_choose_their_units() {
     );
 }
 
-/// An honest machine's worker is replaced by one that fabricates models. With only one other
-/// member, nobody can tell which is wrong. A model that it trained alone is replayed by two other
-/// machines.
+/// Two workers are replaced by ones that fabricate models. One of them has only one other member
+/// against it, and the other trains alone and has its model replayed.
 #[test]
 fn fabricated_models_are_not_paid() {
     let mut cluster = Cluster::bootstrap_without_measuring();
-    cluster.add_workers(&["0.3", "0.3", "0.3"]);
+    cluster.add_workers(&["0.3"; 4]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let trainings = Trainings::new(&cluster);
     // Four numbers: a weight and a bias for each of two classes.
     let (model, _) = put(&cluster, &[0; 16]);
-    Machine::take_over(&mut cluster, 2).serve(&runtime, Liar { model });
-    let [honest, liar] = [0, 2].map(|worker| cluster.workers[worker].text("machine"));
+    let [honest, other, member, alone] =
+        [0, 1, 2, 3].map(|worker| cluster.workers[worker].text("machine"));
+    for worker in [2, 3] {
+        Machine::take_over(&mut cluster, worker).serve(&runtime, Liar { model: model.clone() });
+    }
+    let paid = |job: &Job, machine: &str| {
+        job.shares.iter().any(|share| hex::encode(&share.machine) == machine && share.paid != "0")
+    };
 
-    let two = trainings.submit(|_, order| {
-        order.machines = 2;
-        order.query = format!("machine in [\"{honest}\", \"{liar}\"]");
+    let job = trainings.submit_with_verifiers(&format!("machine == \"{other}\""), |_, order| {
+        order.query = format!("machine == \"{alone}\"");
     });
-    trainings.ends_unpaid(&cluster, &two, "undecided", "nobody");
-    assert_ne!(status(&cluster, &liar), "suspended");
+    let rejected = cluster.follow(&job, "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(
+        (&*rejected.closed, &*rejected.fault),
+        ("proof_rejected", "provider"),
+        "{}",
+        rejected.reason
+    );
+    assert!(!paid(&rejected, &alone));
+    assert_convicted(&cluster, &alone);
 
-    let alone = trainings.submit(|_, order| order.query = format!("machine == \"{liar}\""));
-    let rejected = trainings.ends_unpaid(&cluster, &alone, "proof_rejected", "provider");
-    assert_eq!(rejected.proof.unwrap().verdict, "rejected");
-    assert_eq!(status(&cluster, &liar), "suspended");
-    assert_ne!(status(&cluster, &honest), "suspended");
+    let job = trainings.submit(|_, order| {
+        order.machines = 2;
+        order.query = format!("machine in [\"{honest}\", \"{member}\"]");
+    });
+    let settled = cluster.follow(&job, "it is closed", |job| job.closed_ms > 0);
+    assert_eq!(settled.state, "settled", "{}", settled.reason);
+    assert!(paid(&settled, &honest) && !paid(&settled, &member));
+    assert_convicted(&cluster, &member);
+    assert!([honest, other].iter().all(|machine| status(&cluster, machine) != "suspended"));
+    cluster.assert_conserved();
 }
 
 fn machines(cluster: &Cluster) -> Vec<Value> {

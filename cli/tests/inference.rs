@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cheating::status,
+    disputes::assert_convicted,
     harness::{Cluster, DEADLINE},
     language_models::{buyer, with_buyer},
     serving::Server,
@@ -24,7 +24,7 @@ use std::{
 pub(crate) const INFER: &str = "infer --model model.gguf --input requests.jsonl";
 const SERVE: &str = "serve --model model.gguf --name m --listen 127.0.0.1:0";
 
-fn random_model(seed: u32) -> Vec<u8> {
+pub(crate) fn random_model(seed: u32) -> Vec<u8> {
     let size = ModelSizeOptions { layers: Some(4), width: Some(64), heads: None, inner: Some(128) };
     let decoder = scratch::decoder(size, 0, gguf::BYTE_TOKENIZER_TOKENS, 2_048).unwrap();
     gguf::random_model("llama", &decoder, WeightFormat::Q8_0, seed).unwrap().finish()
@@ -48,6 +48,12 @@ pub(crate) fn chat(number: usize) -> Value {
 pub(crate) fn market(workers: &[&str], requests: usize) -> Cluster {
     let mut cluster = with_buyer();
     cluster.add_workers(workers);
+    furnish(&cluster, requests);
+    cluster
+}
+
+/// Writes the model and the requests of [`market`] into a cluster's home directory.
+pub(crate) fn furnish(cluster: &Cluster, requests: usize) {
     let line = |number: usize| {
         let (id, url) = (format!("r{number}"), "/v1/chat/completions");
         json!({ "custom_id": id, "method": "POST", "url": url, "body": chat(number) }).to_string()
@@ -56,7 +62,6 @@ pub(crate) fn market(workers: &[&str], requests: usize) -> Cluster {
     lines.insert(2, "not JSON".to_owned());
     fs::write(cluster.home.path().join("requests.jsonl"), lines.join("\n")).unwrap();
     fs::write(cluster.home.path().join("model.gguf"), random_model(1)).unwrap();
-    cluster
 }
 
 /// Returns the id and the choices of each line of a batch's output.
@@ -77,7 +82,7 @@ fn serve(cluster: &Cluster, options: &str) -> Server {
     Server::start(&mut cluster.command(&line.split(' ').collect::<Vec<_>>()))
 }
 
-fn files_below(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
@@ -157,7 +162,7 @@ fn a_batch_has_the_right_answers_although_one_machine_lies_and_another_dies() {
     let result = buyer(&cluster, "infer --out paid").unwrap();
     let liar = cluster.workers[busy[0]].text("machine");
     assert_eq!(result["market"]["rejected"], json!([liar]), "{result}");
-    assert_eq!(status(&cluster, &liar), "suspended");
+    assert_convicted(&cluster, &liar);
     assert!(choices(&cluster, "paid") == expected);
     assert_eq!(cluster.run(&["proof", "verify", "paid"])["holds"], true);
     cluster.assert_conserved();
@@ -225,7 +230,7 @@ fn a_served_answer_continues_when_a_stage_dies_and_a_liar_is_convicted() {
     cluster.wait_for_event("job.convicted", &hex::encode(&job.id));
     cluster.until("another machine answers", |_| ask(&whole, 0).1 != [liar.clone()]);
     assert_eq!(ask(&whole, 0).0, ask(&here, 0).0);
-    assert_eq!(status(&cluster, &liar), "suspended");
+    assert_convicted(&cluster, &liar);
     whole.stop("-INT");
     cluster.assert_conserved();
 }

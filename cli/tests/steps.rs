@@ -2,10 +2,10 @@
 //! machines take part, fail or lie.
 #![allow(clippy::unwrap_used)]
 
-mod liar;
+pub(crate) mod liar;
 
 use crate::{
-    cheating::status,
+    disputes::assert_convicted,
     harness::{
         Cluster, Process,
         machine::Machine,
@@ -177,14 +177,14 @@ fn a_machine_that_sends_false_gradients_is_named_and_its_steps_are_redone() {
     cluster.add_workers(&["0.3"; 3]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let cheat = cluster.workers[2].text("machine");
-    let liar = liar::FalseShares::new(cluster.addresses());
+    let liar = liar::FalseShares::new(cluster.addresses(), false);
     Machine::take_over(&mut cluster, 2).serve(&runtime, liar);
     let receipt =
         buyer(&cluster, &format!("{TRAIN} --steps 48 --machines 3 --public --out redone")).unwrap();
     assert!(weights(&cluster, "redone") == trained_here(&cluster, 48));
     let cheat_share = share(&receipt, &cheat);
     assert!(cheat_share["standing"] == "guilty" && minor(&cheat_share["paid"]) == 0, "{receipt}");
-    assert_eq!(status(&cluster, &cheat), "suspended");
+    assert_convicted(&cluster, &cheat);
     cluster.run(&["proof", "verify", "redone", "--all"]);
     cluster.assert_conserved();
 }

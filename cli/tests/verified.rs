@@ -1,10 +1,10 @@
 //! Verified programs and the virtual machine on real workers of three owners.
 #![allow(clippy::unwrap_used)]
 
-mod liar;
+pub(crate) mod liar;
 
 use crate::{
-    cheating::status,
+    disputes::assert_convicted,
     harness::{Cluster, machine::Machine, minor, needs, person::Person},
 };
 use matrixai_proto::v1::TaskRecord;
@@ -13,6 +13,8 @@ use std::{fs, path::Path};
 use tokio::runtime::Builder;
 
 const RENT: &str = "--rent 3 --price 1 --total 4 --yes";
+pub(crate) const ECHO: &str =
+    "#include <stdio.h>\nint main(int count, char **words) { puts(words[1]); }";
 const PROGRAM: &str = r#"
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,7 +40,7 @@ fn market() -> (Cluster, Person) {
 }
 
 /// Compiles a C program into the buyer's `p.wasm`, and returns the module.
-fn compile(clang: impl AsRef<Path>, buyer: &Person, source: &str) -> Vec<u8> {
+pub(crate) fn compile(clang: impl AsRef<Path>, buyer: &Person, source: &str) -> Vec<u8> {
     buyer.write("p.c", source);
     let arguments = ["--target=wasm32-wasi", "-O2", "p.c", "-o", "p.wasm"];
     assert!(buyer.command(clang).args(arguments).status().unwrap().success());
@@ -190,7 +192,6 @@ fn overstated_fuel_costs_the_deposit() {
 /// Runs a job twice. A scripted worker is honest in the first run, which shows that it is convicted
 /// in the second only because of `falsify`.
 fn check_conviction(falsify: fn(&mut TaskRecord)) {
-    const ECHO: &str = "#include <stdio.h>\nint main(int count, char **words) { puts(words[1]); }";
     let Some(clang) = needs::program("clang") else { return };
     let (mut cluster, buyer) = market();
     cluster.run(&["admin", "stake", "2", "--key", "operator.key"]);
@@ -218,7 +219,7 @@ fn check_conviction(falsify: fn(&mut TaskRecord)) {
     assert_eq!(job["verification"]["fuel"], honest["verification"]["fuel"]);
     let earners = paid(&buyer, &job);
     assert!(earners.len() == 2 && !earners.contains(&json!(liar)), "{earners:?}");
-    assert_eq!(status(&cluster, &liar), "suspended");
+    assert_convicted(&cluster, &liar);
     let slashed = [1, 2, 3].map(|number| -> i128 {
         let key = format!("--key=trainer-{number}.key");
         let statement = cluster.run(&["account", "statement", "--all", &key]);

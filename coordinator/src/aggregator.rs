@@ -28,7 +28,7 @@ pub(crate) use connection::Attachment;
 use crate::telemetry::Metrics;
 use gradient::{CodingPool, Workspace};
 use job::Request;
-use matrixai_proto::v1::TrainingProgress;
+use matrixai_proto::{envelope::Signer, v1::TrainingProgress};
 use matrixai_state::{ids::JobId, steps::StepJob};
 use std::{
     collections::BTreeMap,
@@ -51,6 +51,7 @@ pub(crate) struct Aggregator {
     pool: Arc<CodingPool>,
     storage: Storage,
     metrics: Arc<Metrics>,
+    signer: Arc<Signer>,
 }
 
 /// A handle to the task of one job.
@@ -63,12 +64,13 @@ pub(crate) struct JobHandle {
 
 impl Aggregator {
     /// Creates an aggregator whose temporary files are created at `spill_path` and then unlinked.
-    pub(crate) fn new(spill_path: PathBuf, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(spill_path: PathBuf, metrics: Arc<Metrics>, signer: Signer) -> Self {
         Self {
             jobs: Mutex::default(),
             pool: Arc::default(),
             storage: Storage::new(spill_path, storage::MEMORY_BYTES_MAX),
             metrics,
+            signer: Arc::new(signer),
         }
     }
 
@@ -98,7 +100,7 @@ impl Aggregator {
         let workspace = Workspace::new(&job.spec, pool, self.storage.for_job(), metrics);
         let (view, views) = watch::channel(Some((index, job)));
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(job::run(id, Arc::new(workspace), views, inbox));
+        tokio::spawn(job::run((id, Arc::clone(&self.signer)), Arc::new(workspace), views, inbox));
         let handle = JobHandle { view, requests };
         jobs.insert(id, handle.clone());
         Ok((handle, true))

@@ -10,6 +10,7 @@ pub(crate) mod audiences;
 mod checkpoints;
 pub(crate) mod disk;
 mod error;
+mod local;
 pub(crate) mod peers;
 pub(crate) mod quota;
 mod reader;

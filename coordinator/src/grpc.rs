@@ -32,6 +32,8 @@ mod streams;
 mod transfer_slot;
 mod witness;
 
+pub(crate) use convert::dispute as wire_dispute;
+
 use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
 use matrixai_proto::{
     DESCRIPTORS,

@@ -149,7 +149,8 @@ impl Shared {
         let (running, events, live) =
             (OnceLock::new(), EventRing::new(), Arc::new(LiveState::default()));
         let new_key_limiter = NewKeyLimiter::new(&config.strangers);
-        let aggregator = Aggregator::new(data_dir.gradients(), Arc::clone(&metrics));
+        let aggregator =
+            Aggregator::new(data_dir.gradients(), Arc::clone(&metrics), data_dir.signer());
         Self(Arc::new(Inner {
             config,
             data_dir,

@@ -22,6 +22,7 @@ pub mod envelope;
 #[cfg(feature = "grpc")]
 pub mod forwarding;
 pub mod records;
+pub mod referee;
 pub mod results;
 #[cfg(feature = "signing")]
 pub mod witness;

@@ -17,8 +17,8 @@ mod tests;
 pub use messages::{Action, Event, LogEvent, TaskEnd};
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
-    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Rerun, ReturnChunks, Reveal,
+    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Dispute,
+    Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay, Rerun, ReturnChunks, Reveal,
     RowChallenge, Steps, Task, TaskPriority, Train, TrainingState,
 };
 
@@ -493,7 +493,7 @@ impl Agent {
             !running.has_slot()
                 && !matches!(
                     running.assignment.task,
-                    Task::Check(_) | Task::CheckAnswer(_) | Task::Rerun(_)
+                    Task::Check(_) | Task::CheckAnswer(_) | Task::Rerun(_) | Task::Dispute(_)
                 )
         };
         let concurrent = self.running.iter().filter(counts).count();

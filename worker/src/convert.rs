@@ -5,9 +5,9 @@
 //! from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Drill,
-    Open, PartialChunk, PublishArtifacts, Reduce, Replay, Report, Rerun, ReturnChunks, Reveal,
-    RowChallenge, Steps, Task, Train, TrainingState, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Check, CheckAnswer, Checkpoint, Deliver, Dispute,
+    Drill, Open, PartialChunk, PublishArtifacts, Reduce, Replay, Report, Rerun, ReturnChunks,
+    Reveal, RowChallenge, Steps, Task, Train, TrainingState, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -135,8 +135,10 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             task: wire.task,
             streamed: wire.streamed,
             decides: wire.decides,
+            tokens: wire.tokens,
             listing: wire.listing.as_ref().map(TryInto::try_into).transpose()?,
         }),
+        Wire::Dispute(dispute) => Task::Dispute(Box::new(dispute_task(*dispute)?)),
         Wire::Deliver(v1::DeliverTask { job, attempt, artifacts }) => Task::Deliver(Deliver {
             job: bytes("job", &job)?,
             attempt,
@@ -150,6 +152,23 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         }
     };
     Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task })
+}
+
+fn dispute_task(wire: v1::DisputeTask) -> Result<Dispute, BadAssignment> {
+    let case = wire.case.ok_or(BadAssignment::Field("case"))?;
+    let encoded = case.encode_to_vec();
+    let (id, v1::DisputeCase { job, spec, beacon, .. }) = (bytes("job", &case.job)?, case);
+    let training = spec.is_some().then(|| context(Some(v1::TrainingContext { job, spec, beacon })));
+    Ok(Dispute {
+        id: bytes("dispute", &wire.dispute)?,
+        job: id,
+        case: encoded,
+        training: training.transpose()?,
+        path: wire.path,
+        owner: bytes("owner", &wire.owner)?,
+        agreement: optional("agreement", &wire.agreement)?,
+        listing: wire.listing.as_ref().map(TryInto::try_into).transpose()?,
+    })
 }
 
 fn drill_task(wire: &v1::DrillTask) -> Result<Drill, BadAssignment> {

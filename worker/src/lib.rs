@@ -34,6 +34,7 @@ mod mailbox;
 mod mesh;
 mod metrics;
 mod ready;
+mod referee;
 mod run;
 mod sealer;
 mod self_test;
@@ -154,6 +155,7 @@ pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
         launcher::ssh::SSH_SUBCOMMAND => launcher::ssh::run_server(),
         launcher::ssh::SFTP_SUBCOMMAND => launcher::ssh::run_sftp_server(),
         launcher::HOLDER_SUBCOMMAND => return Some(launcher::run_holder()),
+        matrixai_proto::referee::REFEREE_SUBCOMMAND => return Some(Ok(referee::serve())),
         matrixai_container::HELPER_SUBCOMMAND => return Some(matrixai_container::run()),
         _ => return None,
     };
@@ -302,6 +304,7 @@ async fn run_worker(
     let arrays = Arc::new(ArrayEnv::new(containers, meshes));
     let env = Arc::new(RunnerEnv {
         trainings,
+        players: Arc::default(),
         tenants,
         workspace,
         leases: Leases::default(),
@@ -386,7 +389,7 @@ async fn run_worker(
         Declaration::new(static_capacity, Arc::clone(&clock), Arc::clone(&devices), &data);
     let mut status = StatusMonitor::start(data, config.rest);
     metrics_endpoint.joined(&env, cores, status.clone());
-    let (welcomed, mut welcomes) = watch::channel(false);
+    let (welcomed, mut welcomes) = watch::channel(v1::Welcome::default());
     let (tasks, meshes) = (env.workspace.running_tasks(), Arc::clone(&arrays.meshes));
     let streams = TaskStreams::new(tasks, meshes, coordinators.dialer().clone());
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
@@ -441,9 +444,11 @@ async fn run_worker(
                 // time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
                     let models_on_gpu = devices.gpu().is_some();
+                    let v1::Welcome { takes_features, takes_disputes: disputes, .. } =
+                        *welcomes.borrow();
                     let features =
-                        || v1::Features { models_on_gpu, ..arrays.containers.features() };
-                    declaration.set_features(welcomes.borrow().then(features));
+                        || v1::Features { models_on_gpu, disputes, ..arrays.containers.features() };
+                    declaration.set_features(takes_features.then(features));
                     handle
                         .mailbox
                         .send(agent::Event::Declared { report: declaration.for_status(now) })

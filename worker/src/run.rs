@@ -5,6 +5,7 @@
 
 mod array;
 mod blocks;
+mod dispute;
 mod drill;
 mod failure;
 mod job;
@@ -12,6 +13,7 @@ mod language;
 mod listings;
 mod models;
 mod observed;
+mod players;
 mod reduce;
 mod replay;
 mod rows;
@@ -23,6 +25,7 @@ pub(crate) use array::{
     container::ContainerHost,
     env::ArrayEnv,
     leases::Leases,
+    listed_files::merge as merge_listings,
     live_output::LiveOutput,
     records::Recorder,
     workspace::Workspace,
@@ -168,6 +171,7 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
         Task::Check(task) => language::steps::check(job, task).await,
         Task::CheckAnswer(task) => models::check::run(job, &arrays.models, task).await,
         Task::Rerun(task) => array::rerun::run(job, arrays, task).await,
+        Task::Dispute(task) => dispute::run(job, task).await,
         Task::Deliver(task) => language::steps::deliver(job, task).await,
         Task::PublishArtifacts(task) => {
             language::publish(job, task);
@@ -236,7 +240,11 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
         // A reduction, which combines a training round's deltas, has no lease and therefore no
         // attempt number.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
-        Task::RowChallenge(_) | Task::Deliver(_) | Task::CheckAnswer(_) | Task::Rerun(_) => {
+        Task::RowChallenge(_)
+        | Task::Deliver(_)
+        | Task::CheckAnswer(_)
+        | Task::Rerun(_)
+        | Task::Dispute(_) => {
             return TaskEnd::Failed { report: None, retry: true };
         }
         // Do not retry a block whose log entries are invalid.
@@ -306,6 +314,7 @@ pub(crate) fn immediate_report(
         | Task::CheckAnswer(_)
         | Task::Rerun(_)
         | Task::Deliver(_)
+        | Task::Dispute(_)
         | Task::Array(_) => {
             return None;
         }

@@ -94,7 +94,7 @@ pub(crate) struct Session<'a> {
     pub(crate) settings: crate::config::Session,
     /// Notified of each welcome message, with whether the coordinator accepts this machine's
     /// features.
-    pub(crate) welcomed: &'a watch::Sender<bool>,
+    pub(crate) welcomed: &'a watch::Sender<matrixai_proto::v1::Welcome>,
 }
 
 impl Session<'_> {
@@ -210,7 +210,7 @@ impl Session<'_> {
         self.outlet.set(Some(outgoing.clone()));
         tracing::info!(address = coordinator.address, machine = hex::encode(machine), "in session");
         self.mailbox.send(Event::Connected { ledger_ms: welcome.now_ms }).await;
-        self.welcomed.send_replace(welcome.takes_features);
+        self.welcomed.send_replace(welcome.clone());
         Ok((
             outgoing,
             incoming,

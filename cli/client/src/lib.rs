@@ -36,6 +36,7 @@ mod cache;
 pub mod catalog;
 mod client;
 pub mod convert;
+pub mod disputes;
 pub mod duration;
 pub mod embedding;
 mod error;

@@ -42,6 +42,9 @@ pub enum Readers {
     /// The artifact may be read only by the machines that run the jobs of this vault (an access
     /// control group).
     MachinesOf(Vault),
+    /// The artifact may be read like the inputs of the signer's job with this id. Only a cluster that
+    /// has disputes supports this.
+    Job([u8; 20]),
 }
 
 impl Readers {
@@ -65,7 +68,7 @@ impl Readers {
     /// Returns the vault in its wire form, which is empty for none.
     pub(crate) fn vault(self) -> Vec<u8> {
         match self {
-            Self::Everybody | Self::Unchanged => Vec::new(),
+            Self::Everybody | Self::Unchanged | Self::Job(_) => Vec::new(),
             Self::Vault(vault) | Self::MachinesOf(vault) => vault.to_vec(),
         }
     }
@@ -205,12 +208,14 @@ impl Uploader<'_> {
             client.seal(signer, envelope::ARTIFACT_PUT, payload).await.map_err(PutError::Local)?,
         );
         let renews = readers == Readers::Unchanged;
+        let made_for = if let Readers::Job(job) = readers { job.into() } else { Vec::new() };
         let header = v1::PutHeader {
             sha256: hash.to_vec(),
             size,
             offset,
             claim,
             renews,
+            made_for,
             ..Default::default()
         };
         let unreadable = |error| PutError::Local(Error::local("read the file to upload", error));

@@ -2,7 +2,7 @@
 //! (`docs/decisions/0056-metered-streams.md`).
 //!
 //! The buyer counts the tokens on the stream itself. A machine can bill no more than the allowance,
-//! so the headroom above that count is all that a dishonest or dead machine can cost.
+//! so the headroom above that count is all that a dishonest machine can cost.
 
 use crate::{
     budget::{self, Budget},
@@ -30,6 +30,8 @@ const HEADROOM_MIN: u64 = 1_024;
 const HEADROOM_TIME: Duration = Duration::from_secs(10);
 /// The headroom takes at most one of this many parts of the remaining budget.
 const BUDGET_PARTS: u128 = 8;
+/// The first version of the ledger's rules that accepts the buyer's count of delivered tokens.
+const RULES_WITH_DELIVERED: u32 = 6;
 /// The number of cancelled sequences whose output may still be on its way.
 const CANCELLED_MAX: usize = 4_096;
 
@@ -104,6 +106,7 @@ impl Allowance {
     /// Fails once the allowance is used up and cannot be raised.
     pub(crate) async fn maintain(&self, buyer: &Buyer) -> Result<Infallible> {
         let mut usage = self.usage.subscribe();
+        let counts_delivered = buyer.client.policy().await?.rules_version >= RULES_WITH_DELIVERED;
         // The count at the start of the period from which the headroom is taken.
         let (mut period, mut allowance, mut raise_after) = ((Instant::now(), 0), 0, 0);
         loop {
@@ -117,7 +120,12 @@ impl Allowance {
             }
             let raised = async {
                 let total = self.claim(used, headroom)?;
-                let command = v1::ReserveTokens { job: self.job.into(), meter, allowance: total };
+                let command = v1::ReserveTokens {
+                    job: self.job.into(),
+                    meter,
+                    allowance: total,
+                    delivered: counts_delivered.then_some(used),
+                };
                 buyer.client.submit_one(&buyer.signer, Kind::ReserveTokens(command)).await?;
                 Ok::<_, Error>(total)
             };

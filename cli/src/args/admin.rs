@@ -2,7 +2,7 @@
 
 use super::PowerPolicyArgs;
 use clap::{Args, Subcommand};
-use matrixai_client::sizes;
+use matrixai_client::{duration, sizes};
 
 /// Every subcommand that changes a setting creates a proposal. The proposal is executed once the
 /// number of approving administrators, including the proposer, reaches the cluster's threshold.
@@ -58,6 +58,12 @@ pub(crate) enum AdminCommand {
     Stake {
         /// Stake in MAI; 0 requires none.
         amount: String,
+    },
+    /// Set how long a party to a dispute may be offline without any loss.
+    Outage {
+        /// Duration, such as 30m or 2h, of at most 7 days. A new cluster allows one hour.
+        #[arg(value_name = "TIME", value_parser = duration::short_seconds)]
+        outage_s: u32,
     },
     /// Enable or disable signed log blocks, or change their reward and length.
     Blocks {

@@ -4,10 +4,10 @@
 use super::{
     AccountCommand as Account, AdminCommand as Admin, ArtifactCommand as Artifact,
     BlockCommand as Block, CatalogSubcommand as Catalog, ClusterCommand as Cluster,
-    CoordinatorArgs, CoordinatorCommand as Coordinator, DrillCommand as Drill, JobCommand as Job,
-    MachineCommand as Machine, MarketCommand as Market, OfferCommand as Offer,
-    OrderCommand as Order, PoolCommand as Pool, PowerCommand as Power, ProofCommand as Proof,
-    SnapshotCommand as Snapshot, Subcommands as S, WorkerCommand as Worker,
+    CoordinatorArgs, CoordinatorCommand as Coordinator, DisputeCommand as Dispute,
+    DrillCommand as Drill, JobCommand as Job, MachineCommand as Machine, MarketCommand as Market,
+    OfferCommand as Offer, OrderCommand as Order, PoolCommand as Pool, PowerCommand as Power,
+    ProofCommand as Proof, SnapshotCommand as Snapshot, Subcommands as S, WorkerCommand as Worker,
 };
 
 /// The requirements of a subcommand.
@@ -180,6 +180,8 @@ describe! {
         "proof make": S::Proof(Proof::Make { .. }) => CONNECTS,
         "proof show": S::Proof(Proof::Show { .. }) => OFFLINE,
         "proof verify": S::Proof(Proof::Verify { .. }) => OFFLINE,
+        "dispute": S::Dispute(Dispute::Open(_)) => SPENDS,
+        "dispute": S::Dispute(Dispute::List { .. } | Dispute::Show { .. }) => CONNECTS,
         "verify": S::Verify(_) => OFFLINE,
         "block": S::Block(
             Block::List { .. } | Block::Show { .. } | Block::Weights { .. } | Block::Receipt { .. }
@@ -216,7 +218,8 @@ describe! {
             Admin::List | Admin::Approve { .. } | Admin::Withdraw { .. } | Admin::Fee { .. }
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
-            | Admin::Stake { .. } | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
+            | Admin::Stake { .. }
+            | Admin::Outage { .. } | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. }
         ) => CONNECTS,
         "certs": S::Certs(_) => OFFLINE,

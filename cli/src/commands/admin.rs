@@ -8,6 +8,7 @@ use crate::{
 };
 use matrixai_client::{
     Client, Error, Result, Signer,
+    duration::format_exact,
     format::{count, short_id},
     ids::IdKind,
     money::{parse_mai, wire_mai},
@@ -86,6 +87,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
         AdminCommand::Stake { amount } => {
             let amount = parse_mai(&amount)?.to_string();
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
+        }
+        AdminCommand::Outage { outage_s } => {
+            propose(
+                context,
+                admin_action::Kind::SetDisputeOutage(v1::SetDisputeOutage { outage_s }),
+            )
+            .await
         }
         AdminCommand::Blocks { block_bp, block_epochs } => {
             propose(
@@ -220,6 +228,7 @@ async fn list(context: &CliContext) -> Result<()> {
         "auditors": ids(&policy.auditors), "fee_bp": policy.fee_bp, "minimum_balance": policy.minimum_balance,
         "on_disagreement": policy.on_disagreement,
         "stake": policy.stake,
+        "dispute_outage_s": policy.dispute_outage_s,
         "limits": limits_value(&policy.limits.unwrap_or_default()), "rules_version": policy.rules_version,
         "power": power::describe(policy.power.as_ref()),
         "nodes": policy.nodes.iter().map(node_value).collect::<Vec<_>>(),
@@ -233,7 +242,7 @@ async fn list(context: &CliContext) -> Result<()> {
         let mut text = format!(
             "{} of {} admins must approve; {} operators, {} auditors\nfee {} basis points, \
              minimum balance {} MAI, stake per machine {} MAI, rules version {}\nlimits: \
-             {}\npower: {}\n\n",
+             {}\npower: {}\noutage allowed in a dispute: {}\n\n",
             policy.admin_threshold,
             policy.admins.len(),
             policy.operators.len(),
@@ -244,6 +253,7 @@ async fn list(context: &CliContext) -> Result<()> {
             policy.rules_version,
             describe_limits(&limits),
             power::describe(policy.power.as_ref()),
+            format_exact(policy.dispute_outage_s.into()),
         );
         let nodes: Vec<Vec<String>> = policy
             .nodes
@@ -366,6 +376,9 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::SetPowerPolicy(c)) => format!("power {}", power::describe(c.policy.as_ref())),
         Some(Action::SetDisagreement(c)) => {
             format!("where results of a drilling unit differ: {}", c.policy)
+        }
+        Some(Action::SetDisputeOutage(c)) => {
+            format!("a party to a dispute may be offline for {}", format_exact(c.outage_s.into()))
         }
         Some(Action::SetStake(c)) => {
             format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))

@@ -1,6 +1,7 @@
 //! The `audit` subcommands: replaying the whole log locally ([`replay`]), and exporting it so that
 //! signatures, money and proofs can be checked with independent tools.
 
+mod dispute;
 pub(super) mod live;
 pub(super) mod replay;
 
@@ -21,6 +22,7 @@ pub(crate) async fn run(context: &CliContext, args: AuditArgs) -> Result<()> {
         Some(AuditCommand::Block(args)) => {
             return super::block::dispute::audit(context, &args).await;
         }
+        Some(AuditCommand::Dispute { dispute }) => return dispute::audit(context, &dispute).await,
         None if args.replay.from.is_some() => return replay::replay(context, args.replay).await,
         None => {
             return Err(Error::usage(

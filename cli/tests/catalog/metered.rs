@@ -72,7 +72,7 @@ fn a_server_pays_exactly_for_its_tokens_until_its_budget_or_the_sale_ends() {
 }
 
 #[test]
-fn a_lying_host_earns_no_royalty_and_a_dead_one_at_most_its_allowance() {
+fn a_lying_host_earns_no_royalty_and_a_dead_one_only_for_what_it_delivered() {
     let (mut cluster, author, customer, model) = selling();
     let here = serve(&author, "../model.gguf --here --name m");
     let server = serve(&customer, &format!("{model} --budget 50"));
@@ -88,9 +88,9 @@ fn a_lying_host_earns_no_royalty_and_a_dead_one_at_most_its_allowance() {
     let victim = worker_of(&cluster, &ask(&server, 0).1[0]);
     assert_eq!(streamed(&server, || cluster.workers[victim].kill()), streamed(&here, || ()));
     server.stop("-INT");
-    // The answer has 1,500 tokens, and the dead host had a headroom of 1,024.
+    // The answer has 1,500 tokens, and the dead host's headroom of 1,024 is not paid.
     let paid = royalties(&author) / TOKEN;
-    assert!((2_500..3_500).contains(&paid), "{paid}");
+    assert!((1_500..2_500).contains(&paid), "{paid}");
     cluster.assert_conserved();
 }
 

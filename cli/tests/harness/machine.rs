@@ -3,22 +3,26 @@
 
 use super::Cluster;
 use matrixai_proto::{
-    envelope::{ARTIFACT_PUT, COMMANDS, SESSION, Signer, random},
+    artifacts::Download,
+    envelope::{ARTIFACT_PUT, COMMANDS, READ, SESSION, Signer, random},
     v1::{
         AgreementStarted, Batch, Command, CommitUnit, CoordinatorMessage, Envelope, Hello, Pong,
-        PutClaim, PutHeader, PutRequest, RevealUnit, RoundReduced, SessionClaim, ShowRows,
-        TaskDone, WorkerMessage, agent_client::AgentClient, artifacts_client::ArtifactsClient,
-        assignment::Task, command::Kind, coordinator_message::Kind as Told, put_request::Part,
-        worker_message::Kind as Said,
+        PutClaim, PutHeader, PutRequest, ReadClaim, RevealUnit, RoundReduced, SessionClaim,
+        ShowRows, TaskDone, WorkerMessage, agent_client::AgentClient,
+        artifacts_client::ArtifactsClient, assignment::Task, command::Kind,
+        coordinator_message::Kind as Told, put_request::Part, worker_message::Kind as Said,
     },
 };
 use matrixai_protocol::sha256;
+use matrixai_referee::Input;
 use prost::Message as _;
 use std::{
     fs,
+    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 use tokio::{runtime::Runtime, sync::mpsc, task::AbortHandle};
+use tonic::transport::Endpoint;
 
 /// The false digest that the dishonest worker reports for every result.
 const FALSE_DIGEST: [u8; 32] = [7; 32];
@@ -26,8 +30,14 @@ pub const SALT: [u8; 32] = [8; 32];
 
 /// The behaviour of a scripted worker, which maps each assignment to a command, or to `None` for no
 /// response.
+/// In a dispute, every scripted worker plays with one bit changed.
 pub trait Behaviour: Send + Sync + 'static {
     fn respond(&self, machine: &Machine, task: Task) -> impl Future<Output = Option<Kind>> + Send;
+
+    /// Returns an input of a disputed computation that no coordinator stores.
+    fn own_input(&self, _: Input) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// A machine's key and the address of the coordinator that it connects to.
@@ -51,10 +61,10 @@ impl Machine {
     /// Runs a worker session in the background until the coordinator stops or the returned handle
     /// is aborted.
     pub fn serve(self, runtime: &Runtime, behaviour: impl Behaviour) -> AbortHandle {
-        runtime.spawn(async move { self.session(&behaviour).await }).abort_handle()
+        runtime.spawn(async move { self.session(Arc::new(behaviour)).await }).abort_handle()
     }
 
-    async fn session(&self, behaviour: &impl Behaviour) -> Option<()> {
+    async fn session(&self, behaviour: Arc<impl Behaviour>) -> Option<()> {
         let (outgoing, mut messages) = mpsc::channel::<WorkerMessage>(64);
         let claim = SessionClaim { version: "the test's own".to_owned(), holding: Vec::new() }
             .encode_to_vec();
@@ -80,7 +90,14 @@ impl Machine {
         };
         let answers = async {
             while let Some(task) = waiting.recv().await {
-                let Some(kind) = behaviour.respond(self, task).await else { continue };
+                let kind = match task {
+                    Task::Dispute(task) => {
+                        let behaviour = Arc::clone(&behaviour);
+                        Some(self.false_move(*task, move |input| behaviour.own_input(input)).await)
+                    }
+                    task => behaviour.respond(self, task).await,
+                };
+                let Some(kind) = kind else { continue };
                 send(Said::Envelope(self.seal(kind)))?;
             }
             Some(())
@@ -89,6 +106,23 @@ impl Machine {
             ended = listens => ended,
             ended = answers => ended,
         }
+    }
+
+    /// Returns another handle to the same machine.
+    pub fn duplicate(&self) -> Self {
+        let signer = Signer::from_seed(*self.signer.seed()).unwrap();
+        Self { signer, address: self.address.clone(), ..*self }
+    }
+
+    /// Downloads an artifact in a job's name.
+    pub async fn fetch(&self, job: &[u8], hash: &[u8]) -> Option<Vec<u8>> {
+        let claim = ReadClaim { subject: hash.into(), job: job.into() }.encode_to_vec();
+        let claim = self.signer.seal(self.cluster_id, READ, random().unwrap(), expires_ms(), claim);
+        let channel =
+            Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect_lazy();
+        let mut download = Download::new(hash, u64::MAX);
+        download.connect(channel, Some(claim)).await.ok()?;
+        download.read_to_end().await.ok()
     }
 
     /// Signs a command with the machine's key.
@@ -134,11 +168,16 @@ impl Machine {
             made_for: job,
             ..PutHeader::default()
         };
-        let parts =
-            [Part::Header(header), Part::Data(bytes)].map(|part| PutRequest { part: Some(part) });
+        let data = bytes.chunks(1 << 20).map(|chunk| Part::Data(chunk.into()));
+        let parts: Vec<_> = [Part::Header(header)]
+            .into_iter()
+            .chain(data)
+            .map(|part| PutRequest { part: Some(part) })
+            .collect();
         let mut client =
             ArtifactsClient::connect(format!("http://{}", self.address)).await.unwrap();
-        client.put(futures::stream::iter(parts)).await.unwrap();
+        // The last round of a dispute can end before this upload, which is then refused.
+        client.put(futures::stream::iter(parts)).await.ok();
         sha256
     }
 }
@@ -194,6 +233,7 @@ impl Behaviour for Liar {
             | Task::Check(_)
             | Task::CheckAnswer(_)
             | Task::Rerun(_)
+            | Task::Dispute(_)
             | Task::Deliver(_)
             | Task::Array(_)
             | Task::ReturnBlocks(_)

@@ -11,6 +11,7 @@ pub mod machine;
 pub mod namespaces;
 pub mod needs;
 pub mod person;
+pub mod player;
 mod process;
 pub mod trainings;
 pub mod tunnel;
@@ -151,6 +152,11 @@ impl Cluster {
     /// `dispute_s` seconds.
     pub fn bootstrap_with_dispute_period(dispute_s: &str) -> Self {
         Self::started().init_with(dispute_s, &[], str::to_owned)
+    }
+
+    /// Works like [`Cluster::bootstrap_without_measuring`], but earnings stay locked for an hour.
+    pub fn bootstrap_with_locked_pay() -> Self {
+        Self::started().init_with("3600", &["--no-measuring"], str::to_owned)
     }
 
     fn started() -> Self {

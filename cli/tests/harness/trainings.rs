@@ -30,6 +30,15 @@ impl Trainings {
     /// Submits a training job that accepts any machine, after `change` has adjusted the
     /// specification and the order.
     pub fn submit(&self, change: impl FnOnce(&mut TrainingSpec, &mut OrderTerms)) -> Vec<u8> {
+        self.submit_with_verifiers("", change)
+    }
+
+    /// Works like [`Trainings::submit`], with a query that selects the verifiers.
+    pub fn submit_with_verifiers(
+        &self,
+        query: &str,
+        change: impl FnOnce(&mut TrainingSpec, &mut OrderTerms),
+    ) -> Vec<u8> {
         let mut spec = TrainingSpec {
             dataset: self.dataset.clone(),
             dataset_bytes: self.dataset_bytes,
@@ -56,7 +65,7 @@ impl Trainings {
         change(&mut spec, &mut order);
         let job = SubmitTraining {
             name: "a moment".into(),
-            verifier_query: String::new(),
+            verifier_query: query.to_owned(),
             spec: Some(spec),
             order: Some(order),
             vault: Vec::new(),

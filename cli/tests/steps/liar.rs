@@ -1,5 +1,5 @@
 //! A scripted member that follows every step and reports every checkpoint correctly, but saves its
-//! work by sending shares of zeros.
+//! work by sending shares of zeros, and can contradict the shares of others.
 
 use crate::harness::{
     client::submit_to_any,
@@ -14,8 +14,7 @@ use matrixai_language::{
     transformer::Transformer,
 };
 use matrixai_proto::{
-    artifacts::Download,
-    envelope::{GRADIENTS, Signer, random},
+    envelope::{GRADIENTS, random},
     v1::{
         self, aggregator_message::Kind as Received, assignment::Task, command::Kind,
         gradients_client::GradientsClient, member_message::Kind as Sent,
@@ -24,21 +23,31 @@ use matrixai_proto::{
 use matrixai_protocol::{
     ids::machine_id,
     sha256,
-    steps::{ShareRecord, StepRecord, contributions, record_hash},
+    steps::{ShareOpening, ShareRecord, StepRecord, contributions, record_hash},
 };
+use matrixai_referee::Input;
 use matrixai_training::Context;
 use prost::Message as _;
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 use tokio::sync::mpsc;
-use tonic::{Streaming, transport::Endpoint};
+use tonic::Streaming;
 
-pub(super) struct FalseShares {
+/// The record and the total of each step so far.
+type Steps = Arc<Mutex<Vec<(StepRecord, Vec<i32>)>>>;
+
+pub(crate) struct FalseShares {
     coordinators: Vec<String>,
+    /// Whether the member contradicts the shares that it checks, instead of failing the checks.
+    slanders: bool,
+    steps: Steps,
 }
 
 impl FalseShares {
-    pub(super) const fn new(coordinators: Vec<String>) -> Self {
-        Self { coordinators }
+    pub(crate) fn new(coordinators: Vec<String>, slanders: bool) -> Self {
+        Self { coordinators, slanders, steps: Arc::default() }
     }
 }
 
@@ -46,10 +55,26 @@ impl Behaviour for FalseShares {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         match task {
             Task::Steps(task) => {
-                let signer = Signer::from_seed(*machine.signer.seed()).unwrap();
-                let machine = Machine { signer, address: machine.address.clone(), ..*machine };
-                tokio::spawn(follow(machine, self.coordinators.clone(), task));
+                tokio::spawn(follow(
+                    machine.duplicate(),
+                    self.coordinators.clone(),
+                    task,
+                    Arc::clone(&self.steps),
+                ));
                 None
+            }
+            // The job has at most 16 steps, so that one of them is checked.
+            Task::Check(v1::CheckTask { job, attempt, round, .. }) if self.slanders => {
+                let opening =
+                    ShareOpening { claim: [1; 32], traces: vec![[2; 32]], path: Vec::new() };
+                let openings = vec![(&opening).into()];
+                Some(Kind::SharesChecked(v1::SharesChecked {
+                    job,
+                    attempt,
+                    round,
+                    openings,
+                    ..Default::default()
+                }))
             }
             Task::Check(v1::CheckTask { job, attempt, .. }) => {
                 let reason = "internal".to_owned();
@@ -63,7 +88,28 @@ impl Behaviour for FalseShares {
             _ => None,
         }
     }
+
+    /// Supplies the steps of a job's first segment.
+    fn own_input(&self, input: Input) -> Option<Vec<u8>> {
+        let steps = self.steps.lock().unwrap();
+        match input {
+            Input::File(_) => None,
+            Input::Records => {
+                let records = steps
+                    .iter()
+                    .take(SEGMENT_STEPS)
+                    .map(|(of, _)| v1::CompletedStep::from(of).encode_to_vec());
+                Some(v1::StepRecords { records: records.collect() }.encode_to_vec())
+            }
+            Input::Total(step) => {
+                Some(steps.get(step as usize)?.1.iter().flat_map(|of| of.to_le_bytes()).collect())
+            }
+        }
+    }
 }
+
+/// The number of steps in a full segment of the tests' jobs.
+const SEGMENT_STEPS: usize = 32;
 
 type Exchange = (mpsc::UnboundedSender<v1::MemberMessage>, Streaming<v1::AggregatorMessage>);
 
@@ -92,7 +138,12 @@ async fn attach(machine: &Machine, coordinators: &[String], job: &[u8], attempt:
 }
 
 /// Follows a job from its first step until the aggregator ends the stream.
-async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask) -> Option<()> {
+async fn follow(
+    machine: Machine,
+    coordinators: Vec<String>,
+    task: v1::StepsTask,
+    seen: Steps,
+) -> Option<()> {
     let wire = task.context?;
     let context = Context {
         spec: wire.spec?.try_into().unwrap(),
@@ -100,12 +151,8 @@ async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask
         beacon: wire.beacon.try_into().unwrap(),
     };
     let spec = &context.spec;
-    let channel =
-        Endpoint::from_shared(format!("http://{}", machine.address)).unwrap().connect_lazy();
-    let mut download = Download::new(&spec.dataset, spec.dataset_bytes);
-    download.connect(channel, None).await.unwrap();
-    let tokens =
-        TokenDataset::parse(&download.read_to_end().await.unwrap(), spec.language()?).unwrap();
+    let data = machine.fetch(&wire.job, &spec.dataset).await?;
+    let tokens = TokenDataset::parse(&data, spec.language()?).unwrap();
     let run = TrainingRun::new(&context, &tokens);
     let mut model = Transformer::new(run.language, &[], None, &run.weights_seed(), 1).unwrap();
     let lengths = |step: u32| -> Vec<u32> {
@@ -128,6 +175,7 @@ async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask
             contributions: work.iter().map(Into::into).collect(),
             endorses: true,
             cpu_us: 0,
+            signature: None,
         }))
     };
 
@@ -171,6 +219,7 @@ async fn follow(machine: Machine, coordinators: Vec<String>, task: v1::StepsTask
             Received::Completed(step) => records.push(StepRecord::try_from(step).unwrap()),
             Received::Block(v1::GradientBlock { step, data, .. }) => {
                 codec.decode(&data, u32::MAX, &mut total).unwrap();
+                seen.lock().unwrap().push((records.last()?.clone(), total.clone()));
                 steps::apply(&run, &mut model, step, &mut total, &mut Unthrottled).unwrap();
                 let round = (step + 1).div_ceil(spec.steps_per_round);
                 if step + 1 == spec.steps_before(round) {

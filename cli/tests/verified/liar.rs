@@ -8,7 +8,7 @@ use prost::Message as _;
 use std::sync::OnceLock;
 
 /// A worker whose reports are well formed, so that only a rerun can expose it.
-pub(super) struct FalseResults {
+pub(crate) struct FalseResults {
     machine: Vec<u8>,
     /// The true record of each task.
     records: Vec<TaskRecord>,
@@ -19,7 +19,7 @@ pub(super) struct FalseResults {
 
 impl FalseResults {
     /// Prepares for a job that runs `module` as `p.wasm`, with the task's index as its argument.
-    pub(super) fn new(
+    pub(crate) fn new(
         machine: &str,
         module: &[u8],
         tasks: u64,
@@ -43,6 +43,12 @@ impl FalseResults {
             falsify,
             first_job: OnceLock::new(),
         }
+    }
+
+    /// Makes the worker lie in its first job too, and in its reruns.
+    pub(crate) fn always(mut self) -> Self {
+        self.records.iter_mut().for_each(std::mem::replace(&mut self.falsify, |_| ()));
+        self
     }
 
     fn true_records(&self, lease: &v1::ArrayTask) -> v1::TaskRecords {

@@ -348,6 +348,7 @@ impl Actor for SessionActor {
             now_ms: self.shared.ledger_ms(&state),
             silence_ms: millis(self.silence_timeout),
             takes_features: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
+            takes_disputes: !state.is_former(),
         };
         self.send(Down::Welcome(welcome), ctx);
         self.shared.live().connected(self.machine, &self.down);

@@ -12,8 +12,8 @@ use futures::{StreamExt as _, stream::BoxStream};
 use matrixai_gradients::dealing::{Deal, ReadyReport};
 use matrixai_proto::v1::{
     AggregatorMessage, Attach, Attached, CompletedStep, ExampleDeal, ExampleStarted, GradientBlock,
-    MemberMessage, RestoreSteps, ShareEnd, StepReady, aggregator_message::Kind as Outgoing,
-    member_message::Kind as Incoming,
+    MemberMessage, RestoreSteps, ShareEnd, StepReady, StepSignature,
+    aggregator_message::Kind as Outgoing, member_message::Kind as Incoming,
 };
 use matrixai_protocol::steps::{ShareRecord, StepRecord};
 use matrixai_state::ids::MachineId;
@@ -83,7 +83,7 @@ struct Reader {
     /// The share that is arriving, and its generation.
     share: Option<(u32, Assembly)>,
     /// The step that is being restored.
-    restoring: Option<(StepRecord, Assembly)>,
+    restoring: Option<(StepRecord, Option<StepSignature>, Assembly)>,
     restored_spill: Arc<SpillFile>,
 }
 
@@ -197,7 +197,9 @@ impl Connection {
     }
 
     async fn send_step(&self, summed: &SummedStep, outbound: &Outbound) -> Result<(), Status> {
-        send(outbound, Outgoing::Completed((&summed.record).into())).await?;
+        let completed =
+            CompletedStep { signature: summed.signature.clone(), ..(&summed.record).into() };
+        send(outbound, Outgoing::Completed(completed)).await?;
         for (index, block) in summed.total.iter().enumerate() {
             let data = if let Some(data) = block.cached() {
                 data
@@ -254,15 +256,15 @@ impl Reader {
     async fn add_block(&mut self, block: GradientBlock) -> Result<Option<Report>, Status> {
         let (workspace, bytes) = (&self.connection.workspace, block.data.len());
         workspace.metrics.gradient_received_bytes.inc_by(bytes as u64);
-        if let Some((record, mut total)) = self.restoring.take() {
+        if let Some((record, signature, mut total)) = self.restoring.take() {
             total.add(workspace, block).await?;
             self.connection.report(Report::Restoring(bytes)).await?;
             if !total.is_complete() {
-                self.restoring = Some((record, total));
+                self.restoring = Some((record, signature, total));
                 return Ok(None);
             }
             let total = total.finish(workspace, workspace.batch as usize, &record.total)?;
-            return Ok(Some(Report::Restored(SummedStep { record, total })));
+            return Ok(Some(Report::Restored(SummedStep { record, total, signature })));
         }
         let generation = block.generation;
         if !self.connection.is_current(block.step, generation) {
@@ -293,14 +295,16 @@ impl Reader {
         Ok(Some(Report::Share { generation, record, sum }))
     }
 
-    fn begin_restored(&mut self, record: CompletedStep) -> Result<(), Status> {
+    fn begin_restored(&mut self, mut record: CompletedStep) -> Result<(), Status> {
+        let signature = record.signature.take();
         let workspace = &self.connection.workspace;
         if self.connection.control.borrow().restore.is_none() || self.restoring.is_some() {
             return Err(Status::invalid_argument("the aggregator does not expect a step's record"));
         }
         let record = StepRecord::try_from(record).ok().filter(|of| of.is_valid(workspace.batch));
         let record = record.ok_or_else(|| Status::invalid_argument("the record is malformed"))?;
-        self.restoring = Some((record, Assembly::new(workspace, Arc::clone(&self.restored_spill))));
+        self.restoring =
+            Some((record, signature, Assembly::new(workspace, Arc::clone(&self.restored_spill))));
         Ok(())
     }
 }

@@ -13,8 +13,15 @@ use super::{
 };
 use futures::future::{BoxFuture, OptionFuture};
 use matrixai_gradients::dealing::{BatchProfile, Dealer};
-use matrixai_proto::v1::{Attach, TrainingProgress};
-use matrixai_protocol::steps::{ShareRecord, StepRecord, UNVERIFIED_SEGMENTS_MAX};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{Attach, StepSignature, TrainingProgress},
+};
+use matrixai_protocol::{
+    Hash,
+    blocks::is_signed,
+    steps::{ShareRecord, StepRecord, UNVERIFIED_SEGMENTS_MAX, statement},
+};
 use matrixai_state::{
     ids::{JobId, MachineId},
     steps::StepJob,
@@ -68,6 +75,7 @@ struct Link {
 /// The state of one epoch. Dropping it ends all streams.
 struct Epoch {
     id: JobId,
+    signer: Arc<Signer>,
     job: StepJob,
     workspace: Arc<Workspace>,
     origin: Instant,
@@ -93,7 +101,7 @@ struct Epoch {
 
 /// Aggregates a job until its view becomes `None`.
 pub(super) async fn run(
-    id: JobId,
+    (id, signer): (JobId, Arc<Signer>),
     workspace: Arc<Workspace>,
     mut views: watch::Receiver<Option<(u64, StepJob)>>,
     mut requests: mpsc::Receiver<Request>,
@@ -103,7 +111,7 @@ pub(super) async fn run(
     loop {
         let Some((_, job)) = views.borrow_and_update().clone() else { return };
         let (sender, mut reports) = mpsc::channel(REPORTS_MAX);
-        let mut epoch = Epoch::new(id, job, Arc::clone(&workspace), sender);
+        let mut epoch = Epoch::new((id, Arc::clone(&signer)), job, Arc::clone(&workspace), sender);
         loop {
             tokio::select! {
                 // A member is authenticated against the newest view, so views take precedence.
@@ -139,7 +147,7 @@ pub(super) async fn run(
 
 impl Epoch {
     fn new(
-        id: JobId,
+        (id, signer): (JobId, Arc<Signer>),
         job: StepJob,
         workspace: Arc<Workspace>,
         reports: mpsc::Sender<(u64, Report)>,
@@ -150,6 +158,7 @@ impl Epoch {
         let (batch, ops_per_token) = (job.spec.batch, ops as f64 / f64::from(mean_tokens));
         let mut epoch = Self {
             id,
+            signer,
             origin: Instant::now(),
             phase: Phase::Gathering { until_ms: None },
             asked: Vec::new(),
@@ -287,10 +296,15 @@ impl Epoch {
             Report::Restored(summed) => {
                 let is_asked =
                     matches!(self.phase, Phase::Restoring { source, .. } if source == machine);
-                if is_asked && summed.record.step == self.step() {
-                    self.publish(summed);
-                } else {
+                if !is_asked || summed.record.step != self.step() {
                     self.close(machine, Status::invalid_argument("the step was not asked for"));
+                } else if self.job.is_signed && !self.is_signed(&summed) {
+                    self.close(
+                        machine,
+                        Status::invalid_argument("no aggregator has signed the step"),
+                    );
+                } else {
+                    self.publish(summed);
                 }
             }
             Report::Closed => self.close(machine, superseded()),
@@ -370,9 +384,11 @@ impl Epoch {
         let (workspace, spill) = (Arc::clone(&self.workspace), Arc::clone(&self.spill));
         self.summing = Some(Box::pin(async move {
             match workspace.sum(&sums, &spill).await {
-                Ok((total, hash)) => {
-                    Some(SummedStep { record: StepRecord { step, shares, total: hash }, total })
-                }
+                Ok((total, hash)) => Some(SummedStep {
+                    record: StepRecord { step, shares, total: hash },
+                    total,
+                    signature: None,
+                }),
                 Err(error) => {
                     tracing::warn!(%job, step, %error, "could not sum a step, so it is repeated");
                     sleep(RETRY_DELAY).await;
@@ -384,13 +400,28 @@ impl Epoch {
 
     fn summed(&mut self, summed: Option<SummedStep>) {
         let now_ms = self.now_ms();
-        if let Some(summed) = summed {
+        if let Some(mut summed) = summed {
+            let signature = self.signer.sign_raw(&self.statement(&summed.record)).into();
+            summed.signature = Some(StepSignature { node: self.job.aggregator, signature });
             self.figures.ms = now_ms - self.began_ms.replace(now_ms).unwrap_or(now_ms);
             self.workspace.metrics.aggregated_steps.inc();
             self.publish(summed);
         }
         (self.summing, self.figures) = (None, StepFigures::default());
         self.dealer.begin(self.step(), now_ms);
+    }
+
+    /// Returns the hash that is signed for the next step.
+    fn statement(&self, next: &StepRecord) -> Hash {
+        let records = self.steps.borrow().segment_hash(&self.job.spec, next);
+        statement(&self.job.cluster_id, &self.id.0, self.job.epoch, &records)
+    }
+
+    /// Returns whether a coordinator has signed a restored step as the successor of the retained ones.
+    fn is_signed(&self, restored: &SummedStep) -> bool {
+        let Some(StepSignature { node, signature }) = &restored.signature else { return false };
+        let key = self.job.signers.iter().find(|(signer, _)| signer == node).map(|(_, key)| key);
+        key.is_some_and(|key| is_signed(key, &self.statement(&restored.record), signature))
     }
 
     /// Makes a completed step available to all streams, and moves the one before it to disk.

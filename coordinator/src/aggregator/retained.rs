@@ -2,7 +2,12 @@
 //! position, so a slow member or a joiner delays nobody.
 
 use super::gradient::{CodedGradient, coded_bytes};
-use matrixai_protocol::{Hash, spec::TrainingSpec, steps::StepRecord};
+use matrixai_proto::v1::StepSignature;
+use matrixai_protocol::{
+    Hash,
+    spec::TrainingSpec,
+    steps::{StepRecord, record_hash},
+};
 use std::{collections::VecDeque, sync::Arc};
 
 /// A checkpoint is verified as soon as a majority has reached it. The segment before it is kept for
@@ -16,6 +21,8 @@ const VERIFIED_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct SummedStep {
     pub(super) record: StepRecord,
     pub(super) total: CodedGradient,
+    /// The signature of the aggregator that summed the step. An older member restores none.
+    pub(super) signature: Option<StepSignature>,
 }
 
 /// A run of consecutive completed steps.
@@ -43,6 +50,15 @@ impl RetainedSteps {
 
     pub(super) fn get(&self, step: u32) -> Option<Arc<SummedStep>> {
         self.steps.get(step.checked_sub(self.first)? as usize).cloned()
+    }
+
+    /// Returns the hash of a segment's records up to `next`, which is the first incomplete step.
+    pub(super) fn segment_hash(&self, spec: &TrainingSpec, next: &StepRecord) -> Hash {
+        let earlier = (next.step - next.step % spec.steps_per_round..next.step)
+            .filter_map(|step| self.get(step));
+        record_hash(
+            &earlier.map(|step| step.record.clone()).chain([next.clone()]).collect::<Vec<_>>(),
+        )
     }
 
     pub(super) fn push(&mut self, step: SummedStep) {

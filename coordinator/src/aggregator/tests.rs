@@ -18,6 +18,7 @@ use std::{collections::BTreeSet, time::Duration};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::Code;
 
+const CLUSTER: [u8; 32] = [3; 32];
 const JOB: JobId = JobId([9; 20]);
 const BATCH: u32 = 6;
 const ALL: [u32; BATCH as usize] = [0, 1, 2, 3, 4, 5];
@@ -106,9 +107,18 @@ impl Fixture {
             speed: speed * 1_000_000,
         };
         let members = (0..).zip(speeds).map(member).collect();
-        let job = StepJob { spec: spec(), epoch: 0, aggregator: 1, verified: 0, members };
+        let job = StepJob {
+            spec: spec(),
+            epoch: 0,
+            aggregator: 1,
+            verified: 0,
+            members,
+            cluster_id: CLUSTER,
+            signers: vec![(1, signer(1).public_key()), (2, signer(2).public_key())],
+            is_signed: false,
+        };
         let directory = tempfile::tempdir().unwrap();
-        let aggregator = Aggregator::new(directory.path().join("spill"), Arc::default());
+        let aggregator = Aggregator::new(directory.path().join("spill"), Arc::default(), signer(1));
         let (handle, _) = aggregator.open(JOB, 0, job.clone()).unwrap();
         Self { aggregator, handle, job, index: 0, _directory: directory }
     }
@@ -229,6 +239,42 @@ impl FakeMember {
         self.send(Kind::Restored(record.into()));
         blocks(record.step, 0, total).into_iter().for_each(|block| self.send(Kind::Block(block)));
     }
+}
+
+fn signer(node: u8) -> matrixai_proto::envelope::Signer {
+    matrixai_proto::envelope::Signer::from_seed([node; 32]).unwrap()
+}
+
+#[tokio::test]
+async fn a_new_aggregator_restores_no_step_that_a_coordinator_has_not_signed() {
+    use matrixai_proto::v1::{CompletedStep, StepSignature};
+    use matrixai_protocol::steps::{record_hash, statement};
+    let mut fixture = Fixture::new(&[1, 0, 0, 0, 0]);
+    fixture.change(|job| job.is_signed = true);
+    let mut behind = fixture.attach(0, 0, &[]).await;
+    let record = behind.own_step(0);
+    let signed = |key: u8, epoch: u32| {
+        let statement =
+            statement(&CLUSTER, &JOB.0, epoch, &record_hash(std::slice::from_ref(&record)));
+        Some(StepSignature { node: 2, signature: signer(key).sign_raw(&statement).into() })
+    };
+    // The member that is furthest ahead is asked first.
+    let offers = [(4, None), (3, signed(9, 0)), (2, signed(2, 1)), (1, signed(2, 0))];
+    let mut sources = Vec::new();
+    for (number, _) in &offers {
+        sources.push(fixture.attach(*number, (*number).into(), &record.hash()).await);
+    }
+    for (source, (number, signature)) in sources.iter_mut().zip(offers) {
+        assert_eq!(source.next().await.unwrap(), Reply::Restore(RestoreSteps { first: 0 }));
+        source.send(Kind::Restored(CompletedStep { signature, ..(&record).into() }));
+        blocks(0, 0, &gradient(0, &ALL))
+            .into_iter()
+            .for_each(|block| source.send(Kind::Block(block)));
+        if number > 1 {
+            assert_eq!(source.end().await, Code::InvalidArgument, "member {number}");
+        }
+    }
+    assert_eq!(behind.take_step(0).await, record);
 }
 
 #[tokio::test]

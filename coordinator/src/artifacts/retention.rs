@@ -19,6 +19,7 @@ use matrixai_state::{
     State,
     admin::Action,
     arrays::ArrayRow,
+    disputes::DisputeStage,
     drilling::CampaignRow,
     jobs::{JobRow, Vote},
 };
@@ -78,6 +79,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
                 let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
                 arrays.for_each(|row| exclude_array_job(&state, row, before_ms, old));
                 exclude_programs(&state, before_ms, old);
+                exclude_evidence(&state, before_ms, old);
             };
             match shared.artifacts().prune(before_ms, named).await {
                 Ok(0) => {}
@@ -257,6 +259,16 @@ fn exclude_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
     });
     for program in drawn.chain(proposed) {
         from.remove(&program);
+    }
+}
+
+/// Removes the evidence of disputes from the deletion set, unless they ended before `before_ms`.
+fn exclude_evidence(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
+    let kept = state
+        .disputes()
+        .filter(|row| row.stage != DisputeStage::Closed || row.decided_ms >= before_ms);
+    for evidence in kept.flat_map(|row| &row.rounds).flat_map(|round| round.moves).flatten() {
+        from.remove(&evidence);
     }
 }
 

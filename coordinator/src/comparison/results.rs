@@ -1,7 +1,10 @@
 //! Reads and validates the results that machines have stored for one task, and compares them.
 
 use super::tolerance::are_close;
-use crate::artifacts::{ArtifactError, ArtifactStore};
+use crate::{
+    artifacts::{ArtifactError, ArtifactStore},
+    findings::Unavailable,
+};
 use matrixai_proto::{
     records,
     results::{ResultPart, TaskResult, reported_records},
@@ -18,16 +21,6 @@ use tokio::task::spawn_blocking;
 const RECORDS_BYTES_MAX: u64 = 128 << 20;
 /// The size in bytes above which an output must be identical, whatever the tolerance.
 const TOLERANT_BYTES_MAX: u64 = 64 << 20;
-
-/// A failure of the coordinators, which says nothing about any machine.
-#[derive(Debug)]
-pub(super) struct Unavailable(pub(super) String);
-
-impl<E: std::error::Error> From<E> for Unavailable {
-    fn from(error: E) -> Self {
-        Self(error.to_string())
-    }
-}
 
 /// A reader of the results of one task. Its methods return `None` for results that are at fault.
 pub(super) struct ResultReader<'a> {
@@ -118,11 +111,7 @@ impl ResultReader<'_> {
             opened => drop(opened?),
         }
         let scope = self.state.upload_scope(self.job, machine);
-        let is_readable = || self.artifacts.audiences().allows(&hash, |of| Some(*of) == scope);
-        if !is_readable() {
-            self.artifacts.sync_audiences(hash).await?;
-        }
-        Ok(is_readable())
+        Ok(self.artifacts.is_readable(hash, |of| Some(*of) == scope).await?)
     }
 
     /// Returns the whole contents of an output, unless it is too large or contradicts its record.

@@ -27,7 +27,8 @@ use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::{
     Signer, State,
     custody::{AccessScope, Contents},
-    ids::{AccountId, JobId, Key},
+    disputes::Player,
+    ids::{AccountId, DisputeId, JobId, Key},
 };
 use matrixai_transport::Caller;
 use std::{cell::Cell, pin::Pin, time::Duration};
@@ -313,7 +314,23 @@ fn may_store(
 ) -> Option<Uploader> {
     let key = Key::try_from(claim.key.as_slice()).ok()?;
     let signer = state.key_role(&key)?;
+    if let Signer::Machine(machine, _) = signer
+        && let Some(dispute) =
+            header.made_for.as_slice().try_into().ok().and_then(|id| state.dispute(DisputeId(id)))
+    {
+        // A full quota must not cost a party its dispute.
+        let audience = state.evidence_scope(dispute.job).map_or(Audience::Everybody, Audience::Of);
+        let is_turn =
+            dispute.side_of(Player::Machine(machine)).is_some_and(|side| dispute.is_turn(side));
+        return is_turn.then_some(Uploader { account: None, bytes_max: 0, signer, audience });
+    }
     let scope = match signer {
+        // The owner of a training job does not know the job's vault, which its evidence needs.
+        Signer::Account(owner) if !header.made_for.is_empty() => {
+            let job = JobId(header.made_for.as_slice().try_into().ok()?);
+            state.owner_of(job).filter(|of| *of == owner)?;
+            state.output_scope(job).map(|of| AccessScope { contents: Contents::Given, ..of })
+        }
         Signer::Account(owner) => {
             let contents = if claimed.secret { Contents::Secret } else { Contents::Given };
             claimed.vault.as_slice().try_into().ok().map(|vault| AccessScope {

@@ -6,6 +6,7 @@ use matrixai_state::{
     Assignment, Task,
     assignments::{BlockTask, MemberTask, Reduction, TrainingContext},
 };
+use prost::Message as _;
 
 /// Converts an assignment to the message that a worker receives, sent at ledger time `now_ms`.
 pub fn wire(Assignment { key, deadline_ms, task }: Assignment, now_ms: u64) -> v1::Assignment {
@@ -154,6 +155,16 @@ fn wire_task(task: Task) -> Wire {
             Wire::Write(v1::WriteTask { header: Some((&*header).into()) })
         }
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
+        Task::Dispute { dispute, case, path, owner, agreement, listing } => {
+            Wire::Dispute(Box::new(v1::DisputeTask {
+                dispute: dispute.0.into(),
+                case: v1::DisputeCase::decode(case.as_slice()).ok(),
+                path,
+                owner: owner.0.into(),
+                agreement: agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
+                listing: listing.map(Into::into),
+            }))
+        }
         Task::Member(task) => member_task(task),
         Task::Rerun { check, attempt, task } => {
             let task = if let Wire::Array(task) = wire_task(*task) { Some(task) } else { None };
@@ -171,7 +182,9 @@ fn wire_task(task: Task) -> Wire {
             streamed,
             decides,
             listing,
+            tokens,
         } => Wire::CheckAnswer(v1::CheckAnswerTask {
+            tokens,
             listing: listing.map(Into::into),
             job: job.0.to_vec(),
             owner: owner.0.to_vec(),

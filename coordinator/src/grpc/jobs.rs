@@ -11,9 +11,10 @@ use super::{
 use crate::shared::Shared;
 use matrixai_proto::envelope::INFERENCE_ATTESTATION;
 use matrixai_proto::v1::{
-    Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply,
-    ListJobsRequest, ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply,
-    PlanArraysRequest, TaskRecord, TrainingProgress, jobs_client::JobsClient, jobs_server::Jobs,
+    Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListDisputesReply,
+    ListDisputesRequest, ListJobsReply, ListJobsRequest, ListReportsReply, ListReportsRequest,
+    LookAtTaskRequest, PlanArraysReply, PlanArraysRequest, TaskRecord, TrainingProgress,
+    jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -85,6 +86,16 @@ impl Jobs for JobsService {
             return Err(Status::failed_precondition("the job is open, or has open checks"));
         }
         attestation::sign(&self.shared, INFERENCE_ATTESTATION, &record).map(Response::new)
+    }
+
+    async fn list_disputes(
+        &self,
+        request: Request<ListDisputesRequest>,
+    ) -> Result<Response<ListDisputesReply>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        query_blocking(state, move |state| convert::dispute_list(state, request.get_ref()))
+            .await?
+            .map(Response::new)
     }
 
     async fn list_reports(

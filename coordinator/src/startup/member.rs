@@ -5,10 +5,12 @@ use crate::{
     actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
     archive::{Archive, ArchiveHead, archiver::Archiver, fetch::ArchiveFetcher},
     artifacts::retention,
-    clock, comparison, config,
+    clock, config,
     core::{Core, CoreConfig, PeerAddress},
     directory::{self, Directory},
     files::OsFiles,
+    findings,
+    hearings::Hearing,
     memory,
     quorum::{NodeView, Peer},
     referee::Referee,
@@ -23,6 +25,7 @@ use crate::{
 };
 use matrixai_consensus::{EngineStore, LogStore as _, Node, NodeConfig, Start};
 use matrixai_proto::envelope;
+use matrixai_state::arrays::Comparison;
 use matrixai_state::{State, rules};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -154,7 +157,8 @@ pub(super) fn start_member(
         segments_kept,
     };
     tokio::spawn(fetcher.run(shared.clone()));
-    tokio::spawn(comparison::run(shared.clone()));
+    tokio::spawn(findings::run::<Comparison>(shared.clone()));
+    tokio::spawn(findings::run::<Hearing>(shared.clone()));
     tokio::spawn(retention::run(shared.clone(), shared.config().artifacts.keep_days));
     tracing::info!(
         node,

@@ -205,8 +205,11 @@ impl ActivityMetrics {
     fn record_replays(&self, state: &State, job: JobId) {
         for row in state.replays_of(job) {
             match row.state {
-                ReplayState::Waiting | ReplayState::Replayed => {}
-                ReplayState::Equal | ReplayState::Unequal | ReplayState::Unopened => {
+                ReplayState::Waiting | ReplayState::Replayed | ReplayState::Disputed => {}
+                ReplayState::Unchecked
+                | ReplayState::Equal
+                | ReplayState::Unequal
+                | ReplayState::Unopened => {
                     self.replays.with_label_values(&[row.state.as_str()]).inc();
                 }
             }

@@ -17,6 +17,16 @@ pub struct Fault {
     pub bit: u64,
 }
 
+/// A step that the referee decides by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leaf {
+    /// The position of the step, as in [`Fault::path`].
+    pub path: Vec<u32>,
+    /// The size of a unit's inputs in bytes, and an estimate of its operations. Both are 0 for a splice.
+    pub input_bytes: usize,
+    pub ops: u64,
+}
+
 /// The state of a player during one computation.
 pub(crate) struct Direct<'a> {
     pub(crate) host: Host<'a>,
@@ -26,8 +36,8 @@ pub(crate) struct Direct<'a> {
     pub(crate) fault: Option<&'a Fault>,
     /// The path of the next step.
     pub(crate) path: Vec<u32>,
-    /// If present, collects the paths of all units and splices, and disables shortcuts.
-    pub(crate) leaves: Option<Vec<Vec<u32>>>,
+    /// If present, collects all units and splices, and disables shortcuts.
+    pub(crate) leaves: Option<Vec<Leaf>>,
 }
 
 impl Direct<'_> {
@@ -38,6 +48,10 @@ impl Direct<'_> {
 
     fn compute(&mut self, step: Step<'_>) -> Computed<Vec<Value>> {
         let contains_fault = self.fault.is_some_and(|fault| fault.path.starts_with(&self.path));
+        let (input_bytes, ops) = match &step {
+            Step::Unit(unit) => (unit.inputs.iter().map(Value::len).sum(), unit.ops),
+            Step::Group(..) | Step::Splice(_) => (0, 0),
+        };
         let outputs = match step {
             Step::Group(_, Some(shortcut)) if !contains_fault && self.leaves.is_none() => {
                 return self.run(&shortcut);
@@ -51,7 +65,9 @@ impl Direct<'_> {
             Step::Unit(unit) => self.run(&unit)?,
             Step::Splice(splice) => splice.run()?,
         };
-        self.leaves.iter_mut().for_each(|leaves| leaves.push(self.path.clone()));
+        self.leaves
+            .iter_mut()
+            .for_each(|leaves| leaves.push(Leaf { path: self.path.clone(), input_bytes, ops }));
         Ok(match self.fault {
             Some(fault) if fault.path == self.path => flipped(outputs, fault.bit),
             _ => outputs,

@@ -47,24 +47,21 @@ pub fn judge(
     };
     let malformed = [0, 1].map(|side| posted[side].is_some() && read[side].is_none());
     if malformed.contains(&true) {
-        return Ok(decided(malformed, "The evidence is malformed."));
+        return Ok(DisputeFinding::decided(malformed, "The evidence is malformed."));
     }
     let (limits, host, finding) = (machine.limits, Host { machine, throttle }, Default::default());
     let mut referee = Referee { host, rounds: &decoded, depth: 0, index: 0, finding };
     Ok(match claims::holds(&mut referee, case, limits) {
         Err(Halt::Finished) => referee.finding,
         Err(Halt::Interrupted(interruption)) => return Err(interruption),
-        Ok(true) => decided([false, true], "Both parties computed the claimed result."),
-        Ok(false) | Err(Halt::Failed) => decided(
+        Ok(true) => {
+            DisputeFinding::decided([false, true], "Both parties computed the claimed result.")
+        }
+        Ok(false) | Err(Halt::Failed) => DisputeFinding::decided(
             [true, false],
             "Both parties computed the same result, which is not the claimed one.",
         ),
     })
-}
-
-fn decided([defender, challenger]: Pair<bool>, text: &str) -> DisputeFinding {
-    let (kind, text) = ("decided".to_owned(), text.to_owned());
-    DisputeFinding { kind, defender, challenger, text, ..Default::default() }
 }
 
 fn narrowed(index: usize, is_last: bool, text: String) -> DisputeFinding {
@@ -89,7 +86,10 @@ impl<'a> Referee<'a> {
     /// Finds against the parties that have moved in a round without something that it needs.
     fn lacking<T>(&mut self, round: usize) -> Computed<T> {
         let moved = self.rounds[round].each_ref().map(Option::is_some);
-        self.finish(decided(moved, "The evidence lacks an input of the disputed step."))
+        self.finish(DisputeFinding::decided(
+            moved,
+            "The evidence lacks an input of the disputed step.",
+        ))
     }
 
     /// Finds against the parties whose entries for a step are not this one.
@@ -103,7 +103,7 @@ impl<'a> Referee<'a> {
             Err(Halt::Failed) => evidence::entry(None),
             outputs => evidence::entry(Some(&outputs?)),
         };
-        self.finish(decided(entries.map(|entry| entry != truth), text))
+        self.finish(DisputeFinding::decided(entries.map(|entry| entry != truth), text))
     }
 
     fn recompute<T>(&mut self, unit: &Unit<'_>, entries: Pair<&[u8]>) -> Computed<T> {
@@ -126,7 +126,8 @@ impl<'a> Referee<'a> {
         });
         let [Some(defended), Some(challenged)] = &links else {
             let text = "The listed hash states do not lead to the party's own hashes.";
-            return self.finish(decided(links.each_ref().map(Option::is_none), text));
+            return self
+                .finish(DisputeFinding::decided(links.each_ref().map(Option::is_none), text));
         };
         let links = [&defended[..], challenged];
         let index = splice.select(&pieces, links).expect("lists with different outputs differ");
@@ -143,7 +144,10 @@ impl<'a> Referee<'a> {
         // At most one party can confirm its own entry.
         let is_wrong =
             |side: usize| confirmed[1 - side] || (revealed[side].is_some() && !confirmed[side]);
-        self.finish(decided([0, 1].map(is_wrong), "The coordinators hashed these bytes."))
+        self.finish(DisputeFinding::decided(
+            [0, 1].map(is_wrong),
+            "The coordinators hashed these bytes.",
+        ))
     }
 }
 
@@ -152,7 +156,7 @@ impl Trace for Referee<'_> {
         let index = self.index;
         let entries = self.list(self.depth).map(|list| list.get(index).map(Vec::as_slice));
         let [Some(defended), Some(challenged)] = entries else {
-            return self.finish(decided(
+            return self.finish(DisputeFinding::decided(
                 entries.map(|of| of.is_none()),
                 "The list of steps ends too early.",
             ));

@@ -26,7 +26,7 @@ mod tests;
 mod trace;
 mod value;
 
-pub use direct::Fault;
+pub use direct::{Fault, Leaf};
 pub use evidence::EVIDENCE_BYTES_MAX;
 pub use host::{Input, Inputs, Limits, Machine, TextRules};
 pub use judge::judge;

@@ -3,7 +3,7 @@
 
 use crate::{
     claims,
-    direct::{Direct, Fault},
+    direct::{Direct, Fault, Leaf},
     evidence::{self, Evidence},
     host::{Host, Inputs, Machine},
     splice::Splice,
@@ -97,11 +97,11 @@ impl Player {
         Ok(Move { evidence: evidence.encode(), holds })
     }
 
-    /// Returns the paths of all units and splices, at which a [`Fault`] can be placed.
+    /// Returns all units and splices, at which a [`Fault`] can be placed.
     ///
     /// # Errors
     /// Fails like [`Player::play`].
-    pub fn leaves(&mut self, throttle: &mut dyn Throttle) -> Result<Vec<Vec<u32>>, Interruption> {
+    pub fn leaves(&mut self, throttle: &mut dyn Throttle) -> Result<Vec<Leaf>, Interruption> {
         let Self { case, inputs, machine, witnesses, .. } = self;
         let (limits, host, leaves) = (machine.limits, Host { machine, throttle }, Some(Vec::new()));
         let mut direct =

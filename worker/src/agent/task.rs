@@ -1,7 +1,7 @@
 //! The worker's own types for the work that it can be assigned. `convert.rs` builds them from the
 //! wire types.
 
-use matrixai_proto::catalog::GrantedListing;
+use matrixai_proto::{catalog::GrantedListing, v1::DisputeCase};
 use matrixai_protocol::{
     Hash,
     array::{ArraySpec, Custody, GangNetwork, Program, Vault},
@@ -10,6 +10,7 @@ use matrixai_protocol::{
     verification::AnswerCommitment,
 };
 use matrixai_training::Context;
+use prost::Message as _;
 use std::{ops::Range, sync::Arc};
 
 /// Work assigned to this machine. The key identifies it: the same key is the same work, however
@@ -32,6 +33,7 @@ pub enum Task {
     Check(Check),
     CheckAnswer(CheckAnswer),
     Rerun(Box<Rerun>),
+    Dispute(Box<Dispute>),
     Deliver(Deliver),
     PublishArtifacts(PublishArtifacts),
     /// Reveal the result of a benchmark (drilling) work unit, which opens the machine's commitment
@@ -168,6 +170,33 @@ pub struct CheckAnswer {
     pub decides: bool,
     /// The job's model, if it is a listing of the catalog.
     pub listing: Option<GrantedListing>,
+    /// The number of tokens that the report bills, if the model is sold by use.
+    pub tokens: Option<u64>,
+}
+
+/// An assignment to make a move in a dispute.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dispute {
+    pub id: [u8; 20],
+    pub job: [u8; 20],
+    /// The encoded `DisputeCase`.
+    pub(crate) case: Vec<u8>,
+    /// The job's context, if it is a training.
+    pub training: Option<Arc<Context>>,
+    /// The step that each earlier round has selected.
+    pub path: Vec<u32>,
+    /// The job's owner, and the agreement under which it rents this machine, if it still does.
+    pub owner: [u8; 20],
+    pub agreement: Option<[u8; 20]>,
+    /// The job's model, if it is a listing of the catalog.
+    pub listing: Option<GrantedListing>,
+}
+
+impl Dispute {
+    /// Returns the disputed claim with its context.
+    pub fn case(&self) -> DisputeCase {
+        DisputeCase::decode(self.case.as_slice()).unwrap_or_default()
+    }
 }
 
 /// A request to run one task of a verified program again.
@@ -370,6 +399,7 @@ impl Task {
             | Self::Check(_)
             | Self::CheckAnswer(_)
             | Self::Rerun(_)
+            | Self::Dispute(_)
             | Self::Deliver(_) => TaskPriority::Concurrent,
             Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
             Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,

@@ -43,7 +43,7 @@ mod launcher_pool;
 pub(super) mod leases;
 mod limits;
 mod lines;
-mod listed_files;
+pub(super) mod listed_files;
 pub(super) mod live_output;
 mod noop;
 mod outcome;

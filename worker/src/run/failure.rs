@@ -11,7 +11,7 @@ pub(super) enum Failure {
     Stopped,
     /// The assignment's input is invalid, which is the job's fault.
     BadData(String),
-    /// Another member of a language model training job reported a false delta, given by its virtual
+    /// Another member of a training job reported a false delta, given by its virtual
     /// worker and hash.
     FalseDelta(u32, Hash),
     /// An artifact could not be downloaded.

@@ -5,6 +5,7 @@ use super::{
     array::{leases::Leases, records::Recorder, workspace::Workspace},
     failure::Failure,
     language::TrainingStore,
+    players::IdlePlayers,
     rows::RowCache,
     tenants::{Tenant, Tenants},
 };
@@ -71,6 +72,8 @@ pub(crate) struct RunnerEnv {
     pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
     /// The models, checkpoints and deltas of language model training jobs.
     pub(crate) trainings: Arc<TrainingStore>,
+    /// The players that wait for the next round of their disputes.
+    pub(crate) players: Arc<IdlePlayers>,
     /// The stored row digests behind the results of recent benchmark (drilling) work units.
     pub(crate) rows: Arc<RowCache>,
     /// The share of idle time spent on the machine's own work units, and the earliest time at which

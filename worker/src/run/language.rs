@@ -4,6 +4,7 @@
 //! Checkpoints stay on the machine's own disk until the verdict (`store.rs`), and normally only
 //! deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
 
+pub(super) mod disputed;
 mod recovery;
 pub(super) mod steps;
 mod store;
@@ -86,13 +87,17 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     let trainer = ModelHandle::acquire(job, &task.context).await?;
     let start = Arc::new(recovery::weights(&trainer, task.round, &task.weights).await?);
     let segment = trainer.segment(Arc::clone(&start), task.round, task.virtual_worker).await?;
-    let mut remade = Vec::new();
+    let (mut remade, mut false_delta) = (Vec::new(), None);
     for reduce in &task.remake {
         remade.push(match reduced(&trainer, reduce).await {
             Ok(created) => {
                 sha256(&[&created.weights, &created.reading.bound_to(&created.momentum)]).to_vec()
             }
-            Err(Failure::BadData(_) | Failure::FalseDelta(..)) => UNREPRODUCIBLE.to_vec(),
+            Err(Failure::FalseDelta(virtual_worker, delta)) => {
+                false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.into() });
+                UNREPRODUCIBLE.to_vec()
+            }
+            // A verifier that lacks the inputs could not play the dispute that an objection opens.
             Err(failure) => return Err(failure),
         });
     }
@@ -116,6 +121,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
         delta: segment.delta_hash.to_vec(),
         marks: segment.marks,
         remade,
+        false_delta,
         condition_failed: is_last && condition_fails(&trainer).await?,
         cpu_us: trainer.take_cpu_us(),
         ..Default::default()

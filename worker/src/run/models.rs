@@ -4,7 +4,8 @@
 //! The tasks that use a model are in `array/inference.rs` and `array/serving.rs`.
 
 pub(super) mod check;
-mod files;
+pub(super) mod disputed;
+pub(super) mod files;
 pub(super) mod meter;
 pub(super) mod runner;
 

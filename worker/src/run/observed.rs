@@ -51,6 +51,9 @@ impl<'a> AssignmentTelemetry<'a> {
             Task::CheckAnswer(inner) => {
                 ("check", Some(inner.job), &[("check", inner.check.into())])
             }
+            Task::Dispute(inner) => {
+                ("dispute", Some(inner.job), &[("round", inner.path.len() as u64)])
+            }
             Task::Deliver(inner) => ("deliver", Some(inner.job), &[]),
             Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
             Task::Array(inner) => (

@@ -16,6 +16,7 @@ use matrixai_training::{
     dataset::Dataset,
     model::correct,
     reduce::{Reducer, initial},
+    segment::run_segment,
     weights::Weights,
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -67,9 +68,44 @@ async fn reduce_model(job: &Job, reduce: &Reduce) -> Result<(Reduction, u64), Fa
         Some(before) => {
             let weights = job.fetch_weights(&reduce.context, &before.weights).await?;
             let momentum = job.fetch_weights(&reduce.context, &before.momentum).await?;
-            step(job, reduce, data, weights, momentum).await
+            match step(job, reduce, Arc::clone(&data), weights.clone(), momentum.clone()).await {
+                Err(Failure::LostInput(_) | Failure::BadData(_)) => {
+                    recompute_unusable_deltas(job, reduce, &data, &weights).await?;
+                    step(job, reduce, data, weights, momentum).await
+                }
+                stepped => stepped,
+            }
         }
     }
+}
+
+/// Recomputes and stores each delta that is missing or cannot be added. A member could otherwise end
+/// the job for everyone by reporting such a delta.
+async fn recompute_unusable_deltas(
+    job: &Job,
+    reduce: &Reduce,
+    data: &Arc<Dataset>,
+    start: &Weights,
+) -> Result<(), Failure> {
+    for (virtual_worker, hash) in (0..).zip(&reduce.deltas) {
+        match job.fetch_weights(&reduce.context, hash).await {
+            Ok(delta) if Reducer::new(&reduce.context.spec).add(&delta).is_ok() => continue,
+            Ok(_) | Err(Failure::LostInput(_) | Failure::BadData(_)) => {}
+            Err(failure) => return Err(failure),
+        }
+        let (context, data, start, round) =
+            (Arc::clone(&reduce.context), Arc::clone(data), start.clone(), reduce.round - 1);
+        let computing = job.compute(move |pacer| {
+            run_segment(&context, &data, &start, round, virtual_worker, &mut || check_pace(pacer))
+                .ok()
+        });
+        let (segment, _) = computing.await?;
+        if segment.delta_hash != *hash {
+            return Err(Failure::FalseDelta(virtual_worker, *hash));
+        }
+        job.store(hash, segment.delta).await?;
+    }
+    Ok(())
 }
 
 async fn first(

@@ -39,12 +39,15 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
             Some((count(&first)?, count(&last)?))
         })
         .await?;
-    let (mut remade, mut remaking_us) = (Vec::new(), 0);
+    let (mut remade, mut remaking_us, mut false_delta) = (Vec::new(), 0, None);
     for reduce in &replay.remake {
         let (fingerprint, cpu_us) = match reduce::remake(job, reduce).await {
-            // A machine that really computed a model had all its inputs, so missing inputs mean
-            // that the model is invalid.
-            Err(failure @ (Failure::LostInput(_) | Failure::BadData(_))) => {
+            Err(Failure::FalseDelta(virtual_worker, delta)) => {
+                false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.into() });
+                (UNREPRODUCIBLE, 0)
+            }
+            // A verifier that only lacks an input fails instead, because it could not play a dispute.
+            Err(failure @ Failure::BadData(_)) => {
                 tracing::warn!(?failure, "failed to recompute a model");
                 (UNREPRODUCIBLE, 0)
             }
@@ -64,6 +67,7 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
         validation_total: u32::try_from(total).unwrap_or(u32::MAX),
         cpu_us: segment_us.saturating_add(evaluation_us).saturating_add(remaking_us),
         remade,
+        false_delta,
         ..Default::default()
     };
     job.report(0, Kind::SegmentReplayed(replayed), None, ALL_E6).await

@@ -99,6 +99,12 @@ impl Tenants {
             Task::Array(array) => of_array(array),
             Task::Rerun(rerun) => of_array(&rerun.array),
             Task::CheckAnswer(task) => (task.job, task.owner, Retention::Rent(task.agreement)),
+            Task::Dispute(task) => match (&task.training, task.agreement) {
+                (Some(_), _) => training(task.job),
+                (None, Some(agreement)) => (task.job, task.owner, Retention::Rent(agreement)),
+                // No agreement has the dispute's id, so its files go once its player is dropped.
+                (None, None) => (task.job, task.id, Retention::Rent(task.id)),
+            },
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),

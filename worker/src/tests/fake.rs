@@ -136,6 +136,7 @@ impl FakeSession {
         let machine = matrixai_protocol::ids::machine_id(&CLUSTER, &self.machine_key).to_vec();
         let welcome = Welcome {
             takes_features: true,
+            takes_disputes: true,
             cluster_id: CLUSTER.to_vec(),
             machine,
             now_ms: LEDGER_MS,

@@ -33,7 +33,7 @@ impl StepTasks {
                 let next = lease.round + u32::from(lease.round > 0);
                 self.leases.insert(key.to_owned(), (lease.clone(), next));
             }
-            Task::Check(check) => _ = self.checks.insert(key.to_owned(), check.clone()),
+            Task::Check(check) => _ = self.checks.insert(key.to_owned(), *check),
             _ => return false,
         }
         true

@@ -33,6 +33,7 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
         limits: Some(limits(policy.limits)),
         minimum_balance: policy.minimum_balance.to_string(),
         stake: policy.stake.to_string(),
+        dispute_outage_s: state.dispute_outage_s(),
         rules_version: state.rules_version(),
         nodes: state.nodes().map(node).collect(),
         proposals: state.proposals().map(proposal).collect(),
@@ -130,6 +131,9 @@ fn action(action: &Action) -> Kind {
             block_bp: policy.block_bp,
             block_epochs: policy.epochs,
         }),
+        Action::SetDisputeOutage(outage_s) => {
+            Kind::SetDisputeOutage(v1::SetDisputeOutage { outage_s: *outage_s })
+        }
         Action::SetStake(amount) => Kind::SetStake(v1::SetStake { amount: amount.to_string() }),
         Action::Money { operation: deed, amount, reference } => {
             let (amount, reference) = (amount.to_string(), reference.clone());

@@ -294,7 +294,10 @@ fn replay(row: &ReplayRow) -> v1::Replay {
         // The trace root is hidden until the verdict, because a dispute's second verifier must not
         // see the first one's result.
         trace_root: match row.state {
-            ReplayState::Waiting | ReplayState::Replayed => Vec::new(),
+            ReplayState::Waiting
+            | ReplayState::Replayed
+            | ReplayState::Disputed
+            | ReplayState::Unchecked => Vec::new(),
             ReplayState::Equal | ReplayState::Unequal | ReplayState::Unopened => {
                 row.report.as_ref().map(|report| report.trace_root.to_vec()).unwrap_or_default()
             }

@@ -109,6 +109,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     let (features, believed) = state.features(row.id)?;
     Some(v1::Features {
         decoder_features: state.supports_decoder_features(row.id),
+        disputes: state.plays_disputes(row.id),
         step_sync: state.supports_step_sync(row.id),
         streams: state.abilities(row.id).contains(Abilities::STREAMS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),

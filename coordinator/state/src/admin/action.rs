@@ -172,7 +172,7 @@ impl Action {
             }
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);
-                let text = format!("A party to a new dispute may be offline for {outage_s} s.");
+                let text = format!("A party to a dispute may be offline for {outage_s} s.");
                 ctx.event("policy.dispute_outage", [0; 20], text);
             }
             Action::SetBlocks(policy) => {

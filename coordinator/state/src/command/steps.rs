@@ -20,6 +20,7 @@ pub struct StepCommand {
 
 /// The kinds of reports that a member sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "most reports are checkpoints, and none is stored")]
 pub enum MemberReport {
     /// Command 130 reports a checkpoint and the segment that led to it.
     CheckpointReached {

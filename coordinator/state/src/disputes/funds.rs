@@ -121,6 +121,13 @@ pub(super) fn unlock_bonds(state: &mut State, ctx: &mut Context, row: &DisputeRo
     }
 }
 
+/// Returns to the buyer the pay of a settled training that was locked again.
+pub(super) fn refund(state: &mut State, ctx: &mut Context, row: &DisputeRow) {
+    if let Some(from) = row.party(Side::Defender).map(|party| party.owner) {
+        bonds::pay(state, ctx, (row.job, Cause::PayReturned), (from, row.buyer), row.refund);
+    }
+}
+
 /// The part of a cost that the buyer passes on once the loser's pay has been forfeited.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Shortfall(Money);
@@ -137,7 +144,7 @@ pub(super) fn charge(
     };
     let (mut bond, from, to) = (from.bond, from.owner, to.owner);
     if loser == Side::Defender {
-        bonds::pay(state, ctx, (row.job, Cause::PayReturned), (from, row.buyer), row.refund);
+        refund(state, ctx, row);
         bond = bond.saturating_sub(row.refund);
     }
     row.paid =

@@ -19,6 +19,8 @@ const FUNDING_MS_MAX: u64 = 120_000;
 const HEARING_MS_MAX: u64 = 21_600_000;
 /// A bound on the rounds of a game. The deepest claim has fewer than ten.
 const ROUNDS_MAX: usize = 32;
+/// The number of hearings after which a game that already has its verdict takes no more moves.
+const HEARINGS_MAX: u32 = 64;
 
 /// Records a party's move. A repetition of it changes nothing.
 pub(crate) fn play(
@@ -32,7 +34,9 @@ pub(crate) fn play(
     if row.rounds.get(round).is_some_and(|of| of.moves[side as usize] == Some(cmd.evidence)) {
         return Ok(Outcome::DONE);
     }
-    if !row.is_turn(side) || round.saturating_add(1) != row.rounds.len() {
+    // A party that has lost by silence has no clock left to lose for evidence that is not stored.
+    let is_exhausted = row.verdict.is_some() && row.hearing >= HEARINGS_MAX;
+    if is_exhausted || !row.is_turn(side) || round.saturating_add(1) != row.rounds.len() {
         return Err(Refusal::NotYourTurn);
     }
     turns::charge(&mut row, ctx.now_ms);

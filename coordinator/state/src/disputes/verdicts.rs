@@ -88,6 +88,9 @@ pub(super) fn conclude(
         .into_iter()
         .find(|side| verdict == Verdict::against(*side) && !row.rounds.is_empty());
     let shortfall = loser.map(|loser| (loser.other(), funds::charge(state, ctx, &mut row, loser)));
+    if verdict == Verdict::BothLost {
+        funds::refund(state, ctx, &row);
+    }
     announce(ctx, &row, verdict);
     for side in
         Side::BOTH.into_iter().filter(|side| verdict.is_against(*side) && !row.is_about_storage())

@@ -38,7 +38,7 @@ impl State {
         self.disputes.hearings.iter().filter_map(|(id, ())| self.dispute(*id))
     }
 
-    /// Returns the time for which a party to a new dispute may be offline, in seconds.
+    /// Returns the time for which a party to a dispute may be offline, in seconds.
     pub fn dispute_outage_s(&self) -> u32 {
         self.disputes.outage_s()
     }

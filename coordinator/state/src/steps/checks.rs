@@ -156,16 +156,35 @@ fn reject_shares(
 }
 
 /// Rolls back if a check is disputed and no member of a third owner can repeat it. Returns whether
-/// it did.
+/// it has changed the job.
+///
+/// A rollback recruits a further owner. If that has been tried, or the job is ending, an older worker
+/// that contradicts a prover that plays is excluded instead, so that it cannot void the prover's pay.
 pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
-    let Some((row, _)) = state.training_step_rows(job) else { return false };
+    let Some((row, steps)) = state.training_step_rows(job) else { return false };
     let undecidable = state.steps.unverified_checks(job).find(|(key, check)| {
         !state.disputes.delay(job)
             && check.dissent.is_some()
             && check.verifier.is_none()
             && election::eligible(state, row, *key, check).is_empty()
     });
-    let Some(((_, segment, _), check)) = undecidable else { return false };
+    let Some((key @ (_, segment, position), check)) = undecidable else { return false };
+    let (prover, is_last_resort) =
+        (check.work.machine, steps.closing_ms.is_some() || steps.undecided_rollbacks > 0);
+    let is_immune = election::can_defend(state, key, prover)
+        && vote::is_immune(state, job, Subject::Shares(segment, position), prover);
+    let older = check.dissent.map(|(machine, _)| machine).filter(|of| !state.plays_disputes(*of));
+    if let Some(dissenter) = older.filter(|_| is_immune && is_last_resort) {
+        let text = format!(
+            "Machine {dissenter} contradicts machine {prover} in job {job}, but its worker is too old to dispute, so it leaves the job."
+        );
+        ctx.event("job.disputed", job, text);
+        if let Some(check) = state.steps.checks.get_mut(&key) {
+            check.dissent = None;
+        }
+        members::exclude(state, ctx, job, dissenter, MemberStatus::Left);
+        return true;
+    }
     let text = format!(
         "A check of machine {} in segment {segment} differs from its shares, and no third member \
          can tell who is wrong.",

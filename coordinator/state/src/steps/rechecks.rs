@@ -3,7 +3,8 @@
 //! If the fingerprints of a segment's shares do not add up to those of its totals, either a verifier
 //! or the aggregator has lied. Each prover therefore repeats the check of its own shares, and
 //! challenges a verifier whose fingerprints differ. Another member does so for a prover that has
-//! left. If none differs, the aggregator is blamed.
+//! left. An older worker cannot be challenged, so the repeated fingerprints replace its own. If none
+//! differs, the aggregator is blamed.
 
 use super::{billing, deadlines, election, tables::CheckKey};
 use crate::{
@@ -58,7 +59,8 @@ pub(super) fn begin(state: &mut State, ctx: &Context, job: JobId, segment: u32) 
             repeater,
             billing::checked_tokens(&row.spec, segment, &check.work),
         );
-        (can_play(repeater.machine) && can_play(verifier)).then_some((
+        let is_answerable = can_play(verifier) || !state.plays_disputes(verifier);
+        (can_play(repeater.machine) && is_answerable).then_some((
             key,
             repeater.machine,
             (verifier, check.fingerprints?),
@@ -87,6 +89,9 @@ pub(super) fn compare(
     machine: MachineId,
     fingerprints: Option<StepFingerprints>,
 ) -> bool {
+    let is_older = |(verifier, _): &(MachineId, _)| !state.plays_disputes(*verifier);
+    let overrules =
+        state.steps.rechecks.get(&key).is_some_and(is_older) && state.plays_disputes(machine);
     let Some((&first, check)) =
         state.steps.rechecks.get(&key).zip(state.steps.checks.get_mut(&key))
     else {
@@ -94,7 +99,9 @@ pub(super) fn compare(
     };
     let ((verifier, claimed), prover) = (first, check.work.machine);
     (check.verifier, check.fingerprints) = (Some(verifier), Some(claimed));
-    if fingerprints.is_some_and(|own| own != claimed)
+    if overrules {
+        check.fingerprints = fingerprints.or(Some(claimed));
+    } else if fingerprints.is_some_and(|own| own != claimed)
         && machine != verifier
         && state.plays_disputes(machine)
     {

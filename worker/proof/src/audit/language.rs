@@ -152,6 +152,32 @@ impl<'a> LanguageAuditor<'a> {
         }
     }
 
+    fn recompute_rounds(&mut self, mut kept: Option<&mut Vec<Vec<u8>>>) -> Result<(), ProofError> {
+        let spec = &self.transcript.context.spec;
+        if spec.sync.is_step() {
+            return self.step_replayer().recompute();
+        }
+        let mut recomputed = LanguageCheckpoint::first(self.first.as_slice());
+        self.check_checkpoint(0, &recomputed)?;
+        for round in 0..spec.rounds {
+            if let Some(kept) = &mut kept {
+                **kept = vec![recomputed.weights.to_bytes(), recomputed.momentum.to_bytes()];
+            }
+            let mut deltas = DeltaSum::new(&self.training_run());
+            for worker in 0..spec.virtual_workers {
+                let segment = self.train(&recomputed.weights, (round, worker));
+                self.transcript.check_delta((round, worker), &segment.delta_hash)?;
+                deltas.add(&self.training_run(), &segment.delta).expect("a delta fits its course");
+                if let Some(kept) = &mut kept {
+                    kept.push(segment.delta);
+                }
+            }
+            recomputed = recomputed.next(&self.training_run(), &deltas);
+            self.check_checkpoint(round + 1, &recomputed)?;
+        }
+        Ok(())
+    }
+
     fn check_checkpoint(
         &mut self,
         round: u32,
@@ -201,23 +227,11 @@ impl ProofAuditor for LanguageAuditor<'_> {
     }
 
     fn recompute(&mut self) -> Result<(), ProofError> {
-        let spec = &self.transcript.context.spec;
-        if spec.sync.is_step() {
-            return self.step_replayer().recompute();
-        }
-        let mut recomputed = LanguageCheckpoint::first(self.first.as_slice());
-        self.check_checkpoint(0, &recomputed)?;
-        for round in 0..spec.rounds {
-            let mut deltas = DeltaSum::new(&self.training_run());
-            for worker in 0..spec.virtual_workers {
-                let segment = self.train(&recomputed.weights, (round, worker));
-                self.transcript.check_delta((round, worker), &segment.delta_hash)?;
-                deltas.add(&self.training_run(), &segment.delta).expect("a delta fits its course");
-            }
-            recomputed = recomputed.next(&self.training_run(), &deltas);
-            self.check_checkpoint(round + 1, &recomputed)?;
-        }
-        Ok(())
+        self.recompute_rounds(None)
+    }
+
+    fn recompute_keeping(&mut self, inputs: &mut Vec<Vec<u8>>) -> Result<(), ProofError> {
+        self.recompute_rounds(Some(inputs))
     }
 }
 

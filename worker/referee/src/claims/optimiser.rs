@@ -210,7 +210,7 @@ impl Layout {
         &self,
         t: &mut Tracer<'_>,
         (name, arrays): (&str, &[&[Value]]),
-        piece_sums: &dyn Fn(&Chunk, &[Vec<f32>]) -> Vec<f32>,
+        piece_sums: &impl Fn(&Chunk, &[Vec<f32>]) -> Vec<f32>,
     ) -> Computed<Vec<f32>> {
         let mut pieces = vec![Vec::new(); self.ids.len()];
         for (index, chunk) in self.chunks.iter().enumerate() {

@@ -126,6 +126,11 @@ pub(super) fn all() -> Vec<Work> {
     all
 }
 
+/// Returns a model's answer of one token to a prompt of this length.
+pub(super) fn one_token(model: Model, prompt: usize) -> Work {
+    Served::of(model, |_, _| {}).batch(request(prompt, 1))
+}
+
 fn in_pieces(model: &mut Model, wire: &mut v1::InferenceModel) {
     let weights = model.weights();
     for piece in pieces::divide(&Plan::new(&model.decoder, None), &weights).unwrap() {

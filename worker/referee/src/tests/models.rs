@@ -73,7 +73,11 @@ impl Model {
             layers: if width > 32 { 1 } else { 3 },
             ..llama(width)
         };
-        let bytes = gguf::random_model(architecture, &shape, format, 3).unwrap().finish();
+        Self::of_shape(architecture, &shape, format)
+    }
+
+    pub(super) fn of_shape(architecture: &str, shape: &Decoder, format: WeightFormat) -> Self {
+        let bytes = gguf::random_model(architecture, shape, format, 3).unwrap().finish();
         let decoder = gguf::decoder(&WeightFile::from(bytes.clone())).unwrap();
         let mut model = Self::untrained(&format!("{architecture} {format:?}"), decoder);
         model.base = Some(BaseModel { hub: None, files: vec![model.file("model.gguf", bytes)] });

@@ -462,7 +462,7 @@ fn a_training_that_diverges_is_a_true_result() {
             claim.fingerprints.clear();
         }
         // The units must give what the shortcuts do, so a fault without an effect disables those.
-        let last = work.player(&work.honest, None).leaves(&mut Unthrottled).unwrap().pop().unwrap();
+        let last = work.leaves().pop().unwrap();
         let unused = crate::Fault { path: [last, vec![u32::MAX]].concat(), bit: 0 };
         for fault in [None, Some(unused)] {
             assert_eq!(

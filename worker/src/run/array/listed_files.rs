@@ -53,7 +53,7 @@ impl ListedFiles {
 }
 
 /// Merges the manifests into a bundle, and returns the names of their files or directories.
-fn merge<'a>(
+pub(crate) fn merge<'a>(
     bundle: &mut v1::Bundle,
     manifests: impl Iterator<Item = &'a v1::ListingManifest>,
 ) -> Result<Vec<String>, &'static str> {

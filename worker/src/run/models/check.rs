@@ -14,9 +14,15 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, verification::AnswerOpening};
 use tonic::Code;
 
-/// The hashes that this machine has computed, the audit path of the prover's leaf, and the CPU time
-/// in microseconds.
-type Recomputed = (AnswerOpening, Vec<Hash>, u64);
+/// The result of repeating an answer.
+struct Recomputed {
+    opening: AnswerOpening,
+    /// The audit path of the prover's leaf.
+    path: Vec<Hash>,
+    cpu_us: u64,
+    /// Whether the report bills other tokens than those of its requests and answers.
+    is_misbilled: bool,
+}
 
 pub(in crate::run) async fn run(
     job: &Job,
@@ -26,9 +32,11 @@ pub(in crate::run) async fn run(
     let (id, number, attempt) = (check.job.to_vec(), check.check, check.attempt);
     let mut report = v1::AnswerChecked { job: id, check: number, attempt, ..Default::default() };
     let finding = match recompute(job, models, check).await {
-        Ok(Some((opening, path, cpu_us))) => {
+        Ok(Some(Recomputed { opening, path, cpu_us, is_misbilled })) => {
             report.cpu_us = cpu_us;
-            if check.decides || check.commitment.is_opened_by(check.task, &opening, &path) {
+            if !is_misbilled
+                && (check.decides || check.commitment.is_opened_by(check.task, &opening, &path))
+            {
                 (report.result, report.witness) = (opening.result.into(), opening.witness.into());
                 report.path = path.into_iter().map(Vec::from).collect();
                 "opened"
@@ -64,6 +72,7 @@ async fn recompute(
         }
         artifact => artifact.map_err(Failure::from_download)?,
     };
+    let mut is_misbilled = false;
     let (layers, input, path) = if check.streamed {
         let (layers, input) = evidence::read(artifact.bytes())
             .ok_or_else(|| Failure::bad_data("the evidence cannot be read"))?;
@@ -71,9 +80,20 @@ async fn recompute(
     } else {
         let (key, id, at) = (model.key, check.job, task.saturating_sub(commitment.first) as usize);
         let reported = blocking(move || reported_answers(&key, &id, &commitment, artifact.bytes()));
+        let reported = reported.await;
+        if let Some((billed, (answers, _))) = check.tokens.zip(reported.as_ref()) {
+            let first = u64::from(commitment.first);
+            let requests =
+                fetched.requests(job, first..first + u64::from(commitment.count)).await?;
+            let generated =
+                answers.iter().flat_map(|sealed| &sealed.answer).map(|answer| answer.tokens.len());
+            let tokens: usize =
+                requests.iter().map(|request| request.prompt.len()).chain(generated).sum();
+            is_misbilled = billed != tokens as u64;
+        }
         // Records that do not match their commitment give no draft and no path, so the true answer
         // is generated, and contradicts them.
-        let claimed = reported.await.and_then(|(answers, tree)| {
+        let claimed = reported.and_then(|(answers, tree)| {
             Some((token_ids(answers.get(at)?.answer.as_ref()?), tree.path(at)))
         });
         let (tokens, path) = claimed.unwrap_or_default();
@@ -82,5 +102,5 @@ async fn recompute(
     };
     let session = models.session(job, &fetched, layers, ModelUse::Checking).await?;
     let (completed, cpu_us) = session.complete(input).await?;
-    Ok(Some((completed.opening, path, cpu_us)))
+    Ok(Some(Recomputed { opening: completed.opening, path, cpu_us, is_misbilled }))
 }

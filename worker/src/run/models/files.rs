@@ -25,7 +25,7 @@ use std::{
 /// The name of the directories with sparse files. `layers` beside them holds those of images.
 const STAGES: &str = "model-stages";
 /// The path under which a process finds its own executable, even after an upgrade has replaced it.
-const OWN_PROGRAM: &str = "/proc/self/exe";
+pub(in crate::run) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// Fetches the weights and any merged adapter as `job`, and the adapter and the texts as
 /// `adapter_reader`. The two differ if a buyer has its own adapter on a listed model.

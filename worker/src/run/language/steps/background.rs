@@ -175,6 +175,10 @@ impl Background<'_> {
             record: record_hash(&records).to_vec(),
             contributions: contributions.iter().map(Into::into).collect(),
             endorses,
+            signature: records
+                .last()
+                .and_then(|record| state.signatures.get(&record.step))
+                .cloned(),
             cpu_us: std::mem::take(&mut state.cpu_us),
         };
         Ok(Some(Evaluated { report, excerpt_hash: reading.excerpt, excerpt }))

@@ -11,6 +11,7 @@ use matrixai_protocol::{
     steps::{ShareRecord, StepRecord, gradient_limit},
 };
 use matrixai_training::Context;
+use prost::Message as _;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -67,6 +68,8 @@ pub(super) struct BoardState {
     pub(super) connection: Option<Connection>,
     /// The records of the steps whose totals are on disk.
     pub(super) records: BTreeMap<u32, StepRecord>,
+    /// The aggregators' signatures on those steps.
+    pub(super) signatures: BTreeMap<u32, v1::StepSignature>,
     /// The first step whose total has not arrived.
     pub(super) next_step: u32,
     /// The shares that this member has sent in each step.
@@ -205,6 +208,30 @@ impl Board {
                 state.checks.push_back(request);
             }
         });
+    }
+
+    /// Returns whether this board belongs to a job, and has all steps of one of its segments.
+    pub(in crate::run::language) fn has_segment(&self, job: [u8; 20], segment: u32) -> bool {
+        let state = self.lock();
+        self.context.job == job
+            && self.spec().steps_of(segment).all(|step| state.records.contains_key(&step))
+    }
+
+    /// Returns the `StepRecords` of a segment.
+    pub(in crate::run::language) fn encoded_records(&self, segment: u32) -> Option<Vec<u8>> {
+        let state = self.lock();
+        let encode =
+            |step| Some(v1::CompletedStep::from(state.records.get(&step)?).encode_to_vec());
+        let records = self.spec().steps_of(segment).map(encode).collect::<Option<_>>()?;
+        Some(v1::StepRecords { records }.encode_to_vec())
+    }
+
+    /// Returns the total of a step as little-endian i32, unless its file is missing or damaged.
+    pub(in crate::run::language) fn encoded_total(&self, step: u32) -> Option<Vec<u8>> {
+        let record = self.lock().records.get(&step)?.clone();
+        let mut total = vec![0; self.spec().parameters() as usize];
+        let is_intact = self.load_total(&record, &mut BlockCodec::default(), &mut total).ok()?;
+        is_intact.then(|| total.into_iter().flat_map(i32::to_le_bytes).collect())
     }
 
     /// Decodes the total of a step into `total`. Returns whether it is the one in the step's

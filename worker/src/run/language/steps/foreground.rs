@@ -208,6 +208,7 @@ impl Foreground<'_> {
         self.board.files.write_checkpoint(round, &checkpoint)?;
         self.board.update(|state| {
             state.records = state.records.split_off(&first_step);
+            state.signatures = state.signatures.split_off(&first_step);
             state.sent = state.sent.split_off(&first_step);
             state.unevaluated.push_back(round);
         });

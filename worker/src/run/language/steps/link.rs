@@ -204,8 +204,10 @@ async fn next(exchange: &mut Exchange) -> Option<Received> {
 async fn receive_total(
     board: &Arc<Board>,
     exchange: &mut Exchange,
-    step: v1::CompletedStep,
+    mut step: v1::CompletedStep,
 ) -> Result<(), Interruption> {
+    // The ledger refuses a report with a signature of another length.
+    let signature = step.signature.take().filter(|of| of.signature.len() == 64);
     let (spec, expected) = (board.spec(), board.lock().next_step);
     let record = StepRecord::try_from(step)
         .ok()
@@ -228,6 +230,7 @@ async fn receive_total(
     blocking(move || stored.files.write_total(expected, &blocks)).await?;
     board.update(|state| {
         state.records.insert(expected, record);
+        state.signatures.extend(signature.map(|signature| (expected, signature)));
         state.next_step = expected + 1;
     });
     Ok(())
@@ -239,6 +242,8 @@ async fn restore(board: &Arc<Board>, exchange: &Exchange, first: u32) -> Result<
         let Some(record) = board.lock().records.get(&step).map(v1::CompletedStep::from) else {
             break;
         };
+        let record =
+            v1::CompletedStep { signature: board.lock().signatures.get(&step).cloned(), ..record };
         let stored = Arc::clone(board);
         let blocks = (0..).zip(blocking(move || stored.files.read_total(step)).await?);
         let blocks = blocks.map(|(index, data)| {

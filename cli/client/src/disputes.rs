@@ -1,0 +1,83 @@
+//! Reads disputes, and describes the results that a buyer can challenge (protocol.md §2.7).
+
+use crate::{Client, Error, Result, ask};
+use matrixai_model::WeightFile;
+use matrixai_proto::v1::{self, dispute_case::Claim, open_dispute};
+use matrixai_protocol::Hash;
+use std::collections::BTreeMap;
+
+/// The least number of hexadecimal digits that name a dispute.
+const ID_DIGITS_MIN: usize = 4;
+
+/// A result that differs when it is recomputed on this computer.
+#[derive(Debug)]
+pub struct Challenge {
+    /// The id of the job to which the result belongs.
+    pub job: [u8; 20],
+    /// The result.
+    pub result: open_dispute::Claim,
+    /// The inputs of its computation that are on this computer, by their hashes.
+    pub inputs: BTreeMap<Hash, WeightFile>,
+    /// The inputs that the coordinators may lack, and that the buyer must therefore store first.
+    pub uploads: Vec<WeightFile>,
+}
+
+impl Challenge {
+    /// Returns whether a dispute is the buyer's challenge of this result.
+    pub fn is_subject_of(&self, dispute: &v1::Dispute) -> bool {
+        use open_dispute::Claim as Challenged;
+        let Some(v1::DisputeCase { claim: Some(claim), spec, .. }) = &dispute.case else {
+            return false;
+        };
+        let workers = spec.as_ref().map_or(0, |spec| u64::from(spec.virtual_workers));
+        let is_same = match (&self.result, claim) {
+            (Challenged::Segment(segment), Claim::Segment(of)) => {
+                *segment == u64::from(of.round) * workers + u64::from(of.virtual_worker)
+            }
+            (Challenged::Checkpoint(round), Claim::Reduction(of)) => *round == of.round,
+            (Challenged::Task(task), Claim::Answer(of)) => *task == of.task,
+            (Challenged::Task(task), Claim::Task(of)) => *task == of.task,
+            (Challenged::Streamed(answer), Claim::Answer(of)) => answer.commitment == of.commitment,
+            _ => false,
+        };
+        is_same
+            && dispute.job == self.job
+            && dispute.challenger.as_ref().is_some_and(|of| of.machine.is_empty())
+    }
+}
+
+impl Client {
+    /// Returns the newest disputes that a request selects, at most 200.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unreachable or too old.
+    pub async fn disputes(&self, request: v1::ListDisputesRequest) -> Result<Vec<v1::Dispute>> {
+        Ok(ask!(self, jobs_client::JobsClient.list_disputes, request.clone())?.disputes)
+    }
+
+    /// Returns the dispute whose id begins with these hexadecimal digits.
+    ///
+    /// # Errors
+    /// Fails unless exactly one dispute matches.
+    pub async fn dispute(&self, id_prefix: &str) -> Result<v1::Dispute> {
+        if id_prefix.len() < ID_DIGITS_MIN
+            || !id_prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
+            return Err(Error::usage(format!("{id_prefix:?} is not a dispute's id")).with_hint(
+                ": give at least four of the hexadecimal digits that `matrixai dispute list` shows",
+            ));
+        }
+        let request =
+            v1::ListDisputesRequest { id_prefix: id_prefix.to_owned(), ..Default::default() };
+        match <[_; 1]>::try_from(self.disputes(request).await?) {
+            Ok([dispute]) => Ok(dispute),
+            Err(found) if found.is_empty() => {
+                Err(Error::refused(format!("no dispute's id begins with {id_prefix}"))
+                    .named("unknown_dispute"))
+            }
+            Err(_) => Err(Error::usage(format!(
+                "the ids of several disputes begin with {id_prefix}: give more digits"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The `dispute` subcommands, which list and explain disputes, and open a buyer's challenge.
+
+mod open;
+mod play;
+
+use super::CliContext;
+use crate::{args::DisputeCommand, output};
+use matrixai_client::{Result, format::short_id, ids::IdKind};
+use matrixai_proto::v1;
+use matrixai_views::DisputeView;
+use serde_json::json;
+
+pub(crate) async fn run(context: &CliContext, subcommand: DisputeCommand) -> Result<()> {
+    match subcommand {
+        DisputeCommand::Open(args) => open::run(context, args).await,
+        DisputeCommand::List { job, machine, mine } => list(context, job, machine, mine).await,
+        DisputeCommand::Show { dispute } => {
+            let dispute = DisputeView::from(&context.client().await?.dispute(&dispute).await?);
+            output::show(context.format, &json!(dispute), || describe(&dispute));
+            Ok(())
+        }
+    }
+}
+
+async fn list(
+    context: &CliContext,
+    job: Option<String>,
+    machine: Option<String>,
+    mine: bool,
+) -> Result<()> {
+    let (client, mut request) = (context.client().await?, v1::ListDisputesRequest::default());
+    if let Some(job) = job {
+        request.job = context.resolve_id(IdKind::Job, &job).await?;
+    }
+    if let Some(machine) = machine {
+        request.machine = context.resolve_id(IdKind::Machine, &machine).await?;
+    }
+    if mine {
+        request.account = client.own_account(&context.signer()?).await?.to_vec();
+    }
+    let disputes = client.disputes(request).await?;
+    let views: Vec<DisputeView> = disputes.iter().map(Into::into).collect();
+    output::show(context.format, &json!(views), || {
+        if views.is_empty() {
+            return "There are no disputes.".to_owned();
+        }
+        let party = |party: Option<&v1::DisputeParty>| match party {
+            None => "-".to_owned(),
+            Some(party) if party.machine.is_empty() => "the buyer".to_owned(),
+            Some(party) => short_id(&party.machine),
+        };
+        let row = |(dispute, view): (&v1::Dispute, &DisputeView)| {
+            let [defender, challenger] =
+                [&dispute.defender, &dispute.challenger].map(|of| party(of.as_ref()));
+            vec![
+                short_id(&dispute.id),
+                short_id(&dispute.job),
+                view.subject.clone(),
+                defender,
+                challenger,
+                view.status_text().to_owned(),
+            ]
+        };
+        let rows: Vec<_> = disputes.iter().zip(&views).map(row).collect();
+        output::table(&["dispute", "job", "subject", "defender", "challenger", "state"], &rows)
+    });
+    Ok(())
+}
+
+/// Renders a dispute with its explanation.
+fn describe(dispute: &DisputeView) -> String {
+    let DisputeView { id, job, subject, explanation, .. } = dispute;
+    let (state, explanation) = (dispute.status_text(), explanation.join("\n"));
+    format!("Dispute  {id}\nJob      {job}\nSubject  {subject}\nState    {state}\n\n{explanation}")
+}

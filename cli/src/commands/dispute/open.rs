@@ -1,0 +1,167 @@
+//! `dispute open`, which looks for a wrong result in a directory and challenges it.
+
+use super::{describe, play::play};
+use crate::{
+    args::OpenDisputeArgs,
+    commands::{CliContext, infer::open_source},
+    language::resources,
+    output,
+    proof::wasm::WasmReceipt,
+    terminal::Terminal,
+};
+use matrixai_client::{
+    Client, Error, Result, Signer,
+    disputes::Challenge,
+    format::{count, short_id},
+    money::parse_mai,
+    proof::{self, ReplayDepth},
+    transfer::Readers,
+};
+use matrixai_infer::{
+    BatchChallenge, Recomputation, find_wrong_answer, is_batch_directory,
+    is_staged_training_directory,
+};
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_views::DisputeView;
+use serde_json::json;
+
+pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<()> {
+    let (bond_limit, signer, client) =
+        (parse_mai(&args.max_bond)?, context.signer()?, context.client().await?);
+    let challenge = match find(&args)? {
+        BatchChallenge::Own(challenge) => challenge,
+        BatchChallenge::ByAnotherHost(challenges) => {
+            return ask_another_host(context, (&client, &signer), &challenges).await;
+        }
+        BatchChallenge::None => {
+            let error =
+                Error::refused("no dispute was opened, because every recomputed result is correct");
+            let hint = if args.all { "" } else { "; --all recomputes all of them" };
+            return Err(error.named("no_difference").with_hint(hint));
+        }
+    };
+    let earlier = client
+        .disputes(v1::ListDisputesRequest { job: challenge.job.into(), ..Default::default() })
+        .await?;
+    let is_current = |of: &&v1::Dispute| {
+        challenge.is_subject_of(of) && ["", "defender_lost"].contains(&of.verdict.as_str())
+    };
+    let id = match earlier.iter().find(is_current) {
+        Some(dispute) => dispute.id.clone(),
+        None => submit((&client, &signer), &challenge, bond_limit).await?,
+    };
+    output::note(&format!("A result differs, and dispute {} challenges it.", short_id(&id)));
+    output::hint(
+        "Keep this command running until the verdict, or run it again soon: a party that stops playing loses its bond.",
+    );
+    let dispute = play((&client, &signer), &id, challenge, args.until_closed).await?;
+    if dispute.stage != "closed" {
+        output::hint(
+            "The machine has lost by silence, and may still resume the game. `--until-closed` replies to it, so that it cannot keep its deposit.",
+        );
+    }
+    let dispute = DisputeView::from(&dispute);
+    let verdict = match dispute.verdict.as_str() {
+        "defender_lost" => Ok(()),
+        _ => Err(Error::refused("the challenge has not succeeded").named("not_upheld")),
+    };
+    context.print_result(json!(dispute), verdict, || describe(&dispute))
+}
+
+/// Recomputes the results in the directory. The call blocks.
+fn find(args: &OpenDisputeArgs) -> Result<BatchChallenge> {
+    let (folder, name) = (&args.folder, args.folder.display());
+    if !folder.is_dir() {
+        return Err(Error::usage(format!("{name} is not a directory")));
+    }
+    if is_batch_directory(folder) {
+        let recomputation = match &args.answers[..] {
+            [] if args.all => Recomputation::Everything,
+            [] => Recomputation::Sample,
+            answers => Recomputation::Requests(answers.to_vec()),
+        };
+        return find_wrong_answer(
+            folder,
+            (&recomputation, &|| resources::thread_pool(None)),
+            |settings| {
+                let source = open_source(settings, args.model.as_deref(), &crate::inputs::reader());
+                source.map_err(|error| error.with_hint("; --model names the model's files"))
+            },
+        );
+    }
+    if !args.answers.is_empty() || args.model.is_some() {
+        return Err(Error::usage(format!(
+            "--answer and --model need a batch, and {name} holds none"
+        )));
+    }
+    if is_staged_training_directory(folder) {
+        let text = "the passes of a training in stages can be disputed only while it runs";
+        return Err(Error::refused(text).named("cannot_dispute"));
+    }
+    let (receipt, depth) = (
+        WasmReceipt(folder),
+        if args.all { ReplayDepth::Everything } else { ReplayDepth::Challenged },
+    );
+    let found = if receipt.exists() {
+        receipt.find_difference(depth)?
+    } else if proof::job_of(folder).is_some() {
+        proof::find_difference(folder, depth, &Terminal)?
+    } else {
+        return Err(Error::usage(format!("{name} holds no proof of a job"))
+            .with_hint(": `matrixai proof make DIRECTORY --job JOB` downloads one"));
+    };
+    Ok(found.map_or(BatchChallenge::None, BatchChallenge::Own))
+}
+
+/// Stores the inputs that the defender needs, and submits the challenge. Returns the dispute's id.
+async fn submit(
+    (client, signer): (&Client, &Signer),
+    challenge: &Challenge,
+    bond_limit: u128,
+) -> Result<Vec<u8>> {
+    // An older cluster would make the uploads public.
+    client
+        .disputes(v1::ListDisputesRequest { job: challenge.job.into(), ..Default::default() })
+        .await?;
+    if client.job(&challenge.job).await?.owner != client.own_account(signer).await? {
+        return Err(
+            Error::refused("only the job's owner can challenge its results").named("not_your_job")
+        );
+    }
+    for input in &challenge.uploads {
+        client.upload(signer, input.bytes(), Readers::Job(challenge.job)).await?;
+    }
+    let command = v1::OpenDispute {
+        job: challenge.job.into(),
+        claim: Some(challenge.result.clone()),
+        bond_limit: bond_limit.to_string(),
+    };
+    let opened = client.submit_one(signer, Kind::OpenDispute(command.into())).await;
+    opened.map_err(|error| {
+        if error.name() == "bond_limit" {
+            error.with_hint("; --max-bond raises the limit")
+        } else {
+            error
+        }
+    })
+}
+
+/// Has the ledger elect another host of a listed model to check each answer.
+async fn ask_another_host(
+    context: &CliContext,
+    cluster: (&Client, &Signer),
+    challenges: &[Challenge],
+) -> Result<()> {
+    for challenge in challenges {
+        submit(cluster, challenge, 0).await?;
+    }
+    let jobs: Vec<String> = challenges.iter().map(|challenge| hex::encode(challenge.job)).collect();
+    output::show(context.format, &json!({ "result": "checking", "jobs": jobs }), || {
+        format!(
+            "Another host of the model will check {}, and opens a dispute if its result differs.\n\
+             You must rent that host (`matrixai order place`). `matrixai dispute list --mine` shows any dispute.",
+            count(challenges.len() as u64, "answer")
+        )
+    });
+    Ok(())
+}

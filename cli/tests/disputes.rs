@@ -1,0 +1,345 @@
+//! Disputes on clusters of real processes: one honest machine beats the buyer's lying verifiers, and
+//! one honest verifier or the buyer convicts a lying provider.
+//!
+//! The files on each kind of work have the lying providers of rounds, steps, answers and WASI tasks.
+#![allow(clippy::unwrap_used)]
+
+mod accomplice;
+
+use crate::{
+    cheating::status,
+    harness::{
+        Cluster,
+        machine::{Behaviour, Machine},
+        minor, needs,
+        person::Person,
+        trainings::share,
+    },
+    inference::{INFER, ask, files_below, furnish, swap_model},
+    language_models::{add_buyer, buyer},
+    planners::{TABLE, serve},
+    steps::liar::FalseShares,
+    verified::{ECHO, compile, liar::FalseResults},
+};
+use accomplice::{Forger, Slanderer};
+use matrixai_proto::v1::Job;
+use serde_json::{Value, json};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader},
+    os::unix::fs::FileExt as _,
+    process::Stdio,
+};
+use tokio::runtime::{Builder, Runtime};
+
+const STAGES: &str = "train --model model.gguf --data counting.jsonl --batch 2 --seed 5";
+/// The deposit of each machine, in MAI.
+const DEPOSIT: &str = "2";
+
+/// A cluster whose machines have deposits and different owners, and whose pay stays locked.
+struct Market {
+    cluster: Cluster,
+    runtime: Runtime,
+}
+
+impl Market {
+    fn new(limits: &[&str], requests: usize) -> Self {
+        let mut cluster = add_buyer(Cluster::bootstrap_with_locked_pay());
+        cluster.add_workers(limits);
+        furnish(&cluster, requests);
+        fs::write(
+            cluster.home.path().join("houses.csv"),
+            include_bytes!("../tables/tests/data/houses.csv"),
+        )
+        .unwrap();
+        cluster.run(&["admin", "stake", DEPOSIT, "--key", "operator.key"]);
+        for (number, worker) in (1..).zip(&cluster.workers) {
+            let key = format!("--key=trainer-{number}.key");
+            cluster.run(&["faucet", "10", &key]);
+            cluster.run(&["offer", "make", &worker.text("machine"), "--price", "0.4", &key]);
+        }
+        Self {
+            cluster,
+            runtime: Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap(),
+        }
+    }
+
+    fn machine(&self, worker: usize) -> String {
+        self.cluster.workers[worker].text("machine")
+    }
+
+    fn script(&mut self, worker: usize, behaviour: impl Behaviour) {
+        Machine::take_over(&mut self.cluster, worker).serve(&self.runtime, behaviour);
+    }
+
+    /// Waits until these workers are for rent, and returns a query that selects them.
+    fn only(&self, workers: &[usize]) -> String {
+        let machines: Vec<String> = workers.iter().map(|worker| self.machine(*worker)).collect();
+        self.cluster.until("the machines are for rent", |cluster| {
+            let offered = cluster.run(&["market", "list"]).to_string();
+            machines.iter().all(|machine| offered.contains(machine))
+        });
+        machines
+            .iter()
+            .map(|machine| format!("machine==\"{machine}\""))
+            .collect::<Vec<_>>()
+            .join("||")
+    }
+
+    /// Returns the options that give a job to one worker, and let only another verify it.
+    fn placement(&self, provider: usize, verifier: usize) -> String {
+        format!("--where {} --verifiers {}", self.only(&[provider]), self.only(&[verifier]))
+    }
+
+    /// Trains an MLP in five segments, of which the first and the last are replayed, and returns the
+    /// closed job.
+    fn train_table(&self, provider: usize, verifier: usize) -> Job {
+        let job = "[data]\nfile = 'houses.csv'\nlabel = 'kind'\n[training]\nvirtual_workers = 1\nrounds = 5\nspot_checks = 0\n[order]\ntotal_limit = '1'\nmachines = 1";
+        fs::write(self.cluster.home.path().join("table.toml"), job).unwrap();
+        let line = format!("job submit table.toml {}", self.placement(provider, verifier));
+        let id =
+            hex::decode(buyer(&self.cluster, &line).unwrap()["job"].as_str().unwrap()).unwrap();
+        self.cluster.follow(&id, "it is closed", |job| job.closed_ms > 0)
+    }
+
+    /// Returns the sum of the changes with this cause in the statement of a worker's owner.
+    fn booked(&self, worker: usize, cause: &str, field: &str) -> i128 {
+        let key = format!("--key=trainer-{}.key", worker + 1);
+        let statement = self.cluster.run(&["account", "statement", "--all", &key]);
+        let lines = statement.as_array().unwrap().iter().filter(|line| line["cause"] == cause);
+        lines.map(|line| minor(&line[field])).sum()
+    }
+
+    /// Asserts that a worker has lost a game and its deposit, and that an audit agrees.
+    fn assert_lost(&self, worker: usize) -> Value {
+        let dispute = assert_convicted(&self.cluster, &self.machine(worker));
+        assert_eq!(
+            self.booked(worker, "slash", "held_change"),
+            -minor(&json!(DEPOSIT)),
+            "{dispute}"
+        );
+        assert!(minor(&dispute["paid"]) > 0 && dispute["paid"] == dispute["cost"], "{dispute}");
+        dispute
+    }
+
+    /// Asserts that the referee has recomputed one step of a dispute, and that the buyer can repeat that.
+    fn assert_bisected(&self, dispute: &Value) {
+        let audit =
+            buyer(&self.cluster, &format!("audit dispute {}", dispute["id"].as_str().unwrap()))
+                .unwrap();
+        assert!(
+            audit["equal"] == true && audit["rounds"].as_array().unwrap().len() > 1,
+            "{dispute} {audit}"
+        );
+    }
+
+    /// Asserts that a worker is in good standing, and has forfeited neither a rental nor its deposit.
+    fn assert_unharmed(&self, worker: usize) {
+        let (machine, orders) =
+            (self.machine(worker), buyer(&self.cluster, "order list --all").unwrap());
+        assert_ne!(status(&self.cluster, &machine), "suspended");
+        assert_eq!(self.booked(worker, "slash", "held_change"), 0);
+        for rental in
+            orders["agreements"].as_array().unwrap().iter().filter(|of| of["machine"] == machine)
+        {
+            assert!(rental["closed"] != "proof_rejected" && rental["earned"] != "0", "{rental}");
+        }
+        self.cluster.assert_conserved();
+    }
+}
+
+/// Waits until a dispute has proven a machine wrong, asserts that the machine is suspended, and
+/// returns that dispute.
+pub(crate) fn assert_convicted(cluster: &Cluster, machine: &str) -> Value {
+    let lost = |cluster: &Cluster| {
+        let is_lost = |dispute: &&Value| {
+            ["defender", "challenger"].iter().any(|side| {
+                dispute[side]["machine"] == machine && dispute[side]["convicted"] == true
+            })
+        };
+        cluster
+            .run(&["dispute", "list", "--machine", machine])
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(is_lost)
+            .cloned()
+    };
+    cluster.until("the machine has lost a dispute", |cluster| lost(cluster).is_some());
+    assert_eq!(status(cluster, machine), "suspended");
+    lost(cluster).unwrap()
+}
+
+#[test]
+fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
+    let mut market = Market::new(&["0.3"; 4], 2);
+    market.script(1, Slanderer);
+    market.script(2, Slanderer);
+    market.script(3, FalseShares::new(market.cluster.addresses(), true));
+    let language =
+        "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 2 --steps 8 --sync";
+    for (verifier, training) in
+        (1..).zip([TABLE.to_owned(), format!("{language} rounds"), format!("{language} step")])
+    {
+        // The members of a step-synchronous job check each other.
+        let placement = if training.ends_with("step") {
+            format!("--machines 2 --where {}", market.only(&[0, verifier]))
+        } else {
+            format!("--machines 1 {}", market.placement(0, verifier))
+        };
+        let line = format!("{training} {placement} --out model-{verifier}");
+        let receipt = buyer(&market.cluster, &line).unwrap();
+        let own = share(&receipt, &market.machine(0));
+        assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
+        market.assert_bisected(&market.assert_lost(verifier));
+        assert_eq!(
+            market.cluster.run(&["proof", "verify", &format!("model-{verifier}")])["holds"],
+            true
+        );
+    }
+    assert!(market.booked(0, "dispute_cost", "balance_change") > 0);
+    market.assert_unharmed(0);
+}
+
+#[test]
+fn the_buyers_lying_verifiers_cannot_take_the_pay_for_answers_stages_or_tasks() {
+    let mut market = Market::new(&["0.3"; 5], 4);
+    (1..=3).for_each(|worker| market.script(worker, Slanderer));
+
+    let result = buyer(
+        &market.cluster,
+        &format!("{INFER} --out answers --machines 1 {}", market.placement(0, 1)),
+    )
+    .unwrap();
+    assert_eq!(result["answered"], 4, "{result}");
+    market.assert_bisected(&market.assert_lost(1));
+    let (code, message) = buyer(&market.cluster, "dispute open answers --all").unwrap_err();
+    assert!(code == 1 && message.contains("every recomputed result is correct"), "{message}");
+
+    let server = serve(&market.cluster, &market.placement(0, 2));
+    ask(&server, 0);
+    market.assert_bisected(&market.assert_lost(2));
+    assert_eq!(ask(&server, 1).1, [market.machine(0)]);
+    server.stop("-INT");
+
+    let (stages, verifier) = (market.only(&[0, 4]), market.only(&[3]));
+    let line = format!(
+        "{STAGES} --steps 2 --stages 2 --out staged --where {stages} --verifiers {verifier}"
+    );
+    buyer(&market.cluster, &line).unwrap();
+    market.assert_bisected(&market.assert_lost(3));
+
+    if let Some(clang) = needs::program("clang") {
+        let user = Person::new(&market.cluster, "user");
+        user.stdout_of("faucet 100", "");
+        let module = compile(clang, &user, ECHO);
+        market.script(
+            4,
+            FalseResults::new(&market.machine(4), &module, 2, |record| record.stdout[0] ^= 1)
+                .always(),
+        );
+        let job = user.json(
+            &format!(
+                "run --wasm p.wasm --tasks 2 --verify 1 --budget 1 --yes {} --",
+                market.placement(0, 4)
+            ),
+            "{index}",
+        );
+        assert_eq!(
+            (&job["state"], &job["results"][1]["stdout"]),
+            (&json!("completed"), &json!("1\n")),
+            "{job}"
+        );
+        market.assert_lost(4);
+    }
+    market.assert_unharmed(0);
+}
+
+#[test]
+fn one_verifier_convicts_the_forger_of_a_table_and_of_a_stage() {
+    let mut market = Market::new(&["0.3"; 4], 2);
+    market.script(1, Forger::of_round(0));
+    let rejected = market.train_table(1, 0);
+    assert_eq!(rejected.closed, "proof_rejected", "{}", rejected.reason);
+    market.assert_bisected(&market.assert_lost(1));
+
+    // A stage's weights change on its disk while it trains.
+    let train = format!("{STAGES} --steps 150");
+    let here = buyer(&market.cluster, &format!("{train} --sync step --here --out here")).unwrap();
+    let line = format!("{train} --stages 2 --out staged --yes --key buyer.key");
+    let mut command = market.cluster.command(&line.split(' ').collect::<Vec<_>>());
+    let mut training = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut notes = BufReader::new(training.stderr.take().unwrap()).lines().map(Result::unwrap);
+    notes.find(|note| note.starts_with("step 1")).unwrap();
+    let job = hex::decode(buyer(&market.cluster, "job list").unwrap()[0]["job"].as_str().unwrap())
+        .unwrap();
+    let stage = market.cluster.follow(&job, "it exists", |_| true).array.unwrap().members.remove(0);
+    let liar = crate::inference::worker_of(&market.cluster, &hex::encode(stage.machine));
+    let files = files_below(&market.cluster.home.path().join(format!("worker-{}/data", liar + 1)));
+    for path in files.iter().filter(|path| path.parent().unwrap().ends_with("model-stages")) {
+        let other = crate::inference::random_model(2);
+        fs::File::options().write(true).open(path).unwrap().write_all_at(&other, 0).unwrap();
+    }
+    let notes: Vec<String> = notes.collect();
+    let printed = String::from_utf8(training.wait_with_output().unwrap().stdout).unwrap();
+    let staged: Value = printed.lines().last().unwrap().parse().unwrap();
+    assert!(!here["root"].is_null() && staged["root"] == here["root"], "{staged} {notes:?}");
+    market.assert_bisected(&market.assert_lost(liar));
+    market.assert_unharmed(0);
+}
+
+#[test]
+fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
+    let mut market = Market::new(&["0.3", "0.3", "0.1", "0.3"], 200);
+    let challenge = |market: &Market, directory: &str, liar: usize| {
+        let (_, message) =
+            buyer(&market.cluster, &format!("proof verify {directory} --all")).unwrap_err();
+        assert!(message.contains(&format!("matrixai dispute open {directory}")), "{message}");
+        let (_, message) =
+            buyer(&market.cluster, &format!("dispute open {directory} --all --max-bond 0"))
+                .unwrap_err();
+        assert!(message.contains("--max-bond"), "{message}");
+        let dispute = buyer(&market.cluster, &format!("dispute open {directory} --all")).unwrap();
+        assert_eq!(dispute["id"], market.assert_lost(liar)["id"]);
+    };
+
+    market.script(1, Forger::of_round(2));
+    let settled = market.train_table(1, 0);
+    assert_eq!(settled.state, "settled", "{}", settled.reason);
+    buyer(&market.cluster, &format!("proof make table --job {}", hex::encode(settled.id))).unwrap();
+    challenge(&market, "table", 1);
+    assert!(market.booked(1, "pay_returned", "balance_change") < 0);
+
+    // A batch on a single machine has no verifier.
+    let submitted = buyer(
+        &market.cluster,
+        &format!("{INFER} --out answers --machines 1 --detach --where {}", market.only(&[2])),
+    );
+    let id = hex::decode(submitted.unwrap()["market"]["jobs"][0].as_str().unwrap()).unwrap();
+    market
+        .cluster
+        .follow(&id, "the machine answers", |job| job.array.iter().any(|array| array.done > 0));
+    swap_model(&market.cluster, 2);
+    buyer(&market.cluster, "infer --out answers").unwrap();
+    challenge(&market, "answers", 2);
+
+    if let Some(clang) = needs::program("clang") {
+        let user = Person::new(&market.cluster, "user");
+        let module = compile(clang, &user, ECHO);
+        fs::write(market.cluster.home.path().join("p.wasm"), &module).unwrap();
+        market.script(
+            3,
+            FalseResults::new(&market.machine(3), &module, 2, |record| record.stdout[0] ^= 1)
+                .always(),
+        );
+        let line = format!(
+            "--key=buyer.key run --wasm p.wasm --tasks 2 --rent 1 --price 1 --total 2 --where {} -- {{index}}",
+            market.only(&[3])
+        );
+        let job = market.cluster.run(&line.split(' ').collect::<Vec<_>>())["job"].clone();
+        buyer(&market.cluster, &format!("proof make receipt --job {}", job.as_str().unwrap()))
+            .unwrap();
+        challenge(&market, "receipt", 3);
+    }
+    market.assert_unharmed(0);
+}

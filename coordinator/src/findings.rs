@@ -1,0 +1,91 @@
+//! The loop in which every voter works out the findings that the state waits for, and signs them.
+//!
+//! The state says what is due and counts the findings, so a coordinator that restarts only starts again.
+
+use crate::shared::Shared;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_proto::{
+    envelope::{COMMANDS, random},
+    v1::{self, command::Kind},
+};
+use matrixai_state::{State, ids::NodeId};
+use prost::Message as _;
+use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// The time after which a finding that the state still waits for is worked out again.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The lifetime of the envelope with a finding, in ms.
+const ENVELOPE_TTL_MS: u64 = 60_000;
+
+/// A failure of the coordinators, which says nothing about any machine.
+#[derive(Debug)]
+pub(crate) struct Unavailable(pub(crate) String);
+
+impl<E: std::error::Error> From<E> for Unavailable {
+    fn from(error: E) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// A kind of question on which a majority of the voters must agree.
+pub(crate) trait Question: Sized + Send + Sync {
+    /// The value that tells questions of this kind apart.
+    type Key: Ord + Debug + Send;
+    /// The number of questions that one coordinator works on at the same time.
+    const CONCURRENT_MAX: usize;
+
+    /// Returns the questions that wait for a voter's finding.
+    fn due(state: &State, node: NodeId) -> impl Iterator<Item = Self>;
+
+    fn key(&self) -> Self::Key;
+
+    /// Returns the command with this coordinator's finding.
+    fn answer(
+        &self,
+        shared: &Shared,
+        state: &State,
+    ) -> impl Future<Output = Result<Kind, Unavailable>> + Send;
+}
+
+/// Answers the questions of one kind whenever this coordinator is a voter, until it stops.
+pub(crate) async fn run<Q: Question>(shared: Shared) {
+    shared.initialised().await;
+    let (Ok(mut views), Ok(node)) = (shared.subscribe(), shared.node().map(NodeId)) else { return };
+    let mut running = FuturesUnordered::new();
+    // The time at which each recent question was answered, or `None` while that takes.
+    let mut started: BTreeMap<_, Option<Instant>> = BTreeMap::new();
+    loop {
+        started.retain(|_, ended| ended.is_none_or(|at| at.elapsed() < RETRY_AFTER));
+        let state = Arc::clone(&views.borrow_and_update());
+        if shared.has_caught_up() && state.voters().any(|voter| voter.id == node) {
+            let new = Q::due(&state, node).filter(|due| !started.contains_key(&due.key()));
+            for due in new.take(Q::CONCURRENT_MAX - running.len()).collect::<Vec<_>>() {
+                started.insert(due.key(), None);
+                let (shared, state) = (&shared, Arc::clone(&state));
+                running.push(async move {
+                    if let Err(Unavailable(error)) = report(shared, &state, &due).await {
+                        tracing::warn!(question = ?due.key(), error, "could not report a finding");
+                    }
+                    due.key()
+                });
+            }
+        }
+        drop(state);
+        tokio::select! {
+            Some(key) = running.next() => drop(started.insert(key, Some(Instant::now()))),
+            changed = views.changed() => if changed.is_err() { return },
+            () = shared.stopping() => return,
+        }
+    }
+}
+
+async fn report(shared: &Shared, state: &State, due: &impl Question) -> Result<(), Unavailable> {
+    let commands = vec![v1::Command { kind: Some(due.answer(shared, state).await?) }];
+    let payload = v1::Batch { commands, linked: false }.encode_to_vec();
+    let id = random().map_err(|_| Unavailable("the random source failed".to_owned()))?;
+    let expires_ms = shared.ledger_ms(&*shared.stale_view()?) + ENVELOPE_TTL_MS;
+    let envelope =
+        shared.node_signer().seal(*state.cluster_id(), COMMANDS, id, expires_ms, payload);
+    Ok(shared.submit_anywhere(envelope).await.map(drop)?)
+}

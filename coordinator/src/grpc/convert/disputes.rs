@@ -1,0 +1,233 @@
+//! Converts disputes to protobuf messages, and explains each case in words.
+
+use super::requests::optional_id;
+use matrixai_proto::v1::{self, dispute_case::Claim};
+use matrixai_state::{
+    State,
+    disputes::{DisputeRow, DisputeStage, FindingKind, Side, Subject, Verdict},
+    ids::{AccountId, JobId, MachineId},
+    money::InMai,
+};
+use tonic::Status;
+
+/// The maximum number of disputes in one response.
+const LISTED_MAX: usize = 200;
+/// The number of bytes of an id that a sentence shows.
+const SHORT_ID_BYTES: usize = 4;
+
+/// Returns the newest disputes that a request selects.
+pub(crate) fn dispute_list(
+    state: &State,
+    request: &v1::ListDisputesRequest,
+) -> Result<v1::ListDisputesReply, Status> {
+    let job = optional_id("job", &request.job)?.map(JobId);
+    let machine = optional_id("machine", &request.machine)?.map(MachineId);
+    let account = optional_id("account", &request.account)?.map(AccountId);
+    let prefix = request.id_prefix.to_ascii_lowercase();
+    let is_selected = |row: &&DisputeRow| {
+        let mut accounts = row.parties.iter().map(|party| party.owner).chain([row.buyer]);
+        job.is_none_or(|job| row.job == job)
+            && machine.is_none_or(|machine| row.machines().any(|of| of == machine))
+            && account.is_none_or(|account| accounts.any(|of| of == account))
+            && (prefix.is_empty() || hex::encode(row.id.0).starts_with(&prefix))
+    };
+    let rows = state.disputes().rev().filter(is_selected).take(LISTED_MAX);
+    Ok(v1::ListDisputesReply { disputes: rows.map(|row| dispute(state, row)).collect() })
+}
+
+pub(crate) fn dispute(state: &State, row: &DisputeRow) -> v1::Dispute {
+    let party = |side: Side| {
+        row.party(side).map(|party| v1::DisputeParty {
+            machine: party.machine().map(|of| of.0.to_vec()).unwrap_or_default(),
+            owner: party.owner.0.into(),
+            bond: party.bond.to_string(),
+            due_ms: if row.is_turn(side) && !party.is_silent {
+                row.charged_ms.saturating_add(party.clock_ms)
+            } else {
+                0
+            },
+            silent: party.is_silent,
+            convicted: party.is_convicted,
+        })
+    };
+    let rounds = row.rounds.iter().map(|round| {
+        let [defender, challenger] = round.moves.map(|of| of.map(Vec::from).unwrap_or_default());
+        let (finding, judges) = (
+            round.finding.as_ref().map(Into::into),
+            round.judges.iter().map(|node| node.0).collect(),
+        );
+        v1::DisputeRound { defender, challenger, finding, judges }
+    });
+    let case = row.case();
+    let subject = subject(row, &case);
+    v1::Dispute {
+        id: row.id.0.into(),
+        job: row.job.0.into(),
+        buyer: row.buyer.0.into(),
+        explanation: explanation(state, row, &subject),
+        subject,
+        case: Some(case),
+        defender: party(Side::Defender),
+        challenger: party(Side::Challenger),
+        stage: row.stage.as_str().to_owned(),
+        verdict: row.verdict.map_or("", Verdict::as_str).to_owned(),
+        rounds: rounds.collect(),
+        cost: row.cost.to_string(),
+        paid: row.paid.to_string(),
+        opened_ms: row.opened_ms,
+        decided_ms: row.decided_ms,
+        hearing: row.hearing,
+    }
+}
+
+/// Names the disputed result.
+fn subject(row: &DisputeRow, case: &v1::DisputeCase) -> String {
+    let segment = |recorded: Option<&v1::RecordedSegment>| recorded.map(|of| u64::from(of.segment));
+    match &case.claim {
+        Some(Claim::Segment(of)) => {
+            let workers = case.spec.as_ref().map_or(0, |spec| u64::from(spec.virtual_workers));
+            format!("segment {}", u64::from(of.round) * workers + u64::from(of.virtual_worker))
+        }
+        Some(Claim::Reduction(of)) => format!("checkpoint {}", of.round),
+        Some(Claim::Accuracy(_)) => "the model's accuracy".to_owned(),
+        Some(Claim::Shares(of)) => {
+            let what =
+                if of.fingerprints.is_empty() { "the gradients" } else { "the fingerprints" };
+            format!("{what} of segment {}", segment(of.recorded.as_ref()).unwrap_or(0))
+        }
+        Some(Claim::Checkpoint(of)) => {
+            format!("checkpoint {}", segment(of.recorded.as_ref()).map_or(0, |of| of + 1))
+        }
+        Some(Claim::Answer(of)) if of.streamed => "a streamed answer".to_owned(),
+        Some(Claim::Answer(of)) => format!("the answer to task {}", of.task),
+        Some(Claim::Task(of)) => format!("the result of task {}", of.task),
+        Some(Claim::Storage(_)) | None => match row.subject {
+            Subject::Replay(segment) => format!("the inputs of segment {segment}"),
+            _ => "the records of a report".to_owned(),
+        },
+    }
+}
+
+fn machine_name(machine: MachineId) -> String {
+    format!("Machine {}", hex::encode(&machine.0[..SHORT_ID_BYTES]))
+}
+
+/// Returns a party's name, with which a sentence can begin.
+fn name(row: &DisputeRow, side: Side) -> String {
+    row.machine(side).map_or_else(|| "The job's owner".to_owned(), machine_name)
+}
+
+fn explanation(state: &State, row: &DisputeRow, subject: &str) -> Vec<String> {
+    let accused = machine_name(row.accused);
+    if row.is_about_storage() {
+        let outcome = match row.verdict {
+            None => "The coordinators are checking whether they are stored.",
+            Some(Verdict::Stored) => {
+                "The coordinators store them, so the work could have been verified."
+            }
+            Some(Verdict::Dropped) => "The question was settled in another way.",
+            Some(_) => "The coordinators lack at least one of them.",
+        };
+        return vec![
+            format!("{accused} had to store {subject}, and no verifier has confirmed them."),
+            outcome.to_owned(),
+        ];
+    }
+    let mut sentences = vec![format!(
+        "{accused} reported {subject}. {} computed another result.",
+        name(row, Side::Challenger)
+    )];
+    if row.machine(Side::Defender) != Some(row.accused) {
+        sentences.push(format!(
+            "{} plays for it, because its worker is too old to play.",
+            name(row, Side::Defender)
+        ));
+    }
+    let findings =
+        || row.rounds.iter().filter_map(|round| Some((round.finding.as_ref()?, &round.judges)));
+    let steps: Vec<&str> = findings()
+        .filter(|(of, _)| of.kind == FindingKind::Narrowed)
+        .map(|(of, _)| of.text.as_str())
+        .collect();
+    if !steps.is_empty() {
+        sentences
+            .push(format!("The parties first differ in {}.", steps.join(", and within that in ")));
+    }
+    if let Some((finding, judges)) = findings().find(|(of, _)| of.kind != FindingKind::Narrowed) {
+        let judges: Vec<String> = judges.iter().map(|node| node.0.to_string()).collect();
+        let signers = if judges.len() == 1 { "coordinator" } else { "coordinators" };
+        sentences.push(format!(
+            "{} This finding was signed by {signers} {}.",
+            finding.text,
+            judges.join(" and ")
+        ));
+    }
+    match row.verdict {
+        None => sentences.extend(progress(row)),
+        Some(verdict) => sentences.extend(consequences(state, row, verdict)),
+    }
+    sentences
+}
+
+/// Says what a dispute without a verdict is waiting for.
+fn progress(row: &DisputeRow) -> Vec<String> {
+    let turn = |side: Side| {
+        let minutes = row.party(side).filter(|_| row.is_turn(side))?.clock_ms / 60_000;
+        Some(format!("{} has {minutes} min left for its move.", name(row, side)))
+    };
+    let mut sentences = match row.stage {
+        DisputeStage::Queued => vec![format!(
+            "The dispute starts when both parties are free and the challenger can cover its cost of {} MAI.",
+            InMai(row.cost)
+        )],
+        DisputeStage::Playing => Side::BOTH.into_iter().filter_map(turn).collect(),
+        DisputeStage::Judging | DisputeStage::Closed => {
+            vec!["The coordinators are examining the evidence.".to_owned()]
+        }
+    };
+    sentences.push("The pay stays locked until the verdict.".to_owned());
+    sentences
+}
+
+fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String> {
+    let loss = |side: Side| {
+        let party = row.party(side).filter(|_| verdict.is_against(side))?;
+        let consequence = match party.machine() {
+            None if party.is_convicted => "was proven wrong",
+            None => "did not move in time",
+            Some(machine)
+                if party.is_convicted
+                    && state.machine(machine).is_some_and(|of| of.proven_wrong()) =>
+            {
+                "was proven wrong. It loses its pay for the job and any deposit, and is suspended"
+            }
+            Some(_) if party.is_convicted => "was proven wrong, and loses its pay for the job",
+            Some(machine) if party.is_silent && state.is_deposit_frozen(machine) => {
+                "did not move in time. It loses its pay for the job, and its deposit is frozen"
+            }
+            Some(_) if row.rounds.is_empty() => "had already lost its standing in another dispute",
+            Some(_) => "did not finish the game, and loses its pay for the job",
+        };
+        Some(format!("{} {consequence}.", name(row, side)))
+    };
+    let mut sentences: Vec<String> = Side::BOTH.into_iter().filter_map(loss).collect();
+    match verdict {
+        Verdict::DefenderLost | Verdict::ChallengerLost if !row.paid.is_zero() => {
+            sentences.push(format!("The loser paid the winner {} MAI for the repeated work.", InMai(row.paid)));
+        }
+        Verdict::Undecided if matches!(row.subject, Subject::Challenge(_)) => {
+            sentences.push("The referee cannot decide, so the result stands and the bonds are released.".to_owned());
+        }
+        Verdict::Undecided => sentences.push("The referee cannot decide, so a vote does. A vote never burns a deposit.".to_owned()),
+        Verdict::Dropped => sentences.push(
+            "The dispute was dropped, because its cost was not covered, its inputs are not stored or the job no longer has the result. Nobody pays.".to_owned(),
+        ),
+        Verdict::DefenderLost | Verdict::ChallengerLost | Verdict::BothLost | Verdict::Stored => {}
+    }
+    if verdict == Verdict::ChallengerLost {
+        sentences.push(
+            "The verdict eliminates the challenger, and does not confirm the result.".to_owned(),
+        );
+    }
+    sentences
+}

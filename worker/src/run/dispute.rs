@@ -1,0 +1,74 @@
+//! Makes this machine's move in one round of a dispute (protocol.md §2.7).
+//!
+//! A move is never given up: the task is repeated until the ledger withdraws it.
+
+use super::{
+    failure::Failure,
+    job::{ALL_E6, Job, hash},
+    language,
+    models::{self, files::OWN_PROGRAM},
+};
+use crate::agent::Dispute;
+use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
+use matrixai_referee::{Inputs, Interruption, Machine, Player, TextRules};
+use std::time::Duration;
+
+/// The pause before a failed move is tried again. Its inputs may take a while to arrive.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
+
+pub(super) async fn run(job: &Job, task: &Dispute) -> Result<(), Failure> {
+    let played = play(job, task).await;
+    if played.as_ref().is_err_and(|failure| !matches!(failure, Failure::Stopped)) {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    played
+}
+
+async fn play(job: &Job, task: &Dispute) -> Result<(), Failure> {
+    let mut player = match job.env.players.take(task.id) {
+        Some(player) => player,
+        None => new_player(job, task).await?,
+    };
+    // A lease can hold all cores until the verdict, so the move must not wait for them.
+    let (permit, path) = (job.env.compute.alongside_exclusive(), task.path.clone());
+    let moving = permit.run(&job.cancel, move |pacer| Some((player.play(&path, pacer), player)));
+    let ((played, player), _) = moving.await?;
+    let played = played.map_err(|interruption| match interruption {
+        Interruption::Stopped => Failure::Stopped,
+        Interruption::MissingInput | Interruption::Host(_) => Failure::internal(interruption),
+    })?;
+    job.env.players.keep(task.id, player, job.tenant.clone());
+    // Evidence is stored in the dispute's name, because it can contain the weights of a listed model.
+    let (evidence, bytes) = hash(played.evidence).await;
+    job.env
+        .artifacts
+        .for_job(task.id, task.id)
+        .send(&evidence, bytes.into())
+        .await
+        .map_err(Failure::internal)?;
+    let report = v1::PlayDispute {
+        dispute: task.id.into(),
+        round: task.path.len() as u32,
+        evidence: evidence.into(),
+    };
+    job.report(0, Kind::PlayDispute(report), None, ALL_E6).await
+}
+
+async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
+    let case = task.case();
+    let inputs: Box<dyn Inputs> = match (&task.training, &case.claim) {
+        (Some(context), Some(claim)) => {
+            Box::new(language::disputed::inputs(job, context, claim).await?)
+        }
+        (None, Some(Claim::Answer(claim))) => {
+            Box::new(models::disputed::inputs(job, task, claim).await?)
+        }
+        _ => return Err(Failure::bad_data("the dispute has no claim that this worker can play")),
+    };
+    let mut machine = Machine::new(
+        job.env.compute.concurrency() as usize,
+        TextRules::Process(OWN_PROGRAM.into()),
+    );
+    machine.device = job.env.devices.for_models();
+    Ok(Player::new(case, inputs, machine))
+}
