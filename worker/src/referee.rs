@@ -11,7 +11,7 @@ use matrixai_proto::{
     v1::{self, DisputeFinding, dispute_case::Claim},
 };
 use matrixai_protocol::{Hash, sha256};
-use matrixai_referee::{Machine, TextRules, judge};
+use matrixai_referee::{Computer, TextRules, judge};
 use prost::Message as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
@@ -69,7 +69,7 @@ fn find() -> io::Result<DisputeFinding> {
         rounds.push(evidence);
     }
     let threads = crate::hardware::cores().min(THREADS_MAX) as usize;
-    let mut machine = Machine::new(threads, TextRules::Process(std::env::current_exe()?));
+    let mut machine = Computer::new(threads, TextRules::Process(std::env::current_exe()?));
     judge(&case, &rounds, &mut machine, &mut Unthrottled).map_err(io::Error::other)
 }
 

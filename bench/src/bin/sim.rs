@@ -19,7 +19,7 @@ mod tests;
 
 use matrixai_bench::sim::{
     campaign::{self, Failure, Totals},
-    verified::Workload,
+    verified::SeedWorkload,
 };
 use matrixai_coordinator::{memory, plants};
 use serde_json::json;
@@ -45,7 +45,7 @@ struct Args {
     keep_going: bool,
     plant: Option<String>,
     kept: bool,
-    workload: Option<Workload>,
+    workload: Option<SeedWorkload>,
 }
 
 fn main() -> ExitCode {
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
     };
     let kept = campaign::regression_seeds().filter(|_| args.kept);
     let range = (args.from..u64::MAX)
-        .filter(|seed| args.workload.is_none_or(|only| only == Workload::of(*seed)));
+        .filter(|seed| args.workload.is_none_or(|only| only == SeedWorkload::of(*seed)));
     let seeds: Vec<u64> = kept.chain(range.take(args.seeds as usize)).collect();
     let totals = campaign::run(&seeds, !args.keep_going, &progress);
     totals.failures.iter().for_each(|failure| print_failure(failure, args.plant.as_deref()));
@@ -122,7 +122,7 @@ fn main() -> ExitCode {
     let mut unreached = totals.coverage.unreached();
     unreached.retain(|case| {
         let done = seeds.iter().take(totals.seeds as usize);
-        done.filter(|seed| Workload::of(**seed) == case.workload()).count() >= ALL_REACHED_AFTER
+        done.filter(|seed| SeedWorkload::of(**seed) == case.workload()).count() >= ALL_REACHED_AFTER
     });
     if !unreached.is_empty() {
         eprintln!("no seed reached {unreached:?}: make the simulated customers cause these cases");
@@ -146,8 +146,8 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
             "--seeds" => parsed.seeds = number()?,
             "--from" => parsed.from = number()?,
             "--kept" => parsed.kept = true,
-            "--verified" => parsed.workload = Some(Workload::VerifiedJobs),
-            "--models" => parsed.workload = Some(Workload::LanguageModels),
+            "--verified" => parsed.workload = Some(SeedWorkload::VerifiedJobs),
+            "--models" => parsed.workload = Some(SeedWorkload::LanguageModels),
             "--keep-going" => parsed.keep_going = true,
             "--plant" => {
                 parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?)

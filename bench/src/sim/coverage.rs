@@ -4,7 +4,7 @@
 use super::{
     entries::LoggedCommand,
     faults::{CrashPoint, TASKS},
-    verified::Workload,
+    verified::SeedWorkload,
 };
 use matrixai_coordinator::core::Reply;
 use matrixai_proto::{
@@ -96,15 +96,15 @@ impl Case {
     ];
 
     /// Returns the workload whose seeds must reach this case.
-    pub fn workload(self) -> Workload {
+    pub fn workload(self) -> SeedWorkload {
         match self {
             Self::LanguageRoundsSettled
             | Self::StepJobSettled
             | Self::RoundsDisputed
             | Self::StepsDisputed
             | Self::ServedAnswerDisputed
-            | Self::BuyerChallenged => Workload::LanguageModels,
-            _ => Workload::VerifiedJobs,
+            | Self::BuyerChallenged => SeedWorkload::LanguageModels,
+            _ => SeedWorkload::VerifiedJobs,
         }
     }
 }

@@ -276,7 +276,7 @@ impl JobScript {
 /// The jobs that a seed runs besides the general load. They need most of the machines, so they have
 /// seeds of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Workload {
+pub enum SeedWorkload {
     General,
     /// Customers run verified programs and inference batches.
     VerifiedJobs,
@@ -284,7 +284,7 @@ pub enum Workload {
     LanguageModels,
 }
 
-impl Workload {
+impl SeedWorkload {
     /// Returns a seed's workload. No regression seed of the general workload has the remainders of
     /// the other two.
     pub fn of(seed: u64) -> Self {

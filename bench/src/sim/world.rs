@@ -26,7 +26,7 @@ use super::{
     process::{Identity, Process, Task},
     queue::Queue,
     rng::{Rng, Trace},
-    verified::{MACHINES, POOL_MACHINES, Workload},
+    verified::{MACHINES, POOL_MACHINES, SeedWorkload},
     worker::SimWorker,
 };
 use matrixai_coordinator::{
@@ -245,7 +245,7 @@ pub struct World {
     /// requests.
     newest: Arc<State>,
     healing: bool,
-    workload: Workload,
+    workload: SeedWorkload,
     aggregator: Aggregator,
     /// The time of each recent comparison or finding, by node and encoded command.
     findings: BTreeMap<(u64, Vec<u8>), Micros>,
@@ -326,9 +326,9 @@ impl World {
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
-        let workload = Workload::of(seed);
+        let workload = SeedWorkload::of(seed);
         let machines =
-            if workload == Workload::General { rng.between(4, MACHINES_MAX) } else { MACHINES };
+            if workload == SeedWorkload::General { rng.between(4, MACHINES_MAX) } else { MACHINES };
         let mut draw = rng.fork(3);
         let workers =
             (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
@@ -412,7 +412,7 @@ impl World {
     }
 
     fn has_customers(&self) -> bool {
-        self.workload != Workload::General
+        self.workload != SeedWorkload::General
     }
 
     /// Runs the simulation to its end.

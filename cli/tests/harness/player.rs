@@ -5,7 +5,7 @@ use super::{PROGRAM, machine::Machine};
 use matrixai_kernels::Unthrottled;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{DisputeTask, PlayDispute, command::Kind};
-use matrixai_referee::{Fault, Input, Inputs, Player, TextRules};
+use matrixai_referee::{FlippedBit, Input, Inputs, Player, TextRules};
 use tokio::{runtime::Handle, task::spawn_blocking};
 
 /// The highest bit of the first float's mantissa, which no rounding absorbs.
@@ -44,12 +44,12 @@ impl Machine {
             runtime: Handle::current(),
         };
         let played = spawn_blocking(move || {
-            let computer = matrixai_referee::Machine::new(1, TextRules::Process(PROGRAM.into()));
+            let computer = matrixai_referee::Computer::new(1, TextRules::Process(PROGRAM.into()));
             let mut player = Player::new(case, Box::new(inputs), computer);
             let leaves = player.leaves(&mut Unthrottled).ok()?;
             player.fault = leaves
                 .get(leaves.len() / 2)
-                .map(|leaf| Fault { path: leaf.path.clone(), bit: FLIPPED_BIT });
+                .map(|leaf| FlippedBit { path: leaf.path.clone(), bit: FLIPPED_BIT });
             player.play(&path, &mut Unthrottled).ok()
         });
         let evidence =

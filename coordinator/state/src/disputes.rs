@@ -17,6 +17,7 @@
 //! | `opening`, `challenges` | open a dispute for a verifier, or for a buyer |
 //! | `turns` | starts games, and keeps their clocks and indexes |
 //! | `hearings` | handles moves, findings and timers |
+//! | `standing` | tells whether a party has already lost its pay |
 //! | `funds` | reserves bonds and pays costs |
 //! | `verdicts` | punishes the loser and resumes the job |
 
@@ -26,6 +27,7 @@ mod funds;
 pub(crate) mod hearings;
 pub(crate) mod opening;
 pub(crate) mod quorum;
+mod standing;
 pub(crate) mod tables;
 pub(crate) mod turns;
 mod verdicts;

@@ -18,7 +18,7 @@ mod steps;
 mod tensors;
 
 use crate::{
-    host::Limits,
+    host::RefereeLimits,
     trace::{Computed, Halt, OrFailed as _, Tracer},
 };
 use language::Language;
@@ -28,7 +28,11 @@ use matrixai_training::Context;
 use perceptron::Perceptron;
 
 /// Returns whether a case's claim is true.
-pub(crate) fn holds(t: &mut Tracer<'_>, case: &DisputeCase, limits: Limits) -> Computed<bool> {
+pub(crate) fn holds(
+    t: &mut Tracer<'_>,
+    case: &DisputeCase,
+    limits: RefereeLimits,
+) -> Computed<bool> {
     let claim = case.claim.as_ref().or_failed()?;
     if let Claim::Answer(claim) = claim {
         return answer::holds(t, &case.job, claim, limits);

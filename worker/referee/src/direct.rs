@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, fmt::Arguments};
 
 /// One bit that a player changes in the outputs of one step, to test that it then loses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fault {
+pub struct FlippedBit {
     /// The position of the step in its group, preceded by those of the groups around it.
     pub path: Vec<u32>,
     /// The position of the bit in the concatenated outputs, modulo their length.
@@ -20,7 +20,7 @@ pub struct Fault {
 /// A step that the referee decides by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf {
-    /// The position of the step, as in [`Fault::path`].
+    /// The position of the step, as in [`FlippedBit::path`].
     pub path: Vec<u32>,
     /// The size of a unit's inputs in bytes, and an estimate of its operations. Both are 0 for a splice.
     pub input_bytes: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Direct<'a> {
     pub(crate) inputs: &'a dyn Inputs,
     /// The witnesses so far, some of which take a pass over a large file.
     pub(crate) witnesses: &'a mut BTreeMap<Hash, Bytes>,
-    pub(crate) fault: Option<&'a Fault>,
+    pub(crate) fault: Option<&'a FlippedBit>,
     /// The path of the next step.
     pub(crate) path: Vec<u32>,
     /// If present, collects all units and splices, and disables shortcuts.

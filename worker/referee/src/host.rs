@@ -1,7 +1,7 @@
 //! The resources with which players and referees compute, and the inputs of a player.
 
 use crate::{
-    trace::{Computed, Halt, Interruption},
+    halt::{Computed, Halt, Interruption},
     value::Bytes,
 };
 use matrixai_answers::text::{TextConstraints, TextProcess};
@@ -22,7 +22,7 @@ use std::{
 /// The sizes into which a computation is divided. They are part of the protocol, so only tests use
 /// other values than the default.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct RefereeLimits {
     /// The approximate number of values in a tile of a matrix, or a chunk of an array.
     pub chunk_values: usize,
     /// The largest piece of a file that the referee hashes, in bytes.
@@ -31,7 +31,7 @@ pub struct Limits {
     pub unit_ops: u64,
 }
 
-impl Default for Limits {
+impl Default for RefereeLimits {
     fn default() -> Self {
         Self { chunk_values: 1 << 22, piece_bytes: 16 << 20, unit_ops: 20_000_000_000_000 }
     }
@@ -69,8 +69,8 @@ pub enum TextRules {
 }
 
 /// The computer on which a player or a referee runs.
-pub struct Machine {
-    pub limits: Limits,
+pub struct Computer {
+    pub limits: RefereeLimits,
     /// The device on which a player repeats whole training steps. Units always run on the CPU.
     pub device: ComputeDevice,
     pub(crate) threads: usize,
@@ -80,12 +80,12 @@ pub struct Machine {
     loaded: BTreeMap<TypeId, Box<dyn Any + Send>>,
 }
 
-impl Machine {
+impl Computer {
     /// Creates a machine for one case.
     #[must_use]
     pub fn new(threads: usize, text_rules: TextRules) -> Self {
         Self {
-            limits: Limits::default(),
+            limits: RefereeLimits::default(),
             device: ComputeDevice::Cpu,
             threads,
             thread_pool: ThreadPool::new(InstructionSet::fastest(), threads),
@@ -95,15 +95,15 @@ impl Machine {
     }
 }
 
-impl fmt::Debug for Machine {
+impl fmt::Debug for Computer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Machine").field("limits", &self.limits).finish_non_exhaustive()
+        f.debug_struct("Computer").field("limits", &self.limits).finish_non_exhaustive()
     }
 }
 
 /// A machine during one computation.
 pub(crate) struct Host<'a> {
-    pub(crate) machine: &'a mut Machine,
+    pub(crate) machine: &'a mut Computer,
     pub(crate) throttle: &'a mut dyn Throttle,
 }
 
@@ -115,7 +115,7 @@ impl Host<'_> {
     /// Returns the case's object of this type, which `load` creates the first time.
     pub(crate) fn loaded<T: Any + Send + Sync>(
         &mut self,
-        load: impl FnOnce(&Machine) -> Computed<T>,
+        load: impl FnOnce(&Computer) -> Computed<T>,
     ) -> Computed<Arc<T>> {
         let known = self.machine.loaded.get(&TypeId::of::<T>());
         if let Some(known) = known.and_then(|known| known.downcast_ref()) {

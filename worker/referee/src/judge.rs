@@ -3,7 +3,7 @@
 use crate::{
     claims,
     evidence::{self, Evidence},
-    host::{Host, Machine},
+    host::{Computer, Host},
     splice::Splice,
     trace::{Computed, Halt, Interruption, Step, Supply, Trace, Unit},
     value::{Bytes, Value},
@@ -36,7 +36,7 @@ struct Referee<'a> {
 pub fn judge(
     case: &DisputeCase,
     rounds: &[Pair<Option<Bytes>>],
-    machine: &mut Machine,
+    machine: &mut Computer,
     throttle: &mut dyn Throttle,
 ) -> Result<DisputeFinding, Interruption> {
     let decode =

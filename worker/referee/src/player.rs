@@ -3,9 +3,9 @@
 
 use crate::{
     claims,
-    direct::{Direct, Fault, Leaf},
+    direct::{Direct, FlippedBit, Leaf},
     evidence::{self, Evidence},
-    host::{Host, Inputs, Machine},
+    host::{Computer, Host, Inputs},
     splice::Splice,
     trace::{Computed, Halt, Interruption, MISSING, Step, Supply, Trace},
     value::{Bytes, Value},
@@ -23,11 +23,11 @@ const NO_SUCH_STEP: &str = "the dispute names a step that this computation does 
 pub struct Player {
     case: DisputeCase,
     inputs: Box<dyn Inputs>,
-    machine: Machine,
+    machine: Computer,
     /// The size in bytes up to which outputs are kept for the next round.
     pub kept_bytes_max: usize,
     /// A deliberate error, with which tests play a liar.
-    pub fault: Option<Fault>,
+    pub fault: Option<FlippedBit>,
     witnesses: BTreeMap<Hash, Bytes>,
     /// The group that each round so far has listed.
     levels: Vec<Level>,
@@ -66,7 +66,7 @@ struct Walk<'a> {
 
 impl Player {
     #[must_use]
-    pub fn new(case: DisputeCase, inputs: Box<dyn Inputs>, machine: Machine) -> Self {
+    pub fn new(case: DisputeCase, inputs: Box<dyn Inputs>, machine: Computer) -> Self {
         let (witnesses, levels) = Default::default();
         Self {
             case,
@@ -97,7 +97,7 @@ impl Player {
         Ok(Move { evidence: evidence.encode(), holds })
     }
 
-    /// Returns all units and splices, at which a [`Fault`] can be placed.
+    /// Returns all units and splices, at which a [`FlippedBit`] can be placed.
     ///
     /// # Errors
     /// Fails like [`Player::play`].

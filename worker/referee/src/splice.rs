@@ -9,7 +9,7 @@
 
 use crate::{
     chain::Chain,
-    trace::{Computed, MISSING},
+    halt::{Computed, MISSING},
     value::{Bytes, Value, ranges},
 };
 use matrixai_protocol::{Hash, sha256};

@@ -7,8 +7,8 @@ mod models;
 mod trainings;
 
 use crate::{
-    Fault, Input, Inputs, Limits, Machine, Player, TextRules, evidence::Evidence, judge,
-    value::Bytes,
+    Computer, FlippedBit, Input, Inputs, Player, RefereeLimits, TextRules, evidence::Evidence,
+    judge, value::Bytes,
 };
 use matrixai_kernels::Unthrottled;
 use matrixai_proto::v1::{DisputeCase, DisputeFinding};
@@ -16,7 +16,8 @@ use matrixai_protocol::{Hash, philox::Draw, sha256};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Sizes at which the small models of these tests have several tiles, chunks and pieces.
-const SMALL: Limits = Limits { chunk_values: 4_096, piece_bytes: 10_000, unit_ops: u64::MAX };
+const SMALL: RefereeLimits =
+    RefereeLimits { chunk_values: 4_096, piece_bytes: 10_000, unit_ops: u64::MAX };
 const DEFENDER: usize = 0;
 const CHALLENGER: usize = 1;
 
@@ -53,8 +54,8 @@ struct Work {
     files: Files,
 }
 
-fn machine(limits: Limits) -> Machine {
-    let mut machine = Machine::new(1, TextRules::Given(Arc::new(answers::NoRepetition)));
+fn machine(limits: RefereeLimits) -> Computer {
+    let mut machine = Computer::new(1, TextRules::Given(Arc::new(answers::NoRepetition)));
     machine.limits = limits;
     machine
 }
@@ -65,7 +66,7 @@ impl Work {
         leaves.into_iter().map(|leaf| leaf.path).collect()
     }
 
-    fn player(&self, case: &DisputeCase, fault: Option<Fault>) -> Player {
+    fn player(&self, case: &DisputeCase, fault: Option<FlippedBit>) -> Player {
         let mut player = Player::new(case.clone(), Box::new(self.files.clone()), machine(SMALL));
         player.fault = fault;
         player
@@ -74,7 +75,7 @@ impl Work {
 
 /// Plays a game to its end, and returns the findings. `last` makes the move of the last round.
 fn play(
-    (case, limits): (&DisputeCase, Limits),
+    (case, limits): (&DisputeCase, RefereeLimits),
     players: &mut [Player; 2],
     last: usize,
 ) -> Vec<DisputeFinding> {
@@ -106,7 +107,7 @@ fn all_work() -> Vec<Work> {
 fn honest_results_hold_and_forged_ones_do_not() {
     let mut wrong = Vec::new();
     for work in all_work() {
-        for (limits, kept_bytes_max) in [(SMALL, 0), (Limits::default(), usize::MAX)] {
+        for (limits, kept_bytes_max) in [(SMALL, 0), (RefereeLimits::default(), usize::MAX)] {
             for (case, expected) in [(&work.honest, true), (&work.forged, false)] {
                 let mut player =
                     Player::new(case.clone(), Box::new(work.files.clone()), machine(limits));
@@ -134,7 +135,7 @@ fn the_party_that_changes_one_bit_loses() {
         let leaves = work.leaves();
         for game in (index..games).step_by(all.len()) {
             let path = leaves[draw.below(leaves.len() as u64) as usize].clone();
-            let (fault, liar) = (Fault { path, bit: draw.next_u64() }, draw.below(2) as usize);
+            let (fault, liar) = (FlippedBit { path, bit: draw.next_u64() }, draw.below(2) as usize);
             let case = if liar == DEFENDER { &work.forged } else { &work.honest };
             let mut players = [DEFENDER, CHALLENGER]
                 .map(|side| work.player(case, (side == liar).then(|| fault.clone())));
@@ -174,8 +175,10 @@ fn mutated_evidence_never_defeats_an_honest_party() {
         let leaves = work.leaves();
         for _ in 0..3 {
             // The fault only leads the game to deeper rounds. A low bit changes no length or position much.
-            let fault =
-                Fault { path: leaves[draw.below(leaves.len() as u64) as usize].clone(), bit: 0 };
+            let fault = FlippedBit {
+                path: leaves[draw.below(leaves.len() as u64) as usize].clone(),
+                bit: 0,
+            };
             let mut players =
                 [work.player(&work.honest, None), work.player(&work.honest, Some(fault))];
             if players[CHALLENGER].play(&[], &mut Unthrottled).is_err() {
@@ -244,9 +247,11 @@ fn a_restarted_player_makes_the_same_move() {
 fn a_unit_beyond_the_limits_is_undecided() {
     let work = trainings::all().swap_remove(0);
     let leaves = work.leaves();
-    let fault = Fault { path: leaves.into_iter().find(|path| path.len() == 2).unwrap(), bit: 30 };
+    let fault =
+        FlippedBit { path: leaves.into_iter().find(|path| path.len() == 2).unwrap(), bit: 30 };
     let mut players = [work.player(&work.honest, None), work.player(&work.honest, Some(fault))];
-    let findings = play((&work.honest, Limits { unit_ops: 1, ..SMALL }), &mut players, DEFENDER);
+    let findings =
+        play((&work.honest, RefereeLimits { unit_ops: 1, ..SMALL }), &mut players, DEFENDER);
     let kinds: Vec<&str> = findings.iter().map(|finding| finding.kind.as_str()).collect();
     assert_eq!(kinds, ["narrowed", "undecided"]);
 }

@@ -1,45 +1,14 @@
 //! The interface through which a claim's code describes its steps to a player or to the referee.
 
+pub(crate) use crate::halt::{Computed, Halt, Interruption, MISSING};
 use crate::{
     chain::Chain,
     host::{Host, Input, Inputs},
     splice::Splice,
     value::{Bytes, Value, ranges},
 };
-use matrixai_kernels::Stopped;
 use matrixai_protocol::Hash;
 use std::{fmt::Arguments, ops::Range};
-
-/// A reason that has nothing to do with the claim for which a computation has not finished.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Interruption {
-    #[error("the computation was cancelled")]
-    Stopped,
-    #[error("an input of the disputed computation is not available")]
-    MissingInput,
-    #[error("{0}")]
-    Host(String),
-}
-
-/// The reason why a step has no outputs.
-#[derive(Debug)]
-pub(crate) enum Halt {
-    /// The inputs are invalid on every machine, so no claim about them holds.
-    Failed,
-    Interrupted(Interruption),
-    /// The player has its move or the referee its finding, so the remaining steps do not matter.
-    Finished,
-}
-
-impl From<Stopped> for Halt {
-    fn from(Stopped: Stopped) -> Self {
-        Self::Interrupted(Interruption::Stopped)
-    }
-}
-
-pub(crate) const MISSING: Halt = Halt::Interrupted(Interruption::MissingInput);
-
-pub(crate) type Computed<T> = Result<T, Halt>;
 
 /// Turns an invalid input into [`Halt::Failed`].
 pub(crate) trait OrFailed<T> {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::agent::Dispute;
 use matrixai_proto::v1::{self, command::Kind, dispute_case::Claim};
-use matrixai_referee::{Inputs, Interruption, Machine, Player, TextRules};
+use matrixai_referee::{Computer, Inputs, Interruption, Player, TextRules};
 use std::time::Duration;
 
 /// The pause before a failed move is tried again. Its inputs may take a while to arrive.
@@ -65,7 +65,7 @@ async fn new_player(job: &Job, task: &Dispute) -> Result<Player, Failure> {
         }
         _ => return Err(Failure::bad_data("the dispute has no claim that this worker can play")),
     };
-    let mut machine = Machine::new(
+    let mut machine = Computer::new(
         job.env.compute.concurrency() as usize,
         TextRules::Process(OWN_PROGRAM.into()),
     );

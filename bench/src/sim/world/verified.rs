@@ -7,7 +7,7 @@ use crate::sim::{
     checks::CheckResult,
     clock::{Micros, START_MS},
     rng::Rng,
-    verified::{MACHINES, Workload},
+    verified::{MACHINES, SeedWorkload},
 };
 use matrixai_proto::envelope::Signer;
 use matrixai_state::{ids::JobId, steps::StepJob};
@@ -30,7 +30,7 @@ impl World {
 
     pub(super) fn step_customers(&mut self) -> CheckResult {
         self.after(STEP_US, Event::Customers);
-        let has_models = self.workload == Workload::LanguageModels;
+        let has_models = self.workload == SeedWorkload::LanguageModels;
         if !self.healing && self.newest.trade_count() > 0 {
             if self.rng.one_in(100) {
                 self.corrupt_worker(Misbehaviour::sample);

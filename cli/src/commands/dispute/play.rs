@@ -6,7 +6,7 @@ use matrixai_kernels::Unthrottled;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
-use matrixai_referee::{Input, Inputs, Machine, Player, TextRules};
+use matrixai_referee::{Computer, Input, Inputs, Player, TextRules};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
@@ -55,7 +55,7 @@ pub(super) async fn play(
     let mut dispute = client.dispute(&hex::encode(id)).await?;
     let program =
         std::env::current_exe().map_err(|error| Error::local("find this program", error))?;
-    let machine = Machine::new(
+    let machine = Computer::new(
         std::thread::available_parallelism().map_or(1, usize::from),
         TextRules::Process(program),
     );

@@ -1,16 +1,19 @@
 //! Decodes the commands for disputes from their wire forms.
 
-use super::{array, job, malformed, values::money, verification};
+use super::{values::money, verification};
 use crate::{
     command::{
         Command,
         disputes::{ChallengedResult, DisputeCommand, JudgeDispute, OpenDispute, PlayDispute},
     },
-    ids::{DisputeId, Hash},
-    outcome::Refusal,
+    ids::{DisputeId, Hash, JobId},
+    outcome::{Detail, Refusal},
     rows::disputes::{Finding, FindingKind},
 };
-use matrixai_proto::v1::{self, open_dispute::Claim};
+use matrixai_proto::{
+    convert::bytes,
+    v1::{self, open_dispute::Claim},
+};
 
 /// The maximum length of a finding's text, in bytes.
 const TEXT_BYTES_MAX: usize = 200;
@@ -24,13 +27,13 @@ pub(super) fn open(c: &v1::OpenDispute) -> Result<Command, Refusal> {
         Claim::Task(task) => ChallengedResult::Task(*task),
         Claim::Streamed(answer) => ChallengedResult::Streamed(verification::sample(answer)?),
     };
-    let (job, bond_limit) = (job(&c.job)?, money("bond_limit", &c.bond_limit)?);
+    let (job, bond_limit) = (JobId(bytes("job", &c.job)?), money("bond_limit", &c.bond_limit)?);
     Ok(Command::Dispute(DisputeCommand::Open(OpenDispute { job, result, bond_limit }).into()))
 }
 
 pub(super) fn play(c: &v1::PlayDispute) -> Result<Command, Refusal> {
     let (dispute, evidence) =
-        (DisputeId(array("dispute", &c.dispute)?), array("evidence", &c.evidence)?);
+        (DisputeId(bytes("dispute", &c.dispute)?), bytes("evidence", &c.evidence)?);
     Ok(Command::Dispute(
         DisputeCommand::Play(PlayDispute { dispute, round: c.round, evidence }).into(),
     ))
@@ -46,7 +49,7 @@ pub(super) fn judge(c: v1::JudgeDispute) -> Result<Command, Refusal> {
         return Err(malformed("a finding's text has at most 200 bytes and no control characters"));
     }
     let finding = Finding { kind, index, is_last, against: [defender, challenger], text };
-    let (dispute, hearing) = (DisputeId(array("dispute", &c.dispute)?), c.hearing);
+    let (dispute, hearing) = (DisputeId(bytes("dispute", &c.dispute)?), c.hearing);
     Ok(Command::Dispute(DisputeCommand::Judge(JudgeDispute { dispute, hearing, finding }).into()))
 }
 
@@ -56,5 +59,9 @@ pub(super) fn outage_s(c: v1::SetDisputeOutage) -> Result<u32, Refusal> {
 }
 
 pub(super) fn false_delta(named: Option<&v1::FalseDelta>) -> Result<Option<(u32, Hash)>, Refusal> {
-    named.map(|named| Ok((named.virtual_worker, array("false_delta", &named.delta)?))).transpose()
+    named.map(|named| Ok((named.virtual_worker, bytes("false_delta", &named.delta)?))).transpose()
+}
+
+fn malformed(what: &str) -> Refusal {
+    Refusal::Malformed(Detail::new(what))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     claims::{self, Claimed},
-    funds, opening, verdicts,
+    funds, opening, standing,
 };
 use crate::{
     agreements::periods,
@@ -59,7 +59,7 @@ pub(crate) fn open(
     };
     let accused = claimed.accused;
     if state.machines.get(&accused).is_none_or(|row| row.proven_wrong())
-        || verdicts::is_dismissed(state, job, accused)
+        || standing::is_dismissed(state, job, accused)
     {
         return cannot("its machine's results have already been rejected");
     }

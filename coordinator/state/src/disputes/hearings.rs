@@ -1,6 +1,6 @@
 //! Handles the parties' moves, the coordinators' findings and the timers of disputes.
 
-use super::{quorum, turns, verdicts};
+use super::{quorum, standing, turns, verdicts};
 use crate::{
     command::disputes::{JudgeDispute, PlayDispute},
     context::Context,
@@ -149,7 +149,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, id: DisputeId) {
         return;
     };
     turns::charge(&mut row, ctx.now_ms);
-    if let Some(side) = verdicts::eliminated(state, &row) {
+    if let Some(side) = standing::eliminated(state, &row) {
         return verdicts::conclude(state, ctx, row, Verdict::against(side));
     }
     if row.stage == DisputeStage::Queued {

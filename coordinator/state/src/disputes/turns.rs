@@ -3,7 +3,7 @@
 //! Each party has a chess clock. It starts with the outage that the cluster allows, every round adds
 //! an allowance for the work, and unused allowance lapses.
 
-use super::{funds, verdicts, views};
+use super::{funds, standing, views};
 use crate::{
     context::Context,
     ids::JobId,
@@ -51,7 +51,7 @@ pub(super) fn start(state: &mut State, ctx: &mut Context, row: &mut DisputeRow) 
         |machine| state.disputes.involving(machine).any(|other| views::occupies(other, machine));
     if row.is_game && row.parties.iter().filter_map(|party| party.machine()).any(is_busy) {
         row.waited_ms = 0;
-    } else if verdicts::eliminated(state, row).is_none() && funds::is_covered(state, row) {
+    } else if standing::eliminated(state, row).is_none() && funds::is_covered(state, row) {
         funds::lock_bonds(state, ctx, row);
         row.parties.iter_mut().for_each(|party| party.clock_ms = u64::MAX);
         begin_round(state, row);

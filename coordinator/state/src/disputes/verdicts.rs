@@ -13,42 +13,14 @@ use crate::{
     agreements::ending,
     arrays,
     context::Context,
-    ids::{AgreementId, JobId, MachineId},
+    ids::{AgreementId, MachineId},
     jobs,
     machines::presence,
-    rows::{
-        disputes::{DisputeRow, DisputeStage, Side, Subject, Verdict},
-        verification::ProverStanding,
-    },
+    rows::disputes::{DisputeRow, DisputeStage, Side, Subject, Verdict},
     stakes::slash::{self, Fraud},
     state::State,
     steps, verdicts,
 };
-
-/// Returns a party of a pending dispute that has nothing left to lose in it.
-pub(super) fn eliminated(state: &State, row: &DisputeRow) -> Option<Side> {
-    let is_out = |machine: MachineId| {
-        state.machines.get(&machine).is_none_or(|of| of.proven_wrong())
-            || row.rounds.is_empty() && is_dismissed(state, row.job, machine)
-    };
-    let mut sides =
-        Side::BOTH.into_iter().filter(|_| row.verdict.is_none() && !row.is_about_storage());
-    sides.find(|side| row.machine(*side).is_some_and(is_out))
-}
-
-/// Returns whether a machine has forfeited its pay for a job.
-pub(super) fn is_dismissed(state: &State, job: JobId, machine: MachineId) -> bool {
-    // A settled training no longer changes, so only its disputes show who has refunded its pay.
-    let has_refunded = |row: &DisputeRow| {
-        matches!(row.subject, Subject::Challenge(_))
-            && row.accused == machine
-            && row.verdict.is_some_and(|verdict| verdict.is_against(Side::Defender))
-    };
-    match state.jobs.get(&job) {
-        Some(row) => row.is_guilty(machine) || state.disputes.in_job(job).any(has_refunded),
-        None => state.provers(job).any(|prover| prover == (machine, ProverStanding::Rejected)),
-    }
-}
 
 /// Ends a dispute in which a party has run out of time. In a game that continues after its verdict,
 /// the former winner has no more obligations, so its silence only releases the frozen deposit.

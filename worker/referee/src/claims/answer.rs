@@ -3,7 +3,7 @@
 
 use super::{encoder, generation, pass, question::Question};
 use crate::{
-    host::Limits,
+    host::RefereeLimits,
     trace::{Computed, OrFailed as _, Tracer, exactly, require},
     value::{Value, encoded, numbers},
 };
@@ -24,7 +24,7 @@ pub(super) fn holds(
     t: &mut Tracer<'_>,
     job: &[u8],
     claim: &v1::AnswerClaim,
-    limits: Limits,
+    limits: RefereeLimits,
 ) -> Computed<bool> {
     let bundle = t.open(&claim.bundle)?;
     let bundle: v1::InferenceBundle = bounded::decode(t.read(&bundle)?.bytes()).or_failed()?;
@@ -56,7 +56,7 @@ fn streamed<'a>(
     t: &mut Tracer<'_>,
     model: &'a PinnedModel,
     evidence: &Value,
-    limits: Limits,
+    limits: RefereeLimits,
 ) -> Computed<Question<'a>> {
     let end = evidence.len().checked_sub(4).or_failed()?;
     let length = t.cut("the evidence", evidence, std::slice::from_ref(&(end..end + 4)))?;
@@ -82,7 +82,7 @@ fn reported<'a>(
     (job, claim, commitment): (&[u8], &v1::AnswerClaim, &AnswerCommitment),
     (bundle, model): (&v1::InferenceBundle, &'a PinnedModel),
     records: &Value,
-    limits: Limits,
+    limits: RefereeLimits,
 ) -> Computed<(Question<'a>, Hash)> {
     let (task, first) = (claim.task as usize, commitment.first as usize);
     let outputs = t.unit(

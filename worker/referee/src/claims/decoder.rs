@@ -5,7 +5,7 @@
 
 use super::tensors::{self, Tensors, tile_rows};
 use crate::{
-    host::{Host, Limits},
+    host::{Host, RefereeLimits},
     trace::{Computed, OrFailed as _, Tracer, exactly},
     value::{Bytes, Value, canonical_bytes, encoded, exact_bytes, floats, joined_floats, ranges},
 };
@@ -36,7 +36,7 @@ type ModelFn<'a> =
 pub(super) struct Decoder<'a> {
     pub(super) plan: &'a Plan,
     pub(super) tensors: Tensors,
-    pub(super) limits: Limits,
+    pub(super) limits: RefereeLimits,
 }
 
 /// The results of a forward pass.

@@ -7,7 +7,7 @@ use super::{
     tensors::{self, ModelFile, Tensors},
 };
 use crate::{
-    host::{Host, Limits},
+    host::{Host, RefereeLimits},
     trace::{Computed, OrFailed as _, Tracer, exactly},
     value::{Bytes, Value, encoded, exact_bytes, floats, numbers},
 };
@@ -30,7 +30,7 @@ pub(super) struct Language<'a> {
     pub(super) spec: &'a LanguageSpec,
     pub(super) plan: Plan,
     pub(super) layout: Layout,
-    pub(super) limits: Limits,
+    pub(super) limits: RefereeLimits,
     pub(super) dataset: Value,
     /// The files of the base model, and that of the adapter from which the training continues.
     pub(super) base: Vec<Value>,
@@ -47,7 +47,7 @@ impl<'a> Language<'a> {
         t: &mut Tracer<'_>,
         context: &'a Context,
         dataset: Value,
-        limits: Limits,
+        limits: RefereeLimits,
     ) -> Computed<Self> {
         let spec = context.spec.language().or_failed()?;
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());

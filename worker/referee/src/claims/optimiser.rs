@@ -6,7 +6,7 @@ use super::{
     tensors::{Tensor, Tensors, tiles_of},
 };
 use crate::{
-    host::Limits,
+    host::RefereeLimits,
     trace::{Computed, OrFailed as _, Tracer, exactly, require},
     value::{Value, canonical_bytes, encoded, exact_bytes, floats, numbers},
 };
@@ -59,7 +59,7 @@ impl Moments {
 }
 
 impl Layout {
-    pub(super) fn new(plan: &Plan, ids: Vec<TensorId>, limits: Limits) -> Self {
+    pub(super) fn new(plan: &Plan, ids: Vec<TensorId>, limits: RefereeLimits) -> Self {
         let (mut chunks, mut start) = (Vec::new(), 0);
         for (tensor, id) in ids.iter().enumerate() {
             for (tile, within) in tiles_of(plan, *id, limits).into_iter().enumerate() {

@@ -3,7 +3,7 @@
 
 use super::rounds::outer_step;
 use crate::{
-    host::{Host, Limits},
+    host::{Host, RefereeLimits},
     trace::{Computed, OrFailed as _, Step, Tracer, Unit, exactly, require},
     value::{Bytes, Value, exact_bytes, floats},
 };
@@ -23,7 +23,7 @@ use std::{ops::Range, sync::Arc};
 pub(super) struct Perceptron<'a> {
     pub(super) context: &'a Context,
     pub(super) dataset: Value,
-    pub(super) limits: Limits,
+    pub(super) limits: RefereeLimits,
 }
 
 impl Perceptron<'_> {

@@ -5,7 +5,7 @@ use super::{
     tensors::{self, ModelFile, Tensor, Tensors},
 };
 use crate::{
-    host::Limits,
+    host::RefereeLimits,
     trace::{Computed, Halt, OrFailed as _, Tracer},
     value::{Value, exact_bytes},
 };
@@ -29,7 +29,7 @@ pub(super) struct Question<'a> {
     pub(super) draft: Vec<u32>,
     /// The hidden states or the training calls that a stage has received.
     pub(super) received: Value,
-    pub(super) limits: Limits,
+    pub(super) limits: RefereeLimits,
 }
 
 /// An answer without the hashes of its inputs, and the hash of its logits or inner activations.

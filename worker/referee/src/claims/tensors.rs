@@ -2,7 +2,7 @@
 //! piece of a file.
 
 use crate::{
-    host::Limits,
+    host::RefereeLimits,
     trace::{Computed, OrFailed as _, Tracer},
     value::{Bytes, Value, numbers, ranges},
 };
@@ -87,13 +87,13 @@ impl ModelFile {
 
 /// Returns the number of rows in a tile. A tile ends where a block of a matrix product and a piece of
 /// a sum over the whole tensor do.
-pub(super) fn tile_rows(plan: &Plan, limits: Limits) -> usize {
+pub(super) fn tile_rows(plan: &Plan, limits: RefereeLimits) -> usize {
     let granule = BLOCK.max(PIECE >> plan.width().trailing_zeros().min(PIECE.ilog2()));
     (limits.chunk_values / plan.width() / granule).max(1) * granule
 }
 
 /// Returns the ranges of a tensor's tiles, in values.
-pub(super) fn tiles_of(plan: &Plan, id: TensorId, limits: Limits) -> Vec<Range<usize>> {
+pub(super) fn tiles_of(plan: &Plan, id: TensorId, limits: RefereeLimits) -> Vec<Range<usize>> {
     let values = plan.tensors[id].range.len();
     let is_tiled = id == plan.embedding || id == plan.head.weight;
     ranges(values, if is_tiled { tile_rows(plan, limits) * plan.width() } else { values })
@@ -133,7 +133,7 @@ pub(super) fn extract(
 /// Returns those of a plan's `wanted` tensors that `is_used` selects, in the order of the files.
 pub(super) fn load(
     t: &mut Tracer<'_>,
-    (plan, limits): (&Plan, Limits),
+    (plan, limits): (&Plan, RefereeLimits),
     (files, wanted): (&[ModelFile], Range<TensorId>),
     is_used: &dyn Fn(TensorId) -> bool,
 ) -> Computed<Vec<(TensorId, Tensor)>> {

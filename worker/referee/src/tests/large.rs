@@ -4,7 +4,7 @@ use super::{
     answers,
     models::{Model, llama},
 };
-use crate::{Machine, Player, TextRules, evidence::Evidence, judge, value::Bytes};
+use crate::{Computer, Player, TextRules, evidence::Evidence, judge, value::Bytes};
 use matrixai_kernels::{Unthrottled, exact::WeightFormat};
 use matrixai_protocol::language::Decoder;
 use std::{fs, sync::Arc, time::Instant};
@@ -41,7 +41,7 @@ fn the_largest_steps_of_an_8b_model_fit_the_referee() {
         Model::of_shape("llama", &shape, WeightFormat::Q6K),
         TOKENS as usize - 1,
     );
-    let machine = || Machine::new(THREADS, TextRules::Given(Arc::new(answers::NoRepetition)));
+    let machine = || Computer::new(THREADS, TextRules::Given(Arc::new(answers::NoRepetition)));
     let player = || Player::new(work.honest.clone(), Box::new(work.files.clone()), machine());
     let leaves = player().leaves(&mut Unthrottled).unwrap();
     let mut chosen = vec![

@@ -463,7 +463,7 @@ fn a_training_that_diverges_is_a_true_result() {
         }
         // The units must give what the shortcuts do, so a fault without an effect disables those.
         let last = work.leaves().pop().unwrap();
-        let unused = crate::Fault { path: [last, vec![u32::MAX]].concat(), bit: 0 };
+        let unused = crate::FlippedBit { path: [last, vec![u32::MAX]].concat(), bit: 0 };
         for fault in [None, Some(unused)] {
             assert_eq!(
                 work.player(&work.honest, fault).play(&[], &mut Unthrottled).unwrap().holds,
