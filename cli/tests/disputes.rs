@@ -118,7 +118,14 @@ impl Market {
             -minor(&json!(DEPOSIT)),
             "{dispute}"
         );
-        assert!(minor(&dispute["paid"]) > 0 && dispute["paid"] == dispute["cost"], "{dispute}");
+        // A verifier's dispute about a WASI task is free, because no machine repeats any work.
+        let is_free = dispute["subject"].as_str().unwrap().starts_with("the result of task")
+            && !dispute["challenger"]["machine"].is_null();
+        assert_eq!(
+            (&dispute["paid"], minor(&dispute["cost"]) == 0),
+            (&dispute["cost"], is_free),
+            "{dispute}"
+        );
         dispute
     }
 
@@ -172,31 +179,37 @@ pub(crate) fn assert_convicted(cluster: &Cluster, machine: &str) -> Value {
 
 #[test]
 fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
-    let mut market = Market::new(&["0.3"; 4], 2);
+    let mut market = Market::new(&["0.3"; 5], 2);
     market.script(1, Slanderer);
     market.script(2, Slanderer);
     market.script(3, FalseShares::new(market.cluster.addresses(), true));
+    let assert_paid = |receipt: &Value, out: &str| {
+        let own = share(receipt, &market.machine(0));
+        assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
+        assert_eq!(market.cluster.run(&["proof", "verify", out])["holds"], true);
+    };
     let language =
         "train --data counting.jsonl --layers 1 --width 32 --heads 2 --batch 2 --steps 8 --sync";
-    for (verifier, training) in
-        (1..).zip([TABLE.to_owned(), format!("{language} rounds"), format!("{language} step")])
-    {
-        // The members of a step-synchronous job check each other.
-        let placement = if training.ends_with("step") {
-            format!("--machines 2 --where {}", market.only(&[0, verifier]))
-        } else {
-            format!("--machines 1 {}", market.placement(0, verifier))
-        };
-        let line = format!("{training} {placement} --out model-{verifier}");
-        let receipt = buyer(&market.cluster, &line).unwrap();
-        let own = share(&receipt, &market.machine(0));
-        assert!(own["standing"] == "active" && minor(&own["paid"]) > 0, "{receipt}");
+    for (verifier, training) in (1..).zip([TABLE.to_owned(), format!("{language} rounds")]) {
+        let (placement, out) = (market.placement(0, verifier), format!("model-{verifier}"));
+        let line = format!("{training} --machines 1 {placement} --out {out}");
+        assert_paid(&buyer(&market.cluster, &line).unwrap(), &out);
         market.assert_bisected(&market.assert_lost(verifier));
-        assert_eq!(
-            market.cluster.run(&["proof", "verify", &format!("model-{verifier}")])["holds"],
-            true
-        );
     }
+
+    // The members of a step-synchronous job check each other. The job needs a second owner to go on,
+    // whose machine is offered only after the verdict.
+    let line =
+        format!("{language} step --machines 2 --where {} --out steps", market.only(&[0, 3, 4]));
+    let (spare, key) = (market.machine(4), "--key=trainer-5.key");
+    market.cluster.run(&["offer", "withdraw", &spare, key]);
+    let line = format!("{line} --yes --key buyer.key");
+    let mut command = market.cluster.command(&line.split(' ').collect::<Vec<_>>());
+    let training = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    market.assert_bisected(&market.assert_lost(3));
+    market.cluster.run(&["offer", "make", &spare, "--price", "0.4", key]);
+    let printed = String::from_utf8(training.wait_with_output().unwrap().stdout).unwrap();
+    assert_paid(&printed.lines().last().unwrap().parse().unwrap(), "steps");
     assert!(market.booked(0, "dispute_cost", "balance_change") > 0);
     market.assert_unharmed(0);
 }
