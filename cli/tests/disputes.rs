@@ -202,7 +202,9 @@ fn the_buyers_lying_verifiers_cannot_take_the_pay_for_a_training() {
     let line =
         format!("{language} step --machines 2 --where {} --out steps", market.only(&[0, 3, 4]));
     let (spare, key) = (market.machine(4), "--key=trainer-5.key");
-    market.cluster.run(&["offer", "withdraw", &spare, key]);
+    for offer in market.cluster.run(&["offer", "list", "--mine", key]).as_array().unwrap() {
+        market.cluster.run(&["offer", "withdraw", offer["offer"].as_str().unwrap(), key]);
+    }
     let line = format!("{line} --yes --key buyer.key");
     let mut command = market.cluster.command(&line.split(' ').collect::<Vec<_>>());
     let training = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
