@@ -284,7 +284,7 @@ fn failures_are_reported_with_their_reason() {
         let Kind::TaskFailed(failed) = link.accepted().await else { panic!("a failure") };
         assert_eq!((failed.reason.as_str(), failed.attempt), ("lost_input", 5));
 
-        // Deltas that contain NaN yield no model, which is not the machine's fault.
+        // A delta that contains NaN is recomputed, and the report names it as false.
         let (wire, context) = job(&fake.store, &csv());
         let (theta, momentum) = reduce::initial(&context);
         let poison = Weights::new(vec![f32::NAN; theta.len()]).to_bytes();
@@ -298,7 +298,8 @@ fn failures_are_reported_with_their_reason() {
         link.assign("reduce/g/1", Task::Reduce(poisoned)).await;
         let Kind::TaskFailed(failed) = link.accepted().await else { panic!("a failure") };
         assert_eq!(failed.reason, "bad_data");
-        assert!(failed.detail.contains("NaN"), "{}", failed.detail);
+        let named = failed.false_delta.map(|of| (of.virtual_worker, of.delta));
+        assert_eq!(named, Some((0, fake.store.insert(&poison).to_vec())), "{}", failed.detail);
         worker.stop().await;
     });
 }
