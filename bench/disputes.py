@@ -112,7 +112,8 @@ def verdict(args: argparse.Namespace, home: pathlib.Path) -> Figures:
         while not market.run("dispute list") and time.monotonic() < deadline:
             work_s.append(timed(lambda: post(url, completion(len(work_s), ANSWER_TOKENS)).read()))
         busy: list[float] = []
-        while not (decided := [of for of in market.run("dispute list") if of["decided_ms"]]):
+        # The liar's other disputes end without a game once it has lost the first.
+        while not (decided := [of for of in market.run("dispute list") if of["decided_ms"] and of["rounds"]]):
             if time.monotonic() > deadline:
                 sys.exit("no dispute was decided in time")
             busy += [transfer() for _ in range(10)]
