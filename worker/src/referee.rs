@@ -1,6 +1,6 @@
 //! The referee's child process (`matrixai_proto::referee`), which coordinators and auditors start.
 //!
-//! It belongs to this crate because it computes with the code of a worker.
+//! The module belongs to this crate because it computes with the code of a worker.
 
 mod replay;
 

@@ -41,9 +41,9 @@ pub struct RefereeProcess {
 /// The next thing that a referee tells its parent.
 #[derive(Debug)]
 pub enum Request {
-    /// It needs the file of an artifact.
+    /// The referee needs the file of an artifact.
     Needs(Provenance, Hash),
-    /// It has ended with this finding.
+    /// The referee has ended with this finding.
     Finished(DisputeFinding),
 }
 

@@ -42,7 +42,7 @@ pub struct Move {
     pub holds: Option<bool>,
 }
 
-/// What a player remembers of a group.
+/// The results of a group that a player keeps.
 #[derive(Debug, Default)]
 struct Level {
     /// The hashes of each step's outputs, or `None` for a step that has failed.

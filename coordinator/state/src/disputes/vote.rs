@@ -38,11 +38,11 @@ pub(crate) struct Poll {
 /// The way in which the coordinators can decide a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Referee {
-    /// They judge a game, which needs two machines that play.
+    /// The coordinators judge a game, which needs two machines that play.
     Game,
-    /// They repeat the whole work.
+    /// The coordinators repeat the whole work.
     Replay,
-    /// They cannot.
+    /// The coordinators cannot decide the claim.
     None,
 }
 

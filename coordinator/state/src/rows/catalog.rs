@@ -103,7 +103,7 @@ pub struct RoyaltyRow {
     pub(crate) fee_bp: u32,
 }
 
-/// What the buyer of a serving job has received from a listed model.
+/// The tokens that the buyer of a serving job has received from a listed model.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Delivery {
     /// The number of tokens that the buyer has counted.

@@ -93,7 +93,7 @@ impl Party {
     }
 }
 
-/// What a dispute is waiting for.
+/// The stage that a dispute has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DisputeStage {
     /// The challenger's funds do not cover the cost yet, or a party plays another game.
@@ -245,7 +245,7 @@ pub struct DisputeRow {
     pub parties: Vec<Party>,
     /// Whether the parties move. Otherwise the coordinators decide on their own.
     pub is_game: bool,
-    /// What the dispute is waiting for.
+    /// The stage that the dispute has reached.
     pub stage: DisputeStage,
     /// The rounds so far. There are none before the start.
     pub rounds: Vec<DisputeRound>,
