@@ -86,7 +86,12 @@ pub(super) fn on_unreachable(
     if !is_first_start && !has_never_connected(row) {
         return false;
     }
-    end_unpaid(state, ctx, job, attempt);
+    // A machine whose lease is still queued gets no grace period in which to speak for itself.
+    let is_idle = |(other, lease): &(u32, &ArrayLease)| {
+        *other == attempt || parallel_leases::is_queued(state, lease.machine, (job, *other))
+    };
+    let idle: Vec<u32> = state.array_leases(job).filter(is_idle).map(|(other, _)| other).collect();
+    idle.into_iter().for_each(|attempt| end_unpaid(state, ctx, job, attempt));
     let reason = format!("Its machines cannot connect to each other: {detail}.");
     close::close(state, ctx, job, CloseReason::NeverStarted, &reason);
     true
@@ -98,14 +103,12 @@ pub(super) fn has_never_connected(row: &ArrayRow) -> bool {
 }
 
 /// Ends a lease of a gang whose machine says that it has started no task. A rental that was made
-/// for the gang ends too, and the time since the lease was granted is not paid.
+/// for the gang ends too and is not paid, even for the time in which it waited for the others.
 ///
 /// Each machine speaks only for itself. Otherwise a buyer's own machine could cancel the pay of the
 /// others after they have done the work.
 pub(super) fn end_unpaid(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
-    let Some(ArrayLease { machine, since_ms, .. }) = lease::remove(state, job, attempt) else {
-        return;
-    };
+    let Some(ArrayLease { machine, .. }) = lease::remove(state, job, attempt) else { return };
     lease::leave(state, job, machine);
     let finished_ms = state.arrays.capacities.get(&machine).map_or(0, |row| row.finished_ms);
     let unused = state.machines.get(&machine).and_then(|row| row.agreement).filter(|agreement| {
@@ -115,7 +118,7 @@ pub(super) fn end_unpaid(state: &mut State, ctx: &mut Context, job: JobId, attem
     });
     leases::end(state, ctx, machine, Lease::Array { job, attempt });
     if let Some(agreement) = unused {
-        agreements::waive(state, ctx.now_ms, agreement, ctx.now_ms.saturating_sub(since_ms));
+        agreements::waive(state, ctx.now_ms, agreement, u64::MAX);
         ending::close(state, ctx, agreement, CloseReason::Undecided);
     }
 }
