@@ -111,6 +111,11 @@ async fn withdraw(context: &CliContext, named: &str) -> Result<()> {
     let id = match (context.resolve_id(IdKind::Offer, named).await, of_machine.as_slice()) {
         (Ok(id), _) if offers.iter().any(|offer| offer.id == id) => id,
         (_, [only]) if named.len() >= ids::DIGITS_MIN => only.id.clone(),
+        (_, [_, _, ..]) if named.len() >= ids::DIGITS_MIN => {
+            let ids: Vec<String> = of_machine.iter().map(|offer| hex::encode(&offer.id)).collect();
+            let reason = format!("{named} has several offers, so name one of {}", ids.join(", "));
+            return Err(Error::usage(reason).named("ambiguous"));
+        }
         (id, _) => id?,
     };
     let success_text = match offers.iter().any(|offer| offer.id == id && offer.status == "rented") {
