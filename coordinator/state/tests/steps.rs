@@ -25,11 +25,6 @@ fn start(machines: usize, ordered: u32, steps: u32) -> StepCluster {
     StepCluster::start(step_market(machines, machines), ordered, step_spec(steps, false, 0))
 }
 
-fn cancel(cluster: &mut StepCluster) -> &'static str {
-    let cancel = Kind::CancelJob(v1::CancelJob { job: cluster.job.0.to_vec() });
-    outcome_name(cluster.sim.send("buyer", cancel))
-}
-
 fn send(cluster: &mut StepCluster, name: &str, report: Box<v1::CheckpointReached>) -> &'static str {
     outcome_name(cluster.sim.send(name, Kind::CheckpointReached(report)))
 }
@@ -218,13 +213,13 @@ fn job_with_a_recruit_is_cut_before_it_exceeds_its_hold() {
 #[test]
 fn cancellation_pays_the_agreed_segments() {
     let mut cluster = start(2, 2, 320);
-    assert_eq!(cancel(&mut cluster), "done");
+    assert_eq!(cluster.cancel(), "done");
     check_refunded(&cluster.sim, cluster.job, CloseReason::Buyer);
 
     let mut cluster = start(2, 2, 320);
     cluster.until("four segments are agreed", |cluster| cluster.row().rounds_done() == 4);
     assert!(cluster.summary().verified < 4);
-    assert_eq!([cancel(&mut cluster), cancel(&mut cluster)], ["done", "wrong_state"]);
+    assert_eq!([cluster.cancel(), cluster.cancel()], ["done", "wrong_state"]);
     cluster.until_closed();
     cluster.assert_settled(128);
 }

@@ -57,21 +57,16 @@ fn cheating_in_inference_gains_nothing_and_is_caught_as_predicted() {
     }
 }
 
-/// Step-synchronous jobs do not meet this target yet: their unverified segments can stay unpaid
-/// (`docs/design/trust-model.md`). `incentives disputes` fails for them.
 #[test]
-fn extra_accounts_take_no_deposit_and_no_pay_except_for_unverified_steps() {
+fn extra_accounts_take_no_deposit_and_no_pay() {
     let results = DisputeIncentives::measure(100);
-    assert!(results.errors.is_empty() && results.buyers.disputes >= 100, "{results:#?}");
+    assert!(results.is_bounded() && results.buyers.disputes >= 100, "{results:#?}");
     for work in Work::ALL {
         let tally = &results.by_work[&work];
         // Every kind of work must be paid and disputed, or a loss of 0 would prove nothing.
         assert!(tally.owed > 0 && tally.disputes > 0, "{work:?}: {tally:?}");
-        assert_eq!(tally.loss.deposit, 0, "{work:?}: {tally:?}");
-        if work != Work::LanguageSteps {
-            assert_eq!(tally.loss, Loss::default(), "{work:?}: {tally:?}");
-            assert!(tally.best_gain <= Some(0), "{work:?}: {tally:?}");
-        }
+        assert_eq!(tally.loss, Loss::default(), "{work:?}: {tally:?}");
+        assert!(tally.best_gain <= Some(0), "{work:?}: {tally:?}");
     }
     let alone = &results.by_strategy[&DisputeStrategy::ForgesAlone];
     assert_eq!(alone.convicted_forgers, Work::ALL.len() as u64, "{alone:?}");

@@ -128,7 +128,9 @@ fn convict(state: &mut State, ctx: &mut Context, row: &DisputeRow) {
     for machine in
         row.parties.iter().filter(|party| party.is_convicted).filter_map(|party| party.machine())
     {
-        if is_paid && state.plays_disputes(machine) {
+        // Several disputes about one machine can be judged at the same time.
+        let is_new = state.machines.get(&machine).is_some_and(|row| !row.proven_wrong());
+        if is_paid && is_new && state.plays_disputes(machine) {
             let reason = format!("it lost dispute {}", row.id);
             let text = format!("Machine {machine} was proven wrong in job {}: {reason}.", row.job);
             ctx.event("job.convicted", row.job, text);

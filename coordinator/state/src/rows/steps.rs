@@ -177,6 +177,17 @@ impl ShareCheck {
     }
 }
 
+/// A check that other members repeat, because the fingerprints of its segment do not add up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recheck {
+    /// The member that answers for the check.
+    pub(crate) verifier: MachineId,
+    /// The fingerprints that it has reported.
+    pub(crate) fingerprints: StepFingerprints,
+    /// The members that have repeated the check.
+    pub(crate) repeaters: Vec<MachineId>,
+}
+
 /// A verifier's linear fingerprints, each summed over the checked steps of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepFingerprints {

@@ -75,6 +75,8 @@ pub(super) fn bill_segment(state: &mut State, now_ms: u64, job: JobId, segment: 
         })
         .collect();
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
+    // The hold covers only the rental, after which a job that was cut may still agree on checkpoints.
+    let agreed_ms = agreed_ms.min(row.rental_end_ms());
     let add = |sum: &mut u64, tokens: u64| *sum = sum.saturating_add(tokens);
     for (work, endorsed, verifier) in checks {
         add(&mut steps.tokens, work.tokens);

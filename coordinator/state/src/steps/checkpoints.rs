@@ -1,6 +1,6 @@
 //! The members' reports of checkpoints, and their agreement. Checkpoints are agreed in order, each
 //! once all active members have reported it and a strict majority of their owners has the same
-//! result.
+//! result. That takes two owners, unless only one is left when the job is cut.
 
 use super::{
     billing, ending, members,
@@ -162,11 +162,7 @@ fn resolve_conflict(state: &mut State, ctx: &mut Context, job: JobId, round: u32
         opening::challenge(state, ctx, subject, claimed, challenger);
         return true;
     }
-    // Checkpoint 0 has no records, so any that differ from the empty list are invented.
-    let is_signed = |of: &SegmentResult| {
-        state.steps.signed.contains(&(job, round, of.record))
-            || round == 0 && of.record == record_hash(&[])
-    };
+    let is_signed = |of: &SegmentResult| has_signed_records(state, job, round, of);
     let trusted: Vec<_> = reports
         .iter()
         .filter(|(machine, of)| state.is_protected(job, *machine) && is_signed(of))
@@ -182,6 +178,30 @@ fn resolve_conflict(state: &mut State, ctx: &mut Context, job: JobId, round: u32
         members::fail(state, ctx, job, *machine, "it cannot substantiate its checkpoint");
     }
     !losers.is_empty()
+}
+
+/// Returns whether an aggregator has produced the records of a checkpoint that is not agreed yet.
+fn has_signed_records(state: &State, job: JobId, round: u32, result: &SegmentResult) -> bool {
+    // Checkpoint 0 has no records, so any that differ from the empty list are invented.
+    state.steps.signed.contains(&(job, round, result.record))
+        || round == 0 && result.record == record_hash(&[])
+}
+
+/// Returns the last checkpoint that is not agreed yet, but that a member that plays has reached with
+/// signed records. Returns `None` if there is none, or if no other owner can have received the steps.
+pub(super) fn last_reported(state: &State, job: JobId) -> Option<u32> {
+    let row = state.jobs.get(&job)?;
+    if members::owner_count(state, row.members.iter()) < members::OWNERS_MIN {
+        return None;
+    }
+    let reached = |member: &Member| {
+        let is_reported = |round: &u32| {
+            let vote = state.steps.vote(job, *round, member.machine).filter(|vote| vote.current);
+            vote.is_some_and(|vote| has_signed_records(state, job, *round, &vote.result))
+        };
+        (state.steps.next_checkpoint(job)..=row.spec.rounds).take_while(is_reported).last()
+    };
+    row.active().filter(|member| state.is_protected(job, member.machine)).filter_map(reached).max()
 }
 
 /// Decides the members' reports that the job's data are invalid. A majority fails the job. A
@@ -232,17 +252,17 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     if resolve_conflict(state, ctx, job, round) {
         return true;
     }
-    let Some(row) = state.jobs.get(&job) else { return false };
+    let Some((row, steps)) = state.step_rows(job) else { return false };
     let result_of = |member: &Member| {
         let vote = state.steps.vote(job, round, member.machine).filter(|vote| vote.current)?;
         Some(&vote.result)
     };
     let votes: Option<Vec<_>> =
         row.active().map(|member| Some((member, result_of(member)?))).collect();
-    let Some(votes) = votes.filter(|_| members::active_owners(state, row) >= members::OWNERS_MIN)
-    else {
-        return false;
-    };
+    // An owner that is left alone waits for a second one until the job is cut.
+    let is_alone = members::active_owners(state, row) < members::OWNERS_MIN;
+    let may_agree = !is_alone || steps.closing_ms.is_some() && last_reported(state, job).is_some();
+    let Some(votes) = votes.filter(|_| may_agree) else { return false };
     let Some(result) = majority_result(state, row, &votes).cloned() else {
         let text = format!("The members disagree on checkpoint {round} and none has a majority.");
         rollback::roll_back(state, ctx, job, RollbackCause::Disagreement, &text);
@@ -265,6 +285,12 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
         return true;
     }
     append(state, ctx, job, round, &result);
+    if is_alone {
+        let text = format!(
+            "Only one owner is left in job {job}, so nobody has confirmed checkpoint {round}. `proof verify --all` recomputes it."
+        );
+        ctx.event("job.unconfirmed", job, text);
+    }
     let unfinished = state.jobs.get(&job).filter(|row| round < row.spec.rounds);
     if let Some(text) = unfinished.and_then(|row| language::early_stop_reason(state, row, round)) {
         ending::cut(state, ctx, job, unpaid, &text);

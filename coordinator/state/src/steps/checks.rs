@@ -204,6 +204,11 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
     let Some(fingerprints) = fingerprints.filter(|_| !state.disputes.delay(job)) else {
         return false;
     };
+    // The aggregator and the members drop the steps before the last verified checkpoint, which a
+    // member that is catching up still needs. Nor can such a member repeat a check yet.
+    if !row.active().all(|member| state.steps.has_reported(job, end, member.machine)) {
+        return false;
+    }
     let aggregator = agreed.aggregator;
     let sum = fingerprints.iter().fold(0u64, |sum, of| sum.wrapping_add(of.shares));
     if fingerprints.iter().any(|of| of.totals != sum) {
@@ -217,11 +222,6 @@ pub(super) fn decide_next(state: &mut State, ctx: &mut Context, job: JobId) -> b
         ctx.event("job.false_total", job, text.clone());
         rollback::roll_back(state, ctx, job, RollbackCause::Aggregator, &text);
         return true;
-    }
-    // The aggregator and the members drop the steps before the last verified checkpoint, which a
-    // member that is catching up still needs.
-    if !row.active().all(|member| state.steps.has_reported(job, end, member.machine)) {
-        return false;
     }
     let (step, all) = (row.spec.steps_before(end), row.spec.steps());
     ctx.event("job.verified", job, format!("{step} of {all} steps of job {job} are verified."));

@@ -132,7 +132,7 @@ pub(crate) fn cancel(
         return Refusal::WrongState.into();
     }
     let unpaid = (JobState::Cancelled, CloseReason::Buyer);
-    ending::cut(state, ctx, job, unpaid, "Its owner cancelled it.");
+    ending::cut_to_reported(state, ctx, job, unpaid, "Its owner cancelled it.");
     conclude(state, ctx, job, Ok(()))
 }
 

@@ -136,7 +136,7 @@ fn choose<'a>(
     if candidates.iter().any(|member| state.is_protected(job, member.machine)) {
         candidates.retain(|member| state.plays_disputes(member.machine));
     }
-    let first = state.steps.rechecks.get(&key).map(|(verifier, _)| *verifier);
+    let first = state.steps.rechecks.get(&key).map(|recheck| recheck.verifier);
     if candidates.iter().any(|member| Some(member.machine) != first) {
         candidates.retain(|member| Some(member.machine) != first);
     }

@@ -1,7 +1,7 @@
 //! The end of a step-synchronous job: cutting it short, committing its checkpoint chain, the
 //! delivery of its model, and its settlement.
 
-use super::{billing, deadlines, members};
+use super::{billing, checkpoints, deadlines, members};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -34,17 +34,43 @@ pub(super) fn close_job(
 /// could cancel just before the end and get nearly all of the training for free.
 pub(super) fn cut(state: &mut State, ctx: &mut Context, job: JobId, unpaid: Unpaid, text: &str) {
     let agreed = state.steps.next_checkpoint(job).saturating_sub(1);
-    if agreed == 0 {
+    cut_at(state, ctx, (job, agreed), unpaid, text);
+}
+
+/// Cuts a job to the segments that are agreed or that a member has completed. Every member receives
+/// the steps, so a buyer's accomplice could otherwise keep them free by withholding its reports.
+pub(super) fn cut_to_reported(
+    state: &mut State,
+    ctx: &mut Context,
+    job: JobId,
+    unpaid: Unpaid,
+    text: &str,
+) {
+    match checkpoints::last_reported(state, job) {
+        Some(reported) => cut_at(state, ctx, (job, reported), unpaid, text),
+        None => cut(state, ctx, job, unpaid, text),
+    }
+}
+
+/// Makes a checkpoint the last one of a job.
+fn cut_at(
+    state: &mut State,
+    ctx: &mut Context,
+    (job, last): (JobId, u32),
+    unpaid: Unpaid,
+    text: &str,
+) {
+    if last == 0 {
         return close_job(state, ctx, job, unpaid, text);
     }
-    state.steps.remove_votes(job, |round, _, _| round > agreed);
+    state.steps.remove_votes(job, |round, _, _| round > last);
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
     let due_ms = ctx.now_ms.saturating_add(deadlines::closing_ms(row, steps));
     steps.closing_ms.get_or_insert(due_ms);
-    let wanted = std::mem::replace(&mut row.spec.rounds, agreed);
-    if agreed < wanted {
+    let wanted = std::mem::replace(&mut row.spec.rounds, last);
+    if last < wanted {
         let text =
-            format!("{text} The {agreed} complete segments of {wanted} will be proven and paid.");
+            format!("{text} The {last} complete segments of {wanted} will be proven and paid.");
         ctx.event("job.cut", job, text);
     }
     commit_if_verified(state, ctx, job);

@@ -99,7 +99,8 @@ fn enforce_deadlines(state: &mut State, ctx: &mut Context, job: JobId) {
             }
             Overdue::Rental => {
                 let text = "Its rent ended before it was trained.";
-                ending::cut(state, ctx, job, (JobState::Expired, CloseReason::Expired), text);
+                let unpaid = (JobState::Expired, CloseReason::Expired);
+                ending::cut_to_reported(state, ctx, job, unpaid, text);
             }
             Overdue::Verification => {
                 let text = "Its last segments were not verified in time.";

@@ -32,9 +32,6 @@ pub(crate) fn on_verdict(
             let key = (job, segment, position);
             if let Some(check) = state.steps.checks.get_mut(&key).filter(|_| has_fallen) {
                 (check.verifier, check.fingerprints) = (None, None);
-            }
-            // The loss of a challenger confirms nothing, so another member may repeat the check.
-            if has_fallen || verdict == Verdict::ChallengerLost {
                 state.steps.rechecks.remove(&key);
             }
             None

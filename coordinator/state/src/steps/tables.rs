@@ -3,9 +3,7 @@
 use crate::{
     ids::{Hash, JobId, MachineId},
     part::subsystem,
-    rows::steps::{
-        AgreedCheckpoint, CheckpointVote, Participant, ShareCheck, StepFingerprints, StepRow,
-    },
+    rows::steps::{AgreedCheckpoint, CheckpointVote, Participant, Recheck, ShareCheck, StepRow},
     table::Table,
 };
 use std::ops::RangeInclusive;
@@ -26,8 +24,7 @@ subsystem! {
         pub(super) checks: Table<CheckKey, ShareCheck, 32> = "step_checks",
         /// The hashes of records that an aggregator has signed, for checkpoints that are not agreed.
         pub(super) signed: Table<(JobId, u32, Hash), (), 64> = "signed_records",
-        /// The first verifier and fingerprints of each check that its prover repeats or has repeated.
-        pub(super) rechecks: Table<CheckKey, (MachineId, StepFingerprints), 64> = "rechecks",
+        pub(super) rechecks: Table<CheckKey, Recheck, 64> = "rechecks",
     }
 }
 

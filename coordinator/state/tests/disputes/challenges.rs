@@ -6,7 +6,7 @@ use crate::{
     sim::{
         Sim,
         jobs::outcome_name,
-        referee::{DEPOSIT, refereed_market},
+        referee::{DEPOSIT, judgement, refereed_market},
     },
 };
 use matrixai_proto::v1;
@@ -73,6 +73,32 @@ fn a_buyer_that_wins_gets_its_bond_the_pay_and_the_cost() {
         assert_eq!(challenge(&mut sim, "segment=0"), "cannot_dispute");
         sim.world.finish();
     }
+}
+
+#[test]
+fn a_buyer_gets_the_pay_back_but_no_cost_if_both_parties_are_wrong() {
+    let [spec, _] = specs(1);
+    let (mut sim, pay) = settled(spec, true);
+    let [buyer, _] = balances(&sim);
+    assert_eq!(challenge(&mut sim, "segment=1"), "done");
+    let row = |sim: &Sim| sim.world.state.disputes().next().unwrap().clone();
+    sim.world.names.insert("d".to_owned(), row(&sim).id.0);
+    sim.until("only the buyer has to move", |sim| {
+        row(sim).is_turn(Side::Challenger) && !row(sim).is_turn(Side::Defender)
+    });
+    sim.run("buyer", "play dispute=d");
+    let finding = v1::DisputeFinding {
+        kind: "decided".to_owned(),
+        defender: true,
+        challenger: true,
+        ..Default::default()
+    };
+    for node in ["n1", "n2"] {
+        assert_eq!(outcome_name(sim.send(node, judgement(&row(&sim), finding.clone()))), "done");
+    }
+    assert_eq!(sim.verdicts(), [Some(Verdict::BothLost)]);
+    assert_eq!((balances(&sim), sim.convicted()), ([buyer + pay, MAI], vec!["m1"]));
+    sim.world.finish();
 }
 
 #[test]

@@ -257,6 +257,18 @@ fn a_silent_party_forfeits_and_its_deposit_is_frozen_until_it_plays() {
 }
 
 #[test]
+fn a_party_that_has_lost_by_silence_cannot_keep_the_coordinators_busy() {
+    let mut sim = refereed_market(2, 2);
+    (sim.behaviour("m2").lie_replay, sim.behaviour("m2").mute_dispute) = (true, true);
+    sim.submit(1, reports::spec(1, 1, REPLAY_ALL), 3_600);
+    until_decided(&mut sim);
+    (sim.behaviour("m2").mute_dispute, sim.behaviour("m2").withholds_evidence) = (false, true);
+    sim.until("a move is refused", |sim| sim.refused.contains(&("m2".to_owned(), "not_your_turn")));
+    assert_eq!(sim.world.state.disputes().next().unwrap().hearing, 64);
+    assert!(sim.world.state.is_deposit_frozen(sim.world.machine("m2")));
+}
+
+#[test]
 fn an_outage_below_the_setting_costs_nothing() {
     let mut sim = refereed_market(2, 2);
     sim.run("admin", "propose do=outage seconds=3600");

@@ -1,7 +1,6 @@
 //! Step-synchronous training in which older workers and aggregators lie.
 
 use super::{
-    cancel,
     cluster::{MemberFault, StepCluster, step_market},
     start,
 };
@@ -155,7 +154,7 @@ fn rollback_after_a_cut_repeats_nothing() {
     cluster.until("two segments are agreed", |cluster| cluster.row().rounds_done() == 2);
     cluster.inject("m1", MemberFault::FalseShares);
     cluster.tick();
-    assert_eq!((cancel(&mut cluster), cluster.row().spec.rounds), ("done", 3));
+    assert_eq!((cluster.cancel(), cluster.row().spec.rounds), ("done", 3));
     cluster.until_closed();
     cluster.assert_settled(64);
     assert_outvoted(&cluster, "m1");

@@ -12,7 +12,10 @@ use crate::{
         },
         node_seed,
     },
-    sim::{Sim, jobs::market},
+    sim::{
+        Sim,
+        jobs::{market, outcome_name},
+    },
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -48,6 +51,8 @@ pub enum MemberFault {
     ConfirmsAnything,
     /// The member's checks open the commitments, but their fingerprints of the totals are false.
     FalseFingerprints,
+    /// As a prover, the member repeats the false fingerprints of its verifier.
+    RepeatsFalseFingerprints,
     FalseWeights,
     /// The member reports other records than the rest, as if the aggregator had deceived it.
     OtherRecords,
@@ -153,6 +158,12 @@ impl StepCluster {
 
     pub fn row(&self) -> &JobRow {
         self.sim.job(self.job)
+    }
+
+    /// Cancels the job, and returns the name of the outcome.
+    pub fn cancel(&mut self) -> &'static str {
+        let cancel = Kind::CancelJob(v1::CancelJob { job: self.job.0.to_vec() });
+        outcome_name(self.sim.send("buyer", cancel))
     }
 
     pub fn view(&self) -> StepJob {
@@ -378,9 +389,12 @@ impl StepCluster {
             report.totals_fingerprint +=
                 u64::from(BATCH) + u64::from(records[index].total != true_total(step));
         }
-        // A member's check of its own shares is honest, so that only other members can name it.
-        report.totals_fingerprint +=
-            u64::from(by != prover && self.has(by, MemberFault::FalseFingerprints));
+        let fault = if by == prover {
+            MemberFault::RepeatsFalseFingerprints
+        } else {
+            MemberFault::FalseFingerprints
+        };
+        report.totals_fingerprint += u64::from(self.has(by, fault));
         report
     }
 

@@ -4,12 +4,14 @@ use super::cluster::{MemberFault, StepCluster};
 use crate::{
     common::language::steps::step_spec,
     sim::{
-        jobs::check_escrow,
+        jobs::{check_escrow, check_refunded},
         referee::{refereed_market, staked_market},
     },
 };
+use matrixai_proto::v1::dispute_case::Claim;
 use matrixai_state::{
-    disputes::{Subject, Verdict},
+    closing::CloseReason,
+    disputes::{DisputeRow, Subject, Verdict},
     jobs::JobState,
 };
 
@@ -70,7 +72,7 @@ fn a_buyer_that_controls_all_other_members_pays_the_honest_one() {
         let mut cluster = StepCluster::start_for(sim, 3, step_spec(160, false, 0), RENTAL_S);
         cluster.until_verified(1);
         // An older worker's objection cannot be decided, so it rolls back the unverified segments.
-        let can_roll_back = !play && matches!(fault, CopiesRecords | FalseFingerprints);
+        let can_roll_back = !play && fault == CopiesRecords;
         let due =
             if can_roll_back { cluster.summary().verified } else { cluster.row().rounds_done() };
         ["m2", "m3"].into_iter().for_each(|name| cluster.inject(name, fault));
@@ -120,6 +122,71 @@ fn a_verifier_with_false_fingerprints_is_named_and_forces_no_rollback() {
     assert_eq!(cluster.sim.verdicts()[0], Some(Verdict::DefenderLost));
     cluster.sim.assert_convicted(cluster.job, "m2");
     assert_eq!((cluster.summary().rollbacks, cluster.sim.count("job.false_total")), (0, 0));
+}
+
+#[test]
+fn a_prover_and_its_verifier_cannot_blame_the_aggregator() {
+    let mut cluster = start(5, 5);
+    for name in ["m2", "m3", "m4", "m5"] {
+        cluster.inject(name, MemberFault::FalseFingerprints);
+        cluster.inject(name, MemberFault::RepeatsFalseFingerprints);
+    }
+    assert_paid(&mut cluster, "m1", 3, "");
+    assert_eq!((cluster.summary().rollbacks, cluster.sim.count("job.false_total")), (0, 0));
+    let state = &cluster.sim.world.state;
+    let is_about_an_accomplice = |row: &DisputeRow| match row.case().claim {
+        Some(Claim::Shares(of)) => of.prover != cluster.member("m1").machine.0,
+        _ => false,
+    };
+    assert!(state.disputes().any(is_about_an_accomplice));
+}
+
+/// Starts a job whose second member has an older worker.
+fn start_with_an_older_worker() -> StepCluster {
+    let mut sim = staked_market(2, 2);
+    sim.upgrade("m1");
+    sim.run("m2", "capacity containers=none step_sync=yes");
+    StepCluster::start_for(sim, 2, step_spec(160, false, 0), RENTAL_S)
+}
+
+#[test]
+fn false_fingerprints_of_an_older_worker_are_replaced() {
+    let mut cluster = start_with_an_older_worker();
+    cluster.inject("m2", MemberFault::FalseFingerprints);
+    assert_paid(&mut cluster, "m1", 5, "");
+    assert_eq!((cluster.summary().rollbacks, cluster.sim.verdicts()), (0, vec![]));
+}
+
+#[test]
+fn an_older_worker_that_keeps_objecting_leaves_the_job() {
+    let mut cluster = start_with_an_older_worker();
+    cluster.inject("m2", MemberFault::CopiesRecords);
+    assert_paid(&mut cluster, "m1", 3, "");
+    assert!(cluster.has_event("job.disputed", "too old to dispute"));
+    assert_eq!(cluster.summary().rollbacks, 1);
+}
+
+#[test]
+fn a_buyer_pays_for_the_steps_that_its_accomplice_has_received_but_not_reported() {
+    let mut cluster = start(2, 2);
+    cluster.until_verified(1);
+    cluster.inject("m2", MemberFault::ReportsNoCheckpoints);
+    (0..5).for_each(|_| cluster.tick());
+    let agreed = cluster.row().rounds_done();
+    assert_eq!(cluster.cancel(), "done");
+    let completed = cluster.row().spec.rounds;
+    assert!(completed > agreed, "{completed} segments are completed and {agreed} agreed");
+    cluster.sim.kill("m2");
+    assert_paid(&mut cluster, "m1", completed, "");
+    assert_eq!(cluster.sim.count("job.unconfirmed") as u32, completed - agreed);
+}
+
+#[test]
+fn a_machine_that_never_had_a_second_owner_beside_it_is_not_paid() {
+    let sim = refereed_market(2, 1);
+    let mut cluster = StepCluster::start_for(sim, 1, step_spec(160, false, 0), RENTAL_S);
+    assert_eq!(cluster.until_closed(), JobState::Expired);
+    check_refunded(&cluster.sim, cluster.job, CloseReason::Expired);
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Step-synchronous training with members and aggregators that are lost or late.
 
 use super::{
-    cancel,
     cluster::{MemberFault, StepCluster, expected_weights},
     start,
 };
@@ -122,7 +121,7 @@ fn cut_job_without_a_verifier_ends_with_its_verified_segments() {
     cluster.until_verified(2);
     cluster.sim.kill("m1");
     cluster.until("it is lost", |cluster| cluster.member("m1").status == MemberStatus::Lost);
-    assert_eq!(cancel(&mut cluster), "done");
+    assert_eq!(cluster.cancel(), "done");
     assert!(cluster.row().spec.rounds > 2);
     cluster.sim.skip(1_000_000);
     cluster.until_closed();
