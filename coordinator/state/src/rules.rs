@@ -11,7 +11,7 @@
 //! | 3 | Any offer is accepted again, as in most clusters. Array tasks are durable as soon as they end, and get a grace period before they are stopped. An unanswered row challenge no longer suspends a machine permanently. A cluster switches its rules automatically. |
 //! | 4 | Spot checks continue while hundreds of work units are open. Machines return tasks that were dispatched but not started. Language models can be trained. Jobs can be private and run in containers. Rentals are billed by the second. Machines write blocks. |
 //! | 5 | An unreachable machine keeps its tasks for a while. A rented machine is not paid for tasks that it cannot start. GPU containers run only where the worker has tested one. Gangs can have private networks, and jobs can be interactive. Answers of language models are sampled and checked, and so are the tasks of verified programs. Machines can be sold through pools. A catalog sells models, data sets and applications. |
-//! | 6 | A job's verifiers must satisfy its verifier query. The coordinators decide disputes by computation, and a vote never burns a deposit. Aggregators sign their steps. An interactive job that rents a machine runs only there, and no task starts on the rental of a closed job. |
+//! | 6 | A job's verifiers must satisfy its verifier query. The coordinators decide disputes by computation, and a vote never burns a deposit. Aggregators sign their steps, and a cut keeps the signed segments that a member has reported. No rental of a gang that cannot connect is paid. An interactive job that rents a machine runs only there, and no task starts on the rental of a closed job. |
 
 pub mod switch;
 
