@@ -25,6 +25,7 @@ mod election;
 mod ending;
 pub(crate) mod invariants;
 pub(crate) mod members;
+mod objections;
 pub(crate) mod progress;
 mod rechecks;
 mod recruitment;

@@ -118,6 +118,7 @@ pub(super) fn draft(
         refund: Money::ZERO,
         paid: Money::ZERO,
         verdict: None,
+        is_superseded: false,
         opened_ms: now_ms,
         decided_ms: 0,
         charged_ms: now_ms,

@@ -70,9 +70,9 @@ impl Disputes {
         all.filter_map(|((_, id), ())| self.rows.get(id))
     }
 
-    /// Returns all disputes that a subject has had.
+    /// Returns all disputes about a subject's current result.
     pub(crate) fn about(&self, job: JobId, subject: Subject) -> impl Iterator<Item = &DisputeRow> {
-        self.in_job(job).filter(move |row| row.subject == subject)
+        self.in_job(job).filter(move |row| row.subject == subject && !row.is_superseded)
     }
 
     /// Returns the disputes in which a machine still has something at stake.

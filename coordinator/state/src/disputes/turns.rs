@@ -116,6 +116,18 @@ pub(crate) fn drop_all(state: &mut State, ctx: &mut Context, job: JobId) {
     drop_where(state, ctx, job, |_| true);
 }
 
+/// Drops a job's pending disputes after a rollback. Its subjects are used again, and the way in which
+/// their earlier disputes ended must not decide who may challenge the new results.
+pub(crate) fn supersede_all(state: &mut State, ctx: &mut Context, job: JobId) {
+    drop_all(state, ctx, job);
+    let current = state.disputes.in_job(job).filter(|row| !row.is_superseded);
+    for id in current.map(|row| row.id).collect::<Vec<_>>() {
+        if let Some(row) = state.disputes.rows.get_mut(&id) {
+            row.is_superseded = true;
+        }
+    }
+}
+
 /// Drops a subject's dispute unless its game has started. A party could otherwise escape a
 /// conviction by having the subject decided in another way.
 pub(crate) fn drop_unstarted(state: &mut State, ctx: &mut Context, job: JobId, subject: Subject) {

@@ -262,6 +262,8 @@ pub struct DisputeRow {
     pub paid: Money,
     /// The verdict. A party that has lost by silence may still finish the game afterwards.
     pub verdict: Option<Verdict>,
+    /// Whether a rollback has discarded the result, so that the subject now names another one.
+    pub(crate) is_superseded: bool,
     /// The ledger time at which the dispute was opened, in ms.
     pub opened_ms: u64,
     /// The ledger time of the verdict, in ms, or 0 before it.

@@ -117,7 +117,7 @@ fn punish_dissent(
 
 /// Lets a member that has caught up challenge an agreed checkpoint. Returns whether a dispute about
 /// that checkpoint is pending.
-fn challenge_agreed(
+pub(super) fn challenge_agreed(
     state: &mut State,
     ctx: &mut Context,
     (job, round): (JobId, u32),

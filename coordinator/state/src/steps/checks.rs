@@ -4,8 +4,9 @@
 //! dispute or to a vote (`disputes/vote.rs`).
 
 use super::{
-    billing, election, ending, members, rechecks,
+    billing, election, ending, members, objections, rechecks,
     rollback::{self, RollbackCause},
+    tables::CheckKey,
 };
 use crate::{
     context::Context,
@@ -81,11 +82,20 @@ pub(super) fn judge(
     let referee =
         if election::can_defend(state, key, prover) { Referee::Game } else { Referee::None };
     let poll = Poll { job, subject, accused: prover, dissenter, verifier: machine, referee };
-    // A prover that contradicts its own commitment needs no opponent.
-    let tally = if machine == prover && false_step.is_some() {
-        Tally::Refuted
-    } else {
-        vote::tally(state, &poll, ballot)
+    if false_step.is_some() && state.is_refereed(job) {
+        objections::record(state, key, (machine, leaves));
+    }
+    let tally = match vote::tally(state, &poll, ballot) {
+        // A prover that contradicts its own commitment needs no opponent.
+        _ if machine == prover && false_step.is_some() => Tally::Refuted,
+        Tally::Refuted | Tally::Split if awaits_defender(state, key) => {
+            Tally::Contested { challenges: false }
+        }
+        tally @ (Tally::Confirmed(_)
+        | Tally::Contested { .. }
+        | Tally::Defended(_)
+        | Tally::Refuted
+        | Tally::Split) => tally,
     };
     let record =
         state.steps.agreed.get(&(job, segment.saturating_add(1))).map(|agreed| agreed.record);
@@ -130,6 +140,16 @@ pub(super) fn judge(
     Ok(())
 }
 
+/// Returns whether a vote must not decide about a check yet, because a member that plays could still
+/// confirm it (`objections.rs`). No vote decides about the shares of an eliminated prover.
+fn awaits_defender(state: &State, key @ (job, ..): CheckKey) -> bool {
+    state.jobs.get(&job).zip(state.steps.checks.get(&key)).is_some_and(|(row, check)| {
+        let mut others = election::eligible(state, row, key, check).into_iter();
+        election::is_orphaned(state, job, check.work.machine)
+            || others.any(|member| election::could_defend(state, key, member))
+    })
+}
+
 /// Handles a share that two verifiers agree is false. A prover that has not endorsed its shares keeps
 /// its earlier pay, because the aggregator could have forged them. So does one that plays.
 fn reject_shares(
@@ -158,8 +178,9 @@ fn reject_shares(
 /// Rolls back if a check is disputed and no member of a third owner can repeat it. Returns whether
 /// it has changed the job.
 ///
-/// A rollback recruits a further owner. If that has been tried, or the job is ending, an older worker
-/// that contradicts a prover that plays is excluded instead, so that it cannot void the prover's pay.
+/// A rollback recruits a further owner. If that has been tried, or the job is ending, a verifier that
+/// contradicts a prover that plays but cannot challenge it is excluded instead, so that it cannot void
+/// the prover's pay.
 pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job: JobId) -> bool {
     let Some((row, steps)) = state.training_step_rows(job) else { return false };
     let undecidable = state.steps.unverified_checks(job).find(|(key, check)| {
@@ -171,17 +192,22 @@ pub(super) fn roll_back_if_undecidable(state: &mut State, ctx: &mut Context, job
     let Some((key @ (_, segment, position), check)) = undecidable else { return false };
     let (prover, is_last_resort) =
         (check.work.machine, steps.closing_ms.is_some() || steps.undecided_rollbacks > 0);
+    if election::is_orphaned(state, job, prover) {
+        let text = format!(
+            "Machine {prover} is eliminated, and no member defends its shares in segment {segment}."
+        );
+        ctx.event("job.false_share", job, text.clone());
+        rollback::roll_back(state, ctx, job, RollbackCause::Conviction, &text);
+        return true;
+    }
     let is_immune = election::can_defend(state, key, prover)
         && vote::is_immune(state, job, Subject::Shares(segment, position), prover);
-    let older = check.dissent.map(|(machine, _)| machine).filter(|of| !state.plays_disputes(*of));
-    if let Some(dissenter) = older.filter(|_| is_immune && is_last_resort) {
+    if let Some((dissenter, _)) = check.dissent.filter(|_| is_immune && is_last_resort) {
         let text = format!(
-            "Machine {dissenter} contradicts machine {prover} in job {job}, but its worker is too old to dispute, so it leaves the job."
+            "Machine {dissenter} contradicts machine {prover} in job {job}, but cannot open a dispute, so it leaves the job."
         );
         ctx.event("job.disputed", job, text);
-        if let Some(check) = state.steps.checks.get_mut(&key) {
-            check.dissent = None;
-        }
+        objections::withdraw(state, key, &[dissenter]);
         members::exclude(state, ctx, job, dissenter, MemberStatus::Left);
         return true;
     }

@@ -4,7 +4,7 @@
 //! over the members by speed. The beacon chooses among those that would finish nearly as early as
 //! the best, so that a prover cannot count on one verifier.
 
-use super::{billing, deadlines, tables::CheckKey};
+use super::{billing, deadlines, objections, tables::CheckKey};
 use crate::{
     disputes::vote,
     ids::{Hash, JobId, MachineId},
@@ -31,6 +31,17 @@ pub(super) fn can_defend(state: &State, (job, segment, _): CheckKey, prover: Mac
         })
 }
 
+/// Returns whether a prover is eliminated, so that other members decide about its shares in games.
+pub(super) fn is_orphaned(state: &State, job: JobId, prover: MachineId) -> bool {
+    state.jobs.get(&job).is_some_and(|row| row.is_guilty(prover)) && state.is_refereed(job)
+}
+
+/// Returns whether a member plays, and has followed the steps of a check.
+pub(super) fn could_defend(state: &State, (job, segment, _): CheckKey, member: &Member) -> bool {
+    state.is_protected(job, member.machine)
+        && state.steps.vote(job, segment.saturating_add(1), member.machine).is_some()
+}
+
 /// Returns the active members that may verify a check: those whose party is not that of the prover
 /// or of an earlier verifier that contradicted it. The market never rents a buyer's own machines.
 ///
@@ -43,13 +54,17 @@ pub(super) fn eligible<'a>(
     check: &ShareCheck,
 ) -> Vec<&'a Member> {
     let ((job, segment, position), prover) = (key, check.work.machine);
-    let parties = [Some(prover), check.dissent.map(|(machine, _)| machine)];
-    let barred = parties.map(|machine| Some(state.party_of_owner(row.member(machine?)?.owner)));
+    let dissenters = objections::objectors(state, key).chain(check.dissent.map(|(of, _)| of));
+    let parties = dissenters.chain([prover]).filter_map(|machine| row.member(machine));
+    let barred: Vec<_> = parties.map(|member| state.party_of_owner(member.owner)).collect();
     let needs_player = check.dissent.is_some()
         && can_defend(state, key, prover)
         && vote::is_immune(state, job, Subject::Shares(segment, position), prover);
-    let others =
-        row.active().filter(|member| !barred.contains(&Some(state.party_of_owner(member.owner))));
+    let needs_defender = check.dissent.is_some() && is_orphaned(state, job, prover);
+    let others = row.active().filter(|member| {
+        !barred.contains(&state.party_of_owner(member.owner))
+            && (!needs_defender || could_defend(state, key, member))
+    });
     let others: Vec<_> =
         others.filter(|member| !needs_player || state.plays_disputes(member.machine)).collect();
     let is_deserted = || {

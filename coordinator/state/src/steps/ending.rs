@@ -90,7 +90,7 @@ pub(super) fn cut_to_verified(
 
 /// Deletes everything that follows a job's last verified checkpoint. None of it has been billed.
 pub(super) fn discard_unverified(state: &mut State, ctx: &mut Context, job: JobId) {
-    turns::drop_all(state, ctx, job);
+    turns::supersede_all(state, ctx, job);
     state.steps.remove_signed(job, 0..=u32::MAX);
     let Some(verified) = state.steps.get(&job).map(|steps| steps.verified) else { return };
     let next = state.steps.next_checkpoint(job);
@@ -104,6 +104,7 @@ pub(super) fn discard_unverified(state: &mut State, ctx: &mut Context, job: JobI
     for (key, work) in checks {
         state.steps.checks.remove(&key);
         state.steps.rechecks.remove(&key);
+        state.steps.objections.remove(&key);
         let row = state.jobs.get_mut_for_steps(&job);
         if let Some(member) = row.and_then(|row| row.member_mut(work.machine)) {
             member.tasks = member.tasks.saturating_sub(work.examples);

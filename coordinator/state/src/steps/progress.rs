@@ -4,7 +4,7 @@
 use super::{
     aggregator, checkpoints, checks,
     deadlines::{self, Overdue},
-    election, ending, members, recruitment,
+    election, ending, members, objections, recruitment,
     rollback::{self, RollbackCause},
 };
 use crate::{
@@ -60,11 +60,12 @@ pub(crate) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     enforce_deadlines(state, ctx, job);
     aggregator::replace_if_lost(state, ctx, job);
     checkpoints::decide_bad_data(state, ctx, job);
+    objections::review(state, ctx, job);
     // Decisions come before new members, who would have to catch up before they could report.
     while checkpoints::decide_next(state, ctx, job) || checks::decide_next(state, ctx, job) {}
     ending::settle_if_delivered(state, ctx, job);
     staff(state, ctx, job);
-    if checks::roll_back_if_undecidable(state, ctx, job) {
+    while checks::roll_back_if_undecidable(state, ctx, job) {
         staff(state, ctx, job);
     }
     election::elect_verifiers(state, ctx.now_ms, job);

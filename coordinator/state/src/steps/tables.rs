@@ -25,6 +25,8 @@ subsystem! {
         /// The hashes of records that an aggregator has signed, for checkpoints that are not agreed.
         pub(super) signed: Table<(JobId, u32, Hash), (), 64> = "signed_records",
         pub(super) rechecks: Table<CheckKey, Recheck, 64> = "rechecks",
+        /// The verifiers whose results did not open a check's commitment, each with the hash of its leaves.
+        pub(super) objections: Table<CheckKey, Vec<(MachineId, Hash)>, 64> = "objections",
     }
 }
 

@@ -47,6 +47,8 @@ pub enum MemberFault {
     Disowns,
     /// The member answers checks with the public seals instead of computing the traces.
     CopiesRecords,
+    /// The member copies the records in its checks of all members but `m1`.
+    SlandersAccomplices,
     /// The member confirms false shares, whose traces their prover has given to it.
     ConfirmsAnything,
     /// The member's checks open the commitments, but their fingerprints of the totals are false.
@@ -369,7 +371,9 @@ impl StepCluster {
         for step in steps::checked_steps(rho, range.clone()) {
             let index = (step - range.start) as usize;
             let recompute = |share: &ShareRecord| {
-                if self.has(by, MemberFault::CopiesRecords) {
+                let slanders = self.has(by, MemberFault::SlandersAccomplices)
+                    && prover != self.sim.world.machine("m1");
+                if slanders || self.has(by, MemberFault::CopiesRecords) {
                     return (share.clone(), share.seal);
                 }
                 let (correct, trace) = true_share(prover.0, step, share.examples.clone());

@@ -141,6 +141,26 @@ fn a_prover_and_its_verifier_cannot_blame_the_aggregator() {
     assert!(state.disputes().any(is_about_an_accomplice));
 }
 
+#[test]
+fn an_accomplice_that_loses_on_purpose_forces_no_rollback() {
+    let mut cluster = start(3, 3);
+    cluster.sim.behaviour("m2").mute_dispute = true;
+    cluster.inject("m3", MemberFault::SlandersAccomplices);
+    assert_paid(&mut cluster, "m1", 3, "");
+    let verdicts = cluster.sim.verdicts();
+    assert!(verdicts.contains(&Some(Verdict::DefenderLost)), "{verdicts:?}");
+    assert_eq!((cluster.summary().rollbacks, cluster.sim.convicted()), (0, vec!["m3"]));
+}
+
+#[test]
+fn accomplices_cannot_keep_the_false_shares_of_a_convicted_prover() {
+    let mut cluster = start(3, 3);
+    cluster.inject("m2", MemberFault::FalseShares);
+    cluster.inject("m3", MemberFault::ConfirmsAnything);
+    assert_paid(&mut cluster, "m1", 3, "");
+    assert_eq!(cluster.sim.convicted(), ["m2", "m3"]);
+}
+
 /// Starts a job whose second member has an older worker.
 fn start_with_an_older_worker() -> StepCluster {
     let mut sim = staked_market(2, 2);
@@ -162,7 +182,7 @@ fn an_older_worker_that_keeps_objecting_leaves_the_job() {
     let mut cluster = start_with_an_older_worker();
     cluster.inject("m2", MemberFault::CopiesRecords);
     assert_paid(&mut cluster, "m1", 3, "");
-    assert!(cluster.has_event("job.disputed", "too old to dispute"));
+    assert!(cluster.has_event("job.disputed", "cannot open a dispute"));
     assert_eq!(cluster.summary().rollbacks, 1);
 }
 
