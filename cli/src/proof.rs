@@ -43,6 +43,7 @@ pub(crate) async fn make(
         model: Some(model),
         proof: Some(directory),
         failed_conditions: conditions::failed(&receipt),
+        upheld_challenge: client.upheld_challenge(&job.id).await,
     };
     Ok(ProofReport { text: result::receipt_text_with(job, &extras), value: receipt })
 }

@@ -10,6 +10,7 @@ use matrixai_client::{
     format::{self, count, short_id},
     model::Evaluation,
     money::wire_mai,
+    proof::doubts,
     receipt::split_speed,
 };
 use matrixai_proto::v1;
@@ -27,6 +28,8 @@ pub(crate) struct ReceiptExtras<'a> {
     pub(crate) proof: Option<&'a Path>,
     /// The names of the proof's statistical conditions that failed.
     pub(crate) failed_conditions: Vec<String>,
+    /// A challenge that the buyer has won after the job's record was closed.
+    pub(crate) upheld_challenge: Option<v1::Dispute>,
 }
 
 /// Renders the receipt of a job whose model has not been saved.
@@ -47,7 +50,8 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
     text.extend(extras.model.map(|model| format!("Model     {}\n", model.display())));
     text.extend(time_line(job));
     text.push_str(&cost_lines(job));
-    text.push_str(&format!("Verified  {}\n", verdict(job)));
+    let verdict = extras.upheld_challenge.as_ref().map_or_else(|| verdict(job), overturned);
+    text.push_str(&format!("Verified  {verdict}\n"));
     for share in job.shares.iter().filter(|share| share.standing == "guilty") {
         let machine = short_id(&share.machine);
         text.push_str(&format!("Caught    Machine {machine} returned false results.\n"));
@@ -119,12 +123,26 @@ fn cost_lines(job: &v1::Job) -> String {
     format!("Cost      {paid} MAI and a fee of {fees}\n          {reserved}\n")
 }
 
+/// States that a challenge has overturned an accepted proof.
+fn overturned(dispute: &v1::Dispute) -> String {
+    format!(
+        "no: the challenge of {} was upheld, and `matrixai dispute show {}` gives the consequences",
+        dispute.subject,
+        short_id(&dispute.id)
+    )
+}
+
 /// States whether the job's work was verified, and how.
 fn verdict(job: &v1::Job) -> String {
     let outcome = job.proof.as_ref().map_or("", |proof| proof.verdict.as_str());
     let sampled = || job.proof.iter().flat_map(|proof| &proof.replayed);
     let unchecked = sampled().filter(|replay| replay.state == "unchecked").count();
     let replays = sampled().count() - unchecked;
+    let doubt = doubts::self_checked_segments(job)
+        .or_else(|| doubts::unchecked_work_of_caught_machines(job));
+    if let Some(doubt) = doubt.filter(|_| outcome == "accepted") {
+        return format!("not fully: {doubt}, so run `matrixai proof verify --all`");
+    }
     match (outcome, &job.steps) {
         ("accepted", Some(steps)) => format!(
             "yes: other owners recomputed {:.1} % of the work, bit for bit",
@@ -215,6 +233,7 @@ mod tests {
             model: Some(Path::new("out/model.safetensors")),
             proof: Some(Path::new("out")),
             failed_conditions: vec!["V1 progress".to_owned()],
+            upheld_challenge: None,
         };
         let text = receipt_text_with(&settled(), &extras);
         let expected = [
@@ -232,6 +251,21 @@ mod tests {
             "",
         ];
         assert_eq!(Vec::from_iter(text.lines().take(expected.len())), expected);
+    }
+
+    #[test]
+    fn doubts_about_an_accepted_proof_are_stated() {
+        let mut job = settled();
+        job.shares[1].tasks = 1;
+        assert!(
+            verdict(&job)
+                .starts_with("not fully: the model contains unchecked work of machine 2222")
+        );
+        let check = &mut job.proof.as_mut().unwrap().replayed[0];
+        (check.prover, check.state) = (vec![0x22; 20], "equal".to_owned());
+        assert!(verdict(&job).starts_with("yes"), "its only segment was replayed");
+        job.proof.as_mut().unwrap().replayed[0].verifier = vec![0x22; 20];
+        assert!(verdict(&job).starts_with("not fully: no other owner was left to check 1 segment"));
     }
 
     #[test]

@@ -321,8 +321,12 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
     market.script(1, Forger::of_round(2));
     let settled = market.train_table(1, 0);
     assert_eq!(settled.state, "settled", "{}", settled.reason);
-    buyer(&market.cluster, &format!("proof make table --job {}", hex::encode(settled.id))).unwrap();
+    let job = hex::encode(settled.id);
+    buyer(&market.cluster, &format!("proof make table --job {job}")).unwrap();
     challenge(&market, "table", 1);
+    let receipt =
+        Person::new(&market.cluster, "reader").stdout_of(&format!("job result {job}"), "");
+    assert!(receipt.contains("Verified  no: the challenge of segment 2 was upheld"), "{receipt}");
     assert!(market.booked(1, "pay_returned", "balance_change") < 0);
 
     // A batch on a single machine has no verifier.
@@ -337,6 +341,10 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
     swap_model(&market.cluster, 2);
     buyer(&market.cluster, "infer --out answers").unwrap();
     challenge(&market, "answers", 2);
+    // The rejected answers are ordered again.
+    let line = format!("infer --out answers --machines 1 --where {}", market.only(&[0]));
+    buyer(&market.cluster, &line).unwrap();
+    buyer(&market.cluster, "proof verify answers --all").unwrap();
 
     if let Some(clang) = needs::program("clang") {
         let user = Person::new(&market.cluster, "user");

@@ -138,6 +138,9 @@ fn lying_coordinators(folder: &Path) {
     if FolderCopy::of(folder).answer(&["show"], 0)["sync"] == "step" {
         lie("names another round", |job| proof(job).replayed[0].segment = u64::MAX);
         lie("has no passed check", |job| proof(job).replayed.truncate(1));
+        lie("--all recomputes the whole training", |job| {
+            proof(job).replayed.iter_mut().for_each(|check| check.verifier = check.prover.clone());
+        });
         return;
     }
     lie("malformed", |job| proof(job).replayed[0].segment = u64::MAX);

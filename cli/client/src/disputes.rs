@@ -55,6 +55,16 @@ impl Client {
         Ok(ask!(self, jobs_client::JobsClient.list_disputes, request.clone())?.disputes)
     }
 
+    /// Returns a challenge of a job's owner that a machine has lost, if there is one. An older cluster
+    /// has none, and neither has one that cannot be reached.
+    pub async fn upheld_challenge(&self, job: &[u8]) -> Option<v1::Dispute> {
+        let request = v1::ListDisputesRequest { job: job.to_vec(), ..Default::default() };
+        self.disputes(request).await.ok()?.into_iter().find(|dispute| {
+            dispute.challenger.as_ref().is_some_and(|party| party.machine.is_empty())
+                && ["defender_lost", "both_lost"].contains(&dispute.verdict.as_str())
+        })
+    }
+
     /// Returns the dispute whose id begins with these hexadecimal digits.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ mod attestation;
 mod challenge;
 mod claims;
 mod directory;
+pub mod doubts;
 mod initial_weights;
 mod make;
 mod model;

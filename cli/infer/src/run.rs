@@ -129,7 +129,12 @@ impl<'a> BatchRun<'a> {
     /// Discards the answers of a closed job's distrusted machines, and saves its signed record.
     async fn conclude(&self, batch: &mut Batch, mut job: v1::Job) -> Result<()> {
         let directory = batch.job_directory(&job.id);
-        if JobState::of(&job).is_open() || directory.join(BUNDLE).exists() {
+        // A challenge can have a machine's answers rejected after its job was concluded.
+        let rejected = checks_of(&job).rejected;
+        let mut receipts = batch.journal.answers.values().flat_map(|answer| &answer.stages);
+        let is_concluded =
+            directory.join(BUNDLE).exists() && !receipts.any(|of| rejected.contains(&of.machine));
+        if JobState::of(&job).is_open() || is_concluded {
             return Ok(());
         }
         while checks_of(&job).open > 0 {

@@ -249,7 +249,12 @@ fn recompute(
             let claimed = wrong.and_then(|position| batch.journal.answers.get(&position));
             let is_from_cluster =
                 claimed.iter().flat_map(|of| &of.stages).any(|stage| !stage.job.is_empty());
-            Err(if is_from_cluster { disputable(error, directory) } else { error })
+            let option = entry
+                .line
+                .custom_id
+                .as_ref()
+                .map_or("--all".to_owned(), |id| format!("--answer={id}"));
+            Err(if is_from_cluster { disputable(error, directory, &[&option]) } else { error })
         }
         None => Ok(()),
     }

@@ -294,7 +294,11 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     if let Some(evaluation) = &evaluation {
         value[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
     }
-    let extras = ReceiptExtras { evaluation: evaluation.as_ref(), ..ReceiptExtras::default() };
+    let extras = ReceiptExtras {
+        evaluation: evaluation.as_ref(),
+        upheld_challenge: client.upheld_challenge(&job.id).await,
+        ..ReceiptExtras::default()
+    };
     context.print_result(value, verdict, || result::receipt_text_with(job, &extras))
 }
 

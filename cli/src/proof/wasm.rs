@@ -137,7 +137,7 @@ impl WasmReceipt<'_> {
                 if replayed.contains(&position) {
                     replay(&program, &task, &lines, &indices).map_err(|error| {
                         match error.name() {
-                            "unproven" => disputable(error, self.0),
+                            "unproven" => disputable(error, self.0, &["--all"]),
                             _ => error,
                         }
                     })?;

@@ -88,7 +88,7 @@ impl<'a> Referee<'a> {
         let moved = self.rounds[round].each_ref().map(Option::is_some);
         self.finish(DisputeFinding::decided(
             moved,
-            "The evidence lacks an input of the disputed step.",
+            "The loser's evidence lacks an input of the disputed step.",
         ))
     }
 

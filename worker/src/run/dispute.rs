@@ -17,8 +17,11 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(job: &Job, task: &Dispute) -> Result<(), Failure> {
+    let (dispute, round) = (hex::encode(task.id), task.path.len());
+    tracing::warn!(dispute, round, "moving in a dispute, which `matrixai dispute show` explains");
     let played = play(job, task).await;
-    if played.as_ref().is_err_and(|failure| !matches!(failure, Failure::Stopped)) {
+    if let Some(failure) = played.as_ref().err().filter(|of| !matches!(of, Failure::Stopped)) {
+        tracing::warn!(dispute, round, ?failure, "the move has failed, and will be tried again");
         tokio::time::sleep(RETRY_DELAY).await;
     }
     played

@@ -5,7 +5,6 @@ use crate::{Error, Result};
 use matrixai_model::WeightFile;
 use matrixai_proof::audit::EvidenceFile;
 use std::{
-    borrow::Cow,
     fmt::Display,
     fs::{self, File},
     io::{self, Read as _},
@@ -29,13 +28,15 @@ pub fn unproven(reason: impl Display) -> Error {
 }
 
 /// Adds the remedy to the error about a wrong result that a machine has committed to, and that the
-/// job's owner can challenge.
-pub fn disputable(error: Error, directory: &Path) -> Error {
+/// job's owner can challenge. `options` make `dispute open` recompute that same result.
+pub fn disputable(error: Error, directory: &Path, options: &[&str]) -> Error {
     let directory = directory.display().to_string();
-    let directory = shlex::try_quote(&directory).unwrap_or(Cow::Borrowed("DIRECTORY"));
+    let arguments =
+        shlex::try_join([directory.as_str()].into_iter().chain(options.iter().copied()));
     error.with_hint(format!(
-        "; if you bought this result, run `matrixai dispute open {directory}` while the machine's \
-         pay is still locked"
+        "; if you bought this result, run `matrixai dispute open {}` soon, because the time for a \
+         challenge is limited",
+        arguments.as_deref().unwrap_or("DIRECTORY --all")
     ))
 }
 

@@ -102,7 +102,8 @@ pub(super) fn check_step_shares(job: &v1::Job, transcript: &Transcript) -> Resul
     Ok(())
 }
 
-/// Checks that each passed check of a step-synchronous job ran on another owner's machine.
+/// Checks that each passed check of a step-synchronous job ran on another owner's machine, or openly
+/// on the prover itself.
 pub(super) fn check_step_verifiers(job: &v1::Job) -> Result<()> {
     let checks = job.proof.iter().flat_map(|proof| &proof.replayed);
     for check in checks.filter(|check| check.state == "equal") {
@@ -111,7 +112,9 @@ pub(super) fn check_step_verifiers(job: &v1::Job) -> Result<()> {
         let verifier = job.shares.iter().find(|share| share.machine == check.verifier);
         let problem = match prover.zip(verifier) {
             None => "names a machine without a share",
-            Some((prover, verifier)) if prover.account == verifier.account => {
+            Some((prover, verifier))
+                if prover.account == verifier.account && prover.machine != verifier.machine =>
+            {
                 "was made by the prover's own owner"
             }
             _ if u64::from(check.round) != check.segment => "names another round",

@@ -4,6 +4,7 @@
 use super::{
     attestation::{RecordKind, SignedRecord, TrustAnchor},
     directory::{EVIDENCE, ModelDirectory, RECEIPT, disputable, unproven},
+    doubts,
     model::{HubAccess, ProvenModel},
     receipt, settlement, transcript,
 };
@@ -104,14 +105,19 @@ impl Verification {
             "model",
             format!("these files match the last checkpoint: {}", names.join(", ")),
         );
-        let explain = |flaw| explain(flaw, &transcript, &directory.0);
-        let conditions = self.check_conditions(&transcript, model.auditor()).map_err(explain)?;
+        let explain = |flaw| explain(flaw, &transcript, &directory.0, depth);
+        let conditions =
+            self.check_conditions(&transcript, model.auditor(), depth).map_err(explain)?;
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
         let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
         self.check_training(&transcript, model.auditor(), depth, observer).map_err(explain)?;
+        let caught = doubts::unchecked_work_of_caught_machines(&job);
+        if let Some(doubt) = caught.filter(|_| depth != ReplayDepth::Everything) {
+            self.skip("caught", format!("{doubt}: use --all"));
+        }
         let others = directory
             .names()?
             .into_iter()
@@ -164,7 +170,8 @@ impl Verification {
             settlement::check_verifiers(&job, &transcript)?;
         }
         let unchecked = transcript.unchecked_segments();
-        if unchecked.is_empty() || unchecked.len() < transcript.replays.len() {
+        let has_verifiers = unchecked.is_empty() || unchecked.len() < transcript.replays.len();
+        if has_verifiers && doubts::self_checked_segments(&job).is_none() {
             self.confirm(
                 "verifiers",
                 "each has a different owner than the machine that it verified",
@@ -183,6 +190,7 @@ impl Verification {
         &mut self,
         transcript: &Transcript,
         auditor: &dyn ProofAuditor,
+        depth: ReplayDepth,
     ) -> std::result::Result<Vec<Condition>, ProofError> {
         let (conditions, _) = auditor.conditions()?;
         if conditions
@@ -207,7 +215,14 @@ impl Verification {
             (!names.is_empty()).then(|| format!("{}: {}", verdict.as_str(), names.join(" ")))
         });
         self.confirm("conditions", verdicts.collect::<Vec<_>>().join("; "));
-        transcript.check_challenge(&conditions)?;
+        match transcript.check_challenge(&conditions) {
+            // The recomputation that follows proves more than the missing check would have.
+            Err(flaw @ ProofError::Unchecked(_)) if depth == ReplayDepth::Everything => {
+                self.skip("challenge", flaw.to_string());
+                return Ok(conditions);
+            }
+            checked => checked?,
+        }
         let challenge = if spec.sync.is_step() {
             "every segment has a beacon, and every commitment has passed a check"
         } else {
@@ -294,7 +309,12 @@ impl Verification {
 /// Converts a flaw into an error. If a machine has committed to a wrong result that the job's owner
 /// can challenge, the error says so. The ledger accepts no challenge of a step-synchronous job, or of
 /// the accuracy that an MLP's verifiers have measured.
-fn explain(flaw: ProofError, transcript: &Transcript, directory: &Path) -> Error {
+fn explain(
+    flaw: ProofError,
+    transcript: &Transcript,
+    directory: &Path,
+    depth: ReplayDepth,
+) -> Error {
     let spec = &transcript.context.spec;
     let is_wrong_result = match flaw {
         ProofError::Start
@@ -306,7 +326,10 @@ fn explain(flaw: ProofError, transcript: &Transcript, directory: &Path) -> Error
         _ => false,
     };
     if is_wrong_result && !spec.sync.is_step() {
-        disputable(flaw.into(), directory)
+        let options: &[&str] = if depth == ReplayDepth::Everything { &["--all"] } else { &[] };
+        disputable(flaw.into(), directory, options)
+    } else if matches!(flaw, ProofError::Unchecked(_)) {
+        Error::from(flaw).with_hint("; --all recomputes the whole training instead")
     } else {
         flaw.into()
     }

@@ -3,7 +3,7 @@
 use super::{describe, play::play};
 use crate::{
     args::OpenDisputeArgs,
-    commands::{CliContext, infer::open_source},
+    commands::{CliContext, infer::open_source, ssh::termination_signal},
     language::resources,
     output,
     proof::wasm::WasmReceipt,
@@ -13,7 +13,7 @@ use matrixai_client::{
     Client, Error, Result, Signer,
     disputes::Challenge,
     format::{count, short_id},
-    money::parse_mai,
+    money::{parse_mai, wire_mai},
     proof::{self, ReplayDepth},
     transfer::Readers,
 };
@@ -36,7 +36,11 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
         BatchChallenge::None => {
             let error =
                 Error::refused("no dispute was opened, because every recomputed result is correct");
-            let hint = if args.all { "" } else { "; --all recomputes all of them" };
+            let hint = if args.all {
+                "; this concerns what the machines have committed to, and `proof verify` detects altered files"
+            } else {
+                "; --all recomputes all of them"
+            };
             return Err(error.named("no_difference").with_hint(hint));
         }
     };
@@ -50,11 +54,26 @@ pub(super) async fn run(context: &CliContext, args: OpenDisputeArgs) -> Result<(
         Some(dispute) => dispute.id.clone(),
         None => submit((&client, &signer), &challenge, bond_limit).await?,
     };
-    output::note(&format!("A result differs, and dispute {} challenges it.", short_id(&id)));
+    let bond = wire_mai(&client.dispute(&hex::encode(&id)).await?.cost);
+    output::note(&format!(
+        "A result differs, and dispute {} challenges it with a bond of {bond} MAI.",
+        short_id(&id)
+    ));
     output::hint(
         "Keep this command running until the verdict, or run it again soon: a party that stops playing loses its bond.",
     );
-    let dispute = play((&client, &signer), &id, challenge, args.until_closed).await?;
+    let interrupted = termination_signal()?;
+    let dispute = tokio::select! {
+        played = play((&client, &signer), &id, challenge, args.until_closed) => played?,
+        signal = interrupted => {
+            output::note(&format!(
+                "The dispute continues, and your clock is running. Repeat this command to keep your bond; `matrixai dispute show {}` shows the time that is left.",
+                short_id(&id)
+            ));
+            // Returning would wait for the move that is being computed.
+            std::process::exit(128 + i32::from(signal));
+        }
+    };
     if dispute.stage != "closed" {
         output::hint(
             "The machine has lost by silence, and may still resume the game. `--until-closed` replies to it, so that it cannot keep its deposit.",
@@ -137,12 +156,12 @@ async fn submit(
         bond_limit: bond_limit.to_string(),
     };
     let opened = client.submit_one(signer, Kind::OpenDispute(command.into())).await;
-    opened.map_err(|error| {
-        if error.name() == "bond_limit" {
-            error.with_hint("; --max-bond raises the limit")
-        } else {
-            error
+    opened.map_err(|error| match error.name() {
+        "bond_limit" => error.with_hint("; --max-bond raises the limit"),
+        "insufficient_funds" => {
+            error.with_hint("; it must cover the bond, whose amount `--max-bond 0` prints")
         }
+        _ => error,
     })
 }
 

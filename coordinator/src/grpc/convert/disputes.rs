@@ -172,8 +172,9 @@ fn explanation(state: &State, row: &DisputeRow, subject: &str) -> Vec<String> {
 /// Says what a dispute without a verdict is waiting for.
 fn progress(row: &DisputeRow) -> Vec<String> {
     let turn = |side: Side| {
-        let minutes = row.party(side).filter(|_| row.is_turn(side))?.clock_ms / 60_000;
-        Some(format!("{} has {minutes} min left for its move.", name(row, side)))
+        let seconds = row.party(side).filter(|_| row.is_turn(side))?.clock_ms / 1_000;
+        let (minutes, seconds) = (seconds / 60, seconds % 60);
+        Some(format!("{} has {minutes} min {seconds} s left for its move.", name(row, side)))
     };
     let mut sentences = match row.stage {
         DisputeStage::Queued => vec![format!(
@@ -203,9 +204,11 @@ fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String
             }
             Some(_) if party.is_convicted => "was proven wrong, and loses its pay for the job",
             Some(machine) if party.is_silent && state.is_deposit_frozen(machine) => {
-                "did not move in time. It loses its pay for the job, and its deposit is frozen"
+                "did not move in time. It loses its pay for the job, and its deposit is frozen. Unless the job is step-synchronous, its worker can still finish the game and so release the deposit"
             }
-            Some(_) if row.rounds.is_empty() => "had already lost its standing in another dispute",
+            Some(_) if row.rounds.is_empty() => {
+                "had already forfeited its pay for the job, so no game was played and nobody pays for one"
+            }
             Some(_) => "did not finish the game, and loses its pay for the job",
         };
         Some(format!("{} {consequence}.", name(row, side)))
@@ -213,15 +216,22 @@ fn consequences(state: &State, row: &DisputeRow, verdict: Verdict) -> Vec<String
     let mut sentences: Vec<String> = Side::BOTH.into_iter().filter_map(loss).collect();
     match verdict {
         Verdict::DefenderLost | Verdict::ChallengerLost if !row.paid.is_zero() => {
-            sentences.push(format!("The loser paid the winner {} MAI for the repeated work.", InMai(row.paid)));
+            sentences.push(format!(
+                "The loser paid the winner {} MAI for the repeated work.",
+                InMai(row.paid)
+            ));
         }
         Verdict::Undecided if matches!(row.subject, Subject::Challenge(_)) => {
-            sentences.push("The referee cannot decide, so the result stands and the bonds are released.".to_owned());
+            sentences.push(
+                "The referee cannot decide, so the result stands and the bonds are released."
+                    .to_owned(),
+            );
         }
-        Verdict::Undecided => sentences.push("The referee cannot decide, so a vote does. A vote never burns a deposit.".to_owned()),
-        Verdict::Dropped => sentences.push(
-            "The dispute was dropped, because its cost was not covered, its inputs are not stored or the job no longer has the result. Nobody pays.".to_owned(),
+        Verdict::Undecided => sentences.push(
+            "The referee cannot decide, so a vote does. A vote never burns a deposit.".to_owned(),
         ),
+        Verdict::Dropped => sentences
+            .push(format!("The dispute was dropped, because {}. Nobody pays.", row.drop_reason())),
         Verdict::DefenderLost | Verdict::ChallengerLost | Verdict::BothLost | Verdict::Stored => {}
     }
     if verdict == Verdict::ChallengerLost {

@@ -61,7 +61,9 @@ pub(crate) fn open(
     if state.machines.get(&accused).is_none_or(|row| row.proven_wrong())
         || standing::is_dismissed(state, job, accused)
     {
-        return cannot("its machine's results have already been rejected");
+        return cannot(
+            "its machine has already forfeited its pay for the job, so nothing is left to win",
+        );
     }
     if !matches!(claimed.claim, Claim::Task(_)) && !state.plays_disputes(accused) {
         return cannot("its machine has an older worker, which cannot play");
@@ -143,10 +145,12 @@ fn reported(
         ChallengedResult::Streamed(answer) if is_serving => {
             verifiers::check_receipt(state, job, answer).map(|()| (answer.commitment, 0))
         }
-        ChallengedResult::Task(task) if !is_serving => state
-            .arrays
-            .commitment(job, *task)
-            .map_or_else(|| cannot("the task has no result"), |of| Ok((of, *task))),
+        ChallengedResult::Task(task) if !is_serving => {
+            state.arrays.commitment(job, *task).map_or_else(
+                || cannot("the task has no result, or its machine's results have been rejected"),
+                |of| Ok((of, *task)),
+            )
+        }
         ChallengedResult::Segment(_)
         | ChallengedResult::Checkpoint(_)
         | ChallengedResult::Task(_)

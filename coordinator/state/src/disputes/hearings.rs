@@ -22,6 +22,19 @@ const ROUNDS_MAX: usize = 32;
 /// The number of hearings after which a game that already has its verdict takes no more moves.
 const HEARINGS_MAX: u32 = 64;
 
+impl DisputeRow {
+    /// Returns why a dispute with the verdict [`Verdict::Dropped`] was dropped, as a clause.
+    pub fn drop_reason(&self) -> &'static str {
+        if !self.required.is_empty() {
+            "an input of the disputed work is not stored"
+        } else if self.rounds.is_empty() && self.waited_ms >= FUNDING_MS_MAX {
+            "the challenger could not cover its cost"
+        } else {
+            "the job no longer depends on the disputed result"
+        }
+    }
+}
+
 /// Records a party's move. A repetition of it changes nothing.
 pub(crate) fn play(
     state: &mut State,

@@ -95,7 +95,7 @@ fn announce(ctx: &mut Context, row: &DisputeRow, verdict: Verdict) {
         Verdict::ChallengerLost => format!("{} has lost", name(Side::Challenger)),
         Verdict::BothLost => "both parties have lost".to_owned(),
         Verdict::Undecided => "the referee cannot decide it".to_owned(),
-        Verdict::Dropped => "its cost was not covered, or its inputs are not stored".to_owned(),
+        Verdict::Dropped => row.drop_reason().to_owned(),
     };
     ctx.event(
         "job.dispute_ended",

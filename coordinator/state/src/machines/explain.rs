@@ -5,6 +5,7 @@ use crate::{
     command::arrays::Programs,
     power::speeds,
     rows::{
+        disputes::{DisputeStage, Player},
         machines::{Lease, MachineRow},
         market::{OfferRow, OfferStatus},
     },
@@ -16,8 +17,9 @@ impl State {
     /// Returns sentences that say why a machine cannot work, or else what it is doing and what
     /// other work it could take.
     pub fn explain_machine(&self, row: &MachineRow) -> Vec<String> {
+        let disputes = self.explain_disputes(row);
         if let Some(reason) = unavailable_reason(row) {
-            return vec![reason];
+            return [reason].into_iter().chain(disputes).collect();
         }
         let activity = row.slot.map(|slot| match slot.lease {
             Lease::Drill { unit, .. } => {
@@ -51,7 +53,26 @@ impl State {
         ]
         .into_iter()
         .flatten();
-        sentences.chain(trials::describe_machine(self, row.id)).collect()
+        disputes.chain(sentences).chain(trials::describe_machine(self, row.id)).collect()
+    }
+
+    /// Explains the disputes in which a machine still has something at stake.
+    fn explain_disputes(&self, row: &MachineRow) -> impl Iterator<Item = String> {
+        let (machine, is_excluded) = (row.id, row.proven_wrong());
+        self.disputes.involving(machine).filter_map(move |dispute| {
+            let (id, side) = (dispute.id, dispute.side_of(Player::Machine(machine))?);
+            let is_frozen = dispute.party(side)?.is_silent && self.is_deposit_frozen(machine);
+            let text = match dispute.verdict {
+                _ if is_excluded || dispute.is_about_storage() => return None,
+                None => "Its worker must keep running until the verdict of a dispute",
+                Some(_) if !is_frozen => return None,
+                Some(_) if dispute.stage == DisputeStage::Closed => {
+                    "Its deposit is frozen for 30 days, because it did not move in a dispute"
+                }
+                Some(_) => "Its deposit is frozen until its worker runs and finishes a dispute",
+            };
+            Some(format!("{text}: `dispute show {id}` explains it."))
+        })
     }
 
     /// Explains why a machine is temporarily excluded from benchmark (drilling) work, if it is.
@@ -140,8 +161,9 @@ fn unavailable_reason(row: &MachineRow) -> Option<String> {
          with a new data directory."
             .to_owned()
     } else if row.proven_wrong() {
-        "One of its results was proven wrong, so it is permanently excluded from all work. `drill \
-         explain UNIT` shows what happened."
+        "One of its results was proven wrong, so it is permanently excluded from all work. `dispute \
+         list --machine MACHINE` shows the dispute that it lost. If there is none, the result was \
+         from drilling, and `drill explain UNIT` shows what happened."
             .to_owned()
     } else if !row.online {
         format!(
