@@ -342,7 +342,7 @@ fn a_buyer_convicts_the_forgers_that_no_check_has_caught() {
     buyer(&market.cluster, "infer --out answers").unwrap();
     challenge(&market, "answers", 2);
     // The rejected answers are ordered again.
-    let line = format!("infer --out answers --machines 1 --where {}", market.only(&[0]));
+    let line = format!("infer --out answers --yes --machines 1 --where {}", market.only(&[0]));
     buyer(&market.cluster, &line).unwrap();
     buyer(&market.cluster, "proof verify answers --all").unwrap();
 
