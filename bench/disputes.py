@@ -10,11 +10,13 @@ misses its target. The first three cases build their programs with Cargo, in the
     verdict   SmolLM2-135M serves in two stages on workers with half a core and 50 Mbit/s each, and the weights of one stage change on its
               disk. The case measures the time from the mismatch to the verdict, and the latency of transfers meanwhile. The model must be in
               the Hugging Face cache.
-    speed     The speed of undisputed training and inference on a cluster, relative to the baseline binary.
+    speed     The speed of undisputed training and inference on a cluster, relative to the baseline binary. The case needs two cores.
 """
 
 import argparse
 import contextlib
+import functools
+import itertools
 import json
 import os
 import pathlib
@@ -23,8 +25,10 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from inference import Market, completion, post, snapshot, write_requests
@@ -130,27 +134,39 @@ def verdict(args: argparse.Namespace, home: pathlib.Path) -> Figures:
     }
 
 
-def job_seconds(binary: str, home: pathlib.Path) -> dict[str, float]:
-    """Runs one training and one batch on a new cluster of two machines, and returns the time of each."""
+def job_seconds(binary: str, home: pathlib.Path, core: int, barrier: threading.Barrier) -> dict[str, list[float]]:
+    """Times trainings and batches on a new cluster of two machines that share one core. Each job starts when the barrier opens."""
+    os.sched_setaffinity(0, {core})
     home.mkdir()
-    write_requests(home / "in.jsonl", 48, ANSWER_TOKENS)
+    write_requests(home / "in.jsonl", 24, ANSWER_TOKENS)
     lines = {
-        "training": "train --data example:stories --layers 3 --width 128 --sequence 64 --steps 200 --seed 1 --sync step --machines 2 --out model",
+        "training": "train --data example:stories --layers 3 --width 128 --sequence 64 --steps 64 --seed 1 --sync step --machines 2 --out model",
         "inference": f"infer --model {snapshot('135M')} --input in.jsonl --context 128 --machines 2 --out answers",
     }
+    seconds: dict[str, list[float]] = {job: [] for job in lines}
     with contextlib.ExitStack() as stack:
-        market = Market(binary, str(home), [0.8, 0.8])
+        market = Market(binary, str(home), [0.45, 0.45])
         stack.callback(market.stop)
-        return {name: timed(lambda: market.run(line)) for name, line in lines.items()}  # noqa: B023 - `timed` calls the closure at once.
+        for run, job in itertools.product(range(SPEED_RUNS), lines):
+            barrier.wait(TIMEOUT_S)
+            seconds[job].append(round(timed(functools.partial(market.run, f"{lines[job]}-{run}")), 1))
+    return seconds
 
 
 def speed(args: argparse.Namespace, home: pathlib.Path) -> Figures:
-    """Alternates the two binaries, so that a change in the machine's speed affects both."""
-    binaries = {"baseline": args.baseline, "current": args.binary}
-    runs = [{name: job_seconds(binary, home / f"{name}-{run}") for name, binary in binaries.items()} for run in range(SPEED_RUNS)]
-    seconds = {job: {name: [round(run[name][job], 1) for run in runs] for name in binaries} for job in ("training", "inference")}
-    ratios = {job: round(statistics.median(of["baseline"]) / statistics.median(of["current"]), 3) for job, of in seconds.items()}
-    return {"seconds": seconds, "relative_speed": ratios, "met": min(ratios.values()) >= 0.98}
+    """Runs both binaries at the same time on a core each, and then swaps the cores. A shared host's speed drifts by far more than 2 %
+    between consecutive runs, and this way the drift affects both binaries alike."""
+    binaries, cores = {"baseline": args.baseline, "current": args.binary}, sorted(os.sched_getaffinity(0))[:2]
+    seconds: dict[str, dict[str, list[float]]] = {job: {name: [] for name in binaries} for job in ("training", "inference")}
+    for assigned in (cores, cores[::-1]):
+        barrier = threading.Barrier(len(binaries))
+        with ThreadPoolExecutor(len(binaries)) as pool:
+            started = {name: pool.submit(job_seconds, binaries[name], home / f"{name}-{core}", core, barrier) for name, core in zip(binaries, assigned, strict=True)}
+        for name, job in itertools.product(binaries, seconds):
+            seconds[job][name] += started[name].result()[job]
+    ratios = {job: [old / new for old, new in zip(of["baseline"], of["current"], strict=True)] for job, of in seconds.items()}
+    medians = {job: round(statistics.median(of), 3) for job, of in ratios.items()}
+    return {"seconds": seconds, "relative_speed": medians, "met": min(medians.values()) >= 0.98}
 
 
 def main() -> None:

@@ -261,10 +261,10 @@ mod tests {
             verdict(&job)
                 .starts_with("not fully: the model contains unchecked work of machine 2222")
         );
-        let check = &mut job.proof.as_mut().unwrap().replayed[0];
+        let check = &mut job.proof.get_or_insert_default().replayed[0];
         (check.prover, check.state) = (vec![0x22; 20], "equal".to_owned());
         assert!(verdict(&job).starts_with("yes"), "its only segment was replayed");
-        job.proof.as_mut().unwrap().replayed[0].verifier = vec![0x22; 20];
+        job.proof.get_or_insert_default().replayed[0].verifier = vec![0x22; 20];
         assert!(verdict(&job).starts_with("not fully: no other owner was left to check 1 segment"));
     }
 

@@ -128,7 +128,7 @@ pub(super) fn all() -> Vec<Work> {
 
 /// Returns a model's answer of one token to a prompt of this length.
 pub(super) fn one_token(model: Model, prompt: usize) -> Work {
-    Served::of(model, |_, _| {}).batch(request(prompt, 1))
+    Served::of(model, |_, wire| wire.context = prompt as u32 + 1).batch(request(prompt, 1))
 }
 
 fn in_pieces(model: &mut Model, wire: &mut v1::InferenceModel) {

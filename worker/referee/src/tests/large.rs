@@ -49,6 +49,9 @@ fn the_largest_steps_of_an_8b_model_fit_the_referee() {
         leaves.iter().max_by_key(|leaf| leaf.ops),
     ];
     chosen.dedup();
+    // A refused request would have only trivial steps. The attention reads all hidden states.
+    let hidden_bytes = 4 * shape.width as usize * (TOKENS as usize - 1);
+    assert!(chosen[0].is_some_and(|leaf| leaf.input_bytes > hidden_bytes), "{chosen:?}");
     let (mut input_bytes, mut peak_bytes, mut seconds) = (0, 0, 0.0_f64);
     for leaf in chosen.into_iter().flatten() {
         let (mut player, mut rounds) = (player(), Vec::new());
