@@ -28,8 +28,9 @@
 //! 1. A leader signs the chain that it sends, and followers keep that statement. Signed votes and
 //!    acknowledgements do not suffice, because a liar can halt the cluster without contradicting them.
 //! 2. A candidate signs its head, and proves it with the signature and the candidacy of the leader in
-//!    whose term the head was written.
-//! 3. A follower stores entries only once they lead through its leader's head to a signed chain.
+//!    whose term the head was written. A voter keeps that proof, even if the candidate never sends entries.
+//! 3. A follower stores entries only once they lead through its leader's head to a signed chain. After
+//!    the head, a signed chain may have only entries of its leader's term, and is otherwise evidence.
 //! 4. A commit needs a majority's signed acknowledgements from the term of the committed entry.
 //!
 //! The models leave out membership changes, snapshots, time and censorship. `ordering` has four voters,

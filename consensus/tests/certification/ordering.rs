@@ -17,6 +17,8 @@ enum Bug {
     AppendsAreUnsigned,
     /// A candidate's own signature proves its head, instead of that of the head's leader.
     HeadsAreUnproven,
+    /// The proof of a head is kept only by those that store entries from its leader.
+    VotersForgetProofs,
     CommitsAreUnjustified,
 }
 
@@ -110,6 +112,14 @@ impl State {
     }
 }
 
+impl Term {
+    /// Returns whether a chain consists of this term's head, followed only by entries of one term.
+    fn admits(self, chain: Chain) -> bool {
+        chain.extends(self.head)
+            && chain.prefix(self.head.len() + 1).last_term() == chain.last_term()
+    }
+}
+
 impl Voter {
     fn can_adopt(&self, chain: Chain) -> bool {
         chain.extends(self.log.prefix(self.committed)) && !chain.clashes_with(self.log)
@@ -161,11 +171,8 @@ impl Ordering {
     fn appends(state: &State, chains: &[Chain], actions: &mut Vec<Action>) {
         for &chain in chains {
             let term = chain.last_term();
-            let is_sent = |of: Term| {
-                chain.extends(of.head)
-                    && (of.is_liars || of.proposed.extends(chain))
-                    && chain.prefix(of.head.len() + 1).last_term() == term
-            };
+            let is_sent =
+                |of: Term| of.admits(chain) && (of.is_liars || of.proposed.extends(chain));
             if !state.term(term).is_some_and(is_sent) {
                 continue;
             }
@@ -181,16 +188,21 @@ impl Ordering {
         }
     }
 
-    /// Keeps the statements that an append of the liar carries: its signature on the chain and on its
-    /// candidacy, and the proof of its head with the candidacy of that head's leader.
-    fn keep_statements(&self, state: &mut State, term: u8, head: Chain, chain: Chain) {
+    /// Keeps the liar's statements about a chain that a follower now stores: its signature on the chain,
+    /// and the candidacies and proofs of the heads within it. Voters kept those when they voted, but
+    /// hashes prove nothing until the entries are known.
+    fn keep_statements(&self, state: &mut State, term: u8, mut head: Chain, chain: Chain) {
         state.keep(term, head);
         if self.bug != Some(Bug::AppendsAreUnsigned) {
             state.keep(term, chain);
         }
-        if let Some(earlier) = state.term(head.last_term()).filter(|of| of.is_liars) {
-            state.keep(head.last_term(), earlier.head);
+        while let Some(earlier) = state.term(head.last_term()).filter(|of| of.is_liars) {
             state.keep(head.last_term(), head);
+            state.has_evidence |= !earlier.admits(head);
+            if self.bug == Some(Bug::VotersForgetProofs) {
+                break;
+            }
+            head = earlier.head;
         }
     }
 }
@@ -279,6 +291,8 @@ fn every_halt_leaves_evidence() {
 #[test]
 #[ignore = "it takes minutes"]
 fn every_halt_leaves_evidence_with_longer_logs() {
+    let bug = Some(Bug::VotersForgetProofs);
+    assert_violates(Ordering { terms: 3, entries: 3, bug }, HALTS_ARE_PROVEN);
     assert_holds(Ordering { terms: 3, entries: 3, bug: None });
 }
 
