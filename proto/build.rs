@@ -27,6 +27,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/artifacts.proto",
     "matrixai/v1/bundles.proto",
     "matrixai/v1/sharing.proto",
+    "matrixai/v1/endorsements.proto",
     "matrixai/v1/cluster.proto",
     "matrixai/v1/witness.proto",
     "matrixai/v1/streams.proto",

@@ -60,6 +60,12 @@ pub struct CoordinatorReady {
     pub founding_key: String,
 }
 
+/// Returns the number of coordinators of a cluster that tolerates this many dishonest ones.
+#[must_use]
+pub fn size(tolerates: u32) -> usize {
+    matrixai_protocol::quorum::voters_min(tolerates).max(3)
+}
+
 /// Returns the path of the binary under test. Unless a path is given, this builds the workspace's
 /// `matrixai` with the same profile as the running program.
 ///
@@ -355,12 +361,18 @@ impl LocalCluster {
         writeln!(&file, "{}", hex::encode(seed)).map_err(with_context("write the admin's key"))?;
         let created =
             SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
+        // Four coordinators tolerate a dishonest one, which needs a second administrator.
+        let tolerates = (self.coordinators.len() as u32).saturating_sub(1) / 3;
+        let second = Signer::from_seed(random()?).map_err(with_context("make the admin's key"))?;
+        let admins = [&admin, &second].into_iter().take(if tolerates > 0 { 2 } else { 1 });
         let genesis = Genesis {
             format: 1,
+            tolerates,
+            admin_threshold: if tolerates > 0 { 2 } else { 0 },
             network: "bench".to_owned(),
             test_network: true,
             nodes,
-            admin_keys: vec![admin.public_key().to_vec()],
+            admin_keys: admins.map(|admin| admin.public_key().to_vec()).collect(),
             faucet_daily: (1_u128 << 60).to_string(),
             faucet_total: (1_u128 << 80).to_string(),
             fee_bp: 100,

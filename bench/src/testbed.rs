@@ -145,11 +145,12 @@ impl Testbed {
     /// Fails if the cluster does not start or an account cannot be opened.
     pub async fn open(
         program: &Path,
+        tolerates: u32,
         home: Option<PathBuf>,
         accounts: usize,
         connections: usize,
     ) -> Result<Self> {
-        let mut cluster = LocalCluster::start(program, 3, home)?;
+        let mut cluster = LocalCluster::start(program, crate::cluster::size(tolerates), home)?;
         cluster.bootstrap().await?;
         let people = AccountPool::new(cluster.cluster_id, accounts)?;
         let testbed = Self { cluster, people, connections, runs: 0, exchange: None };

@@ -36,7 +36,9 @@ pub(crate) use admin::{AdminCommand, LimitsArgs, MoneyActionArgs};
 pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockCommand, BlockPolicyArgs, VerifyArgs};
 pub(crate) use catalog::{BuyListingArgs, CatalogSubcommand, PublishListingArgs};
 pub(crate) use certs::CertsCommand;
-pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, InviteArgs, SnapshotCommand};
+pub(crate) use cluster::{
+    ClusterCommand, EconomyArgs, InitArgs, InviteArgs, RecoverArgs, SnapshotCommand,
+};
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use dispute::{DisputeCommand, OpenDisputeArgs};
 pub(crate) use drill::{Device, DrillCommand};
@@ -333,6 +335,10 @@ pub(crate) struct UpArgs {
     /// Number of training rounds; overrides the job file.
     #[arg(long)]
     pub(crate) rounds: Option<u32>,
+    /// Start 3F + 1 coordinators whose ledger stays correct if F of them are dishonest [default: 0,
+    /// with three coordinators].
+    #[arg(long, value_name = "F", value_parser = clap::value_parser!(u32).range(0..=4))]
+    pub(crate) tolerate: Option<u32>,
     /// Exit after printing the receipt, with status 0 only if every check passed.
     #[arg(long)]
     pub(crate) exit: bool,

@@ -44,6 +44,7 @@ pub(crate) mod predict;
 pub(crate) mod progress;
 pub(crate) mod proof;
 mod records;
+mod recovery;
 pub(crate) mod relay;
 pub(crate) mod rent;
 pub(crate) mod retry;

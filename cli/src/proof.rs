@@ -41,6 +41,7 @@ pub(crate) async fn make(
     let extras = ReceiptExtras {
         evaluation: evaluation.as_ref(),
         model: Some(model),
+        tolerates: client.tolerates(),
         proof: Some(directory),
         failed_conditions: conditions::failed(&receipt),
         upheld_challenge: client.upheld_challenge(&job.id).await,

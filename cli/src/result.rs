@@ -20,6 +20,8 @@ use std::path::Path;
 /// The facts that a receipt shows besides the ledger's record.
 #[derive(Debug, Default)]
 pub(crate) struct ReceiptExtras<'a> {
+    /// The number of dishonest coordinators that the cluster tolerates.
+    pub(crate) tolerates: u32,
     /// The evaluation of an MLP.
     pub(crate) evaluation: Option<&'a Evaluation>,
     /// The path of the saved model.
@@ -52,6 +54,9 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
     text.push_str(&cost_lines(job));
     let verdict = extras.upheld_challenge.as_ref().map_or_else(|| verdict(job), overturned);
     text.push_str(&format!("Verified  {verdict}\n"));
+    if extras.tolerates > 0 {
+        text.push_str(&tolerance_line(extras.tolerates.into()));
+    }
     for share in job.shares.iter().filter(|share| share.standing == "guilty") {
         let machine = short_id(&share.machine);
         text.push_str(&format!("Caught    Machine {machine} returned false results.\n"));
@@ -65,6 +70,11 @@ pub(crate) fn receipt_text_with(job: &v1::Job, extras: &ReceiptExtras<'_>) -> St
         text.push_str(&format!("\n{}", share_table(job)));
     }
     text
+}
+
+/// Returns the line of a receipt that says how many dishonest coordinators its cluster tolerates.
+pub(crate) fn tolerance_line(tolerates: u64) -> String {
+    format!("Tolerates {}\n", matrixai_client::format::count(tolerates, "dishonest coordinator"))
 }
 
 /// Returns the header of the column that counts a machine's work.
@@ -229,6 +239,7 @@ mod tests {
     #[test]
     fn the_receipt_starts_with_the_result_time_cost_and_verdict() {
         let extras = ReceiptExtras {
+            tolerates: 0,
             evaluation: None,
             model: Some(Path::new("out/model.safetensors")),
             proof: Some(Path::new("out")),

@@ -119,11 +119,7 @@ async fn enrolment(
     let client = crate::terminal::connect(join, dialer).await?;
     let owner = owner.map(matrixai_client::convert::id).transpose()?;
     if let Some(owner) = &owner {
-        ask!(
-            client,
-            accounts_client::AccountsClient.get_account,
-            v1::GetAccountRequest { account: owner.clone() }
-        )?;
+        client.account(owner).await?;
     }
     let cluster = client.cluster_id();
     let Some(machine) = known.machine else { return Ok((cluster, Enrolment::New)) };

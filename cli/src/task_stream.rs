@@ -159,8 +159,8 @@ impl RemoteTask {
             resumes,
             attempt: 0,
         };
-        let claim = Some(self.client.seal(&self.signer, STREAM_OPEN, claim.encode_to_vec()).await?);
-        let request = v1::OpenStreamRequest { claim };
+        let claim = self.client.seal(&self.signer, STREAM_OPEN, claim.encode_to_vec()).await?;
+        let request = v1::OpenStreamRequest { claim: Some(claim.clone()) };
         let reply = ask!(self.client, streams_client::StreamsClient.open_stream, request).map_err(
             |error| match error.name() {
                 "unimplemented" => Error::refused(
@@ -171,6 +171,7 @@ impl RemoteTask {
         )?;
         let answer = reply.answer.unwrap_or_default();
         let Some(relay) = reply.relay else { return Ok(Err(answer.refusal())) };
+        self.client.check_stream_answer(claim, &key.public(), &answer).await?;
         let route = relay_route(relay);
         let endpoint = Endpoint::bind(key, &route, &self.dialer).await;
         let endpoint = endpoint.map_err(|error| Error::local("open a QUIC endpoint", error))?;

@@ -99,6 +99,8 @@ async fn add_own_machine(
 struct ClusterDir {
     path: PathBuf,
     persistent: bool,
+    /// The number of dishonest coordinators that the cluster tolerates.
+    tolerates: u32,
 }
 
 impl ClusterDir {
@@ -113,7 +115,8 @@ impl ClusterDir {
         let path = path.canonicalize().map_err(|error| {
             Error::local(&format!("resolve the directory {}", path.display()), error)
         })?;
-        Ok(Self { path, persistent: args.data.is_some() })
+        let tolerates = bootstrap::tolerance(&path, args.tolerate)?;
+        Ok(Self { path, persistent: args.data.is_some(), tolerates })
     }
 
     /// Cleans up. Without `--data`, only the model, the receipt and the export are kept, unless the
@@ -177,11 +180,14 @@ async fn run_demo(
     begun: Instant,
 ) -> Result<RunOutcome> {
     let progress = Progress::start();
-    progress.step("starting three coordinators");
+    progress.step(&match home.tolerates {
+        0 => "starting three coordinators".to_owned(),
+        tolerates => format!("starting {} coordinators", bootstrap::coordinators(tolerates)),
+    });
     let limits = workers.to_vec();
     let calibration =
         tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
-    let quorum = bootstrap::start(&home.path, children).await?;
+    let quorum = bootstrap::start(&home.path, home.tolerates, children).await?;
     if quorum.is_restarted() {
         recovery::wait_for_coordinators(&quorum.grpc(), &progress).await?;
     }

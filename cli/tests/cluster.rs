@@ -47,6 +47,7 @@ mod staged_proofs;
 mod steps;
 mod tables;
 mod texts;
+mod tolerance;
 mod upgrade;
 mod verified;
 mod verifiers;

@@ -57,7 +57,8 @@ fn a_gpu_and_two_cpus_train_the_same_weights_and_are_paid() {
     let receipt = buyer(&cluster, &format!("{TRAIN} --steps 16 --machines 3 --out paid")).unwrap();
     assert!(receipt["proof"]["verdict"] == "accepted", "{receipt}");
     assert!(weights(&cluster, "paid") == weights(&cluster, "here"));
-    assert!(minor(&share(&receipt, &gpu)["paid"]) > 0, "{receipt}");
+    let own = share(&receipt, &gpu);
+    assert!(own["tasks"] == 0 || minor(&own["paid"]) > 0, "{receipt}");
 
     // The mock is so slow that the CPUs may have taken over all its examples. As the cheaper one of
     // two machines, it computes them all, and the other only checks them.

@@ -41,6 +41,12 @@
 //! to messages until the log or a snapshot makes it a member. Ids are never reused, and a disk's
 //! contents belong to one id, so a node that lost its disk must rejoin under a **new** id.
 //!
+//! # Dishonest voters
+//!
+//! A node that is opened with [`Node::open_gated`] can also keep the log safe against dishonest voters:
+//! see [`gate`]. Its caller passes messages to [`Node::step_validated`], and calls [`Node::set_target`]
+//! with each new state.
+//!
 //! # What a caller must know
 //!
 //! * Messages may be lost, duplicated and reordered, and reads and proposals may be lost with them.
@@ -61,6 +67,7 @@
 
 mod config;
 mod error;
+pub mod gate;
 mod logging;
 mod members;
 mod node;

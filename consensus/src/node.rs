@@ -3,6 +3,7 @@
 
 pub(crate) mod delivery;
 mod durability;
+mod gate;
 mod membership;
 mod opening;
 mod snapshots;
@@ -25,6 +26,7 @@ use crate::{
 };
 use delivery::Delivery;
 use durability::Durability;
+use gate::Gate;
 pub use opening::Start;
 use snapshots::Parked;
 
@@ -55,6 +57,7 @@ pub struct Node<S: LogStore> {
     /// On a leader, the index of the snapshot offered to each follower and the ticks since that
     /// offer.
     offered: BTreeMap<u64, (u64, usize)>,
+    gate: Option<Box<Gate>>,
     /// Whether this node may become leader.
     electable: bool,
     stopped: bool,
@@ -77,6 +80,7 @@ impl<S: LogStore> Node<S> {
         if self.stopped {
             return;
         }
+        self.tick_gate();
         if self.is_ineligible() {
             // An ineligible node still tracks the leader's silence, so that it can vote for others.
             self.raw.raft.election_elapsed += 1;
@@ -110,7 +114,9 @@ impl<S: LogStore> Node<S> {
         }
         // As leader raft-rs drops proposals only over the limit of uncommitted bytes, and while it
         // gives its leadership away.
-        self.raw.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)
+        let proposed = self.raw.propose(Vec::new(), data);
+        self.after_raft();
+        proposed.map_err(|_| ProposeError::Busy)
     }
 
     /// Transfers leadership to a voter as soon as that voter has the whole log. Until then, and for
@@ -178,9 +184,10 @@ impl<S: LogStore> Node<S> {
             && (self.raw.has_ready()
                 || self.pending != Batch::default()
                 || self.effective_index() > self.raw.raft.raft_log.applied
-                || self.delivery.can_deliver(self.effective_index())
+                || self.delivery.can_deliver(self.delivery_limit())
+                || self.gate.as_ref().is_some_and(|gate| gate.has_work())
                 || self.has_unrecorded_change()
-                || self.parked.as_ref().is_some_and(|parked| !parked.notified))
+                || self.has_offer())
     }
 
     /// Runs one cycle: stages what is to be written, hands over what may be sent before it is
@@ -194,6 +201,7 @@ impl<S: LogStore> Node<S> {
         self.cycle(send, &mut output).map_err(|error| self.stop(error))?;
         output.snapshot_offer = self.take_offer();
         output.snapshot_wanted = self.raw.store().take_snapshot_wanted();
+        self.finish_gate_cycle(&mut output, send);
         output.role = self.raw.raft.state.into();
         output.leader = self.raw.raft.leader_id;
         output.term = self.raw.raft.term;
@@ -219,6 +227,7 @@ impl<S: LogStore> Node<S> {
             output.restore = Some(self.restore(ready.snapshot(), &mut batch));
         }
         batch.entries = ready.take_entries();
+        self.stage_gate(number, &mut batch);
         // A change of only the commit index is not worth a sync, because the leader will repeat it.
         // The index is still included in every write, since a log must not be compacted beyond its
         // stored commit index. A committed membership change forces a write, because after a
@@ -238,12 +247,14 @@ impl<S: LogStore> Node<S> {
         }
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
+        let messages = self.justify(messages);
         self.durability.received_bytes = 0;
         self.durability.dispatch(messages, &self.raw.raft, send);
         let yielded = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
         if self.durability.is_idle() {
             self.raw.on_persist_ready(number);
+            self.after_raft();
         }
         self.deliver(yielded, &mut output.committed)?;
         self.reset_election_timeout();
@@ -265,6 +276,7 @@ impl<S: LogStore> Node<S> {
         self.durability.written(number, send);
         self.raw.mut_store().mark_durable(number);
         self.raw.on_persist_ready(number);
+        self.gate_written(number);
         Ok(())
     }
 
@@ -282,7 +294,7 @@ impl<S: LogStore> Node<S> {
     pub fn entries(&mut self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Committed>, Error> {
         self.check_running()?;
         let from = from.max(1);
-        let to = to.min(self.deliverable().saturating_add(1));
+        let to = to.min(self.deliverable().min(self.certified_limit()).saturating_add(1));
         if from >= to || from < self.raw.raft.raft_log.first_index() {
             return Ok(Vec::new());
         }
@@ -393,6 +405,11 @@ impl<S: LogStore> Node<S> {
             .map_or(deliverable, |change| deliverable.min(change - 1))
     }
 
+    /// Returns the highest index that the caller may get.
+    fn delivery_limit(&self) -> u64 {
+        self.effective_index().min(self.certified_limit())
+    }
+
     /// Whether a membership change is committed but no write records that yet.
     fn has_unrecorded_change(&self) -> bool {
         self.first_change_after(self.staged.commit)
@@ -418,7 +435,11 @@ impl<S: LogStore> Node<S> {
         // A sole voter becomes leader immediately, without a message that could be held back for
         // the disk, so its whole log must already be durable.
         let settled = self.durability.is_idle() && log.persisted == log.last_index();
-        !self.electable || installing || (!settled && self.members.is_sole_voter(self.config.id))
+        let is_deposed = self.gate.as_ref().is_some_and(|gate| gate.distrusts(self.config.id));
+        !self.electable
+            || is_deposed
+            || installing
+            || (!settled && self.members.is_sole_voter(self.config.id))
     }
 
     fn check_leading(&self) -> Result<(), ProposeError> {

@@ -83,6 +83,9 @@ pub struct Output {
     pub snapshot_offer: Option<SnapshotOffer>,
     /// A follower needs a snapshot and there is none that it could use: take one.
     pub snapshot_wanted: bool,
+    /// The index at which the caller is to take a snapshot, because the leader needs one that several
+    /// voters have signed. It replaces `snapshot_wanted` in a sealed log.
+    pub snapshot_due: Option<u64>,
     /// Newly committed entries in order, at most some 8 MiB a cycle; more follow while
     /// [`crate::Node::has_ready`].
     pub committed: Vec<Committed>,

@@ -36,6 +36,8 @@ pub struct Batch {
     pub compact: Option<Boundary>,
     /// The node that owns the log, written whenever a node opens the store.
     pub identity: Option<Identity>,
+    /// The new record of the [gate](crate::gate), which the store treats as opaque bytes.
+    pub gate_record: Option<Vec<u8>>,
 }
 
 impl Batch {
@@ -58,6 +60,9 @@ impl Batch {
         }
         self.compact = later.compact.or(self.compact);
         self.identity = later.identity.or(self.identity);
+        if later.gate_record.is_some() {
+            self.gate_record.clone_from(&later.gate_record);
+        }
         if later.hard_state.is_some() {
             self.hard_state = later.hard_state.clone();
         }
@@ -163,6 +168,9 @@ pub trait LogStore: Storage {
 
     /// Returns the identity of the node that owns this log.
     fn identity(&self) -> Identity;
+
+    /// Returns the newest [`Batch::gate_record`], or no bytes if there has been none.
+    fn gate_record(&self) -> &[u8];
 
     /// The snapshot that others may be offered; of index 0 and without data as long as none was
     /// taken.

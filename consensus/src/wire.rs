@@ -18,6 +18,7 @@ mod members;
 
 use crate::{
     config::{APPEND_BYTES_MAX, ENTRY_BYTES_MAX, SNAPSHOT_DATA_BYTES_MAX},
+    gate::messages::{Justification, SEAL_BYTES_MAX, Seal},
     reads::CONTEXT_BYTES,
 };
 pub(crate) use members::WireConfState;
@@ -80,7 +81,7 @@ struct WireMessage {
 /// The wire form of a Raft log entry (`eraftpb.Entry` in raft-rs). Field 5 (`sync_log`) is
 /// deprecated there and absent here.
 #[derive(Clone, PartialEq, prost::Message)]
-struct WireEntry {
+pub(crate) struct WireEntry {
     #[prost(int32, tag = "1")]
     entry_type: i32,
     #[prost(uint64, tag = "2")]
@@ -116,6 +117,49 @@ struct WireSnapshotMetadata {
 const FIELD_TO: u32 = 2;
 const FIELD_FROM: u32 = 3;
 const FIELD_ENTRIES: u32 = 7;
+/// The field in which the gate's justification follows a message. Older releases skip it.
+const FIELD_JUSTIFICATION: u32 = 100;
+/// The maximum size of a justification in bytes, which fits 256 elections among 15 voters.
+const JUSTIFICATION_BYTES_MAX: usize = 512 << 10;
+
+/// One of raft-rs's messages with the gate's encoded justification, which may be empty.
+pub(crate) struct Outgoing {
+    pub(crate) message: eraftpb::Message,
+    pub(crate) justification: Vec<u8>,
+}
+
+impl From<eraftpb::Message> for Outgoing {
+    fn from(message: eraftpb::Message) -> Self {
+        Self { message, justification: Vec::new() }
+    }
+}
+
+impl Outgoing {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut bytes = encode(self.message);
+        if !self.justification.is_empty() {
+            prost::encoding::bytes::encode(FIELD_JUSTIFICATION, &self.justification, &mut bytes);
+        }
+        bytes
+    }
+}
+
+/// Encodes a justification that holds a report, and so travels without one of Raft's messages.
+pub(crate) fn encode_report(from: u64, to: u64, justification: &[u8]) -> Vec<u8> {
+    let message = eraftpb::Message { from, to, ..eraftpb::Message::default() };
+    Outgoing { message, justification: justification.to_vec() }.encode()
+}
+
+/// Returns the justification that follows a message, if it has one.
+pub(crate) fn justification(bytes: &[u8]) -> Result<Option<Justification>, WireError> {
+    let decode = |bytes: &[u8]| match bytes.len() {
+        ..=JUSTIFICATION_BYTES_MAX => {
+            Justification::decode(bytes).map_err(|error| WireError::Malformed(error.to_string()))
+        }
+        _ => Err(WireError::Refused("a justification is too long")),
+    };
+    scan(bytes)?.justification.map(decode).transpose()
+}
 
 /// Returns a message's receiver and sender without decoding the rest, so that the transport can
 /// check the sender against the authenticated peer.
@@ -143,19 +187,20 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<eraftpb::Message, WireError> {
 }
 
 /// The fields found by a first pass over a message's top level.
-struct Outline {
+struct Outline<'a> {
     to: u64,
     from: u64,
+    justification: Option<&'a [u8]>,
 }
 
 /// Scans the top-level fields without allocating, so that limits are checked before decoding. A
 /// two-byte empty entry would decode to a struct of about a hundred bytes.
-fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
+fn scan(bytes: &[u8]) -> Result<Outline<'_>, WireError> {
     let malformed = |what: &str| WireError::Malformed(what.to_owned());
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(WireError::TooLong(bytes.len()));
     }
-    let mut outline = Outline { to: 0, from: 0 };
+    let mut outline = Outline { to: 0, from: 0, justification: None };
     let mut entries = 0;
     let mut rest = bytes;
     while rest.has_remaining() {
@@ -178,6 +223,9 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
                     .map_err(|_| malformed("a field's length exceeds the address space"))?;
                 if length > rest.remaining() {
                     return Err(malformed("a field is longer than the message"));
+                }
+                if tag == FIELD_JUSTIFICATION {
+                    outline.justification = rest.get(..length);
                 }
                 rest.advance(length);
                 if tag == FIELD_ENTRIES {
@@ -258,13 +306,17 @@ fn check_entries(message: &eraftpb::Message) -> Result<(), WireError> {
             return Err(WireError::Refused("the entries have inconsistent indices or terms"));
         }
         match entry.get_entry_type() {
-            eraftpb::EntryType::EntryNormal if entry.context.is_empty() => {}
+            eraftpb::EntryType::EntryNormal
+                if entry.context.is_empty() || Seal::is_in(&entry.context) => {}
             eraftpb::EntryType::EntryConfChangeV2 => {
                 decode_change(&entry.data)?;
             }
             _ => return Err(WireError::Refused("an entry has an unsupported type")),
         }
-        if entry.data.len() + entry.context.len() > ENTRY_BYTES_MAX {
+        let seal_bytes = if Seal::is_in(&entry.context) { entry.context.len() } else { 0 };
+        if seal_bytes > SEAL_BYTES_MAX
+            || entry.data.len() + entry.context.len() - seal_bytes > ENTRY_BYTES_MAX
+        {
             return Err(WireError::Refused("an entry is too long"));
         }
         term = entry.term;
@@ -282,13 +334,7 @@ fn to_wire(mut message: eraftpb::Message) -> WireMessage {
         });
         WireSnapshot { data: snapshot.take_data(), metadata }
     });
-    let entries = message.take_entries().into_iter().map(|mut entry| WireEntry {
-        entry_type: entry.entry_type as i32,
-        term: entry.term,
-        index: entry.index,
-        data: entry.take_data(),
-        context: entry.take_context(),
-    });
+    let entries = message.take_entries().into_iter().map(entry_to_wire);
     WireMessage {
         msg_type: message.msg_type as i32,
         to: message.to,
@@ -311,19 +357,8 @@ fn from_wire(wire: WireMessage) -> Result<eraftpb::Message, WireError> {
     use protobuf::ProtobufEnum as _;
     let msg_type = eraftpb::MessageType::from_i32(wire.msg_type)
         .ok_or(WireError::Refused("unknown message type"))?;
-    let mut entries = Vec::with_capacity(wire.entries.len());
-    for entry in wire.entries {
-        let entry_type = eraftpb::EntryType::from_i32(entry.entry_type)
-            .ok_or(WireError::Refused("unknown entry type"))?;
-        entries.push(eraftpb::Entry {
-            entry_type,
-            term: entry.term,
-            index: entry.index,
-            data: entry.data,
-            context: entry.context,
-            ..eraftpb::Entry::default()
-        });
-    }
+    let entries: Vec<_> =
+        wire.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
     let mut message = eraftpb::Message {
         msg_type,
         to: wire.to,
@@ -344,6 +379,24 @@ fn from_wire(wire: WireMessage) -> Result<eraftpb::Message, WireError> {
         message.set_snapshot(snapshot_from_wire(snapshot));
     }
     Ok(message)
+}
+
+pub(crate) fn entry_to_wire(mut entry: eraftpb::Entry) -> WireEntry {
+    WireEntry {
+        entry_type: entry.entry_type as i32,
+        term: entry.term,
+        index: entry.index,
+        data: entry.take_data(),
+        context: entry.take_context(),
+    }
+}
+
+pub(crate) fn entry_from_wire(wire: WireEntry) -> Result<eraftpb::Entry, WireError> {
+    use protobuf::ProtobufEnum as _;
+    let WireEntry { entry_type, term, index, data, context } = wire;
+    let entry_type =
+        eraftpb::EntryType::from_i32(entry_type).ok_or(WireError::Refused("unknown entry type"))?;
+    Ok(eraftpb::Entry { entry_type, term, index, data, context, ..eraftpb::Entry::default() })
 }
 
 fn snapshot_from_wire(wire: WireSnapshot) -> eraftpb::Snapshot {

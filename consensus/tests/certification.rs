@@ -1,5 +1,5 @@
-//! Model checks of a design that keeps the ledger safe against f dishonest coordinators among at least
-//! 3f + 1. The coordinators do not implement it yet, and these models are its specification.
+//! Tests of the gate and the certificates, which keep a log safe against f dishonest voters among at least
+//! 3f + 1. `campaign` runs the real nodes with a liar, and two models check the rules exhaustively.
 //!
 //! The design has two layers, each with a model of its own. Each model also runs with one rule removed
 //! at a time, and the checker must then find a counterexample. `--nocapture` prints those, in which a
@@ -25,18 +25,17 @@
 //! A dishonest leader can halt the cluster, by giving honest voters logs that raft-rs cannot reconcile.
 //! Every such halt leaves the evidence that a recovery needs, under these rules:
 //!
-//! 1. A leader signs the chain that it sends, and followers keep that statement. Signed votes and
-//!    acknowledgements do not suffice, because a liar can halt the cluster without contradicting them.
-//! 2. A candidate signs its head, and proves it with the signature and the candidacy of the leader in
-//!    whose term the head was written. A voter keeps that proof, even if the candidate never sends entries.
-//! 3. A follower stores entries only once they lead through its leader's head to a signed chain. After
-//!    the head, a signed chain may have only entries of its leader's term, and is otherwise evidence.
-//! 4. A commit needs a majority's signed acknowledgements from the term of the committed entry.
+//! 1. A leader seals each entry, and the first entry of a term follows the head that its votes name.
+//! 2. A follower removes an entry only if an election of a later term names an older head.
+//! 3. A commit needs a quorum's reports from the term of the committed entry.
 //!
-//! The models leave out membership changes, snapshots, time and censorship. `ordering` has four voters,
-//! for which Raft's majority equals q, so its result does not carry over to larger clusters.
+//! The models leave out membership changes, snapshots, time and censorship. `ordering` has four voters.
 
+mod campaign;
 mod chain;
+mod host;
+mod lies;
+mod network;
 mod ordering;
 mod signing;
 

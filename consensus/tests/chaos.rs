@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::random::Random;
 use crate::common::{Cluster, Machine};
 use matrixai_consensus::{Committed, Error, MemberChange, Role, StoreError};
 
@@ -19,26 +20,6 @@ const SEEDS: std::ops::Range<u64> = 1..61;
 const STEPS: usize = 3_000;
 /// The maximum number of machines in the test cluster, including removed ones.
 const MACHINES_MAX: usize = 8;
-
-struct Random(u64);
-
-impl Random {
-    /// Creates a xorshift random number generator from the hash of a seed.
-    fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % bound as u64) as usize
-    }
-
-    fn one_in(&mut self, bound: usize) -> bool {
-        self.below(bound) == 0
-    }
-}
 
 /// The history of the whole test cluster, against which the Raft invariants are checked.
 #[derive(Default)]

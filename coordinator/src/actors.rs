@@ -144,9 +144,12 @@ impl ReplicaHandle {
     /// Delivers to the replica a ticket that a machine has presented in the election of block
     /// writers.
     pub(crate) fn show_ticket(&self, ticket: PresentedTicket) -> Result<(), Status> {
-        self.actor
-            .try_send(Input::Core(Event::TicketPresented(Box::new(ticket))))
-            .map_err(|error| send_error_status(&error))
+        self.notify(Event::TicketPresented(Box::new(ticket)))
+    }
+
+    /// Passes an event to the core.
+    pub(crate) fn notify(&self, event: Event) -> Result<(), Status> {
+        self.actor.try_send(Input::Core(event)).map_err(|error| send_error_status(&error))
     }
 
     /// Requests a snapshot of the current state. The node status reports when the snapshot is

@@ -147,7 +147,11 @@ pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, Backu
         .0;
     let founder = genesis.nodes.iter().any(|founder| founder.key == key);
     let present = state.nodes().filter(|row| row.status != NodeMembership::Removed);
-    let seat = (!founder).then(|| JoinRecord { node, peers: present.map(JoinPeer::of).collect() });
+    let seat = (!founder).then(|| JoinRecord {
+        node,
+        peers: present.map(JoinPeer::of).collect(),
+        tolerates: None,
+    });
     if !is_empty(data)? {
         return Err(BackupError::NotEmpty(data.to_owned()));
     }
@@ -185,7 +189,7 @@ fn is_empty(dir: &Path) -> Result<bool, BackupError> {
     }
 }
 
-fn copy(file: &Path, dir: &Path, reference: &SnapshotRef) -> Result<(), FilesError> {
+pub(crate) fn copy(file: &Path, dir: &Path, reference: &SnapshotRef) -> Result<(), FilesError> {
     let target = dir.join(reference.name());
     let unfinished = dir.join(format!("restored{}", files::UNFINISHED));
     let mut copy = OsFiles.create(&unfinished)?;

@@ -29,6 +29,9 @@ pub const SKEW_MS_MAX: u64 = 60_000;
 /// drifts in that time.
 const READING_TTL_MS: u64 = 60_000;
 
+/// The time by which a leader's timestamp may be ahead of a follower's clock, in milliseconds.
+const LEAD_MS_MAX: u64 = 2_000;
+
 /// Returns the local wall clock time in milliseconds since the Unix epoch.
 pub(crate) fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -95,6 +98,9 @@ struct Reading {
 #[derive(Debug, Clone, Copy)]
 struct Anchor {
     ledger_ms: u64,
+    /// The same clock, except that the log's timestamps do not advance it. A leader could otherwise push it
+    /// ahead with every entry.
+    own_ms: u64,
     at: u64,
 }
 
@@ -136,25 +142,31 @@ impl LedgerClock {
         self.readings.retain(|_, reading| now.saturating_sub(reading.read_at) <= READING_TTL_MS);
         let Some(median) = self.median(now) else { return };
         let majority = self.readings.len() > self.voters.len() / 2;
-        let ledger_ms = match self.anchor {
-            None if !majority => return,
-            None => median,
-            // Without a majority of readings the median is unreliable, so time advances by the
-            // monotonic clock alone.
-            Some(anchor) if !majority => {
-                anchor.ledger_ms.saturating_add(now.saturating_sub(anchor.at))
-            }
-            Some(anchor) => {
-                let elapsed = now.saturating_sub(anchor.at);
-                let [minimum, limit] =
-                    [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
-                median.clamp(
-                    anchor.ledger_ms.saturating_add(minimum),
-                    anchor.ledger_ms.saturating_add(limit),
-                )
+        let advance = |from_ms: u64, at: u64| {
+            let elapsed = now.saturating_sub(at);
+            let [minimum, limit] = [elapsed.div_ceil(RATE_MAX), elapsed.saturating_mul(RATE_MAX)];
+            match majority {
+                true => {
+                    median.clamp(from_ms.saturating_add(minimum), from_ms.saturating_add(limit))
+                }
+                // Without a majority of readings the median is unreliable, so time advances by the
+                // monotonic clock alone.
+                false => from_ms.saturating_add(elapsed),
             }
         };
-        self.anchor = Some(Anchor { ledger_ms: ledger_ms.max(self.applied_ms), at: now });
+        let (ledger_ms, own_ms) = match self.anchor {
+            None if !majority => return,
+            None => (median, median),
+            Some(Anchor { ledger_ms, own_ms, at }) => (advance(ledger_ms, at), advance(own_ms, at)),
+        };
+        // The log is further ahead only if the clocks have been set back, and it must then still advance.
+        let own_ms = own_ms.max(self.applied_ms.saturating_sub(LEAD_MS_MAX));
+        self.anchor = Some(Anchor { ledger_ms: ledger_ms.max(self.applied_ms), own_ms, at: now });
+    }
+
+    /// Returns the latest timestamp that this coordinator accepts from a leader that it does not trust.
+    pub(crate) fn latest_acceptable_ms(&self) -> Option<u64> {
+        self.anchor.map(|anchor| anchor.own_ms.saturating_add(LEAD_MS_MAX))
     }
 
     /// Returns the timestamp for an entry proposed now, or `None` until a majority's clocks have

@@ -12,6 +12,7 @@
 //! | `beacon_rounds` | when the next beacon round is due, and which shares it includes |
 //! | `idle` | whether the cluster is idle, so that beacon rounds can be less frequent |
 //! | `blocks` | which block writer elections and blocks this node signs |
+//! | `inclusion` | which envelopes the leader has omitted, and whether to complain about it |
 //! | `liveness` | which machines are online and which are lost |
 //! | `dispatch` | which assignments are sent to or withdrawn from each session |
 //! | `membership` | the next Raft membership change, and whether this node has been removed |
@@ -25,6 +26,7 @@ mod beacon_rounds;
 mod blocks;
 mod dispatch;
 mod idle;
+mod inclusion;
 mod inquiries;
 mod liveness;
 mod membership;
@@ -44,15 +46,20 @@ pub use types::{
 };
 
 use crate::{
+    certification::EntryRules,
     clock::LedgerClock,
     pending::{Caller, EnqueueError, PendingEnvelope, PendingQueue},
 };
 use beacon_rounds::BeaconRounds;
 use blocks::BlockDuties;
 use dispatch::Dispatch;
+use inclusion::Inclusion;
 use inquiries::Inquiries;
 use liveness::Liveness;
-use matrixai_proto::v1::{self, LogEntry, PeerStatus, command::Kind};
+use matrixai_proto::{
+    envelope::KnownKeys,
+    v1::{self, LogEntry, PeerStatus, command::Kind},
+};
 use matrixai_state::{Applied, Effect, State, ids::MachineId, rules};
 use membership::{Membership, MembershipStep};
 use own::{OwnCommands, Subject};
@@ -100,6 +107,8 @@ pub struct Core {
     ticked_at: u64,
     state: Arc<State>,
     pending: PendingQueue,
+    inclusion: Inclusion,
+    known_keys: KnownKeys,
     proposals: u64,
     own: OwnCommands,
     beacon_rounds: BeaconRounds,
@@ -149,6 +158,8 @@ impl Core {
             ticked_at: 0,
             state,
             pending: PendingQueue::default(),
+            inclusion: Inclusion::default(),
+            known_keys: KnownKeys::default(),
             proposals: 0,
             roots: EpochAttestations::new(me),
             blocks: BlockDuties::new(me),
@@ -171,6 +182,12 @@ impl Core {
     /// `None` until a majority's clocks have been heard.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.clock.stamp()
+    }
+
+    /// Returns the rules by which this coordinator judges a leader's entries now.
+    pub(crate) fn entry_rules(&self) -> EntryRules<'_> {
+        let (cluster_id, latest_ms) = (self.state.cluster_id(), self.clock.latest_acceptable_ms());
+        EntryRules { cluster_id, latest_ms, rules: self.rules, known_keys: &self.known_keys }
     }
 
     /// Handles an event at the monotonic time `now` (in milliseconds), and returns the actions to
@@ -204,6 +221,7 @@ impl Core {
                     self.liveness.record_session(machine, round_trip_us, 0, now);
                 }
             }
+            Event::Heartbeat { machine } => self.liveness.record_heartbeat(machine, now),
             Event::SessionClosed { session } => self.dispatch.close(session),
             Event::Members { members, progress, commit } => {
                 self.membership.update(members, progress, commit)
@@ -257,6 +275,9 @@ impl Core {
                 Err(EnqueueError::Full) => Reply::Full,
                 Err(EnqueueError::Reused) => Reply::Reused,
             }
+        } else if self.relays_and_waits() {
+            let Some(reply) = self.relay_and_wait(caller, envelope, now, actions) else { return };
+            reply
         } else {
             Reply::NotLeader
         };
@@ -300,7 +321,7 @@ impl Core {
     fn on_role_change(&mut self, role: Role, leader: u64, now: u64, actions: &mut Vec<Action>) {
         let led = self.is_leader();
         self.role = role;
-        self.leader = leader;
+        let has_changed = std::mem::replace(&mut self.leader, leader) != leader;
         match (led, role == Role::Leader) {
             (false, true) => self.leader_since = Some(now),
             (true, false) => {
@@ -310,6 +331,10 @@ impl Core {
                 // The next leader may still commit proposed envelopes, so their outcome is unknown
                 // here.
                 answer(self.pending.drain_all(), &Reply::LeadershipLost, actions);
+            }
+            // The envelopes that this follower has relayed may be lost with their leader.
+            (false, false) if has_changed => {
+                answer(self.pending.drain_all(), &Reply::LeadershipLost, actions)
             }
             (true, true) | (false, false) => {}
         }
@@ -328,18 +353,20 @@ impl Core {
         if let Some(state) = state {
             self.state = state;
         }
-        for entry in entries {
+        for mut entry in entries {
             self.clock.applied(entry.now_ms);
             self.liveness.on_applied(entry.now_ms);
             self.beacon_rounds.idle.applied(&self.state, &entry);
-            for result in entry.results {
+            for result in std::mem::take(&mut entry.results) {
                 if result.key == self.own.key() {
                     self.own.decided(&result.command_id);
                 }
+                self.inclusion.decided(&(result.key, result.command_id), now);
                 let Some((callers, since)) = self.pending.decided(&(result.key, result.command_id))
                 else {
                     continue;
                 };
+                self.check_stamp(&entry, since, now);
                 actions.push(Action::Driver(DriverAction::Decided {
                     waited_ms: now.saturating_sub(since),
                 }));
@@ -391,6 +418,7 @@ impl Core {
         self.clock.applied(state.now_ms());
         self.liveness.on_applied(state.now_ms());
         self.dispatch.mark_all();
+        self.inclusion.clear();
         self.on_applied(Some(state), Vec::new(), now, actions);
     }
 
@@ -398,9 +426,10 @@ impl Core {
         self.clock.record_reading(from, status.clock_ms, now);
         self.upgrade.record_version(from, status.rules, now);
         self.beacon_rounds.record_share(&self.state, from, status.beat, status.share);
+        self.on_overdue(from, status.overdue, now);
         for held in status.sessions {
             if let Ok(id) = <[u8; 20]>::try_from(held.machine.as_slice()) {
-                self.liveness.record_session(
+                self.liveness.record_report(
                     MachineId(id),
                     held.round_trip_us,
                     status.sessions_for_ms,
@@ -463,30 +492,14 @@ impl Core {
             return self.sync_nodes(now, actions);
         }
         if self.liveness.is_due(now) {
-            self.check_machines(now);
+            self.check_machines(now, actions);
         }
+        self.review_inclusion(now, actions);
         self.sync_nodes(now, actions);
         self.announce(now, actions);
         self.attest(now, actions);
         self.inquire(now, actions);
         self.submit_block_commands(now, actions);
-    }
-
-    /// Refreshes the liveness of local sessions and, on the leader, proposes machines as online or
-    /// lost.
-    fn check_machines(&mut self, now: u64) {
-        let for_ms = liveness::validity_ms(self.liveness.len().max(self.dispatch.len()));
-        for (machine, round_trip_us) in self.dispatch.measured_sessions() {
-            self.liveness.record_session(machine, round_trip_us, for_ms, now);
-        }
-        if let (Some(since), Some(ledger_ms)) = (self.leader_since, self.clock.stamp()) {
-            for change in
-                self.liveness.changes(&self.state, ledger_ms, since.max(self.responsive_since), now)
-            {
-                self.queue_command(Subject::Machine(change.machine()), change.into_command(), now);
-            }
-        }
-        self.liveness.forget(&self.state, now);
     }
 
     /// Aligns the clock, the peer links and the Raft membership with the nodes in the state, and
@@ -547,8 +560,10 @@ impl Core {
 }
 
 fn answer(callers: Vec<Caller>, reply: &Reply, actions: &mut Vec<Action>) {
-    let replies =
-        callers.into_iter().map(|caller| DriverAction::Reply { caller, reply: reply.clone() });
+    let replies = callers
+        .into_iter()
+        .filter(|caller| *caller != inclusion::NOBODY)
+        .map(|caller| DriverAction::Reply { caller, reply: reply.clone() });
     actions.extend(replies.map(Action::Driver));
 }
 

@@ -12,6 +12,7 @@
 //! | `seat.json` | the node id and initial peers of a coordinator that joined later |
 //! | `era` | the hash of the snapshot from which the cluster was restored |
 //! | `restored.json` | the point at which a restored log starts |
+//! | `stopped` | a marker that this node has reported for a recovery, and must not run in its era again |
 //! | `log-begun` | a marker that this node has acknowledged entries and must not restart without its log |
 //!
 //! The subdirectories are `raft`, `segments`, `snapshots`, `artifacts` and `history`, and for join
@@ -37,6 +38,8 @@ const NODE_KEY: &str = "node.key";
 const BOOTSTRAP_KEY: &str = "founding.key";
 /// The name of the marker file that records that a Raft log exists.
 const LOG_BEGUN: &str = "log-begun";
+/// The name of the marker file that records that this node has reported for a recovery.
+const STOPPED: &str = "stopped";
 /// The name of the file that holds the era, which identifies the cluster's history since it was
 /// last restored from a snapshot.
 const ERA: &str = "era";
@@ -126,9 +129,7 @@ impl DataDir {
         write(&root.join(NODE_KEY), format!("{}\n", hex::encode(seed)).as_bytes(), PRIVATE)?;
         seat.map_or(Ok(()), |seat| write_join_record(root, seat))?;
         write_era(root, era)?;
-        let restored =
-            serde_json::to_vec(&restored).expect("two integers always serialise to JSON");
-        write(&root.join(RESTORED), &restored, PUBLIC)?;
+        write_restored(root, restored)?;
         write(&root.join("genesis"), genesis, PUBLIC)?;
         write(
             &root.join("format"),
@@ -273,13 +274,30 @@ impl DataDir {
 
     /// Deletes the key that authorises bootstrapping a cluster on this coordinator.
     pub(crate) fn remove_bootstrap_key(&self) -> Result<(), DataDirError> {
-        let path = self.root.join(BOOTSTRAP_KEY);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(io_error("remove", &path)(error))
-            }
-            _ => Ok(()),
-        }
+        remove(&self.root.join(BOOTSTRAP_KEY))
+    }
+
+    /// Whether this node has reported for a recovery.
+    pub(crate) fn is_stopped(&self) -> Result<bool, DataDirError> {
+        Ok(read(&self.root.join(STOPPED))?.is_some())
+    }
+
+    /// Records that this node must never sign in its era again.
+    pub(crate) fn mark_stopped(&self) -> Result<(), DataDirError> {
+        write(
+            &self.root.join(STOPPED),
+            b"removing this file can lose certified commands: finish `cluster recover`\n",
+            PUBLIC,
+        )
+    }
+
+    /// Starts a new era, after the old one's log has been moved away. The marker that keeps the node from
+    /// running is removed last.
+    pub(crate) fn begin_era(&self, era: &[u8; 32], restored: Restored) -> Result<(), DataDirError> {
+        remove(&self.root.join(LOG_BEGUN))?;
+        write_restored(&self.root, restored)?;
+        write_era(&self.root, era)?;
+        remove(&self.root.join(STOPPED))
     }
 
     /// Binds this directory to a cluster. The genesis is written before the cluster id in `format`,
@@ -370,6 +388,20 @@ fn era(root: &Path) -> Result<Vec<u8>, DataDirError> {
 fn write_join_record(root: &Path, seat: &JoinRecord) -> Result<(), DataDirError> {
     let json = serde_json::to_vec(seat).expect("integers and strings always serialise to JSON");
     write(&root.join("seat.json"), &json, PUBLIC)
+}
+
+fn write_restored(root: &Path, restored: Restored) -> Result<(), DataDirError> {
+    let json = serde_json::to_vec(&restored).expect("two integers always serialise to JSON");
+    write(&root.join(RESTORED), &json, PUBLIC)
+}
+
+fn remove(path: &Path) -> Result<(), DataDirError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(io_error("remove", path)(error))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn write_era(root: &Path, era: &[u8; 32]) -> Result<(), DataDirError> {
@@ -491,83 +523,4 @@ pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_restart_finds_key_ports_and_cluster() {
-        let temp = tempfile::tempdir().unwrap();
-        let root = temp.path().join("data");
-        let dir = DataDir::open(&root).unwrap();
-        let key = dir.signer().public_key();
-        assert_eq!(DataDir::public_key(&root).unwrap(), key, "whoever has the folder");
-        assert_eq!((dir.genesis().unwrap(), dir.ports().unwrap()), (None, Ports::default()));
-        dir.save_ports(Ports { grpc: 5, web: 6 }).unwrap();
-        dir.bind_to_cluster(b"genesis").unwrap();
-        assert_eq!(
-            fs::metadata(root.join("node.key")).unwrap().permissions().mode() & 0o777,
-            PRIVATE
-        );
-        drop(dir);
-
-        let mode = |mode| {
-            fs::set_permissions(root.join("node.key"), fs::Permissions::from_mode(mode)).unwrap()
-        };
-        mode(0o640);
-        assert!(DataDir::open(&root).unwrap_err().to_string().contains("chmod 600"));
-        mode(PRIVATE);
-        let dir = DataDir::open(&root).unwrap();
-        assert_eq!(dir.signer().public_key(), key);
-        assert_eq!(dir.genesis().unwrap().as_deref(), Some(b"genesis".as_slice()));
-        assert_eq!(dir.ports().unwrap(), Ports { grpc: 5, web: 6 });
-    }
-
-    #[test]
-    fn the_bootstrap_key_is_private_persistent_and_deleted_after_bootstrap() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(temp.path()).unwrap();
-        let BootstrapKey { key, path, .. } = dir.bootstrap_key(Default::default()).unwrap();
-        assert_ne!(key, dir.signer().public_key());
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, PRIVATE);
-        assert_eq!(dir.bootstrap_key(Default::default()).unwrap().key, key, "a restart keeps it");
-        dir.bind_to_cluster(b"genesis").unwrap();
-        assert!(!path.exists());
-        dir.remove_bootstrap_key().unwrap();
-    }
-
-    #[test]
-    fn one_process_at_a_time() {
-        let temp = tempfile::tempdir().unwrap();
-        let _held = DataDir::open(temp.path()).unwrap();
-        assert!(matches!(DataDir::open(temp.path()), Err(DataDirError::InUse(_))));
-    }
-
-    #[test]
-    fn foreign_directories_are_refused() {
-        let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("thesis.tex"), "x").unwrap();
-        let error = DataDir::open(temp.path()).unwrap_err().to_string();
-        assert!(error.contains("thesis.tex"), "{error}");
-
-        let temp = tempfile::tempdir().unwrap();
-        fs::create_dir(temp.path().join(LOST_AND_FOUND)).unwrap();
-        DataDir::open(temp.path()).expect("a disk of its own");
-
-        let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("format"), "matrixai-coordinator 9\n").unwrap();
-        let error = DataDir::open(temp.path()).unwrap_err().to_string();
-        assert!(error.contains("matrixai-coordinator 9"), "{error}");
-    }
-
-    #[test]
-    fn data_of_another_cluster_is_refused() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = DataDir::open(temp.path()).unwrap();
-        dir.bind_to_cluster(b"one").unwrap();
-        fs::write(temp.path().join("genesis"), "two").unwrap();
-        assert!(dir.genesis().unwrap_err().to_string().contains("another cluster"));
-        fs::remove_file(temp.path().join("genesis")).unwrap();
-        assert!(dir.genesis().unwrap_err().to_string().contains("missing"));
-    }
-}
+mod tests;

@@ -16,6 +16,7 @@ use matrixai_proto::{
     },
     v1::{self, Batch, Command, Envelope, PeerClaim, SessionClaim, SubmitReply, command::Kind},
 };
+use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN, has_consented};
 use matrixai_state::{
     Outcome, Refusal, State, decode,
     ids::{AccountId, Hash, Key},
@@ -23,7 +24,6 @@ use matrixai_state::{
     unknown_signers::RequestBound,
 };
 use matrixai_transport::Caller;
-use ring::signature::{ED25519, UnparsedPublicKey};
 use tonic::{Code, Status};
 
 /// The metadata key that carries the name of a refusal when the reply has no outcomes.
@@ -43,8 +43,6 @@ const HIGHEST_KNOWN_NODE: &str = "matrixai-knows-nodes-to";
 /// advance. A view may lag by one entry, and entries may be a beacon round apart. The state machine
 /// enforces the exact limit.
 const RATE_AHEAD_MS: u64 = 2_000;
-const ENROL_DOMAIN: &[u8] = b"MatrixAI/enrol/v1";
-const ACCOUNT_KEY_DOMAIN: &[u8] = b"MatrixAI/account-key/v1";
 /// The limits on the number of assignment keys that a worker may report holding, and on the length
 /// of each.
 const HOLDING_MAX: usize = 1_024;
@@ -367,7 +365,7 @@ pub(crate) fn check_possession(
         _ => return Ok(()),
     };
     let signed_for =
-        |account: AccountId| is_signed(key, &[domain, cluster_id, &account.0], possession);
+        |account: AccountId| has_consented(key, domain, cluster_id, &account.0, possession);
     // The proof may name either the signer's account or the id derived from the signer's key.
     // Nobody else can have that id, and a view that does not know the key yet knows no other. An
     // auditor later accepts everything that was accepted here.
@@ -392,7 +390,7 @@ pub(crate) fn check_possession(
 
 /// Whether a machine's key has signed its consent to being enrolled under `owner`.
 pub(crate) fn consents(enrolment: &v1::EnrolMachine, cluster_id: &Hash, owner: AccountId) -> bool {
-    is_signed(&enrolment.machine_key, &[ENROL_DOMAIN, cluster_id, &owner.0], &enrolment.possession)
+    has_consented(&enrolment.machine_key, ENROL_DOMAIN, cluster_id, &owner.0, &enrolment.possession)
 }
 
 pub(crate) fn bad_possession() -> Status {
@@ -400,10 +398,6 @@ pub(crate) fn bad_possession() -> Status {
         "bad_possession",
         "the key being registered has not signed a valid proof of possession for this account",
     )
-}
-
-fn is_signed(key: &[u8], parts: &[&[u8]], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key).verify(&parts.concat(), signature).is_ok()
 }
 
 fn unauthenticated(name: &'static str, message: &str) -> Status {

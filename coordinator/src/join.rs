@@ -8,6 +8,7 @@
 //! is unused.
 
 use crate::{links::Links, quorum::Peer, replies::CONSISTENCY};
+use matrixai_consensus::gate::Committee;
 use matrixai_proto::v1::{
     GetGenesisReply, GetGenesisRequest, GetPolicyRequest, GetStatusRequest, NodeStatus, PolicyNode,
     cluster_client::ClusterClient,
@@ -15,7 +16,7 @@ use matrixai_proto::v1::{
 use matrixai_state::{ids::cluster_id, nodes::NodeRow};
 use matrixai_transport::untrusted_certificate;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{num::NonZeroU32, time::Duration};
 use tonic::{Request, Status, metadata::MetadataValue};
 
 /// The timeout for obtaining a member list through `introduce`, and for checking that the `join`
@@ -45,6 +46,10 @@ pub(crate) struct JoinRecord {
     pub(crate) node: u64,
     /// All coordinators of the cluster at the time of joining.
     pub(crate) peers: Vec<JoinPeer>,
+    /// The number of dishonest coordinators among them that the cluster tolerated. Earlier releases refuse
+    /// the field, so it is absent if it is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tolerates: Option<NonZeroU32>,
 }
 
 impl JoinPeer {
@@ -71,6 +76,14 @@ pub(crate) struct JoinPeer {
 }
 
 impl JoinRecord {
+    /// Returns the coordinators that vouch for terms and snapshots until this one is a voter, if the word of
+    /// one of them does not suffice.
+    pub(crate) fn introducers(&self) -> Option<Committee> {
+        let others = self.peers().into_iter().filter(|peer| peer.id != self.node);
+        let voters = others.map(|peer| (peer.id, peer.key.to_vec())).collect();
+        Some(Committee { voters, tolerates: self.tolerates?.get() })
+    }
+
     /// Returns the recorded coordinators as directory entries.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let peer = |peer: &JoinPeer| {
@@ -110,7 +123,7 @@ pub(crate) async fn wait(
     loop {
         for address in addresses {
             match query_cluster(links, address).await {
-                Ok(ClusterInfo { genesis, era, nodes, members, leader }) => {
+                Ok(ClusterInfo { genesis, era, nodes, members, leader, tolerates }) => {
                     let should_log = rounds.is_multiple_of(ROUNDS_PER_LINE);
                     if let Some(join_record) = join_record(&nodes, &key)? {
                         let known = members.iter().find(|member| member.id == join_record.node);
@@ -118,6 +131,10 @@ pub(crate) async fn wait(
                         match member_status_at_leader(links, &leader, join_record.node).await {
                             Ok(Some(member)) => {
                                 check_unused(&member)?;
+                                let join_record = JoinRecord {
+                                    tolerates: NonZeroU32::new(tolerates),
+                                    ..join_record
+                                };
                                 return Ok(JoinInfo { genesis, era, join_record });
                             }
                             Ok(None) if should_log => {
@@ -245,7 +262,7 @@ pub(crate) async fn fetch_members(
         );
         return Vec::new();
     };
-    JoinRecord { node: 0, peers }.peers()
+    JoinRecord { node: 0, peers, tolerates: None }.peers()
 }
 
 /// Returns a warning for the operator if only coordinators of other clusters respond at the `join`
@@ -314,11 +331,13 @@ fn join_record(nodes: &[PolicyNode], key: &[u8; 32]) -> Result<Option<JoinRecord
             own.id
         ));
     }
-    Ok(Some(JoinRecord { node: own.id, peers: present(nodes) }))
+    Ok(Some(JoinRecord { node: own.id, peers: present(nodes), tolerates: None }))
 }
 
 /// One coordinator's description of its cluster.
 struct ClusterInfo {
+    /// The number of dishonest coordinators that the cluster tolerates.
+    tolerates: u32,
     genesis: Vec<u8>,
     era: Vec<u8>,
     nodes: Vec<PolicyNode>,
@@ -342,7 +361,14 @@ async fn query_cluster(links: &Links, address: &str) -> Result<ClusterInfo, Stat
         let nodes = cluster.get_policy(request).await?.into_inner().nodes;
         let status = cluster.get_status(GetStatusRequest {}).await?.into_inner();
         let nodes = with_leaving(nodes, &status.nodes);
-        Ok(ClusterInfo { genesis, era, nodes, members: status.nodes, leader: status.leader_grpc })
+        Ok(ClusterInfo {
+            tolerates: status.tolerates,
+            genesis,
+            era,
+            nodes,
+            members: status.nodes,
+            leader: status.leader_grpc,
+        })
     };
     with_timeout(query).await
 }

@@ -4,7 +4,10 @@
 //! with the same envelope share one slot, so a client that retries while its first request is in
 //! flight adds nothing to the log. Every queue is bounded, and a full queue causes a refusal.
 
+use matrixai_proto::v1::Envelope;
+use matrixai_protocol::sha256;
 use matrixai_state::ids::{CommandId, Hash, Key};
+use prost::Message as _;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The identity of an envelope: its signer's key and the command id that the signer chose.
@@ -42,6 +45,17 @@ pub struct PendingEnvelope {
     pub payload: Hash,
     /// The complete encoded envelope.
     pub bytes: Vec<u8>,
+}
+
+impl PendingEnvelope {
+    /// Encodes an envelope, unless its key or its command id has the wrong length.
+    pub(crate) fn of(envelope: &Envelope) -> Option<Self> {
+        let id = (
+            envelope.key.as_slice().try_into().ok()?,
+            envelope.command_id.as_slice().try_into().ok()?,
+        );
+        Some(Self { id, payload: sha256(&[&envelope.payload]), bytes: envelope.encode_to_vec() })
+    }
 }
 
 /// The queue of envelopes that are waiting to be decided.
@@ -92,8 +106,8 @@ impl PendingQueue {
             return Ok(());
         }
         let of_key = self.per_key.entry(id.0).or_default();
-        let full = self.slots.len() == PENDING_MAX || self.bytes + bytes.len() > PENDING_BYTES_MAX;
-        if full || *of_key == PENDING_PER_KEY_MAX {
+        let full = self.slots.len() >= PENDING_MAX || self.bytes + bytes.len() > PENDING_BYTES_MAX;
+        if full || *of_key >= PENDING_PER_KEY_MAX {
             if *of_key == 0 {
                 self.per_key.remove(&id.0);
             }
@@ -107,6 +121,52 @@ impl PendingQueue {
         );
         self.queue.push_back(id);
         Ok(())
+    }
+
+    /// Puts an envelope that no caller waits for at the front of the queue. Twice the usual limits apply, so
+    /// that a full queue still takes it.
+    pub(crate) fn add_first(
+        &mut self,
+        PendingEnvelope { id, payload, bytes }: PendingEnvelope,
+        now: u64,
+    ) {
+        if !self.slots.contains_key(&id) {
+            if self.slots.len() >= 2 * PENDING_MAX
+                || self.bytes + bytes.len() > 2 * PENDING_BYTES_MAX
+            {
+                return;
+            }
+            *self.per_key.entry(id.0).or_default() += 1;
+            self.bytes += bytes.len();
+            self.slots.insert(
+                id,
+                Slot { callers: Vec::new(), since: now, payload, stage: Stage::Queued(bytes) },
+            );
+        }
+        self.queue.push_front(id);
+    }
+
+    pub(crate) fn contains(&self, id: &EnvelopeId) -> bool {
+        self.slots.contains_key(id)
+    }
+
+    /// Returns the envelopes that were queued before `since` and have not been proposed, oldest first. Only a
+    /// follower calls this. It proposes nothing, so the ids of decided envelopes are dropped here.
+    pub(crate) fn queued_before(
+        &mut self,
+        since: u64,
+    ) -> impl Iterator<Item = (&EnvelopeId, &[u8])> {
+        let slots = &self.slots;
+        self.queue.retain(|id| slots.contains_key(id));
+        let old = self
+            .queue
+            .iter()
+            .filter_map(|id| slots.get_key_value(id))
+            .take_while(move |(_, slot)| slot.since < since);
+        old.filter_map(|(id, slot)| match &slot.stage {
+            Stage::Queued(bytes) => Some((id, bytes.as_slice())),
+            Stage::Proposed(_) => None,
+        })
     }
 
     /// Takes the next envelopes for the proposal `number`: at most `count`, with a total size of at

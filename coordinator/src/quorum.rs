@@ -1,6 +1,6 @@
 //! A coordinator's view of its cluster: its own Raft status and the addresses of its peers.
 
-use matrixai_consensus::{Members, Progress};
+use matrixai_consensus::{Members, Progress, gate::Evidence};
 use std::path::PathBuf;
 
 /// The identity and addresses of a coordinator.
@@ -37,6 +37,9 @@ pub(crate) struct NodeView {
     pub(crate) progress: Vec<Progress>,
     /// The ledger time that a new entry would get, in milliseconds; 0 while unknown.
     pub(crate) ledger_ms: u64,
+    /// The number of dishonest coordinators against which the log is protected.
+    pub(crate) tolerates: u32,
+    pub(crate) evidence: Vec<Evidence>,
 }
 
 /// A shortage of disk space or of file descriptors.

@@ -25,6 +25,7 @@
 mod actions;
 mod applier;
 mod applying;
+mod barriers;
 pub mod compaction;
 mod cycle;
 mod disk;
@@ -37,9 +38,11 @@ pub use applier::{AppliedBatch, Applier, EntryOutput, RootDue, StateReplacement}
 pub use types::{Input, Io, RaftStatus, ReadRefusal, ReaderId};
 
 use crate::{
+    certification,
     core::{Core, Event, SessionId},
     reads::ReadQueue,
 };
+use barriers::Barriers;
 use compaction::Compaction;
 use disk::DiskHealth;
 use matrixai_consensus::{Committed, LogStore, Node, ProposeError, wire};
@@ -92,6 +95,9 @@ pub struct Replica<S: LogStore> {
     raft_status: RaftStatus,
     compaction: Compaction,
     disk: DiskHealth,
+    barriers: Barriers,
+    /// The index at which the leader has asked all voters for a snapshot.
+    snapshot_due: Option<u64>,
     /// Whether anything was proposed since the last cycle, and the numbers of the in-flight writes
     /// that contain proposals.
     proposed: bool,
@@ -110,14 +116,17 @@ impl<S: LogStore> Replica<S> {
     /// for ReadIndex contexts, which distinguishes replies to an earlier process. `compaction`
     /// describes the existing snapshots.
     pub fn new(
-        node: Node<S>,
+        mut node: Node<S>,
         core: Core,
         view: Arc<State>,
         first_context: u64,
         compaction: Compaction,
     ) -> Self {
+        node.set_target(certification::target(&view));
         Self {
             compaction,
+            barriers: Barriers::default(),
+            snapshot_due: None,
             disk: DiskHealth::default(),
             proposed: false,
             proposed_writes: VecDeque::new(),
@@ -175,6 +184,7 @@ impl<S: LogStore> Replica<S> {
             if self.stopped {
                 break;
             }
+            self.propose_barrier(now);
             if self.may_propose() {
                 self.event(Event::Flush { capacity: self.node.proposal_capacity() }, now);
             }
@@ -287,6 +297,7 @@ impl<S: LogStore> Replica<S> {
             now,
         );
         self.event(Event::Tick { wall_ms }, now);
+        self.review_tolerance(now);
     }
 
     fn on_peer_message(
@@ -305,7 +316,8 @@ impl<S: LogStore> Replica<S> {
                 tracing::warn!(from, sender, "dropped a Raft message that names another sender");
                 continue;
             }
-            match self.node.step(&message) {
+            let rules = self.core.entry_rules();
+            match self.node.step_validated(&message, &|data| rules.judge(data)) {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return self.stop(error.to_string()),
                 Err(error) => {
@@ -320,7 +332,8 @@ impl<S: LogStore> Replica<S> {
 
     fn may_propose(&self) -> bool {
         let all_committed = self.node.committed_index() >= self.node.last_index();
-        self.views.applying_bytes() < APPLYING_BYTES_MAX
+        !self.barriers.is_waiting()
+            && self.views.applying_bytes() < APPLYING_BYTES_MAX
             && self.proposed_writes.len() < PROPOSED_WRITES_MAX
             && (all_committed || self.core.queued_bytes() >= ENTRY_BATCH_BYTES)
     }

@@ -2,8 +2,6 @@
 
 use crate::{ingress::Rejection, pending::PendingEnvelope};
 use matrixai_proto::v1::{Envelope, SubmitReply};
-use matrixai_protocol::sha256;
-use prost::Message as _;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -30,18 +28,13 @@ impl Submission {
     /// Creates a submission. If the key or the command id has the wrong length, it sends an error
     /// reply and returns `None`.
     pub(crate) fn new(envelope: &Envelope, answer: ReplySender) -> Option<Self> {
-        let (Ok(key), Ok(command_id)) =
-            (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
-        else {
+        let Some(envelope) = PendingEnvelope::of(envelope) else {
             // A send error is ignored because the caller may have stopped waiting.
             let _ = answer.send(Err(Status::invalid_argument(
                 "key must be 32 bytes long and command_id 16 bytes long",
             )));
             return None;
         };
-        let payload = sha256(&[&envelope.payload]);
-        let envelope =
-            PendingEnvelope { id: (key, command_id), payload, bytes: envelope.encode_to_vec() };
         Some(Self { envelope, answer })
     }
 }

@@ -39,7 +39,8 @@ impl Shared {
     pub(crate) async fn submit_anywhere(&self, envelope: Envelope) -> Result<SubmitReply, Status> {
         let running = self.running()?;
         let leader = running.status.borrow().leader;
-        if leader == running.node {
+        // A follower that cannot trust the leader's reply waits for the outcome itself.
+        if leader == running.node || leader != 0 && running.views.borrow().tolerates() > 0 {
             return self.submit(envelope).await;
         }
         let (sender, checked) = oneshot::channel();

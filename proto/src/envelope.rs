@@ -6,6 +6,8 @@ use crate::v1::Envelope;
 pub const COMMANDS: &str = "commands";
 /// Method of an envelope that carries a [`crate::v1::SessionClaim`].
 pub const SESSION: &str = "session";
+/// The method of a claim with which a machine answers a coordinator's challenge, to show that it is online.
+pub const HEARTBEAT: &str = "heartbeat";
 /// Method of an envelope that carries a [`crate::v1::PutClaim`].
 pub const ARTIFACT_PUT: &str = "artifact.put";
 /// Method of an envelope that carries a [`crate::v1::ReadClaim`].

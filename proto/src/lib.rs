@@ -18,12 +18,15 @@ pub mod catalog;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod convert;
+#[cfg(feature = "signing")]
+pub mod endorsement;
 pub mod envelope;
 #[cfg(feature = "grpc")]
 pub mod forwarding;
 pub mod records;
 pub mod referee;
 pub mod results;
+pub mod voters;
 #[cfg(feature = "signing")]
 pub mod witness;
 

@@ -36,6 +36,11 @@ impl Clock {
         self.offset_ms.store(offset, Ordering::Relaxed);
     }
 
+    /// Returns whether a coordinator has reported the ledger time.
+    pub(crate) fn is_set(&self) -> bool {
+        self.offset_ms.load(Ordering::Relaxed) != 0
+    }
+
     /// Returns the estimated ledger time in ms since the Unix epoch.
     pub(crate) fn ledger_ms(&self) -> u64 {
         self.ledger_at(self.now_ms())

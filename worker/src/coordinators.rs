@@ -2,12 +2,15 @@
 //! coordinator's member list. Each has a lazily connected channel, and the one that last responded
 //! is preferred.
 
+mod trust;
+
 use crate::identity::write_atomically;
+use matrixai_proto::voters::Trust;
 use matrixai_transport::{AddressError, DialTarget, Dialer, ServerIdentity};
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
     time::Duration,
 };
 use tonic::transport::Channel;
@@ -23,6 +26,7 @@ pub(crate) struct Coordinators {
     /// The number of coordinators that come from the configuration.
     configured_count: usize,
     known: RwLock<CoordinatorList>,
+    trust: Mutex<Trust>,
     /// The file in which the addresses are saved for the next start.
     file: PathBuf,
 }
@@ -73,6 +77,7 @@ impl Coordinators {
             timeout,
             configured_count,
             known,
+            trust: Mutex::default(),
             file: data.join(FILE),
         };
         // Add the saved addresses, since the configured coordinator may be gone. If the two lists
@@ -115,15 +120,16 @@ impl Coordinators {
     }
 
     /// Updates the list from a coordinator's member list. Coordinators missing from it are
-    /// forgotten unless they are configured.
+    /// forgotten unless they are configured, or the list could be a lie.
     pub(crate) fn learn(&self, addresses: &[String]) {
         if self.configured_count == 0 && addresses.is_empty() {
             return;
         }
+        let lasting = self.lasting_addresses();
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let preferred = known.all.get(known.preferred).map(|entry| entry.address.clone());
         let earlier = known.all.split_off(self.configured_count);
-        for address in addresses {
+        for address in lasting.iter().chain(addresses) {
             if known.all.len() >= COORDINATORS_MAX
                 || known.all.iter().any(|entry| entry.address == *address)
             {

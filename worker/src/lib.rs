@@ -33,6 +33,7 @@ mod launcher;
 mod mailbox;
 mod mesh;
 mod metrics;
+mod owner;
 mod ready;
 mod referee;
 mod run;
@@ -81,7 +82,7 @@ use run::{
 };
 use sealer::Sealer;
 use self_test::tested_kernels;
-use session::{CoordinatorStatus, Session, SessionError, cluster_of};
+use session::{Confirmer, CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use shutdown::{GracePeriod, signals};
 use std::{
@@ -302,7 +303,10 @@ async fn run_worker(
     let probed = capabilities.borrow().clone();
     let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));
     let arrays = Arc::new(ArrayEnv::new(containers, meshes));
+    let owner_check = (config.programs == config::Programs::Owner)
+        .then(|| owner::OwnerCheck::start(&coordinators, &sealer, &data));
     let env = Arc::new(RunnerEnv {
+        owner_check: owner_check.clone(),
         trainings,
         players: Arc::default(),
         tenants,
@@ -391,7 +395,7 @@ async fn run_worker(
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(v1::Welcome::default());
     let (tasks, meshes) = (env.workspace.running_tasks(), Arc::clone(&arrays.meshes));
-    let streams = TaskStreams::new(tasks, meshes, coordinators.dialer().clone());
+    let streams = TaskStreams::new(tasks, meshes, coordinators.dialer().clone(), owner_check);
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
     // as offline.
@@ -404,6 +408,7 @@ async fn run_worker(
             (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
         env.leases.resume();
         let agent = agent::Agent::new(machine_key, journal.reports()?);
+        let confirmer = Confirmer::new(&coordinators, &sealer, &clock);
         let handle = actors::Handle::start(agent, Arc::clone(&clock), |mailbox| Shell {
             runners: Runners::new(
                 Arc::clone(&env),
@@ -415,6 +420,7 @@ async fn run_worker(
             sealer: Arc::clone(&sealer),
             journal: Arc::clone(&journal),
             mailbox,
+            confirmer: Arc::clone(&confirmer),
             declared_capacity: None,
             drained: drained.clone(),
             offline_acked: offline_acked.clone(),
@@ -425,6 +431,7 @@ async fn run_worker(
             clock: Arc::clone(&clock),
             outlet: outlet.clone(),
             mailbox: handle.mailbox.clone(),
+            confirmer,
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
             live_output: env.workspace.live_output(),

@@ -152,6 +152,16 @@ impl Runners {
 }
 
 async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failure> {
+    let array = match task {
+        Task::Array(array) => Some(array),
+        Task::Rerun(rerun) => Some(&rerun.array),
+        _ => None,
+    };
+    if let Some((check, array)) = job.env.owner_check.as_ref().zip(array)
+        && !check.allows(array).await
+    {
+        return Err(Failure::CannotStart("this machine runs only programs that its owner has signed, and no coordinator has shown that signature".to_owned()));
+    }
     match task {
         Task::Drill(drill) => drill::run(job, drill).await,
         Task::RowChallenge(rows) => rows::run(job, rows).await,

@@ -5,10 +5,10 @@ use crate::artifacts::Lease;
 use crate::clock::Clock;
 use matrixai_proto::{
     envelope::{
-        ARTIFACT_PUT, COMMANDS, GRADIENTS, READ, SESSION, STREAM_OPEN, SignatureError, Signer,
-        random,
+        ARTIFACT_PUT, COMMANDS, GRADIENTS, HEARTBEAT, READ, SESSION, STREAM_OPEN, SignatureError,
+        Signer, random,
     },
-    v1::{Envelope, PutClaim, ReadClaim, SessionClaim, StreamClaim},
+    v1::{Envelope, PutClaim, ReadClaim, SessionClaim, StreamAnswer, StreamClaim},
 };
 use matrixai_protocol::{
     Hash,
@@ -62,6 +62,19 @@ impl Sealer {
             self.expires_ms(),
             claim.encode_to_vec(),
         ))
+    }
+
+    /// Signs the answer to a coordinator's challenge, which shows that this machine is online.
+    pub(crate) fn heartbeat(&self, challenge: Vec<u8>) -> Envelope {
+        self.signer.seal(self.cluster_id, HEARTBEAT, [0; 16], 0, challenge)
+    }
+
+    /// Signs the endpoint at which this machine waits for the caller with the key `caller`.
+    pub(crate) fn stream_answer(&self, answer: StreamAnswer, caller: &[u8]) -> StreamAnswer {
+        StreamAnswer {
+            signature: self.signer.sign_raw(&answer.digest(&self.cluster_id, caller)).to_vec(),
+            ..answer
+        }
     }
 
     /// Returns the estimated ledger time in ms.

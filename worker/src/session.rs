@@ -2,6 +2,11 @@
 //! coordinator whenever it ends. It relays messages between the wire and the agent and answers
 //! pings; the agent interprets the messages.
 
+mod confirming;
+mod heartbeats;
+
+pub(crate) use confirming::Confirmer;
+
 use crate::agent::Event;
 use crate::cancel::Cancel;
 use crate::clock::Clock;
@@ -14,12 +19,14 @@ use crate::run::{ContainerHost, LiveOutput};
 use crate::sealer::Sealer;
 use crate::shell::Outlet;
 use crate::streams::TaskStreams;
+use confirming::Hint;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
-        CoordinatorMessage, GetStatusRequest, Hello, Look, Pong, Seen, SessionClaim, Welcome,
-        WorkerMessage, agent_client::AgentClient, cluster_client::ClusterClient,
-        coordinator_message::Kind, worker_message::Kind as Outgoing,
+        Assignment, CoordinatorMessage, GetStatusRequest, Hello, Lineage, Look, Pong, Seen,
+        SessionClaim, StreamAnswer, StreamRefusal, Welcome, Withdraw, WorkerMessage,
+        agent_client::AgentClient, cluster_client::ClusterClient, coordinator_message::Kind,
+        worker_message::Kind as Outgoing,
     },
 };
 use matrixai_protocol::Hash;
@@ -65,6 +72,10 @@ pub(crate) enum SessionError {
     NotWelcome(&'static str),
     #[error("the coordinator closed the stream")]
     Closed,
+    #[error("the coordinator's list of voters is not proven: {0}")]
+    Unproven(String),
+    #[error("this worker's reports do not reach the ledger through the coordinator")]
+    Censored,
     #[error("the coordinator is not reading this worker's messages")]
     Stuck,
     #[error("cannot sign the session's first message: {0}")]
@@ -81,6 +92,7 @@ pub(crate) struct Session<'a> {
     pub(crate) clock: Arc<Clock>,
     pub(crate) outlet: Outlet,
     pub(crate) mailbox: Mailbox,
+    pub(crate) confirmer: Arc<Confirmer>,
     /// The assignment keys that the agent currently holds.
     pub(crate) held_keys: watch::Receiver<Vec<String>>,
     pub(crate) enrolment: &'a mut Enrolment,
@@ -100,7 +112,8 @@ pub(crate) struct Session<'a> {
 impl Session<'_> {
     /// Maintains a session, reconnecting as needed, until `stop` is set.
     pub(crate) async fn run(mut self, stop: &Cancel) {
-        stop.guard(self.reconnect_forever()).await;
+        let (confirmer, mailbox) = (Arc::clone(&self.confirmer), self.mailbox.clone());
+        stop.guard(async { tokio::join!(self.reconnect_forever(), confirmer.run(&mailbox)) }).await;
         self.outlet.set(None);
     }
 
@@ -166,7 +179,8 @@ impl Session<'_> {
         if info.cluster != *self.sealer.cluster_id() {
             return Err(SessionError::OtherCluster(hex::encode(info.cluster)));
         }
-        self.clock.observe(info.now_ms.ok_or(SessionError::Behind)?);
+        self.coordinators.follow(&info.cluster, info.lineage).map_err(SessionError::Unproven)?;
+        self.observe(info.now_ms.ok_or(SessionError::Behind)?);
         let held_keys = self.held_keys.borrow().clone();
         let claim =
             SessionClaim { version: env!("CARGO_PKG_VERSION").to_owned(), holding: held_keys };
@@ -203,19 +217,29 @@ impl Session<'_> {
         if welcome.cluster_id != self.sealer.cluster_id() || welcome.machine != machine {
             return Err(SessionError::NotWelcome("another machine's or cluster's welcome"));
         }
-        self.clock.observe(welcome.now_ms);
+        let ledger_ms = self.observe(welcome.now_ms);
         self.coordinators.prefer(coordinator);
         self.coordinators.learn(&info.coordinators);
         self.enrolment.mark_enrolled();
         self.outlet.set(Some(outgoing.clone()));
         tracing::info!(address = coordinator.address, machine = hex::encode(machine), "in session");
-        self.mailbox.send(Event::Connected { ledger_ms: welcome.now_ms }).await;
+        self.mailbox.send(Event::Connected { ledger_ms }).await;
         self.welcomed.send_replace(welcome.clone());
         Ok((
             outgoing,
             incoming,
             Duration::from_millis(welcome.silence_ms).max(HEARTBEAT_TIMEOUT_MIN),
         ))
+    }
+
+    /// Adopts a coordinator's ledger time and returns it. If it could be a lie, the heartbeats set the clock
+    /// instead, and only a worker that has no time yet takes it.
+    fn observe(&self, ledger_ms: u64) -> u64 {
+        if self.confirmer.is_needed() && self.clock.is_set() {
+            return self.clock.ledger_ms();
+        }
+        self.clock.observe(ledger_ms);
+        ledger_ms
     }
 
     async fn relay(
@@ -232,6 +256,12 @@ impl Session<'_> {
                 Ok(Ok(Some(message))) => message,
             };
             match message.kind {
+                Some(Kind::Ping(_)) if self.confirmer.is_censored() => {
+                    return SessionError::Censored;
+                }
+                Some(
+                    Kind::Assignment(Assignment { key, .. }) | Kind::Withdraw(Withdraw { key }),
+                ) if self.confirmer.is_needed() => self.confirmer.hint(Hint::Assignment(key)),
                 Some(Kind::Ping(ping)) => {
                     if ping.silence_ms > 0 {
                         heartbeat_timeout =
@@ -245,6 +275,9 @@ impl Session<'_> {
                     }
                 }
                 Some(Kind::Ack(ack)) => match ack.command_id.try_into() {
+                    Ok(id) if !ack.outcomes.is_empty() && self.confirmer.is_needed() => {
+                        self.confirmer.hint(Hint::Outcome(id))
+                    }
                     Ok(id) => {
                         let verdicts = convert::verdicts(ack.outcomes);
                         self.mailbox.send(Event::Acked { id, verdicts }).await;
@@ -252,16 +285,8 @@ impl Session<'_> {
                     Err(_) => tracing::warn!("an acknowledgement has no command id"),
                 },
                 Some(Kind::Assignment(wire)) => {
-                    let (key, ledger_ms) = (wire.key.clone(), wire.now_ms);
-                    self.clock.observe(ledger_ms);
-                    match convert::assignment(wire) {
-                        Ok(assignment) => {
-                            self.mailbox.send(Event::Assigned { assignment, ledger_ms }).await
-                        }
-                        Err(error) => {
-                            tracing::error!(key, %error, "ignoring an invalid assignment")
-                        }
-                    }
+                    self.clock.observe(wire.now_ms);
+                    deliver_assignment(wire, &self.mailbox).await;
                 }
                 Some(Kind::Look(Look { number, job, task, part })) => {
                     let (live_output, outgoing) = (self.live_output.clone(), outgoing.clone());
@@ -282,9 +307,26 @@ impl Session<'_> {
                     });
                 }
                 Some(Kind::StreamOffer(offer)) => {
-                    let (answer, outgoing) = (self.streams.clone().answer(offer), outgoing.clone());
+                    let (streams, confirmer, outgoing) =
+                        (self.streams.clone(), self.confirmer.clone(), outgoing.clone());
                     tokio::spawn(async move {
-                        let kind = Some(Outgoing::StreamAnswer(answer.await));
+                        let refusal = StreamAnswer {
+                            number: offer.number,
+                            refusal: StreamRefusal::NotRunning.into(),
+                            ..StreamAnswer::default()
+                        };
+                        let answer = match confirmer.authorised(offer).await {
+                            Some(offer) => {
+                                let caller = offer
+                                    .claim
+                                    .as_ref()
+                                    .map(|claim| claim.endpoint.clone())
+                                    .unwrap_or_default();
+                                confirmer.sealer.stream_answer(streams.answer(offer).await, &caller)
+                            }
+                            None => refusal,
+                        };
+                        let kind = Some(Outgoing::StreamAnswer(answer));
                         // The client reports a missing answer.
                         outgoing.try_send(WorkerMessage { kind }).ok();
                     });
@@ -295,6 +337,15 @@ impl Session<'_> {
                 Some(Kind::Welcome(_)) | None => tracing::debug!("ignoring an unexpected message"),
             }
         }
+    }
+}
+
+/// Passes an assignment to the agent, unless it is invalid.
+async fn deliver_assignment(wire: Assignment, mailbox: &Mailbox) {
+    let (key, ledger_ms) = (wire.key.clone(), wire.now_ms);
+    match convert::assignment(wire) {
+        Ok(assignment) => mailbox.send(Event::Assigned { assignment, ledger_ms }).await,
+        Err(error) => tracing::error!(key, %error, "ignoring an invalid assignment"),
     }
 }
 
@@ -336,6 +387,8 @@ pub(crate) struct CoordinatorStatus {
     pub(crate) now_ms: Option<u64>,
     /// The addresses of all coordinators.
     pub(crate) coordinators: Vec<String>,
+    /// The proof of who the voters are.
+    lineage: Option<Lineage>,
     /// The address of the coordinator's web interface.
     web: String,
     /// The URL that replaces `web` for users, or an empty string.
@@ -367,6 +420,7 @@ pub(crate) async fn cluster_of(
         cluster,
         now_ms: (!status.behind).then_some(status.now_ms),
         coordinators,
+        lineage: status.lineage,
         web,
         public_url: status.public_url,
     })

@@ -11,6 +11,7 @@ use crate::journal::Journal;
 use crate::mailbox::Mailbox;
 use crate::run::{Runners, immediate_report};
 use crate::sealer::Sealer;
+use crate::session::Confirmer;
 use matrixai_proto::v1::{
     DeclareRoom, Progress, WorkerMessage, command::Kind as Command, worker_message::Kind,
 };
@@ -57,6 +58,7 @@ impl Outlet {
 pub(crate) struct Shell {
     pub(crate) runners: Runners,
     pub(crate) outlet: Outlet,
+    pub(crate) confirmer: Arc<Confirmer>,
     pub(crate) sealer: Arc<Sealer>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) mailbox: Mailbox,
@@ -83,6 +85,7 @@ impl Shell {
             }
             Action::Recall(assignment) => self.recall(assignment),
             Action::Send { id, report: Report { payload, .. } } => {
+                self.confirmer.sent(id, &payload);
                 self.outlet.send(Kind::Envelope(self.sealer.commands(id, payload)));
             }
             Action::Forget { key, .. } if key.starts_with(OFFLINE_KEY_PREFIX) => {

@@ -8,6 +8,7 @@
 
 use crate::{
     mesh::{LinkInbox, Meshes, relay_route},
+    owner::OwnerCheck,
     run::{RunningTasks, TaskAccess, TaskKey},
 };
 use matrixai_proto::v1::{StreamAnswer, StreamClaim, StreamOffer, StreamRefusal};
@@ -44,6 +45,7 @@ pub(crate) struct TaskStreams {
     tasks: RunningTasks,
     meshes: Arc<Meshes>,
     dialer: Dialer,
+    owner_check: Option<Arc<OwnerCheck>>,
     /// The channel through which each open stream gets its next link.
     open: Mutex<BTreeMap<StreamKey, mpsc::Sender<Link>>>,
     waiting_endpoints: Arc<Semaphore>,
@@ -57,9 +59,21 @@ enum LinkTarget {
 }
 
 impl TaskStreams {
-    pub(crate) fn new(tasks: RunningTasks, meshes: Arc<Meshes>, dialer: Dialer) -> Arc<Self> {
+    pub(crate) fn new(
+        tasks: RunningTasks,
+        meshes: Arc<Meshes>,
+        dialer: Dialer,
+        owner_check: Option<Arc<OwnerCheck>>,
+    ) -> Arc<Self> {
         let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
-        Arc::new(Self { tasks, meshes, dialer, open: Mutex::default(), waiting_endpoints })
+        Arc::new(Self {
+            tasks,
+            meshes,
+            dialer,
+            owner_check,
+            open: Mutex::default(),
+            waiting_endpoints,
+        })
     }
 
     /// Answers an offer. If the answer is not a refusal, an endpoint waits for the client in the
@@ -74,7 +88,8 @@ impl TaskStreams {
     }
 
     async fn listen(self: Arc<Self>, offer: StreamOffer) -> Result<StreamAnswer, StreamRefusal> {
-        let (claim, relay) = offer.claim.zip(offer.relay).ok_or(StreamRefusal::Failed)?;
+        let (claim, relay) =
+            offer.claim.clone().zip(offer.relay.clone()).ok_or(StreamRefusal::Failed)?;
         let StreamClaim { job, task, endpoint: client, stream, resumes, .. } = claim;
         let key: StreamKey = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
         let target = match offer.gang {
@@ -84,6 +99,14 @@ impl TaskStreams {
             }
             None => self.target(&key, resumes)?,
         };
+        // A task that takes its streams itself serves a model, which renters may use too.
+        let is_shell = offer.gang.is_none()
+            && self.tasks.find(&key.0).is_none_or(|task| task.own_streams().is_none());
+        if let Some(check) = self.owner_check.as_ref().filter(|_| is_shell)
+            && !check.admits(&offer).await
+        {
+            return Err(StreamRefusal::Failed);
+        }
         let waiting = Arc::clone(&self.waiting_endpoints).try_acquire_owned();
         let waiting = waiting.map_err(|_| StreamRefusal::TooMany)?;
         let route = relay_route(relay);

@@ -8,7 +8,10 @@ use crate::{
 use matrixai_proto::{
     envelope::{SignatureError, random},
     forwarding,
-    v1::{Batch, Command, command::Kind, ledger_client::LedgerClient},
+    v1::{
+        Batch, Command, Envelope, OutcomeQuery, SubmitReply, command::Kind,
+        ledger_client::LedgerClient, query,
+    },
 };
 use prost::Message as _;
 use std::time::Duration;
@@ -52,8 +55,15 @@ pub(crate) async fn submit(
             let call = client.submit(forwarding::submit_request(envelope.clone()));
             match timeout(CALL_TIMEOUT, call).await {
                 Ok(Ok(reply)) => {
-                    let refused =
-                        reply.into_inner().outcomes.into_iter().find(|outcome| outcome.code != 0);
+                    let Some(reply) =
+                        confirm(coordinators, sealer, &envelope, reply.into_inner()).await
+                    else {
+                        last = Status::unavailable(
+                            "the other coordinators do not confirm the outcome",
+                        );
+                        continue;
+                    };
+                    let refused = reply.outcomes.into_iter().find(|outcome| outcome.code != 0);
                     let refusal = |outcome: matrixai_proto::v1::Outcome| SubmitError::Refused {
                         name: outcome.name,
                         detail: outcome.detail,
@@ -69,4 +79,25 @@ pub(crate) async fn submit(
         tokio::time::sleep(backoff.next()).await;
     }
     Err(SubmitError::Unanswered(last))
+}
+
+/// Returns the outcome that f + 1 voters have recorded, if a coordinator's reply could be a lie.
+async fn confirm(
+    coordinators: &Coordinators,
+    sealer: &Sealer,
+    envelope: &Envelope,
+    claimed: SubmitReply,
+) -> Option<SubmitReply> {
+    if coordinators.distrusted().is_none() {
+        return Some(claimed);
+    }
+    let (key, command_id) = (envelope.key.clone(), envelope.command_id.clone());
+    let payload_sha256 = matrixai_protocol::sha256(&[&envelope.payload]).to_vec();
+    let query = query::Kind::Outcome(OutcomeQuery { key, command_id, payload_sha256 });
+    Some(
+        coordinators
+            .confirmed::<SubmitReply>(sealer.cluster_id(), query)
+            .await?
+            .explained_by(&claimed),
+    )
 }

@@ -62,6 +62,9 @@ const EXPORT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Parser)]
 struct Args {
+    /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.
+    #[arg(long, default_value_t = 0)]
+    tolerate: u32,
     /// Number of times to kill the leader. Every fifth kill is followed by a pause, every fifth by
     /// a network partition, and every tenth by a kill of all three coordinators. A disk is filled
     /// halfway through.
@@ -97,9 +100,12 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     let temporary = tempfile::tempdir().map_err(with_context("create a temporary directory"))?;
     let home = args.home.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mount = |number: usize| Disk::mount(&home.join(format!("coordinator-{number}")));
-    let disks: Result<Vec<Disk>> = (1..=3).map(mount).collect();
-    let mut cluster =
-        LocalCluster::start(args.upgrade_from.as_ref().unwrap_or(&program), 3, Some(home))?;
+    let disks: Result<Vec<Disk>> = (1..=cluster::size(args.tolerate)).map(mount).collect();
+    let mut cluster = LocalCluster::start(
+        args.upgrade_from.as_ref().unwrap_or(&program),
+        cluster::size(args.tolerate),
+        Some(home),
+    )?;
     let targets = cluster.coordinators.iter().map(|one| one.ready.grpc.clone()).collect();
     let proxies = Proxies::start(targets).await?;
     for (coordinator, address) in cluster.coordinators.iter_mut().zip(&proxies.addresses) {

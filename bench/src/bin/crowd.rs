@@ -46,7 +46,7 @@ fn main() -> ExitCode {
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
     let mut testbed =
-        Testbed::open(&program, None, args.machines.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+        Testbed::open(&program, 0, None, args.machines.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
     testbed.open_market(MACHINES_PER_ACCOUNT).await?;
     CliDriver::at(&testbed.cluster, &program).run(OWNER, &["account", "new"], &[])?;
     let customer = Customer::at(&testbed.cluster, OWNER).await?;

@@ -34,6 +34,9 @@ const TXNS_PER_S: f64 = 4_000.0;
 
 #[derive(Debug, Parser)]
 struct Args {
+    /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.
+    #[arg(long, default_value_t = 0)]
+    tolerate: u32,
     /// Number of measurement rounds. Each result is the median over the rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -172,7 +175,8 @@ async fn peer_run(
 }
 
 async fn our_round(args: &Args, program: &std::path::Path, rounds: &mut Rounds) -> Result<bool> {
-    let mut testbed = Testbed::open(program, None, args.accounts, args.connections).await?;
+    let mut testbed =
+        Testbed::open(program, args.tolerate, None, args.accounts, args.connections).await?;
     let unary = testbed.measure(&shape(args, None)).await?;
     rounds.unary.push(unary.stats.per_s());
     rounds.unary_us.push(unary.members_us);
@@ -186,7 +190,8 @@ async fn our_round(args: &Args, program: &std::path::Path, rounds: &mut Rounds) 
 async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bool)> {
     let (mut rows, mut good) = (Vec::new(), true);
     for batch in SPLIT {
-        let mut testbed = Testbed::open(program, None, args.accounts, args.connections).await?;
+        let mut testbed =
+            Testbed::open(program, args.tolerate, None, args.accounts, args.connections).await?;
         let in_flight = match batch {
             1 => args.clients,
             // Each envelope has two megabytes, so more of them in flight would overflow the

@@ -33,6 +33,9 @@ const OWNER: &str = "owner.key";
 
 #[derive(Debug, Parser)]
 struct Args {
+    /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.
+    #[arg(long, default_value_t = 0)]
+    tolerate: u32,
     /// Number of jobs per measurement round.
     #[arg(long, default_value_t = 20_000)]
     jobs: usize,
@@ -59,7 +62,7 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut cluster = LocalCluster::start(&program, 3, None)?;
+    let mut cluster = LocalCluster::start(&program, cluster::size(args.tolerate), None)?;
     cluster.bootstrap().await?;
     let cli = CliDriver::at(&cluster, &program);
     cli.run(OWNER, &["account", "new"], &[])?;

@@ -28,6 +28,9 @@ const ORDERS_PER_ENVELOPE: u32 = 256;
 
 #[derive(Debug, Parser)]
 struct Args {
+    /// Number of dishonest coordinators that the cluster tolerates. F > 0 starts 3F + 1 of them.
+    #[arg(long, default_value_t = 0)]
+    tolerate: u32,
     /// Number of unary calls in flight, or of signed envelopes in flight when streaming.
     #[arg(long, default_value_t = 1_000)]
     clients: usize,
@@ -91,8 +94,14 @@ fn main() -> ExitCode {
 
 async fn load(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut testbed =
-        Testbed::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
+    let mut testbed = Testbed::open(
+        &program,
+        args.tolerate,
+        args.home.clone(),
+        args.accounts(),
+        args.connections,
+    )
+    .await?;
     if args.orders {
         testbed.open_market(args.machines.div_ceil(args.accounts())).await?;
     }

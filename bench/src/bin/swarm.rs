@@ -50,7 +50,7 @@ fn main() -> ExitCode {
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
     let testbed =
-        Testbed::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+        Testbed::open(&program, 0, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
     let started = Instant::now();
     let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();

@@ -9,11 +9,13 @@ mod account;
 pub mod acknowledgements;
 mod builder;
 mod claims;
+mod endorsed;
 mod lists;
 mod order;
 mod reads;
 pub mod rpc;
 mod trace;
+mod trust;
 
 pub use builder::ClientBuilder;
 
@@ -39,6 +41,7 @@ use std::{
 };
 use tonic::{Status, metadata::AsciiMetadataValue, transport::Channel};
 use trace::SubmissionSpan;
+use trust::TrustStore;
 
 /// How long an operation retries before it gives up.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,6 +64,7 @@ pub struct Client {
     order: Arc<CoordinatorOrder>,
     outage: Arc<Outage>,
     cluster_id: [u8; 32],
+    trust: Arc<TrustStore>,
     /// Whether any coordinator has answered yet. If so, refused connections are assumed to be
     /// temporary.
     has_connected: bool,
@@ -79,15 +83,17 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client without contacting the cluster. `remembered` is the file that records which
-    /// coordinator answered last.
+    /// Creates a client without contacting the cluster. `cache` is the directory that records which
+    /// coordinator answered last, and who the voters are.
     fn unconnected(
         addresses: &[String],
         dialer: Dialer,
-        remembered: Option<PathBuf>,
+        cache: Option<PathBuf>,
         observer: Arc<dyn Observer>,
     ) -> Result<Self> {
-        let order = Arc::new(CoordinatorOrder::new(addresses, remembered));
+        let cached = |name: &str| cache.as_ref().map(|directory| directory.join(name));
+        let order = Arc::new(CoordinatorOrder::new(addresses, cached("coordinators")));
+        let trust = Arc::new(TrustStore::new(addresses, cached("voters")));
         let consistency = AsciiMetadataValue::from_static("linearizable");
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
@@ -98,6 +104,7 @@ impl Client {
             order,
             outage: Arc::default(),
             cluster_id,
+            trust,
             has_connected: false,
             consistency,
             dialer,
@@ -114,9 +121,8 @@ impl Client {
     }
 
     async fn connected(mut self) -> Result<Self> {
-        let status = self.status().await?;
+        let status = self.status_of_known_cluster().await?;
         (self.has_connected, self.supports_private_jobs) = (true, status.keeps_private);
-        self.time.set((!status.behind).then_some(status.now_ms));
         self.cluster_id = status.cluster_id.try_into().map_err(|_| {
             Error::new(
                 ErrorKind::Unreachable,
@@ -125,7 +131,35 @@ impl Client {
             .with_hint(": run `matrixai cluster init` (--test gives it a faucet)")
             .named("no_cluster")
         })?;
+        self.trust.follow(&self.cluster_id, status.lineage)?;
+        self.time.set((!status.behind && self.tolerates() == 0).then_some(status.now_ms));
         Ok(self)
+    }
+
+    /// Returns the status of a coordinator of the cluster that these addresses belonged to before.
+    async fn status_of_known_cluster(&self) -> Result<v1::GetStatusReply> {
+        let status = self.status().await?;
+        let Some((known, file)) = self.trust.pinned().filter(|(id, _)| status.cluster_id != id)
+        else {
+            return Ok(status);
+        };
+        let other = self.read_once(async |channel| {
+            let reply = v1::cluster_client::ClusterClient::new(channel)
+                .get_status(v1::GetStatusRequest {})
+                .await
+                .ok();
+            reply
+                .filter(|reply| reply.get_ref().cluster_id == known)
+                .ok_or_else(|| Status::unavailable(""))
+        });
+        other.await?.ok_or_else(|| {
+            let (known, found) = (hex::encode(known), hex::encode(&status.cluster_id));
+            Error::refused(format!(
+                "these addresses belonged to cluster {known}, and now answer for {found}"
+            ))
+            .with_hint(format!(": if its operators have replaced it, delete {}", file.display()))
+            .named("other_cluster")
+        })
     }
 
     /// Sets the consistency level of reads: `linearizable` (the default), `bounded:MS` or `stale`.
@@ -204,7 +238,7 @@ impl Client {
     pub async fn ledger_ms(&self) -> Result<u64> {
         let started = Instant::now();
         let status = self.read(|channel| async move {
-            let reply = v1::cluster_client::ClusterClient::new(channel)
+            let reply = v1::cluster_client::ClusterClient::new(channel.clone())
                 .get_status(v1::GetStatusRequest {})
                 .await?;
             if reply.get_ref().behind && started.elapsed() < WAIT_NOTICE_AFTER {
@@ -212,6 +246,7 @@ impl Client {
                     "the coordinator is still catching up with the log or does not know the leader",
                 ));
             }
+            self.check_time(channel, reply.get_ref().now_ms).await?;
             Ok(reply)
         });
         let status = status.await?;
@@ -256,9 +291,10 @@ impl Client {
             let envelope = self.seal(signer, envelope::COMMANDS, payload.clone()).await?;
             let outcomes = self.submit_envelope(envelope).await?.outcomes;
             // The envelope expired because its time came from a lagging coordinator. It can never
-            // execute, so signing it again is safe.
-            let late =
-                !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
+            // execute, so signing it again is safe, unless the refusal could be a lie.
+            let late = self.tolerates() == 0
+                && !outcomes.is_empty()
+                && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
             if !late || first_expiry.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT {
                 submitting.end(&outcomes);
                 return Ok(outcomes);
@@ -289,6 +325,11 @@ impl Client {
     /// Returns [`ErrorKind::Unknown`] if the envelope may have been accepted but no outcome was
     /// received.
     pub async fn submit_envelope(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply> {
+        if self.tolerates() > 0 {
+            let reply = self.submit_confirmed(&envelope).await?;
+            self.save_acknowledgement(&envelope, &reply).await;
+            return Ok(reply);
+        }
         let started = Instant::now();
         let mut rotation = self.order.positions().into_iter().cycle();
         let mut leader: Option<Channel> = None;

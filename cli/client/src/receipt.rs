@@ -1,12 +1,15 @@
 //! The receipt of a training job: what was computed, by which machines and at what cost.
 //!
 //! A receipt is a JSON object, because it is saved to files that other programs read. With the
-//! proof that [`add_block`] adds, [`verify_block`] can check it without a cluster.
+//! proof that [`add_block`] adds, [`verify_block`] can check it without a cluster. [`add_signatures`] and
+//! [`verify_signatures`] do the same for a job of any kind, without waiting for a block.
 
 mod block;
+mod signatures;
 
 pub use block::{COVERED_FIELDS, add_block, verify_block};
 pub use matrixai_state::blocks::light::ProvenReceipt;
+pub use signatures::{SignedReceipt, add_signatures, verify_signatures};
 
 use matrixai_proto::v1;
 use matrixai_views as views;

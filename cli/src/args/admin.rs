@@ -59,6 +59,15 @@ pub(crate) enum AdminCommand {
         /// Stake in MAI; 0 requires none.
         amount: String,
     },
+    /// Raise the number of dishonest coordinators against which the ledger stays correct.
+    ///
+    /// F needs 3F + 1 voters and a threshold of at least two administrators. It cannot be lowered
+    /// again.
+    Tolerate {
+        /// Number of dishonest coordinators.
+        #[arg(value_name = "F")]
+        tolerates: u32,
+    },
     /// Set how long a party to a dispute may be offline without any loss.
     Outage {
         /// Duration, such as 30m or 2h, of at most 7 days. A new cluster allows one hour.

@@ -46,8 +46,8 @@ pub(crate) enum BlockCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// File to verify: a receipt written by `up` or `block receipt`, or a proof written by
-    /// `auditor`.
+    /// File to verify: a receipt written by `job result --output json`, `block receipt` or `up`, or
+    /// a proof written by `auditor` or `cluster evidence`.
     pub(crate) file: PathBuf,
     /// Require the file to come from the cluster with this id (64 hex digits). Anyone can create a
     /// cluster, so without this option you should compare the printed id yourself.

@@ -2,7 +2,7 @@
 
 use super::power::PowerPolicyArgs;
 use clap::{Args, Subcommand};
-use matrixai_client::duration::{milliseconds, seconds, some_seconds};
+use matrixai_client::duration::{milliseconds, seconds, short_seconds, some_seconds};
 use std::path::PathBuf;
 
 /// The help headings of `cluster init`.
@@ -67,6 +67,20 @@ pub(crate) enum ClusterCommand {
         /// Node number of the new leader, as shown by `cluster status`.
         node: u64,
     },
+    /// Save the proof that a coordinator has signed two different entries for one position of the log.
+    ///
+    /// Anyone can check the file with `matrixai verify`, and `cluster recover` accepts it.
+    Evidence {
+        /// File to write the proof to.
+        #[arg(long, default_value = "evidence.json")]
+        out: PathBuf,
+    },
+    /// Continue the cluster without a coordinator that has been proven dishonest.
+    ///
+    /// Every other operator stops its coordinator and runs this command twice. The first run writes
+    /// a report, and the coordinator cannot start again until the second run has been given the
+    /// reports of all of them. No certified command is lost. Without evidence, nothing is changed.
+    Recover(RecoverArgs),
     /// Stream the cluster's events as they happen.
     Watch {
         /// Log index to start from; 0 shows only new events.
@@ -110,6 +124,22 @@ pub(crate) enum SnapshotCommand {
         #[arg(long)]
         lose_later_entries: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RecoverArgs {
+    /// Data directory of your stopped coordinator.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: PathBuf,
+    /// File written by `cluster evidence`. By default, the evidence in the data directory is used.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) evidence: Option<PathBuf>,
+    /// File to write the report to [default: node-N.report].
+    #[arg(long, value_name = "FILE", conflicts_with = "reports")]
+    pub(crate) out: Option<PathBuf>,
+    /// Report of a remaining voter; repeat it for each of them, including your own.
+    #[arg(long = "report", value_name = "FILE")]
+    pub(crate) reports: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -160,6 +190,15 @@ pub(crate) struct InitArgs {
     /// Number of administrators who must approve a change.
     #[arg(long, default_value_t = 1, help_heading = NETWORK)]
     pub(crate) admin_threshold: u32,
+    /// Number of dishonest coordinators against which the ledger stays correct. F needs 3F + 1
+    /// coordinators and an --admin-threshold of at least 2. A dishonest one can still halt the
+    /// cluster.
+    #[arg(long, value_name = "F", default_value_t = 0, help_heading = NETWORK)]
+    pub(crate) tolerate: u32,
+    /// Public notice before a new coordinator votes while the cluster tolerates a dishonest one, at
+    /// most 30d [default: 1d].
+    #[arg(long = "voter-notice", value_name = "TIME", value_parser = short_seconds, help_heading = NETWORK)]
+    pub(crate) voter_notice_s: Option<u32>,
     /// Minimum balance that every account must keep, in MAI.
     #[arg(long, default_value = "0", help_heading = PAYMENTS)]
     pub(crate) minimum_balance: String,

@@ -209,16 +209,18 @@ describe! {
             => OFFLINE,
         "cluster snapshot restore": S::Cluster(Cluster::Snapshot(Snapshot::Restore { .. }))
             => OFFLINE,
+        "cluster recover": S::Cluster(Cluster::Recover(_)) => OFFLINE,
         "cluster": S::Cluster(
             Cluster::Status | Cluster::Economy { .. } | Cluster::Snapshot(Snapshot::Save { .. })
             | Cluster::Add { .. } | Cluster::Promote { .. } | Cluster::Remove { .. }
             | Cluster::Move { .. } | Cluster::TransferLeader { .. } | Cluster::Watch { .. }
+            | Cluster::Evidence { .. }
         ) => CONNECTS,
         "admin": S::Admin(
             Admin::List | Admin::Approve { .. } | Admin::Withdraw { .. } | Admin::Fee { .. }
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
-            | Admin::Stake { .. }
+            | Admin::Stake { .. } | Admin::Tolerate { .. }
             | Admin::Outage { .. } | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. }
         ) => CONNECTS,

@@ -125,6 +125,9 @@ pub(crate) enum JobCommand {
         jobs: Vec<String>,
     },
     /// Print a job's receipt and, with --model, download the trained model.
+    ///
+    /// With --output json, the receipt of a closed job is signed by the coordinators, and
+    /// `matrixai verify` checks it offline.
     Result {
         job: String,
         /// Write the model to this path as safetensors. For a language model, the command waits for
@@ -139,7 +142,7 @@ pub(crate) enum JobCommand {
     /// outputs are compared.
     ///
     /// To check a saved model, batch or WASI receipt offline, use `matrixai proof verify`. To check
-    /// that a signed block contains a training job's receipt, use `matrixai verify`.
+    /// the coordinators' signatures on a receipt, use `matrixai verify`.
     Verify {
         job: String,
         /// Number of tasks to rerun, for an array job.

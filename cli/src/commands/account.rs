@@ -84,7 +84,7 @@ async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
 
 async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
     let (client, account) = selection::select_account(context, account).await?;
-    let account = keys::fetch_account(&client, account).await?;
+    let account = client.account(&account).await?;
     output::show(context.format, &views::account(&account), || {
         let or = |bytes: &[u8], none: &str| {
             if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) }

@@ -88,6 +88,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             let amount = parse_mai(&amount)?.to_string();
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
         }
+        AdminCommand::Tolerate { tolerates } => {
+            propose(context, admin_action::Kind::RaiseTolerance(v1::RaiseTolerance { tolerates }))
+                .await
+        }
         AdminCommand::Outage { outage_s } => {
             propose(
                 context,
@@ -168,7 +172,7 @@ pub(crate) async fn propose(context: &CliContext, action: admin_action::Kind) ->
 }
 
 /// Submits an administrative action as a proposal, and returns the proposal's id.
-pub(super) async fn submit_proposal(
+pub(crate) async fn submit_proposal(
     client: &Client,
     signer: &Signer,
     action: admin_action::Kind,
@@ -379,6 +383,9 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         }
         Some(Action::SetDisputeOutage(c)) => {
             format!("a party to a dispute may be offline for {}", format_exact(c.outage_s.into()))
+        }
+        Some(Action::RaiseTolerance(c)) => {
+            format!("tolerate {}", count(c.tolerates.into(), "dishonest coordinator"))
         }
         Some(Action::SetStake(c)) => {
             format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))

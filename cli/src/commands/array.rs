@@ -258,8 +258,8 @@ pub(crate) async fn append(context: &CliContext, args: &AppendArgs) -> Result<()
 
 /// Prints an array job and its machines. Fails with exit status 1 if the job failed or was
 /// cancelled.
-pub(crate) fn show(context: &CliContext, job: &v1::Job) -> Result<()> {
-    context.print_result(views::array(job), check_succeeded(job), || status_text(job))
+pub(crate) fn show(context: &CliContext, job: &v1::Job, value: serde_json::Value) -> Result<()> {
+    context.print_result(value, check_succeeded(job), || status_text(job))
 }
 
 /// Returns an error if a job that requires a check has ended without one. For any other verified

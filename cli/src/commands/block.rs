@@ -32,6 +32,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: BlockCommand) -> Resul
             let (id, client) =
                 (context.resolve_id(IdKind::Job, &job).await?, context.client().await?);
             let mut value = result::receipt(&client.job(&id).await?);
+            receipt::add_signatures(&client, &id, &mut value).await;
             let line = receipt::add_block(&client, &id, &mut value, Duration::ZERO).await?;
             artifact::write(&out, matrixai_views::sorted(value.clone()).to_string().as_bytes())?;
             output::show(context.format, &value, || format!("{line}Receipt   {}", out.display()));

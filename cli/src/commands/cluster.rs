@@ -1,6 +1,6 @@
 //! The `cluster` subcommands: bootstrap, status, membership changes and the event feed.
 
-use super::{CliContext, admin, bootstrap, join_tokens};
+use super::{CliContext, admin, bootstrap, join_tokens, recovery};
 use crate::{
     args::{ClusterCommand, InitArgs},
     output,
@@ -10,7 +10,7 @@ use matrixai_client::{
     format::{count, short_id},
     rpc::{channel, refused},
 };
-use matrixai_coordinator::clock::SKEW_MS_MAX;
+use matrixai_coordinator::{certification::verify_equivocation, clock::SKEW_MS_MAX};
 use matrixai_proto::{
     envelope,
     v1::{self, admin_action::Kind as Action},
@@ -55,6 +55,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Res
                 .await
         }
         ClusterCommand::TransferLeader { node } => transfer_leader(context, node).await,
+        ClusterCommand::Evidence { out } => recovery::save_evidence(context, &out).await,
+        ClusterCommand::Recover(args) => recovery::recover(context, &args),
         ClusterCommand::Watch { from } => watch(context, from).await,
     }
 }
@@ -154,6 +156,8 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
         power: Some(super::power::policy(&args.power)),
         on_disagreement: args.on_disagreement.clone(),
         measures: !args.no_measuring,
+        tolerates: args.tolerate,
+        voter_notice_s: args.voter_notice_s,
         stake: matrixai_client::money::parse_mai(&args.stake)?.to_string(),
     })
 }
@@ -218,7 +222,8 @@ async fn status(context: &CliContext) -> Result<()> {
     let nodes: Vec<_> = status.nodes.iter().map(|node| {
         json!({ "node": node.id, "grpc": node.grpc, "web": node.web, "heard_ms": node.heard_ms, "leader": node.id == status.leader,
             "standing": node.standing, "rules_version": node.rules_version, "matched": node.matched, "lag": node.lag,
-            "answers": is_responsive(&status, node) })
+            "answers": is_responsive(&status, node), "promotion_ms": (node.promotion_ms > 0).then_some(node.promotion_ms),
+            "equivocated": has_equivocated(&status, node) })
     }).collect();
     let roots: Vec<_> = status.roots.iter().map(|root| {
         json!({ "node": root.node, "epoch": root.epoch, "index": root.index, "root": hex::encode(&root.root) })
@@ -226,7 +231,7 @@ async fn status(context: &CliContext) -> Result<()> {
     let value = json!({
         "cluster_id": hex::encode(&status.cluster_id), "node": status.node, "role": status.role, "leader": status.leader,
         "term": status.term, "committed": status.committed, "applied": status.applied, "now_ms": status.now_ms, "behind": status.behind,
-        "clock_ms": status.clock_ms,
+        "clock_ms": status.clock_ms, "tolerates": status.tolerates,
         "version": status.version, "rules_version": status.rules_version, "rules_supported": status.rules_supported,
         "nodes": nodes, "roots": roots, "log_first": status.log_first,
         "snapshot": status.snapshot, "notice": status.notice,
@@ -276,6 +281,7 @@ async fn status(context: &CliContext) -> Result<()> {
         if !status.notice.is_empty() {
             text.push_str(&format!("NOTE: {}\n\n", status.notice));
         }
+        text.push_str(&tolerance_text(&status));
         match &status.disk_full {
             None => {}
             Some(full) if full.needed_bytes == 0 => text.push_str(&format!(
@@ -312,6 +318,36 @@ async fn status(context: &CliContext) -> Result<()> {
     Ok(())
 }
 
+/// Whether the queried coordinator holds a valid proof that a member has signed two entries for one position.
+fn has_equivocated(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
+    status
+        .equivocations
+        .iter()
+        .any(|proof| proof.key == node.key && verify_equivocation(proof).is_ok())
+}
+
+/// Describes how many dishonest coordinators are tolerated, which are convicted, and which are about to vote.
+fn tolerance_text(status: &v1::GetStatusReply) -> String {
+    let mut text = format!(
+        "The ledger tolerates {}.\n",
+        count(status.tolerates.into(), "dishonest coordinator")
+    );
+    for node in &status.nodes {
+        if has_equivocated(status, node) {
+            text.push_str(&format!(
+                "NODE {} HAS LIED: `matrixai cluster evidence` saves the proof.\n",
+                node.id
+            ));
+        }
+        if node.promotion_ms > 0 {
+            let left =
+                duration::format_approx(node.promotion_ms.saturating_sub(status.now_ms) / 1_000);
+            text.push_str(&format!("Node {} becomes a voter in {left}.\n", node.id));
+        }
+    }
+    text + "\n"
+}
+
 /// Whether the queried coordinator has heard from a member recently.
 fn is_responsive(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
     node.id == status.node || node.heard_ms < DOWN_AFTER_MS
@@ -326,7 +362,7 @@ fn health(status: &v1::GetStatusReply) -> String {
         .filter(|node| matches!(node.standing.as_str(), "voter" | "leaving"))
         .collect();
     let responsive = voters.iter().filter(|node| is_responsive(status, node)).count();
-    let needed = voters.len() / 2 + 1;
+    let needed = matrixai_protocol::quorum::certifying(voters.len(), status.tolerates);
     let tolerance = match responsive.checked_sub(needed) {
         None => format!("no command can be committed until {needed} answer"),
         Some(0) => "another failure would stop the cluster".to_owned(),

@@ -281,8 +281,15 @@ fn is_language(job: &v1::Job) -> bool {
 
 /// Prints a job's receipt. Fails with exit status 1 if the job closed without settling.
 async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> Result<()> {
+    let sign = async |value: &mut Value| {
+        if !JobState::of(job).is_open() && context.format == output::Format::Json {
+            super::block::receipt::add_signatures(client, &job.id, value).await;
+        }
+    };
     if job.array.is_some() {
-        return array::show(context, job);
+        let mut value = views::array(job);
+        sign(&mut value).await;
+        return array::show(context, job, value);
     }
     let is_ok = JobState::of(job).is_open() || JobState::of(job) == JobState::Settled;
     let verdict = if is_ok {
@@ -294,7 +301,9 @@ async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> 
     if let Some(evaluation) = &evaluation {
         value[Evaluation::RECEIPT_FIELD] = evaluation.to_json();
     }
+    sign(&mut value).await;
     let extras = ReceiptExtras {
+        tolerates: client.tolerates(),
         evaluation: evaluation.as_ref(),
         upheld_challenge: client.upheld_challenge(&job.id).await,
         ..ReceiptExtras::default()

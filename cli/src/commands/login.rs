@@ -13,7 +13,7 @@ use crate::{
 use address::GRPC_ADDRESS_HINT;
 pub(crate) use address::LoginAddress;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use matrixai_client::{Client, Error, ErrorKind, Result, Signer, ask, rpc, text};
+use matrixai_client::{Client, Error, ErrorKind, Result, Signer, rpc, text};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
 use matrixai_transport::{
@@ -172,9 +172,7 @@ fn copy_key(store: &ContextStore, name: &str, file: &Path) -> Result<()> {
 /// Opens the key's account unless it has one. Returns the account's id and whether it is open.
 async fn open_account(client: &Client, signer: &Signer) -> Result<(Vec<u8>, bool)> {
     let id = client.own_account(signer).await?;
-    let request = v1::GetAccountRequest { account: id.clone() };
-    let account = ask!(client, accounts_client::AccountsClient.get_account, request.clone());
-    if account.is_ok_and(|account| account.key == signer.public_key()) {
+    if client.account(&id).await.is_ok_and(|account| account.key == signer.public_key()) {
         return Ok((id, true));
     }
     match client.submit_one(signer, Kind::CreateAccount(v1::CreateAccount::default())).await {

@@ -213,9 +213,7 @@ fn optional_mai(text: Option<String>) -> Result<String> {
 /// Fetches the signing account's open and rented offers, or with `all` also the ended ones.
 async fn own_offers(context: &CliContext, all: bool) -> Result<Vec<v1::Offer>> {
     let client = context.client().await?;
-    let request =
-        v1::ListOffersRequest { all: true, owner: client.own_account(&context.signer()?).await? };
-    let mut offers = ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers;
+    let mut offers = client.offers_of(client.own_account(&context.signer()?).await?, true).await?;
     offers.retain(|offer| all || matches!(offer.status.as_str(), "open" | "rented"));
     Ok(offers)
 }

@@ -59,9 +59,7 @@ pub(crate) async fn run(context: &CliContext) -> Result<()> {
 
 /// Returns the account of the key file; `None` if it has not been opened.
 async fn account(context: &CliContext, client: &Client) -> Option<v1::Account> {
-    let request =
-        v1::GetAccountRequest { account: client.own_account(&context.signer().ok()?).await.ok()? };
-    ask!(client, accounts_client::AccountsClient.get_account, request.clone()).ok()
+    client.account(&client.own_account(&context.signer().ok()?).await.ok()?).await.ok()
 }
 
 async fn situation(client: &Client, account: &v1::Account) -> Result<Situation> {

@@ -1,6 +1,6 @@
 //! `verify`: checks a receipt or an auditor's proof using only the file itself.
 
-use super::{CliContext, block::receipt};
+use super::{CliContext, block::receipt, recovery};
 use crate::{args::VerifyArgs, output};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_client::{Error, Result, proof};
@@ -14,6 +14,7 @@ pub(crate) fn run(context: &CliContext, args: &VerifyArgs) -> Result<()> {
         Some(proof) => verify_contradiction(proof).map_err(|reason| {
             Error::refused(format!("no misbehaviour is proven: {reason}")).named("unproven")
         })?,
+        None if file.get(recovery::EVIDENCE_FIELD).is_some() => recovery::verify(&file)?,
         None => receipt::verify(&file)?,
     };
     let cluster = hex::encode(cluster_id);

@@ -1,20 +1,21 @@
-//! Starts the three coordinators of `up` and bootstraps their cluster, or reuses it on a later run.
+//! Starts the coordinators of `up` and bootstraps their cluster, or reuses it on a later run.
 
-use super::children::{Children, ReadyLine};
+use super::{
+    children::{Children, ReadyLine},
+    participants::administrators,
+};
 use crate::{
     args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
     commands::{self, cluster},
-    keys,
 };
 use matrixai_client::{
-    Result,
+    Error, Result,
     rpc::{channel, refused},
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use matrixai_transport::Dialer;
 use std::path::Path;
 
-const COORDINATORS: usize = 3;
 const FEE_BP: u32 = 100;
 /// The beacon interval. Each random selection waits two beacon rounds and a receipt waits about ten
 /// for its block, so a short interval speeds up the first run.
@@ -47,10 +48,29 @@ impl Quorum {
     }
 }
 
+/// Returns the number of coordinators of a local cluster that tolerates this many dishonest ones.
+pub(super) fn coordinators(tolerates: u32) -> usize {
+    matrixai_protocol::quorum::voters_min(tolerates).max(3)
+}
+
+/// Returns the tolerance of the cluster that an earlier run has left in `home`, or else the wanted one.
+pub(super) fn tolerance(home: &Path, wanted: Option<u32>) -> Result<u32> {
+    let genesis = std::fs::read(home.join("coordinator-1/data/genesis")).ok();
+    let genesis =
+        genesis.and_then(|bytes| matrixai_proto::bounded::decode::<v1::Genesis>(&bytes).ok());
+    match (genesis.map(|genesis| genesis.tolerates), wanted) {
+        (Some(found), Some(wanted)) if found != wanted => Err(Error::usage(format!(
+            "the cluster in {} was created with --tolerate {found}: use another --data directory",
+            home.display()
+        ))),
+        (found, wanted) => Ok(found.or(wanted).unwrap_or(0)),
+    }
+}
+
 /// Starts the coordinators, and bootstraps their cluster unless they already belong to one.
-pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum> {
+pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) -> Result<Quorum> {
     let mut starting = Vec::new();
-    for number in 1..=COORDINATORS {
+    for number in 1..=coordinators(tolerates) {
         let name = format!("coordinator-{number}");
         let args =
             ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"]
@@ -58,7 +78,7 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
         starting.push(children.start(&name, &home.join(&name), &args, &[])?);
     }
     let members = futures::future::try_join_all(starting).await?;
-    let admin = keys::read_or_create(&home.join("keys").join("operator.key"))?;
+    let admins = administrators(home, tolerates)?;
     match members.iter().find(|member| member.cluster_id.is_some()) {
         None => {
             let args = InitArgs {
@@ -68,12 +88,14 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
                     .map(|member| format!("{}@{}@{}", member.node_key, member.grpc, member.web))
                     .collect(),
                 founding_keys: Vec::new(),
-                admins: vec![hex::encode(admin.public_key())],
+                admins: admins.iter().map(|admin| hex::encode(admin.public_key())).collect(),
                 network: "matrixai-up".to_owned(),
                 test: true,
                 fee_bp: FEE_BP,
                 beat_ms: BEAT_MS,
-                admin_threshold: 1,
+                admin_threshold: admins.len() as u32,
+                tolerate: tolerates,
+                voter_notice_s: None,
                 minimum_balance: "0".to_owned(),
                 stake: STAKE.to_owned(),
                 power: PowerPolicyArgs::default(),

@@ -4,7 +4,7 @@
 use super::{calibration::UnitSize, participants::Participants, progress::Progress};
 use crate::commands::drill;
 use matrixai_client::{Client, Error, Result, format::short_id};
-use matrixai_proto::v1::{self, command::Kind};
+use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use std::time::{Duration, Instant};
 
@@ -139,7 +139,7 @@ async fn publish(
 ) -> Result<Vec<u8>> {
     let campaign =
         drill::campaign(unit.kernel.as_str(), &unit.params(), units, REDUNDANCY, interval_ms)?;
-    client.submit_one(&participants.operator, Kind::PublishCampaign(campaign)).await
+    participants.publish(client, campaign).await
 }
 
 /// Whether all work units of a benchmark campaign have been decided.

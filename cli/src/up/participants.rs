@@ -1,7 +1,7 @@
 //! The accounts of the demo, each with its own key: an operator, a buyer, and one trainer per
 //! worker.
 
-use crate::keys;
+use crate::{commands::admin, keys};
 use matrixai_client::{Client, Error, Result, convert, money};
 use matrixai_proto::{
     envelope::Signer,
@@ -20,7 +20,8 @@ const RENTAL_S_MAX: u64 = 86_400;
 /// The keys of all accounts in the demo.
 #[derive(Debug)]
 pub(super) struct Participants {
-    pub(super) operator: Signer,
+    /// The administrators, all of whom must approve a change.
+    administrators: Vec<Signer>,
     pub(super) buyer: Signer,
     trainers: Vec<(PathBuf, Signer)>,
 }
@@ -28,7 +29,7 @@ pub(super) struct Participants {
 /// Creates any missing keys and opens any missing accounts.
 pub(super) async fn prepare(home: &Path, client: &Client, workers: usize) -> Result<Participants> {
     let folder = home.join("keys");
-    let operator = keys::read_or_create(&folder.join("operator.key"))?;
+    let administrators = administrators(home, client.tolerates())?;
     let buyer = keys::read_or_create(&folder.join("buyer.key"))?;
     let mut trainers = Vec::new();
     for number in 1..=workers {
@@ -38,7 +39,14 @@ pub(super) async fn prepare(home: &Path, client: &Client, workers: usize) -> Res
         trainers.push((path, signer));
     }
     open_account(client, &buyer).await?;
-    Ok(Participants { operator, buyer, trainers })
+    Ok(Participants { administrators, buyer, trainers })
+}
+
+/// Returns the administrators' keys. A cluster that tolerates a dishonest coordinator needs two.
+pub(super) fn administrators(home: &Path, tolerates: u32) -> Result<Vec<Signer>> {
+    let names =
+        ["operator.key", "second-operator.key"].into_iter().take(if tolerates > 0 { 2 } else { 1 });
+    names.map(|name| keys::read_or_create(&home.join("keys").join(name))).collect()
 }
 
 /// Opens an account unless it is open already.
@@ -59,6 +67,31 @@ pub(super) fn give_key(owner: &Signer, folder: &Path) -> Result<()> {
 }
 
 impl Participants {
+    /// Publishes a drilling campaign with the approval of all administrators, and returns its id.
+    pub(super) async fn publish(
+        &self,
+        client: &Client,
+        campaign: v1::PublishCampaign,
+    ) -> Result<Vec<u8>> {
+        let [first, second] = self.administrators.as_slice() else {
+            return client
+                .submit_one(&self.administrators[0], Kind::PublishCampaign(campaign))
+                .await;
+        };
+        let (before, units) = (client.drilling(1).await?.campaigns, campaign.units);
+        let proposal = admin::submit_proposal(
+            client,
+            first,
+            v1::admin_action::Kind::PublishCampaign(campaign),
+        )
+        .await?;
+        client.submit_one(second, Kind::Approve(v1::Approve { proposal })).await?;
+        let mut after = client.drilling(1).await?.campaigns.into_iter();
+        let new = after.find(|of| of.units == units && before.iter().all(|old| old.id != of.id));
+        new.map(|campaign| campaign.id)
+            .ok_or_else(|| Error::refused("the approved campaign is not listed"))
+    }
+
     /// Copies the key of the trainer with this zero-based number into a worker's directory.
     pub(super) fn give_owner_key(&self, number: usize, folder: &Path) -> Result<()> {
         let (_, signer) =

@@ -13,6 +13,7 @@ pub mod needs;
 pub mod person;
 pub mod player;
 mod process;
+mod tolerant;
 pub mod trainings;
 pub mod tunnel;
 mod waiting;

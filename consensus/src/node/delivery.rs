@@ -16,6 +16,7 @@ use super::Node;
 use crate::{
     config::{APPLY_BACKLOG_BYTES_MAX, COMMITTED_BYTES_PER_CYCLE},
     error::Error,
+    gate::messages::Seal,
     members::Members,
     output::Committed,
     plants::{InjectedRaftBug, is_injected},
@@ -85,7 +86,7 @@ impl<S: LogStore> Node<S> {
         let alone = is_injected(InjectedRaftBug::CommitAlone)
             && self.raw.raft.state == raft::StateRole::Leader;
         let deliverable =
-            if alone { self.raw.raft.raft_log.persisted } else { self.effective_index() };
+            if alone { self.raw.raft.raft_log.persisted } else { self.delivery_limit() };
         let mut bytes = 0;
         let next = yielded.first().is_some_and(|entry| entry.index == self.delivery.delivered + 1);
         let whole = yielded.last().is_some_and(|entry| entry.index <= deliverable);
@@ -126,6 +127,7 @@ impl<S: LogStore> Node<S> {
 pub(crate) fn to_committed(mut entry: Entry, members: Option<Members>) -> Committed {
     let data = match entry.get_entry_type() {
         EntryType::EntryNormal => entry.take_data(),
+        _ if Seal::is_in(&entry.context) => Default::default(),
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => entry.take_context(),
     };
     Committed { index: entry.index, term: entry.term, data: data.into(), members }

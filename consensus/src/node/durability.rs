@@ -17,7 +17,7 @@ use crate::{
     output::Message,
     plants::{InjectedRaftBug, is_injected},
     storage::{LogStore, Write},
-    wire,
+    wire::Outgoing,
 };
 
 /// The maximum number of messages held while the disk is slow or full. Further messages are dropped
@@ -39,7 +39,7 @@ pub(super) struct Durability {
     outstanding: VecDeque<Outstanding>,
     /// The outgoing messages that are held back, each with the number of the log write that it
     /// waits for.
-    held: VecDeque<(u64, eraftpb::Message)>,
+    held: VecDeque<(u64, Outgoing)>,
     /// The Raft term and vote that are stored on disk.
     vote: (u64, u64),
     /// The commit index stored on disk.
@@ -81,7 +81,7 @@ impl Durability {
     /// Sends the messages that do not depend on an outstanding write, and holds the rest.
     pub(super) fn dispatch<S: LogStore>(
         &mut self,
-        messages: Vec<eraftpb::Message>,
+        messages: Vec<Outgoing>,
         raft: &raft::Raft<S>,
         send: &mut dyn FnMut(Vec<Message>),
     ) {
@@ -92,7 +92,7 @@ impl Durability {
         let leads = raft.state == StateRole::Leader && term_is_durable;
         let mut now = Vec::new();
         for message in messages {
-            if can_send_before_sync(&message, leads, term_is_durable)
+            if can_send_before_sync(&message.message, leads, term_is_durable)
                 || is_injected(InjectedRaftBug::AckBeforeSync)
             {
                 now.push(message);
@@ -130,12 +130,12 @@ fn can_send_before_sync(message: &eraftpb::Message, leads: bool, term_is_durable
     }
 }
 
-fn encode_and_send(messages: Vec<eraftpb::Message>, send: &mut dyn FnMut(Vec<Message>)) {
+fn encode_and_send(messages: Vec<Outgoing>, send: &mut dyn FnMut(Vec<Message>)) {
     if !messages.is_empty() {
         send(
             messages
                 .into_iter()
-                .map(|message| Message { to: message.to, bytes: wire::encode(message) })
+                .map(|outgoing| Message { to: outgoing.message.to, bytes: outgoing.encode() })
                 .collect(),
         );
     }

@@ -30,6 +30,9 @@ impl<S: LogStore> Node<S> {
     /// its entry with [`crate::Committed::members`] set and `context` as its data; a change of
     /// several ids at once is then joint, and ends by itself with an entry without context.
     ///
+    /// In a sealed log, a change is a barrier like [`Node::propose_tolerance`]. It concerns one member, and has
+    /// no context.
+    ///
     /// # Errors
     /// [`ProposeError::Members`] when the change cannot be made now, and the other reasons of
     /// [`Node::propose`].
@@ -68,7 +71,10 @@ impl<S: LogStore> Node<S> {
             )));
         }
         let plan = self.members.plan(change)?;
-        self.raw.propose_conf_change(context, plan).map_err(|_| ProposeError::Busy)
+        self.prepare_barrier(Some(&plan))?;
+        let proposed = self.raw.propose_conf_change(context, plan);
+        self.after_raft();
+        proposed.map_err(|_| ProposeError::Busy)
     }
 
     /// Returns each member's replication progress as the leader knows it. The result is empty on
@@ -118,6 +124,7 @@ impl<S: LogStore> Node<S> {
                     self.apply_member_change(index)?;
                 }
             }
+            self.after_raft();
             self.members_at = self.members_at.max(upto);
             let last = self.raw.raft.raft_log.last_index();
             self.raw.advance_apply_to(upto);

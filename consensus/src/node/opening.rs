@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{RawNode, eraftpb::HardState};
 
-use super::{Node, delivery::Delivery, durability::Durability};
+use super::{Node, delivery::Delivery, durability::Durability, gate::Gate};
 use crate::{
     config::NodeConfig,
     error::Error,
+    gate::GateConfig,
     logging::raft_logger,
     members::Members,
     plants::{InjectedRaftBug, is_injected},
@@ -53,7 +54,20 @@ impl<S: LogStore> Node<S> {
     /// [`Error::Config`], [`Error::Foreign`], [`Error::Start`] or [`Error::MembersDiffer`] when the
     /// store, `start` and the configuration are inconsistent, and [`Error::Store`] when the store
     /// cannot be written.
-    pub fn open(config: NodeConfig, mut store: S, start: &Start) -> Result<Self, Error> {
+    pub fn open(config: NodeConfig, store: S, start: &Start) -> Result<Self, Error> {
+        Self::open_gated(config, store, start, None)
+    }
+
+    /// Starts the node like [`Node::open`], with the [gate](crate::gate) that a sealed log needs.
+    ///
+    /// # Errors
+    /// Fails like [`Node::open`].
+    pub fn open_gated(
+        config: NodeConfig,
+        mut store: S,
+        start: &Start,
+        gate: Option<GateConfig>,
+    ) -> Result<Self, Error> {
         config.to_raft(0)?;
         start.members.check().map_err(Error::Config)?;
         let Identity { node, incarnation } = store.identity();
@@ -73,6 +87,10 @@ impl<S: LogStore> Node<S> {
             hard_state.vote = if raised { 0 } else { hard_state.vote };
             batch.hard_state = Some(hard_state.clone());
         }
+        let open = |gate| {
+            Gate::open(gate, &store, (start.index, hard_state.commit), &mut batch).map(Box::new)
+        };
+        let gate = gate.map(open).transpose()?;
         let write = Write { number: 0, batch };
         store.stage(&write)?;
         store.writer().write(std::slice::from_ref(&write))?;
@@ -96,12 +114,14 @@ impl<S: LogStore> Node<S> {
             pending: Batch::default(),
             parked: None,
             offered: BTreeMap::new(),
+            gate,
             electable: true,
             stopped: false,
         };
         if is_injected(InjectedRaftBug::RestartForgetsMembers) {
             node.members_at = node.deliverable();
         }
+        node.gate_written(write.number);
         node.apply_member_changes()?;
         node.reset_election_timeout();
         Ok(node)

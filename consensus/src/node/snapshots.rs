@@ -59,7 +59,9 @@ impl<S: LogStore> Node<S> {
             snapshot.index > latest.index
                 || (snapshot.index == latest.index && latest.data.is_empty())
         };
-        if latest.is_none_or(newer) {
+        let is_newer = latest.is_none_or(newer);
+        self.vouch(&snapshot);
+        if is_newer {
             self.pending.snapshot = Some(snapshot);
         }
     }
@@ -114,9 +116,23 @@ impl<S: LogStore> Node<S> {
         None
     }
 
+    /// Returns the index of the snapshot that is being fetched.
+    pub(super) fn fetching(&self) -> Option<u64> {
+        self.parked.as_ref().map(Parked::index).filter(|index| *index > self.committed_index())
+    }
+
+    /// Returns whether the caller is to be notified of an offer. The gate's record of the offer must be
+    /// durable before the snapshot is.
+    pub(super) fn has_offer(&self) -> bool {
+        let is_recorded =
+            self.gate.as_ref().is_none_or(|gate| !gate.has_offer()) || self.durability.is_idle();
+        is_recorded && self.parked.as_ref().is_some_and(|parked| !parked.notified)
+    }
+
     /// Returns the held snapshot offer if the caller has not been notified of it yet.
     pub(super) fn take_offer(&mut self) -> Option<SnapshotOffer> {
-        let parked = self.parked.as_mut().filter(|parked| !parked.notified)?;
+        let is_due = self.has_offer();
+        let parked = self.parked.as_mut().filter(|_| is_due)?;
         parked.notified = true;
         let SnapshotMeta { index, term, members, data } =
             from_snapshot(parked.message.get_snapshot());
@@ -133,6 +149,9 @@ impl<S: LogStore> Node<S> {
         let Some(parked) = self.parked.take_if(|parked| parked.index() == index) else {
             return Ok(());
         };
+        if !self.may_install(index) {
+            return Ok(());
+        }
         let mut message = parked.message;
         let raft = &self.raw.raft;
         // A committed snapshot stays valid under every later leader, so the response goes to the
@@ -142,6 +161,7 @@ impl<S: LogStore> Node<S> {
             message.from = raft.leader_id;
         }
         self.raw.step(message).map_err(|error| self.stop(error.into()))?;
+        self.note_installed(index);
         self.reset_election_timeout();
         Ok(())
     }
@@ -160,6 +180,7 @@ impl<S: LogStore> Node<S> {
         self.members = meta.members.clone();
         self.members_at = index;
         self.delivery.restore(index);
+        self.vouch(&meta);
         batch.restart = Some(meta.boundary());
         batch.compact = None;
         batch.snapshot = Some(meta);

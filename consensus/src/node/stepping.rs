@@ -10,6 +10,7 @@ use super::Node;
 use crate::{
     config::UNWRITTEN_BYTES_MAX,
     error::Error,
+    gate::Verdict,
     reads::READS_PENDING_MAX,
     storage::LogStore,
     wire::{self, WireError},
@@ -28,7 +29,28 @@ impl<S: LogStore> Node<S> {
     /// message proves that this disk lost entries, and [`Error::Forked`] when it proves that two
     /// different logs were committed.
     pub fn step(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.step_validated(bytes, &|_| Verdict::Valid)
+    }
+
+    /// Processes a message like [`Node::step`]. In a sealed log, `validate` judges the data of each entry
+    /// before it is stored, and no message is a fatal error.
+    ///
+    /// # Errors
+    /// Fails like [`Node::step`].
+    pub fn step_validated(
+        &mut self,
+        bytes: &[u8],
+        validate: &dyn Fn(&[u8]) -> Verdict,
+    ) -> Result<(), Error> {
         self.check_running()?;
+        let mut justification = wire::justification(bytes)?;
+        if let Some(report) = justification.as_mut().and_then(|of| of.report.take()) {
+            let (to, from) = wire::route(bytes)?;
+            if to == self.config.id && from != to {
+                self.step_report(from, report);
+            }
+            return Ok(());
+        }
         let message = wire::decode(bytes)?;
         if message.to != self.config.id || self.removed.contains(&message.from) {
             tracing::debug!(
@@ -38,7 +60,37 @@ impl<S: LogStore> Node<S> {
             );
             return Ok(());
         }
-        if !self.admits(&message, bytes.len())? {
+        self.step_gated(message, justification, bytes.len(), validate)
+    }
+
+    /// Passes a message of this many bytes to raft-rs like [`Node::step_raft`]. With `is_distrusted`, a
+    /// contradiction of the committed log is the sender's fault instead of this node's.
+    pub(super) fn step_raft_softly(
+        &mut self,
+        message: eraftpb::Message,
+        bytes: usize,
+        is_distrusted: bool,
+    ) -> Result<(), Error> {
+        if is_distrusted
+            && message.get_msg_type() == MessageType::MsgAppend
+            && self.conflicting_index(&message).is_some()
+        {
+            tracing::warn!(
+                from = message.from,
+                "ignoring an append that contradicts committed entries"
+            );
+            return Ok(());
+        }
+        self.step_raft(message, bytes)
+    }
+
+    /// Passes a message of this many bytes to raft-rs, if that is safe.
+    pub(super) fn step_raft(
+        &mut self,
+        message: eraftpb::Message,
+        bytes: usize,
+    ) -> Result<(), Error> {
+        if !self.admits(&message, bytes)? {
             return Ok(());
         }
         let message = match message.get_msg_type() {

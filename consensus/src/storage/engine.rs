@@ -41,6 +41,7 @@ const HARD_STATE: &[u8] = b"hard_state";
 const SNAPSHOT: &[u8] = b"snapshot";
 const BOUNDARY: &[u8] = b"boundary";
 const IDENTITY: &[u8] = b"identity";
+const GATE_RECORD: &[u8] = b"gate";
 
 /// The bytes of entries read per batch while verifying the log at start-up.
 const CHECK_BYTES: u64 = 4 << 20;
@@ -142,6 +143,7 @@ impl<F: FileSystem> EngineStore<F> {
                 decode_pair(&bytes).ok_or("the node's identity is unreadable")?;
             self.image.identity = Identity { node, incarnation };
         }
+        self.image.gate_record = self.engine.get(GROUP, GATE_RECORD).unwrap_or_default();
         self.image.check()
     }
 
@@ -196,6 +198,10 @@ impl<F: FileSystem> LogStore for EngineStore<F> {
 
     fn identity(&self) -> Identity {
         self.image.identity
+    }
+
+    fn gate_record(&self) -> &[u8] {
+        &self.image.gate_record
     }
 
     fn latest_snapshot(&self) -> Option<&SnapshotMeta> {

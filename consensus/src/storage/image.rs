@@ -14,6 +14,7 @@ use crate::members::Members;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogMetadata {
     pub(crate) identity: Identity,
+    pub(crate) gate_record: Vec<u8>,
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// The cluster membership that [`raft::Storage::initial_state`] reports.
@@ -66,6 +67,9 @@ impl LogMetadata {
         }
         if let Some(identity) = batch.identity {
             self.identity = identity;
+        }
+        if let Some(record) = &batch.gate_record {
+            self.gate_record.clone_from(record);
         }
         self.check()
     }

@@ -155,6 +155,10 @@ impl LogStore for MemoryStore {
         self.log.image.identity
     }
 
+    fn gate_record(&self) -> &[u8] {
+        &self.log.image.gate_record
+    }
+
     fn latest_snapshot(&self) -> Option<&SnapshotMeta> {
         self.log.image.snapshot.as_ref()
     }

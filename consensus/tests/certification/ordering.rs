@@ -1,25 +1,23 @@
 //! Raft behind the gate, with three honest voters and one liar.
 //!
-//! The liar votes for everybody, acknowledges everything, and sends whatever the gate admits. An
-//! election is one step, and an append brings a follower to an entry of its leader's term. Evidence
-//! comes only from messages that an honest voter has accepted, which is the worst case.
+//! The liar votes for everybody, reports everything as stored, stands for election with any head, and sends
+//! whatever the gate admits. An election is one step, and so is an append of any length. No voter
+//! knows what is committed, which is the worst case, because that would only keep it from removing entries.
 
 use super::{assert_holds, assert_violates, chain::Chain};
 use stateright::{Model, Property};
 
+const COMMITS_STAY: &str = "a committed entry stays in the logs of two honest voters";
 const HALTS_ARE_PROVEN: &str = "every halt leaves evidence against the liar";
 const TERMS_MAX: usize = 3;
 
 /// A rule of the gate that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// Only acknowledgements and votes are signed, but not the entries that a leader sends.
-    AppendsAreUnsigned,
-    /// A candidate's own signature proves its head, instead of that of the head's leader.
-    HeadsAreUnproven,
-    /// The proof of a head is kept only by those that store entries from its leader.
-    VotersForgetProofs,
-    CommitsAreUnjustified,
+    /// The first entry of a term need not follow the head that its votes name.
+    VotesNameNoHead,
+    /// A follower replaces uncommitted entries whenever its leader says so, as in plain Raft.
+    TruncatesFreely,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,15 +25,15 @@ struct Voter {
     term: u8,
     leads: bool,
     log: Chain,
-    committed: u8,
-    /// The longest chain for which it has signed `Stored` in each term.
+
+    /// The longest chain that it has reported as stored during each term.
     stored: [Chain; TERMS_MAX],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Term {
     is_liars: bool,
-    /// The chain with which its leader was elected.
+    /// The chain that the votes name.
     head: Chain,
     /// The log of an honest leader.
     proposed: Chain,
@@ -46,9 +44,8 @@ struct State {
     /// The honest voters are interchangeable, so they are kept sorted.
     voters: [Voter; 3],
     terms: [Option<Term>; TERMS_MAX],
-    /// The longest chain of each term for which an honest voter keeps a statement of the liar.
-    kept: [Chain; TERMS_MAX],
-    has_evidence: bool,
+    /// The longest chain that two honest voters have reported as stored, so that it may be committed.
+    committed: Chain,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,10 +68,6 @@ enum Action {
         to: usize,
         chain: Chain,
     },
-    Commit {
-        voter: usize,
-        len: u8,
-    },
 }
 
 impl State {
@@ -82,25 +75,48 @@ impl State {
         self.terms[usize::from(term.checked_sub(1)?)]
     }
 
-    /// Keeps a statement of the liar. Two statements of one term must lie on one chain.
-    fn keep(&mut self, term: u8, chain: Chain) {
-        let kept = &mut self.kept[usize::from(term - 1)];
-        self.has_evidence |= chain.conflicts_with(*kept);
-        *kept = chain.max(*kept);
+    /// Counts the reports, and forgets those that can no longer commit anything, to keep the model small.
+    fn commit(&mut self) {
+        for term in 0..TERMS_MAX {
+            let reports = self.voters.map(|voter| voter.stored[term]);
+            let has_quorum = |chain: &Chain| {
+                usize::from(chain.last_term()) == term + 1
+                    && reports.iter().filter(|of| of.extends(*chain)).count() >= 2
+            };
+            let longest = reports.into_iter().flat_map(prefixes).filter(has_quorum).max();
+            self.committed =
+                longest.filter(|chain| !self.committed.extends(*chain)).unwrap_or(self.committed);
+            let is_over = self.voters.iter().all(|voter| usize::from(voter.term) > term + 1);
+            for voter in self
+                .voters
+                .iter_mut()
+                .filter(|voter| is_over || self.committed.extends(voter.stored[term]))
+            {
+                voter.stored[term] = Chain::default();
+            }
+        }
     }
 
-    /// Returns the number of honest voters that have signed `Stored` for a chain in its last term.
-    fn acknowledgements(&self, chain: Chain) -> usize {
-        let term = usize::from(chain.last_term() - 1);
-        self.voters.iter().filter(|voter| voter.stored[term].extends(chain)).count()
+    /// Returns the most recent log of an honest voter, which is the only one that can win an election
+    /// without the liar.
+    fn best_log(&self) -> Chain {
+        self.voters
+            .iter()
+            .map(|voter| voter.log)
+            .max_by_key(|log| log.recency())
+            .unwrap_or_default()
     }
 
-    /// Returns whether the honest voters cannot continue without the liar. They need all three, so
-    /// only the most recent log can win an election, and the others must be able to adopt it.
-    fn is_halted(&self) -> bool {
-        let logs = self.voters.iter().map(|voter| voter.log);
-        let best = logs.max_by_key(|log| log.recency()).unwrap_or_default();
-        !self.voters.iter().all(|voter| voter.can_adopt(best))
+    /// Returns whether an election of these terms excludes each entry of a log that the chain lacks.
+    fn may_truncate(&self, log: Chain, chain: Chain, terms: &[u8]) -> bool {
+        let mut removed = prefixes(log).filter(|entry| !chain.extends(*entry));
+        removed.all(|entry| {
+            let excludes = |term: &u8| {
+                *term > entry.last_term()
+                    && self.term(*term).is_some_and(|of| of.head.recency() < entry.recency())
+            };
+            terms.iter().any(excludes)
+        })
     }
 
     fn elect(&mut self, term: u8, voters: [usize; 2], head: Chain, is_liars: bool) {
@@ -112,22 +128,17 @@ impl State {
     }
 }
 
-impl Term {
-    /// Returns whether a chain consists of this term's head, followed only by entries of one term.
-    fn admits(self, chain: Chain) -> bool {
-        chain.extends(self.head)
-            && chain.prefix(self.head.len() + 1).last_term() == chain.last_term()
+impl Voter {
+    fn store(&mut self, chain: Chain) {
+        self.log = chain;
+        if chain.last_term() == self.term {
+            self.stored[usize::from(self.term - 1)] = chain;
+        }
     }
 }
 
-impl Voter {
-    fn can_adopt(&self, chain: Chain) -> bool {
-        chain.extends(self.log.prefix(self.committed)) && !chain.clashes_with(self.log)
-    }
-
-    fn store(&mut self, chain: Chain) {
-        (self.log, self.stored[usize::from(self.term - 1)]) = (chain, chain);
-    }
+fn prefixes(chain: Chain) -> impl Iterator<Item = Chain> {
+    (1..=chain.len()).map(move |len| chain.prefix(len))
 }
 
 #[derive(Debug)]
@@ -138,71 +149,72 @@ struct Ordering {
 }
 
 impl Ordering {
-    /// Returns whether the liar can show the signature of a chain's last leader on it.
-    fn can_prove(&self, state: &State, head: Chain) -> bool {
-        let is_signed = |term: Term| term.is_liars || term.proposed.extends(head);
-        head.len() == 0
-            || state.term(head.last_term()).is_some_and(is_signed)
-            || self.bug == Some(Bug::HeadsAreUnproven)
+    /// Returns whether every entry of a chain can have the seal of its term's leader.
+    fn is_sealed(&self, state: &State, chain: Chain) -> bool {
+        prefixes(chain).all(|entry| {
+            let parent = entry.prefix(entry.len() - 1);
+            state.term(entry.last_term()).is_some_and(|term| match term.is_liars {
+                true => {
+                    parent.last_term() == entry.last_term()
+                        || parent == term.head
+                        || self.bug == Some(Bug::VotesNameNoHead)
+                }
+                false => term.proposed.extends(entry),
+            })
+        })
+    }
+
+    /// Returns whether a voter adopts a chain from a leader that shows the elections of these terms.
+    fn adopts(&self, state: &State, voter: &Voter, chain: Chain, terms: &[u8]) -> bool {
+        !chain.clashes_with(voter.log)
+            && (self.bug == Some(Bug::TruncatesFreely)
+                || state.may_truncate(voter.log, chain, terms))
+    }
+
+    /// Returns the honest voters that cannot follow the best log. Its owner shows only the elections in it.
+    fn stuck<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Voter> {
+        let best = state.best_log();
+        let terms: Vec<u8> = prefixes(best).map(Chain::last_term).collect();
+        state.voters.iter().filter(move |voter| !self.adopts(state, voter, best, &terms))
     }
 
     fn elections(&self, state: &State, chains: &[Chain], actions: &mut Vec<Action>) {
         let pairs = [[0, 1], [0, 2], [1, 2], [1, 0], [2, 0], [2, 1]];
         for (term, voters) in (1..=self.terms).flat_map(|term| pairs.map(|pair| (term, pair))) {
             let [first, second] = voters.map(|number| state.voters[number]);
-            if first.term.max(second.term) >= term {
-                continue;
-            }
-            if first.log.recency() < second.log.recency() {
+            if first.term.max(second.term) >= term || first.log.recency() < second.log.recency() {
                 continue;
             }
             actions.push(Action::Elect { term, voters });
-            // A head that leaves no room for an entry leads to no further state of the logs.
+            // Of a head that nobody has sealed, only the recency matters, so one of each suffices.
+            let is_plain = |head: Chain| {
+                (0..head.len()).fold(Chain::default(), |chain, _| chain.with(head.last_term(), 0))
+                    == head
+            };
             let heads = chains.iter().filter(|head| {
-                head.len() < self.entries
-                    && head.last_term() < term
+                head.last_term() < term
                     && head.recency() >= first.log.recency()
-                    && self.can_prove(state, **head)
+                    && (is_plain(**head) || self.is_sealed(state, **head))
             });
             actions.extend(heads.map(|&head| Action::ElectLiar { term, voters, head }));
         }
     }
 
-    fn appends(state: &State, chains: &[Chain], actions: &mut Vec<Action>) {
-        for &chain in chains {
-            let term = chain.last_term();
-            let is_sent =
-                |of: Term| of.admits(chain) && (of.is_liars || of.proposed.extends(chain));
-            if !state.term(term).is_some_and(is_sent) {
-                continue;
-            }
-            let accepts = |voter: &Voter| {
-                let stored = voter.stored[usize::from(term - 1)];
-                voter.term <= term
-                    && chain != stored
-                    && chain.extends(stored)
-                    && voter.can_adopt(chain)
+    fn appends(&self, state: &State, chains: &[Chain], actions: &mut Vec<Action>) {
+        let terms: Vec<u8> = (1..=self.terms).collect();
+        for &chain in chains.iter().filter(|chain| self.is_sealed(state, **chain)) {
+            let is_sent = |term: &u8| {
+                state.term(*term).is_some_and(|of| of.is_liars || of.proposed.extends(chain))
             };
-            let followers = (0..state.voters.len()).filter(|to| accepts(&state.voters[*to]));
-            actions.extend(followers.map(|to| Action::Append { term, to, chain }));
-        }
-    }
-
-    /// Keeps the liar's statements about a chain that a follower now stores: its signature on the chain,
-    /// and the candidacies and proofs of the heads within it. Voters kept those when they voted, but
-    /// hashes prove nothing until the entries are known.
-    fn keep_statements(&self, state: &mut State, term: u8, mut head: Chain, chain: Chain) {
-        state.keep(term, head);
-        if self.bug != Some(Bug::AppendsAreUnsigned) {
-            state.keep(term, chain);
-        }
-        while let Some(earlier) = state.term(head.last_term()).filter(|of| of.is_liars) {
-            state.keep(head.last_term(), head);
-            state.has_evidence |= !earlier.admits(head);
-            if self.bug == Some(Bug::VotersForgetProofs) {
-                break;
+            for term in (chain.last_term()..=self.terms).filter(is_sent) {
+                let accepts = |voter: &Voter| {
+                    voter.term <= term
+                        && !voter.log.extends(chain)
+                        && self.adopts(state, voter, chain, &terms)
+                };
+                let followers = (0..state.voters.len()).filter(|to| accepts(&state.voters[*to]));
+                actions.extend(followers.map(|to| Action::Append { term, to, chain }));
             }
-            head = earlier.head;
         }
     }
 }
@@ -216,23 +228,13 @@ impl Model for Ordering {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        // Evidence is never discarded, so no later state can violate the property.
-        if state.has_evidence {
-            return;
-        }
         let chains = Chain::all(self.entries, self.terms);
         self.elections(state, &chains, actions);
-        Self::appends(state, &chains, actions);
+        self.appends(state, &chains, actions);
         for (number, voter) in state.voters.iter().enumerate() {
             if voter.leads && voter.log.len() < self.entries {
                 actions.push(Action::Propose { leader: number });
             }
-            let is_justified = |len: &u8| {
-                state.acknowledgements(voter.log.prefix(*len)) >= 2
-                    || self.bug == Some(Bug::CommitsAreUnjustified)
-            };
-            let lens = (voter.committed + 1..=voter.log.len()).filter(is_justified);
-            actions.extend(lens.map(|len| Action::Commit { voter: number, len }));
         }
     }
 
@@ -240,7 +242,7 @@ impl Model for Ordering {
         let mut next = *state;
         match action {
             Action::Elect { term, voters } => {
-                next.elect(term, voters, state.voters[voters[0]].log, false);
+                next.elect(term, voters, state.voters[voters[0]].log, false)
             }
             Action::ElectLiar { term, voters, head } => next.elect(term, voters, head, true),
             Action::Propose { leader } => {
@@ -251,54 +253,48 @@ impl Model for Ordering {
             Action::Append { term, to, chain } => {
                 (next.voters[to].term, next.voters[to].leads) = (term, false);
                 next.voters[to].store(chain);
-                if let Some(of) = state.term(term).filter(|of| of.is_liars) {
-                    self.keep_statements(&mut next, term, of.head, chain);
-                }
-            }
-            Action::Commit { voter, len } => {
-                next.voters[voter].committed = len;
-                let chain = state.voters[voter].log.prefix(len);
-                if state.acknowledgements(chain) == 2 {
-                    next.keep(chain.last_term(), chain);
-                }
             }
         }
+        next.commit();
         next.voters.sort();
         Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::<Self>::always(HALTS_ARE_PROVEN, |_, state| {
-                state.has_evidence || !state.is_halted()
+            Property::<Self>::always(COMMITS_STAY, |_, state| {
+                state.voters.iter().filter(|voter| voter.log.extends(state.committed)).count() >= 2
             }),
-            Property::<Self>::sometimes("the liar halts the cluster", |_, state| state.is_halted()),
+            // A follower whose entry clashes with its leader's then holds two seals for one position.
+            Property::<Self>::always(HALTS_ARE_PROVEN, |model, state| {
+                model.stuck(state).all(|voter| voter.log.clashes_with(state.best_log()))
+            }),
+            Property::<Self>::sometimes("the liar halts the cluster", |model, state| {
+                model.stuck(state).next().is_some()
+            }),
             Property::<Self>::sometimes("entries of two leaders are committed", |_, state| {
-                let has_two = |of: &Voter| {
-                    of.log.prefix(1).last_term() < of.log.prefix(of.committed).last_term()
-                };
-                state.voters.iter().all(has_two)
+                state.committed.prefix(1).last_term() < state.committed.last_term()
             }),
         ]
     }
 }
 
 #[test]
-fn every_halt_leaves_evidence() {
-    assert_holds(Ordering { terms: 3, entries: 2, bug: None });
+fn commits_stay_and_every_halt_leaves_evidence() {
+    assert_holds(Ordering { terms: 2, entries: 2, bug: None });
 }
 
 #[test]
 #[ignore = "it takes minutes"]
-fn every_halt_leaves_evidence_with_longer_logs() {
-    let bug = Some(Bug::VotersForgetProofs);
-    assert_violates(Ordering { terms: 3, entries: 3, bug }, HALTS_ARE_PROVEN);
-    assert_holds(Ordering { terms: 3, entries: 3, bug: None });
+fn commits_stay_and_every_halt_leaves_evidence_in_three_terms() {
+    assert_holds(Ordering { terms: 3, entries: 2, bug: None });
 }
 
 #[test]
 fn every_rule_is_needed() {
-    for bug in [Bug::AppendsAreUnsigned, Bug::HeadsAreUnproven, Bug::CommitsAreUnjustified] {
-        assert_violates(Ordering { terms: 3, entries: 2, bug: Some(bug) }, HALTS_ARE_PROVEN);
+    for (bug, property) in
+        [(Bug::VotesNameNoHead, HALTS_ARE_PROVEN), (Bug::TruncatesFreely, COMMITS_STAY)]
+    {
+        assert_violates(Ordering { terms: 2, entries: 2, bug: Some(bug) }, property);
     }
 }

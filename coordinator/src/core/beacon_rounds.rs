@@ -2,7 +2,7 @@
 //! round once it has applied the previous one. The leader proposes a round, with every share that
 //! it has, when the round is due and a majority's shares have arrived.
 
-use super::idle::IdleTracker;
+use super::idle::{IDLE_BEACON_INTERVAL_MS, IdleTracker};
 use matrixai_proto::v1::{Beat, BeatShare};
 use matrixai_protocol::{beacon, vrf};
 use matrixai_state::{
@@ -105,6 +105,16 @@ impl BeaconRounds {
         if known && from != self.me && share.len() == vrf::PROOF_BYTES {
             self.shares.insert(from, (beat, share));
         }
+    }
+
+    /// Returns whether an honest leader would have proposed the next round by now. Unlike [`Self::due`], this
+    /// does not depend on how long the leader has seen the cluster idle.
+    pub(super) fn is_overdue(&self, state: &State, ledger_ms: u64, now: u64) -> bool {
+        let waited_ms = now.saturating_sub(self.applied_at.unwrap_or(0));
+        waited_ms > self.beat_ms + ELECTION_WAIT_MS
+            && (waited_ms > IDLE_BEACON_INTERVAL_MS
+                || state.next_due_ms().is_some_and(|due_ms| due_ms <= ledger_ms)
+                || state.needs_every_beat())
     }
 
     /// Returns the next round if it is due and a majority's shares have arrived. Every share that

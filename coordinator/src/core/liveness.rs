@@ -1,9 +1,12 @@
 //! Tracks which machines are online. Sessions are soft state that coordinators exchange. Only the
 //! transitions to online and to lost enter the log, and only the leader proposes them.
+//!
+//! If a coordinator may be dishonest, workers send heartbeats to all of them. Each then reports what it has
+//! heard itself, and the ledger counts the reports.
 
 use matrixai_proto::v1::{MachineLost, MachineOnline, command::Kind};
 use matrixai_state::{State, ids::MachineId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum interval between broadcasts of a coordinator's session list, in milliseconds.
 const BROADCAST_INTERVAL_MS: u64 = 250;
@@ -21,6 +24,11 @@ const CHANGES_MAX: usize = 1_024;
 /// measured speed.
 const ROUND_TRIP_FACTOR: u64 = 2;
 const ROUND_TRIP_STEP_US: u64 = 1_000;
+
+/// The time for which a heartbeat keeps a machine online. Workers send one every half second.
+const HEARTBEAT_VALID_MS: u64 = 1_500;
+/// The interval at which a coordinator repeats observations on which the ledger has not acted.
+const REPORT_INTERVAL_MS: u64 = 1_000;
 
 /// A liveness change that the leader proposes for a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +66,9 @@ pub(super) struct Liveness {
     seen: BTreeMap<MachineId, LastSeen>,
     broadcast_at: Option<u64>,
     checked_at: Option<u64>,
+    reported_at: Option<u64>,
+    /// The machines that send heartbeats. Another coordinator's word does not keep these online.
+    direct: BTreeSet<MachineId>,
     /// The ledger time of the last locally applied entry that was proposed by another leader
     /// process, in milliseconds.
     inherited_ms: u64,
@@ -83,6 +94,8 @@ impl Liveness {
             seen: BTreeMap::new(),
             broadcast_at: None,
             checked_at: None,
+            reported_at: None,
+            direct: BTreeSet::new(),
             inherited_ms,
             first_own_entry_ms: None,
         }
@@ -107,6 +120,42 @@ impl Liveness {
         let until = now.saturating_add(for_ms.max(validity_ms(0)));
         let known = self.seen.get(&machine).map_or(0, |seen| seen.until);
         self.seen.insert(machine, LastSeen { at: now, until: until.max(known), round_trip_us });
+    }
+
+    /// Records a session that another coordinator reports, like [`Liveness::record_session`].
+    pub(super) fn record_report(
+        &mut self,
+        machine: MachineId,
+        round_trip_us: u64,
+        for_ms: u64,
+        now: u64,
+    ) {
+        if !self.direct.contains(&machine) {
+            self.record_session(machine, round_trip_us, for_ms, now);
+        } else if let Some(seen) = self.seen.get_mut(&machine) {
+            seen.round_trip_us = round_trip_us;
+        }
+    }
+
+    /// Records that a machine has answered this coordinator's challenge.
+    pub(super) fn record_heartbeat(&mut self, machine: MachineId, now: u64) {
+        let is_first = self.direct.insert(machine);
+        let known = self.seen.get_mut(&machine);
+        let round_trip_us = known.as_ref().map_or(0, |seen| seen.round_trip_us);
+        if let Some(seen) = known.filter(|_| is_first) {
+            // Another coordinator may have promised any time.
+            seen.until = now;
+        }
+        self.record_session(machine, round_trip_us, HEARTBEAT_VALID_MS, now);
+    }
+
+    /// Returns whether a coordinator that shares the decisions may report again.
+    pub(super) fn may_report(&self, now: u64) -> bool {
+        self.reported_at.is_none_or(|at| now.saturating_sub(at) >= REPORT_INTERVAL_MS)
+    }
+
+    pub(super) fn on_reported(&mut self, now: u64) {
+        self.reported_at = Some(now);
     }
 
     /// Returns the number of machines with a current or recent session.

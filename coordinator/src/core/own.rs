@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// The lifetime of this node's envelopes, in milliseconds of ledger time.
 const ENVELOPE_TTL_MS: u64 = 60_000;
 /// The maximum numbers of commands per envelope, and of this node's envelopes per log entry.
-const COMMANDS_PER_ENVELOPE_MAX: usize = 256;
+pub(super) const COMMANDS_PER_ENVELOPE_MAX: usize = 256;
 const ENVELOPES_PER_ENTRY_MAX: usize = 16;
 
 /// The subject of one of this node's commands. At most one command per subject is in flight.

@@ -1,10 +1,14 @@
 //! The reports that every node submits, whether or not it is the leader: epoch attestations,
-//! inquiry findings and its rules version. Each is resent until the state records it.
+//! inquiry findings, observations of machines and its rules version. Each is resent until the state records it.
 
 use super::{
     ANNOUNCE_INTERVAL_MS, Action, Core, DriverAction, STATUS_SESSIONS_MAX, due,
-    inquiries::InquiryStep, own::Subject,
+    inclusion::NOBODY,
+    inquiries::InquiryStep,
+    liveness,
+    own::{COMMANDS_PER_ENVELOPE_MAX, Subject},
 };
+use crate::pending::PendingEnvelope;
 use matrixai_proto::v1::{self, AnnounceRules, HeldSession, PeerStatus, command::Kind};
 use matrixai_state::{
     ids::{NodeId, UnitId},
@@ -33,7 +37,40 @@ impl Core {
             sessions,
             sessions_for_ms,
             rules: rules::NEWEST,
+            overdue: self.inclusion.take_due(now),
         }
+    }
+
+    /// Refreshes the liveness of local sessions, and reports machines as online or lost. The leader does that
+    /// alone, unless the cluster tolerates a dishonest coordinator.
+    pub(super) fn check_machines(&mut self, now: u64, actions: &mut Vec<Action>) {
+        let for_ms = liveness::validity_ms(self.liveness.len().max(self.dispatch.len()));
+        for (machine, round_trip_us) in self.dispatch.measured_sessions() {
+            self.liveness.record_session(machine, round_trip_us, for_ms, now);
+        }
+        let is_shared = self.state.tolerates() > 0;
+        let is_voter = || self.state.voters().any(|row| row.id.0 == self.me);
+        let since = if is_shared {
+            (is_voter() && self.liveness.may_report(now)).then_some(0)
+        } else {
+            self.leader_since
+        };
+        if let (Some(since), Some(ledger_ms)) = (since, self.clock.stamp()) {
+            let changes = self.liveness.changes(
+                &self.state,
+                ledger_ms,
+                since.max(self.responsive_since),
+                now,
+            );
+            if !changes.is_empty() {
+                self.liveness.on_reported(now);
+            }
+            let commands = changes
+                .into_iter()
+                .map(|change| (Subject::Machine(change.machine()), change.into_command()));
+            self.submit_all_own(commands.collect(), now, actions);
+        }
+        self.liveness.forget(&self.state, now);
     }
 
     pub(super) fn attest(&mut self, now: u64, actions: &mut Vec<Action>) {
@@ -93,12 +130,34 @@ impl Core {
     /// Submits one of this node's own commands: directly on the leader, and otherwise by forwarding
     /// it to the leader.
     fn submit_own(&mut self, subject: Subject, kind: Kind, now: u64, actions: &mut Vec<Action>) {
-        let Some(stamp) = self.clock.stamp() else { return };
-        let command = v1::Command { kind: Some(kind) };
+        self.submit_all_own(vec![(subject, kind)], now, actions);
+    }
+
+    fn submit_all_own(
+        &mut self,
+        commands: Vec<(Subject, Kind)>,
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) {
+        let Some(stamp) = self.clock.stamp().filter(|_| self.leader != 0 || self.is_leader())
+        else {
+            return;
+        };
+        let commands =
+            commands.into_iter().map(|(subject, kind)| (subject, v1::Command { kind: Some(kind) }));
         if self.is_leader() {
-            self.own.queue(subject, command, now);
-        } else if self.leader != 0 {
-            actions.push(Action::Relay(self.own.seal(vec![command], stamp)));
+            return commands.for_each(|(subject, command)| self.own.queue(subject, command, now));
+        }
+        for commands in commands
+            .map(|(_, command)| command)
+            .collect::<Vec<_>>()
+            .chunks(COMMANDS_PER_ENVELOPE_MAX)
+        {
+            let envelope = self.own.seal(commands.to_vec(), stamp);
+            match self.relays_and_waits().then(|| PendingEnvelope::of(&envelope)).flatten() {
+                Some(envelope) => drop(self.relay_and_wait(NOBODY, envelope, now, actions)),
+                None => actions.push(Action::Relay(envelope)),
+            }
         }
     }
 }

@@ -85,6 +85,10 @@ pub enum Event {
         session: SessionId,
         round_trip_us: u64,
     },
+    /// A machine has answered this coordinator's challenge.
+    Heartbeat {
+        machine: MachineId,
+    },
     SessionClosed {
         session: SessionId,
     },
@@ -138,6 +142,8 @@ pub enum Action {
     Relay(Envelope),
     /// Proposes a Raft membership change.
     ChangeMembers(MemberChange),
+    /// Sets the leader that this coordinator accuses of omitting commands.
+    Complain(Option<u64>),
     /// Transfers leadership to this voter.
     TransferLeader { to: u64 },
     /// Stops the process because its state differs from the quorum's, it has been removed from the

@@ -124,7 +124,7 @@ impl Accounts for AccountsService {
 }
 
 /// Resolves an account that a request identifies by its id or by its current key.
-fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Status> {
+pub(super) fn account_id(state: &State, bytes: &[u8]) -> Result<AccountId, Status> {
     let Ok(key) = Key::try_from(bytes) else {
         return match bytes.try_into() {
             Ok(id) => Ok(AccountId(id)),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     bootstrap::BootstrapKey,
-    clock, ingress, installer,
+    certification, clock, ingress, installer,
     quorum::NoSpace,
     shared::{Running, Shared},
 };
@@ -356,6 +356,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
             web: row.web.clone(),
             key: row.key.to_vec(),
             heard_ms,
+            promotion_ms: state.promotion_ms(row.id).unwrap_or(0),
             standing: membership_status(row, &view.members).to_owned(),
             rules_version: row.rules_version,
             matched,
@@ -396,6 +397,13 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         rules_version: state.rules_version(),
         rules_supported: shared.config().newest_rules(),
         founding: None,
+        tolerates: view.tolerates,
+        lineage: Some(state.lineage()),
+        equivocations: view
+            .evidence
+            .iter()
+            .filter_map(|of| certification::equivocation(&state, &running.era, of))
+            .collect(),
         notice: shared.notice().to_owned(),
         behind: view.leader == 0 || !shared.has_caught_up(),
         clock_ms: clock::wall_ms(),

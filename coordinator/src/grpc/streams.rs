@@ -6,14 +6,15 @@ use crate::{ingress, shared::Shared, streams};
 use matrixai_proto::{
     envelope::STREAM_OPEN,
     v1::{
-        GangCaller, OpenStreamReply, OpenStreamRequest, StreamAnswer, StreamClaim, StreamOffer,
-        StreamRefusal, streams_client::StreamsClient, streams_server::Streams,
+        Envelope, GangCaller, OpenStreamReply, OpenStreamRequest, StreamAnswer, StreamClaim,
+        StreamGrant, StreamOffer, StreamRefusal, streams_client::StreamsClient,
+        streams_server::Streams,
     },
 };
 use matrixai_state::{
     Signer, State,
     arrays::ArrayRow,
-    ids::{JobId, Key},
+    ids::{JobId, Key, MachineId},
 };
 use matrixai_streams::Relay;
 use std::time::Duration;
@@ -39,31 +40,25 @@ impl Streams for StreamsService {
     ) -> Result<Response<OpenStreamReply>, Status> {
         // A stale view could admit a key that has been replaced, or a rental that has ended.
         let state = self.shared.view().await?;
-        let (claim, job, caller_end) = authorise(&state, request.get_ref())?;
+        let (claim, job, caller_end) = authorise(&state, request.get_ref().claim.as_ref())?;
         if claim.task >= job.spec.tasks {
             return Err(Status::invalid_argument(format!("the job has no task {}", claim.task)));
         }
-        if job.state.closed() {
-            return Ok(refuse(StreamRefusal::Ended));
-        }
-        let (machine, gang) = match caller_end {
-            None => match state.machine_of(job, claim.task) {
-                Some(machine) => (machine, None),
-                None => return Ok(refuse(StreamRefusal::NotRunning)),
-            },
-            Some(end) => {
-                let mut leases = state.array_leases(job.id);
-                match leases.find(|(_, lease)| u64::from(lease.end) == claim.task + 1) {
-                    Some((attempt, lease)) => (lease.machine, Some(GangCaller { attempt, end })),
-                    None => return Ok(refuse(StreamRefusal::Ended)),
-                }
-            }
+        let (machine, gang) = match destination(&state, job, claim.task, caller_end) {
+            Ok(destination) => destination,
+            Err(refusal) => return Ok(refuse(refusal)),
         };
         if !self.shared.live().is_connected(machine) {
             return self.forward(&state, request).await;
         }
         let relay = streams::relay_access(&self.shared, &state, self.relay.as_ref(), job.owner)?;
-        let offer = StreamOffer { number: 0, claim: Some(claim), relay: Some(relay.clone()), gang };
+        let offer = StreamOffer {
+            number: 0,
+            claim: Some(claim),
+            relay: Some(relay.clone()),
+            gang,
+            signed_claim: request.into_inner().claim,
+        };
         let answer = self.shared.live().offer_stream(machine, offer);
         let answer = answer.ok_or_else(|| Status::unavailable("the task's machine is busy"))?;
         let Ok(Ok(answer)) = timeout(ANSWER_TIMEOUT, answer).await else {
@@ -89,15 +84,43 @@ impl StreamsService {
     }
 }
 
+/// Returns the machine that runs a task. For a caller of the gang whose range has this end, it also returns
+/// what that machine needs to know about the caller.
+fn destination(
+    state: &State,
+    job: &ArrayRow,
+    task: u64,
+    caller_end: Option<u32>,
+) -> Result<(MachineId, Option<GangCaller>), StreamRefusal> {
+    if job.state.closed() {
+        return Err(StreamRefusal::Ended);
+    }
+    let Some(end) = caller_end else {
+        return Ok((state.machine_of(job, task).ok_or(StreamRefusal::NotRunning)?, None));
+    };
+    let lease = state.array_leases(job.id).find(|(_, lease)| u64::from(lease.end) == task + 1);
+    let (attempt, lease) = lease.ok_or(StreamRefusal::Ended)?;
+    Ok((lease.machine, Some(GangCaller { attempt, end })))
+}
+
+/// Returns the machine to which the signer of a claim may connect.
+pub(super) fn grant(state: &State, claim: &Envelope) -> Option<StreamGrant> {
+    let (claim, job, caller_end) =
+        authorise(state, Some(claim)).ok().filter(|(claim, job, _)| claim.task < job.spec.tasks)?;
+    let (machine, gang) = destination(state, job, claim.task, caller_end).ok()?;
+    let GangCaller { attempt, end } = gang.unwrap_or_default();
+    Some(StreamGrant { machine_key: state.machine(machine)?.key.to_vec(), attempt, end })
+}
+
 /// Returns the request's claim and its job, if the job's owner or a machine of the gang has signed
 /// it. For a machine, it also returns the end of that machine's range of tasks. Accounts that may
 /// only read the job's results are refused.
 fn authorise<'a>(
     state: &'a State,
-    request: &OpenStreamRequest,
+    envelope: Option<&Envelope>,
 ) -> Result<(StreamClaim, &'a ArrayRow, Option<u32>), Status> {
     let unsigned = || Status::unauthenticated("the request needs a signed claim");
-    let envelope = request.claim.as_ref().ok_or_else(unsigned)?;
+    let envelope = envelope.ok_or_else(unsigned)?;
     let claim: StreamClaim = ingress::verify_claim(envelope, STREAM_OPEN, state)?;
     ingress::check_lifetime(envelope, state)?;
     if claim.endpoint.len() != 32 || claim.stream.len() > 16 {

@@ -1,11 +1,13 @@
-//! The `Witness` service, in which this coordinator signs log entries and the outcomes of their
-//! envelopes.
+//! The `Witness` service, in which this coordinator signs log entries, the outcomes of their
+//! envelopes, and answers about the state.
 
-use super::cluster::ClusterService;
+use super::{authorisations, cluster::ClusterService, endorsements};
 use crate::{shared::Shared, witness::statement};
 use matrixai_proto::v1::{
-    AcknowledgeRequest, Acknowledgement, ExportLogRequest, ExportedEntry, ListHandoversReply,
-    ListHandoversRequest, SignedEntry, cluster_server::Cluster as _, witness_server::Witness,
+    AcknowledgeRequest, Acknowledgement, EndorseReply, EndorseRequest, ExportLogRequest,
+    ExportedEntry, GetAuthorisationsReply, GetAuthorisationsRequest, HeartbeatReply,
+    HeartbeatRequest, ListHandoversReply, ListHandoversRequest, SignedEntry,
+    cluster_server::Cluster as _, witness_server::Witness,
 };
 use std::pin::Pin;
 use tokio_stream::{Stream, StreamExt as _};
@@ -61,6 +63,27 @@ impl Witness for WitnessService {
             Ok(SignedEntry { statement: Some(statement), entry: Some(entry) })
         };
         Ok(Response::new(Box::pin(entries.map(sign))))
+    }
+
+    async fn endorse(
+        &self,
+        request: Request<EndorseRequest>,
+    ) -> Result<Response<EndorseReply>, Status> {
+        endorsements::endorse(&self.shared, request).await.map(Response::new)
+    }
+
+    async fn heartbeat(
+        &self,
+        request: Request<HeartbeatRequest>,
+    ) -> Result<Response<HeartbeatReply>, Status> {
+        endorsements::heartbeat(&self.shared, request.get_ref().claim.as_ref()).map(Response::new)
+    }
+
+    async fn get_authorisations(
+        &self,
+        request: Request<GetAuthorisationsRequest>,
+    ) -> Result<Response<GetAuthorisationsReply>, Status> {
+        authorisations::get(&self.shared, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_handovers(

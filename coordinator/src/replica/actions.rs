@@ -26,15 +26,8 @@ impl<S: LogStore> Replica<S> {
                 Action::Relay(envelope) => {
                     self.work.push(Io::Relay { leader: self.raft_status.leader, envelope })
                 }
-                Action::ChangeMembers(change) => {
-                    match self.node.propose_members(&change, Vec::new()) {
-                        Ok(()) => tracing::info!(?change, "proposed a membership change"),
-                        Err(error) => {
-                            tracing::debug!(?change, %error, "a membership change cannot be \
-                                proposed yet")
-                        }
-                    }
-                }
+                Action::ChangeMembers(change) => self.change_members(change, now),
+                Action::Complain(leader) => self.node.complain(leader),
                 Action::TransferLeader { to } => match self.node.transfer_leader(to) {
                     Ok(()) => tracing::info!(to, "transferring leadership"),
                     Err(error) => {

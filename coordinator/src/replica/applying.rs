@@ -7,6 +7,7 @@ use super::{
     types::{Io, ReadRefusal, ReaderId},
 };
 use crate::{
+    certification,
     core::Event,
     plants::{Plant, planted},
     quorum::Role,
@@ -19,7 +20,33 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 impl<S: LogStore> Replica<S> {
     /// Sends committed log entries to the applier, which applies them to the state machine.
-    pub(super) fn apply(&mut self, entries: Vec<Committed>, now: u64) {
+    pub(super) fn apply(&mut self, mut entries: Vec<Committed>, now: u64) {
+        let Some(due) = self.snapshot_due.filter(|due| *due >= self.views.sent_through) else {
+            return self.send_batch(entries, now);
+        };
+        // All voters must take their snapshot of the same state, so a batch with a view ends at its index.
+        let later = entries.split_off(entries.partition_point(|entry| entry.index <= due));
+        self.send_batch(entries, now);
+        if due == self.views.sent_through {
+            self.request_view(now);
+        }
+        self.send_batch(later, now);
+        self.take_due_snapshot(now);
+    }
+
+    /// Takes the snapshot that the leader has asked for, if the newest view is at its index.
+    fn take_due_snapshot(&mut self, now: u64) {
+        if self
+            .snapshot_due
+            .take_if(|due| *due <= self.views.newest.index())
+            .is_some_and(|due| due == self.views.newest.index())
+        {
+            self.compaction.snapshot_requested();
+            self.take_snapshot(now);
+        }
+    }
+
+    fn send_batch(&mut self, entries: Vec<Committed>, now: u64) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD_BYTES).sum();
         self.views.record_batch(last.index, bytes);
@@ -52,6 +79,8 @@ impl<S: LogStore> Replica<S> {
         self.views.is_old(now)
             || self.reads.confirmed_through() > self.views.requested_through
             || self.compaction.is_due(now)
+            || self.barriers.is_waiting()
+            || self.snapshot_due == Some(self.views.sent_through)
     }
 
     pub(super) fn applied(&mut self, batch: AppliedBatch, now: u64) {
@@ -72,6 +101,10 @@ impl<S: LogStore> Replica<S> {
         }
         if let Some(view) = &view {
             self.views.newest = view.clone();
+            if view.tolerates() > 0 {
+                self.node.set_target(certification::target(view));
+            }
+            self.take_due_snapshot(now);
         }
         let event = match view {
             Some(state) if replaced.is_some() => Event::Restored { state },

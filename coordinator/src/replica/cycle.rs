@@ -29,6 +29,7 @@ impl<S: LogStore> Replica<S> {
         if let Some(index) = output.restore {
             self.restore(index, now);
         }
+        self.snapshot_due = output.snapshot_due.or(self.snapshot_due);
         self.apply(output.committed, now);
         if let Some(offer) = output.snapshot_offer {
             self.fetch(&offer);

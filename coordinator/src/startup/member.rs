@@ -5,12 +5,13 @@ use crate::{
     actors::{ActorThreads, ReplicaHandle, ReplicaSetup},
     archive::{Archive, ArchiveHead, archiver::Archiver, fetch::ArchiveFetcher},
     artifacts::retention,
-    clock, config,
+    certification, clock, config,
     core::{Core, CoreConfig, PeerAddress},
     directory::{self, Directory},
     files::OsFiles,
     findings,
     hearings::Hearing,
+    join::JoinRecord,
     memory,
     quorum::{NodeView, Peer},
     referee::Referee,
@@ -23,7 +24,7 @@ use crate::{
     snapshots::{SnapshotRef, SnapshotStore},
     state_machine::StateMachine,
 };
-use matrixai_consensus::{EngineStore, LogStore as _, Node, NodeConfig, Start};
+use matrixai_consensus::{EngineStore, LogStore as _, Node, NodeConfig, Start, gate::GateConfig};
 use matrixai_proto::envelope;
 use matrixai_state::arrays::Comparison;
 use matrixai_state::{State, rules};
@@ -40,10 +41,14 @@ pub(super) fn start_member(
 ) -> Result<ActorThreads, String> {
     let state = State::genesis(genesis).map_err(|error| error.to_string())?;
     let node = own_node_id(shared, &state)?;
+    if shared.data_dir().is_stopped().map_err(|error| error.to_string())? {
+        return Err("this coordinator has reported for a recovery, and runs again only after `matrixai cluster recover` has finished with all reports".to_owned());
+    }
     let genesis_config = state.genesis_config().clone();
     let cluster_id = *state.cluster_id();
     let era = shared.data_dir().era().map_err(|error| error.to_string())?;
     let seat = shared.data_dir().join_record().map_err(|error| error.to_string())?;
+    let introducers = seat.as_ref().and_then(JoinRecord::introducers);
     let initial_peers: Vec<Peer> =
         introduced.into_iter().chain(seat.map(|seat| seat.peers()).unwrap_or_default()).collect();
     let peers: Vec<Peer> = state.nodes().map(directory::peer).collect();
@@ -60,7 +65,14 @@ pub(super) fn start_member(
         memory::reserve(bytes);
     }
     let config = NodeConfig::new(node, u64::from_le_bytes(random()?));
-    let mut consensus = open_log(shared, config, &start)?;
+    let mut gate = certification::gate_config(
+        machine.state(),
+        &start.members,
+        &era,
+        shared.data_dir().signer(),
+    );
+    gate.introducers = introducers.filter(|_| !start.members.is_voter(node));
+    let mut consensus = open_log(shared, (config, gate), &start)?;
     let machine = initial_machine(machine, &consensus)?;
     let state = machine.state().clone();
     if let Some(reason) = state.unsupported_rules(shared.config().newest_rules()) {
@@ -189,7 +201,7 @@ pub(super) fn start_member(
 /// Opens the Raft log, and refuses to start if this directory's earlier log has been lost.
 fn open_log(
     shared: &Shared,
-    config: NodeConfig,
+    (config, gate): (NodeConfig, GateConfig),
     start: &Start,
 ) -> Result<Node<EngineStore>, String> {
     let dir = shared.data_dir();
@@ -213,8 +225,8 @@ fn open_log(
     if begun && store.identity().node == 0 {
         return Err(lost());
     }
-    let node =
-        Node::open(config, store, start).map_err(|error| format!("{}: {error}", path.display()))?;
+    let node = Node::open_gated(config, store, start, Some(gate))
+        .map_err(|error| format!("{}: {error}", path.display()))?;
     if !begun {
         dir.begin_log().map_err(|error| error.to_string())?;
     }

@@ -21,7 +21,8 @@ use crate::{
     ids::AccountId,
     jobs,
     ledger::{self, two_phase::NewHold},
-    machines, market, nodes,
+    machines, market,
+    nodes::{self, tolerance::check_possession},
     outcome::{Outcome, Refusal},
     plants::{InjectedBug, is_injected},
     pools, roots,
@@ -36,6 +37,7 @@ use crate::{
     state::State,
     steps, verdicts,
 };
+use matrixai_protocol::ids::{ACCOUNT_KEY_DOMAIN, ENROL_DOMAIN};
 use std::sync::Arc;
 
 impl State {
@@ -164,7 +166,16 @@ impl State {
                     },
                 )
             }
-            Command::EnrolMachine(c) => machines::enrol(self, ctx, participant()?, &c),
+            Command::EnrolMachine(c) => {
+                check_possession(
+                    self,
+                    ctx,
+                    (ENROL_DOMAIN, participant()?),
+                    &c.machine_key,
+                    &c.possession,
+                )?;
+                machines::enrol(self, ctx, participant()?, &c)
+            }
             Command::RevokeMachine(c) => machines::presence::revoke(self, ctx, account()?, &c),
             Command::PublishCampaign(c) => drilling::publish_campaign(self, ctx, account()?, &c),
             Command::CommitUnit(c) => drilling::commit_unit(self, ctx, machine()?, &c),
@@ -198,13 +209,11 @@ impl State {
             Command::Approve(c) => admin::approve(self, ctx, account()?, &c),
             Command::WithdrawProposal(c) => admin::withdraw(self, ctx, account()?, &c),
             Command::Beat(c) => beacon::beats::beat(self, ctx, node()?, &c),
-            Command::MachineOnline(c) => {
-                node().map(|_| machines::presence::online(self, ctx, &c))?
-            }
+            Command::MachineOnline(c) => machines::presence::online(self, ctx, node()?, &c),
             Command::MeasureNetwork(c) => {
                 node().map(|_| machines::qualities::measure_network(self, ctx, &c))?
             }
-            Command::MachineLost(c) => node().map(|_| machines::presence::lost(self, ctx, &c))?,
+            Command::MachineLost(c) => machines::presence::lost(self, ctx, node()?, &c),
             Command::AttestRoot(c) => roots::attest(self, ctx, node()?, &c),
             Command::AnnounceRules(c) => nodes::announce_rules(self, ctx, node()?, &c),
             Command::HoldFunds(HoldFunds { to, amount, duration_s, memo }) => {
@@ -230,8 +239,26 @@ impl State {
                 agreements::lifecycle::started(self, ctx, machine()?, &c)
             }
             Command::RenewAgreement(c) => agreements::lifecycle::renew(self, ctx, account()?, &c),
-            Command::RotateKey(c) => accounts::keys::rotate(self, ctx, account()?, &c),
-            Command::RecoverAccount(c) => accounts::keys::recover(self, ctx, &c),
+            Command::RotateKey(c) => {
+                check_possession(
+                    self,
+                    ctx,
+                    (ACCOUNT_KEY_DOMAIN, account()?),
+                    &c.new_key,
+                    &c.possession,
+                )?;
+                accounts::keys::rotate(self, ctx, account()?, &c)
+            }
+            Command::RecoverAccount(c) => {
+                check_possession(
+                    self,
+                    ctx,
+                    (ACCOUNT_KEY_DOMAIN, c.account),
+                    &c.new_key,
+                    &c.possession,
+                )?;
+                accounts::keys::recover(self, ctx, &c)
+            }
             Command::SetPayout(c) => accounts::keys::set_payout(self, ctx, account()?, &c),
             Command::RestMachine(c) => machines::pause::set_by_owner(self, ctx, account()?, c),
             Command::AttestMachine(c) => machines::qualities::attest(self, ctx, account()?, &c),

@@ -40,6 +40,7 @@
 
 pub(crate) mod append;
 pub(crate) mod assignments;
+pub(crate) mod authorisations;
 pub(crate) mod capacity;
 pub(crate) mod checkpoints;
 mod choice;

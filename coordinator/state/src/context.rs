@@ -52,6 +52,9 @@ pub(crate) struct Context {
     pub(crate) scheduling_budget: u32,
     /// The number of linked envelopes that this log entry may still apply.
     pub(crate) linked_budget: u32,
+    /// The jobs and accounts for which the envelope is kept, each with the position of its command and whether
+    /// that submits a job.
+    pub(crate) authorised: Vec<(u32, [u8; 20], bool)>,
     pub(crate) effects: BTreeSet<Effect>,
     pub(crate) events: Vec<Event>,
     pub(crate) movements: Vec<Movement>,
@@ -71,6 +74,7 @@ impl Context {
             to_schedule: VecDeque::new(),
             scheduling_budget: SCHEDULING_STEPS_PER_ENTRY_MAX,
             linked_budget: LINKED_PER_ENTRY_MAX,
+            authorised: Vec::new(),
             effects: BTreeSet::new(),
             events: Vec::new(),
             movements: Vec::new(),
@@ -109,6 +113,11 @@ impl Context {
         if self.to_schedule.back() != Some(&request) {
             self.to_schedule.push_back(request);
         }
+    }
+
+    /// Keeps this command's envelope for a job or an account, so that workers can verify it.
+    pub(crate) fn keep_envelope(&mut self, subject: [u8; 20], is_submission: bool) {
+        self.authorised.push((self.position, subject, is_submission));
     }
 
     /// Records an effect for the coordinator to act on.

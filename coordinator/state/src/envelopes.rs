@@ -43,6 +43,7 @@ const BYTES_PER_MOVEMENT: usize = 128;
 /// A decoded envelope (a signed batch of commands), with the results of the lookups that were made
 /// for it in advance.
 struct Prepared<'a> {
+    bytes: &'a [u8],
     opened: DecodedEnvelope<'a>,
     /// The number of decoded commands that belong to this envelope.
     commands: usize,
@@ -109,7 +110,7 @@ fn read<'a>(
     let allows_unknown_signer =
         matches!(own.first(), Some(DecodedCommand::Other(command)) if needs_no_account(command));
     let commands = own.len();
-    Ok(Prepared { opened, commands, allows_unknown_signer, signer_hash: 0, signer: None })
+    Ok(Prepared { bytes, opened, commands, allows_unknown_signer, signer_hash: 0, signer: None })
 }
 
 /// Prefetches the rows of the signers, their accounts and the receivers, one step at a time for the
@@ -248,6 +249,9 @@ fn apply_one(
             outcomes.push(decide(state, ctx, prepared, position, command, memos));
         }
     }
+    if !ctx.authorised.is_empty() {
+        arrays::authorisations::keep(state, ctx, prepared.bytes, outcomes);
+    }
     let stored = StoredOutcomes::of(outcomes);
     // Envelopes of unregistered keys are not remembered, because they changed nothing and there is
     // no limit on such keys.
@@ -360,6 +364,27 @@ impl State {
         let earlier = self.windows.get(signer, id.try_into().ok()?)?;
         (earlier.payload == windows::digest(payload))
             .then(|| (earlier.index, earlier.outcomes.outcomes()))
+    }
+
+    /// Works like [`State::recorded_outcomes`], with the SHA-256 of the payload. If the id was used for
+    /// another payload, the only outcome is the refusal that says so.
+    pub fn recorded_outcomes_of(
+        &self,
+        key: &[u8],
+        id: &[u8],
+        payload_sha256: &[u8],
+    ) -> Option<(u64, Arc<[Outcome]>)> {
+        let signer = self.accounts.keys().find(key.try_into().ok()?)?;
+        let earlier = self.windows.get(signer, id.try_into().ok()?)?;
+        let is_same = payload_sha256.starts_with(&earlier.payload);
+        Some((
+            earlier.index,
+            if is_same {
+                earlier.outcomes.outcomes()
+            } else {
+                Arc::new([Refusal::IdReused.into()])
+            },
+        ))
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::{
     admin, agreements, arrays, blocks, context::Context, disputes, drilling, jobs,
-    ledger::two_phase, limits, market, pools, power, rewards, rows::time::Timer, stakes,
+    ledger::two_phase, limits, market, nodes, pools, power, rewards, rows::time::Timer, stakes,
     state::State, steps, verdicts,
 };
 
@@ -48,6 +48,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Job(job) => jobs::deadlines::on_due(state, ctx, job),
             Timer::Checks(job) => arrays::verifiers::advance(state, ctx, job),
             Timer::Dispute(dispute) => disputes::hearings::on_due(state, ctx, dispute),
+            Timer::Promotion(node) => nodes::tolerance::on_promotion_due(state, ctx, node),
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),
             Timer::Agreement(agreement) => agreements::ending::on_due(state, ctx, agreement),
             Timer::Power(machine) => power::effective::on_due(state, ctx, machine),

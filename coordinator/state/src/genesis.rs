@@ -9,7 +9,10 @@ use crate::{
     rows::{accounts::Limits, blocks::BlockPolicy, ledger::promised},
 };
 use matrixai_proto::{decode_strict, v1};
-use matrixai_protocol::power::{Combination, PowerPolicy};
+use matrixai_protocol::{
+    power::{Combination, PowerPolicy},
+    quorum,
+};
 use std::collections::BTreeSet;
 
 /// The genesis format that this version reads.
@@ -26,6 +29,13 @@ pub const BEAT_MS_MAX: u64 = 60_000;
 pub const MACHINE_TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The maximum fee, in basis points: 100% on top of the payment.
 pub const FEE_BP_MAX: u32 = 10_000;
+
+/// The notice before a new voter counts unless the genesis sets another, in seconds.
+pub const VOTER_NOTICE_S_DEFAULT: u32 = 86_400;
+/// The maximum of that notice, in seconds.
+pub const VOTER_NOTICE_S_MAX: u32 = 30 * VOTER_NOTICE_S_DEFAULT;
+/// The lowest approval threshold of a cluster that tolerates a dishonest coordinator.
+pub const TOLERANT_THRESHOLD_MIN: u32 = 2;
 
 /// A coordinator that is listed in the genesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +96,10 @@ pub struct Genesis {
     pub benchmarks_newcomers: bool,
     /// The deposit required for each machine that is offered.
     pub stake: Money,
+    /// The number of dishonest coordinators that the cluster tolerates from its start.
+    pub tolerates: u32,
+    /// The time between a learner's promotion and its first vote while that number is above 0, in seconds.
+    pub voter_notice_s: u32,
 }
 
 /// The reason that bytes are not a valid genesis for this version.
@@ -163,6 +177,8 @@ impl Genesis {
             },
             benchmarks_newcomers: wire.measures,
             stake: money_or_zero("stake", &wire.stake)?,
+            tolerates: wire.tolerates,
+            voter_notice_s: wire.voter_notice_s.unwrap_or(VOTER_NOTICE_S_DEFAULT),
         };
         genesis.check()?;
         Ok(genesis)
@@ -195,6 +211,24 @@ impl Genesis {
             1,
             self.admin_keys.len().max(1) as u64,
         )?;
+        in_range("voter_notice_s", self.voter_notice_s.into(), 0, VOTER_NOTICE_S_MAX.into())?;
+        let needed = quorum::voters_min(self.tolerates);
+        if self.nodes.len() < needed {
+            let problem = format!(
+                "is {}, which needs {needed} coordinators instead of {}",
+                self.tolerates,
+                self.nodes.len()
+            );
+            return Err(field("tolerates", problem));
+        }
+        if self.tolerates > 0 && self.admin_threshold < TOLERANT_THRESHOLD_MIN {
+            return Err(field(
+                "tolerates",
+                format_args!(
+                    "needs an administrator threshold of at least {TOLERANT_THRESHOLD_MIN}"
+                ),
+            ));
+        }
         self.limits.check().map_err(|refusal| field("limits", refusal))?;
         let faucet = !self.faucet_daily.is_zero() || !self.faucet_total.is_zero();
         if faucet && !self.test_network {

@@ -2,6 +2,7 @@
 //! slot.
 
 mod explain;
+mod observations;
 pub(crate) mod pause;
 pub(crate) mod presence;
 pub(crate) mod qualities;

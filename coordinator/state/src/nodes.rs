@@ -11,6 +11,7 @@
 //! the same identity.
 
 pub(crate) mod tables;
+pub mod tolerance;
 
 pub use crate::rows::nodes::{NodeMembership, NodeRow};
 
@@ -121,6 +122,11 @@ pub(crate) fn check_promote(state: &State, node: NodeId) -> Result<(), Refusal> 
                 "node {node} has not announced support"
             ))))
         }
+        NodeMembership::Learner if state.promotion_ms(node).is_some() => {
+            Err(Refusal::WrongStanding(Detail::new(format_args!(
+                "the promotion of node {node} is announced"
+            ))))
+        }
         NodeMembership::Learner => Ok(()),
         NodeMembership::Voter => {
             Err(Refusal::WrongStanding(Detail::new(format_args!("node {node} is a voter"))))
@@ -134,7 +140,10 @@ pub(crate) fn check_remove(state: &State, node: NodeId) -> Result<(), Refusal> {
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
     match row.status {
         NodeMembership::Voter if state.voters().count() == 1 => Err(Refusal::LastVoter),
-        NodeMembership::Voter | NodeMembership::Learner => Ok(()),
+        NodeMembership::Voter => {
+            tolerance::check_voters(state.voters().count().saturating_sub(1), state.tolerates())
+        }
+        NodeMembership::Learner => Ok(()),
         NodeMembership::Removed => Err(Refusal::NodeRemoved),
     }
 }

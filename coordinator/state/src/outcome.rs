@@ -428,6 +428,7 @@ refusals! {
     StaleHearing = 302, "stale_hearing", "the dispute does not await this finding";
     CannotDispute(detail) = 303, "cannot_dispute", "this result cannot be challenged";
     BondLimit(detail) = 304, "bond_limit", "the bond exceeds the stated limit";
+    CannotTolerate(detail) = 310, "cannot_tolerate", "the cluster could not tolerate a dishonest coordinator";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

@@ -57,7 +57,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 151] = [
+const ORDER: [&str; 157] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -83,6 +83,8 @@ const ORDER: [&str; 151] = [
     "disputes", "job_disputes", "pending_disputes", "machine_disputes", "hearings", "voting_jobs",
     "dispute_outage", "reducers", "signed_records", "rechecks", "comparison_findings",
     "claimed_tokens", "deliveries", "objections",
+    "tolerates", "promotions", "handover_tolerances", "observations", "kept_envelopes",
+    "envelope_uses",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables

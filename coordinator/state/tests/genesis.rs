@@ -78,6 +78,15 @@ fn each_mistake_is_named() {
         ("machine_timeout_ms", error_of(|g| g.machine_timeout_ms = 0)),
         ("epoch_beats", error_of(|g| g.epoch_beats = 0)),
         ("admin_threshold", error_of(|g| g.admin_threshold = 2)),
+        ("needs 4 coordinators instead of 3", error_of(|g| g.tolerates = 1)),
+        (
+            "threshold of at least 2",
+            error_of(|g| {
+                *g = TestGenesis { nodes: 4, ..TestGenesis::default() }.wire();
+                g.tolerates = 1;
+            }),
+        ),
+        ("voter_notice_s", error_of(|g| g.voter_notice_s = Some(31 * 86_400))),
         ("minimum_balance", error_of(|g| g.minimum_balance = "-1".into())),
         ("power.combination", error_of(|g| g.power = Some(PowerPolicy::default()))),
         (

@@ -109,6 +109,7 @@ scenarios![
     stakes,
     standalone,
     suspension,
+    tolerance,
     trials,
     two_phase,
     undrilled,

@@ -100,8 +100,19 @@ pub fn statement(block: &Hash, ticket: &[u8], checked: &Hash) -> Hash {
 /// Returns the hash that coordinators sign to hand over to a new set of coordinators, whose keys
 /// must be in ascending order. Handovers are numbered from 1.
 #[must_use]
-pub fn handover(cluster_id: &Hash, number: u64, keys: &[[u8; 32]]) -> Hash {
-    sha256(&[b"MatrixAI/PoH/handover/v1", cluster_id, &number.to_le_bytes(), keys.as_flattened()])
+pub fn handover(cluster_id: &Hash, number: u64, keys: &[[u8; 32]], tolerates: u32) -> Hash {
+    let hash = sha256(&[
+        b"MatrixAI/PoH/handover/v1",
+        cluster_id,
+        &number.to_le_bytes(),
+        keys.as_flattened(),
+    ]);
+    // Handovers without a tolerance keep the hash that earlier releases verify.
+    if tolerates == 0 {
+        hash
+    } else {
+        sha256(&[b"MatrixAI/PoH/handover/v2", &hash, &tolerates.to_le_bytes()])
+    }
 }
 
 /// Verifies an Ed25519 signature over one of this module's hashes. All other signed messages are

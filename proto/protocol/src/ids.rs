@@ -28,6 +28,24 @@ pub fn derive(parts: &[&[u8]]) -> [u8; 20] {
     id
 }
 
+/// The domain of a machine key's proof of possession.
+pub const ENROL_DOMAIN: &[u8] = b"MatrixAI/enrol/v1";
+/// The domain of the proof of possession of an account's new key.
+pub const ACCOUNT_KEY_DOMAIN: &[u8] = b"MatrixAI/account-key/v1";
+
+/// Returns whether a key has signed its consent to being registered for an account.
+#[must_use]
+pub fn has_consented(
+    key: &[u8],
+    domain: &[u8],
+    cluster_id: &Hash,
+    account: &[u8; 20],
+    signature: &[u8],
+) -> bool {
+    let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, key);
+    key.verify(&[domain, cluster_id, account].concat(), signature).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

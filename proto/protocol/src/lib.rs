@@ -25,6 +25,7 @@ pub mod lottery;
 pub mod money;
 pub mod philox;
 pub mod power;
+pub mod quorum;
 pub mod reading;
 pub mod reruns;
 pub mod spec;

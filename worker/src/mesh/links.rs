@@ -10,8 +10,8 @@ use crate::{
     sealer::Sealer,
 };
 use matrixai_proto::v1::{
-    OpenStreamReply, OpenStreamRequest, RelayAccess, StreamClaim, StreamRefusal,
-    streams_client::StreamsClient,
+    Envelope, OpenStreamReply, OpenStreamRequest, RelayAccess, StreamClaim, StreamGrant,
+    StreamRefusal, query::Kind, streams_client::StreamsClient,
 };
 use matrixai_streams::{Endpoint, EndpointKey, Link, RelayRoute};
 use prost::Message as _;
@@ -105,15 +105,32 @@ impl Caller {
             attempt: self.attempt,
             ..StreamClaim::default()
         };
-        let claim = Some(self.sealer.stream(&claim).map_err(io::Error::other)?);
+        let claim = self.sealer.stream(&claim).map_err(io::Error::other)?;
         for coordinator in self.coordinators.preferred_first() {
             let mut client = StreamsClient::new(coordinator.channel.clone());
-            let call = client.open_stream(OpenStreamRequest { claim: claim.clone() });
-            if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, call).await {
+            let call = client.open_stream(OpenStreamRequest { claim: Some(claim.clone()) });
+            if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, call).await
+                && self.is_genuine(reply.get_ref(), &claim, key).await
+            {
                 return Ok(reply.into_inner());
             }
         }
         Ok(OpenStreamReply::default())
+    }
+
+    /// Returns whether a reply's endpoint is that of the called machine, if a coordinator could have forged it.
+    async fn is_genuine(
+        &self,
+        reply: &OpenStreamReply,
+        claim: &Envelope,
+        key: &EndpointKey,
+    ) -> bool {
+        let is_checked = reply.relay.is_some() && self.coordinators.distrusted().is_some();
+        let Some(answer) = reply.answer.as_ref().filter(|_| is_checked) else { return true };
+        let cluster = self.sealer.cluster_id();
+        let grant: Option<StreamGrant> =
+            self.coordinators.confirmed(cluster, Kind::Stream(claim.clone())).await;
+        grant.is_some_and(|grant| answer.is_from(&grant.machine_key, cluster, &key.public()))
     }
 }
 

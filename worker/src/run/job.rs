@@ -44,6 +44,8 @@ pub(super) const ALL_E6: u32 = 1_000_000;
 
 /// The state that is shared by all runners, the async tasks that carry out assignments.
 pub(crate) struct RunnerEnv {
+    /// The check that a worker makes if it runs only its owner's programs.
+    pub(crate) owner_check: Option<Arc<crate::owner::OwnerCheck>>,
     pub(crate) compute: Compute,
     pub(crate) kernels: Arc<dyn Kernels>,
     pub(crate) devices: Arc<Devices>,

@@ -1,7 +1,7 @@
 //! Finds the account that a key signs for.
 
-use crate::{Client, Result, ask};
-use matrixai_proto::{envelope::Signer, v1};
+use crate::{Client, Result};
+use matrixai_proto::envelope::Signer;
 use matrixai_protocol::ids::account_id;
 
 impl Client {
@@ -13,8 +13,7 @@ impl Client {
     /// key.
     pub async fn own_account(&self, signer: &Signer) -> Result<Vec<u8>> {
         let key = signer.public_key();
-        let request = v1::GetAccountRequest { account: key.to_vec() };
-        match ask!(self, accounts_client::AccountsClient.get_account, request) {
+        match self.account(&key).await {
             Ok(account) => Ok(account.id),
             // The account has not been opened yet, but it may already have received payments.
             Err(_) => Ok(account_id(&self.cluster_id(), &key).to_vec()),

@@ -59,7 +59,7 @@ impl ClientBuilder {
             Transport::CaFile(file) => rpc::dialer(Some(&file))?,
             Transport::Dialer(dialer) => dialer,
         };
-        let remembered = cache_dir().map(|directory| directory.join("coordinators"));
-        Client::unconnected(&self.addresses, dialer, remembered, self.observer)?.connected().await
+
+        Client::unconnected(&self.addresses, dialer, cache_dir(), self.observer)?.connected().await
     }
 }

@@ -36,8 +36,7 @@ impl Client {
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn list_offers(&self, all: bool) -> Result<Vec<v1::Offer>> {
-        let request = v1::ListOffersRequest { all, owner: Vec::new() };
-        Ok(ask!(self, market_client::MarketClient.list_offers, request.clone())?.offers)
+        self.offers_of(Vec::new(), all).await
     }
 
     /// Fetches all computing pools in order of name, page by page.

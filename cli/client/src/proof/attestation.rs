@@ -20,7 +20,7 @@ use std::{
     path::Path,
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Request, Response, Status, transport::Channel};
 
 const GENESIS: &str = "proof/genesis.pb";
@@ -65,8 +65,10 @@ pub struct SignedRecord {
 }
 
 impl SignedRecord {
-    /// Collects signatures from all coordinators. It skips those that do not answer in time or that
-    /// sign a different record than the first.
+    /// Collects signatures from all coordinators, and skips those that do not answer in time.
+    ///
+    /// A record still changes after its job has closed, for example when state roots are attested. The
+    /// coordinators are therefore asked again while they sign different records and none has a majority.
     ///
     /// # Errors
     /// Fails if the job is not closed, or the cluster is unreachable.
@@ -78,23 +80,48 @@ impl SignedRecord {
         let first = client
             .read(|channel| attest(channel, client.read_request(request.clone()), kind))
             .await?;
-        let mut signed =
-            Self { kind, genesis, record: first.payload.clone(), signatures: BTreeMap::new() };
-        signed.add(&first);
         let members = client.status().await?.nodes.into_iter().map(|node| node.grpc);
         let addresses: BTreeSet<String> =
             members.chain(client.addresses().iter().cloned()).collect();
-        let channels = addresses.iter().filter_map(|address| client.channel(address).ok());
-        let mut answers: FuturesUnordered<_> =
-            channels.map(|channel| request_attestation(channel, &request, kind)).collect();
-        let mut deadline = Instant::now() + SIGNING_WAIT;
-        while let Ok(Some(envelope)) = timeout_at(deadline, answers.next()).await {
-            signed.add(&envelope);
-            if signed.check(&TrustAnchor::default()).is_ok() {
-                deadline = deadline.min(Instant::now() + STRAGGLERS_WAIT);
+        let channels: Vec<Channel> =
+            addresses.iter().filter_map(|address| client.channel(address).ok()).collect();
+        let ask_all =
+            || channels.iter().map(|channel| request_attestation(channel.clone(), &request, kind));
+        let mut answers: FuturesUnordered<_> = ask_all().collect();
+        let unsigned = |record: &[u8]| Self {
+            kind,
+            genesis: genesis.clone(),
+            record: record.to_vec(),
+            signatures: BTreeMap::new(),
+        };
+        let mut records = vec![unsigned(&first.payload)];
+        records[0].add(&first);
+        let (mut deadline, mut has_majority) = (Instant::now() + SIGNING_WAIT, false);
+        let mut again_at = Instant::now() + STRAGGLERS_WAIT;
+        while Instant::now() < deadline
+            && (!answers.is_empty() || !has_majority && records.len() > 1)
+        {
+            let Ok(Some(envelope)) = timeout_at(again_at.min(deadline), answers.next()).await
+            else {
+                sleep_until(again_at.min(deadline)).await;
+                again_at = Instant::now() + STRAGGLERS_WAIT;
+                if !has_majority && records.len() > 1 && answers.len() < channels.len() {
+                    answers.extend(ask_all());
+                }
+                continue;
+            };
+            let known = records.iter().position(|of| of.record == envelope.payload);
+            let at = known.unwrap_or_else(|| {
+                records.push(unsigned(&envelope.payload));
+                records.len() - 1
+            });
+            records[at].add(&envelope);
+            if records[at].check(&TrustAnchor::default()).is_ok() {
+                (deadline, has_majority) = (deadline.min(Instant::now() + STRAGGLERS_WAIT), true);
             }
         }
-        Ok(signed)
+        let most_signed = records.into_iter().max_by_key(|of| of.signatures.len());
+        Ok(most_signed.unwrap_or_else(|| unsigned(&first.payload)))
     }
 
     /// Reads the record from the subdirectory `proof` of a directory.

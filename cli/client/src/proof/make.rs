@@ -92,8 +92,11 @@ pub async fn make_with_local_weights(
         let (directory, job) = (directory.clone(), job.clone());
         move || write_model(&directory, &job, &transcript)
     });
-    let (value, evaluation) =
+    let (mut value, evaluation) =
         writing.await.map_err(|error| Error::local("write the model", error))??;
+    if let Err(error) = crate::receipt::add_signatures(client, &job.id, &mut value).await {
+        client.observer().notice(Notice::TooFewSignatures(error));
+    }
     let value = matrixai_views::sorted(value);
     directory.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
     Ok(SavedProof { receipt: value, evaluation })

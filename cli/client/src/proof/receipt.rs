@@ -5,6 +5,7 @@ use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
 use crate::{Error, Result, model::Evaluation};
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
+use matrixai_protocol::Hash;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
@@ -82,14 +83,28 @@ fn parse(name: &str, text: &[u8]) -> Result<Value> {
 
 /// Compares a receipt with the one derived from the proof. Returns the names of the fields that
 /// were skipped because they make no claim.
-pub(super) fn check(mut found: Value, mut proven: Value) -> Result<BTreeSet<String>> {
+pub(super) fn check(
+    receipt: &Value,
+    mut proven: Value,
+    cluster_id: &Hash,
+) -> Result<BTreeSet<String>> {
+    let mut found = receipt.clone();
+    if let Some(fields) = found.as_object_mut() {
+        fields.retain(|name, _| name != "signatures" && name != "tolerates");
+    }
     // `matrixai up` replaces the job's duration with the duration of its whole run.
     let seconds = found.get("web").map(|_| "seconds");
     let unclaimed = strip(&mut found, seconds);
     strip(&mut proven, seconds);
     // Sorting makes the first reported difference independent of the order in the file.
     difference("", Some(&matrixai_views::sorted(found)), Some(&matrixai_views::sorted(proven)))
-        .map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
+        .map_or(Ok(()), |reason| Err(unproven(reason)))?;
+    match crate::receipt::verify_signatures(receipt)? {
+        Some(signed) if signed.cluster_id != *cluster_id => {
+            Err(unproven(format!("`{RECEIPT}` is signed by another cluster")))
+        }
+        _ => Ok(unclaimed),
+    }
 }
 
 /// Counts the fields of a JSON text by counting the colons outside strings.
@@ -165,7 +180,7 @@ mod tests {
     fn only_fields_without_a_claim_may_differ() {
         let proven = json!({ "seconds": 2.0, "digest": [], "shares": [{ "ut": 0.0, "tasks": 3 }] });
         let checked = |found| {
-            check(found, proven.clone())
+            check(&found, proven.clone(), &[0; 32])
                 .map(Vec::from_iter)
                 .map_err(|error| error.message_with_hint())
         };

@@ -111,7 +111,11 @@ impl Verification {
         // Receipts from earlier releases have no evaluation of the model.
         let evaluation =
             model.evaluation().filter(|_| claimed.get(Evaluation::RECEIPT_FIELD).is_some());
-        let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
+        let fields = receipt::check(
+            &claimed,
+            receipt::of(&job, &conditions, evaluation),
+            &transcript.cluster_id,
+        )?;
         self.confirm("receipt", "its values match the ledger's record and the conditions");
         self.check_training(&transcript, model.auditor(), depth, observer).map_err(explain)?;
         let caught = doubts::unchecked_work_of_caught_machines(&job);

@@ -72,7 +72,7 @@ fn proven(proof: &v1::ReceiptProof, receipt: &Value) -> Result<ProvenReceipt> {
     verify_receipt(proof, &claimed).map_err(unproven)
 }
 
-fn unproven(reason: impl std::fmt::Display) -> Error {
+pub(super) fn unproven(reason: impl std::fmt::Display) -> Error {
     Error::refused(format!("the receipt is not proven: {reason}")).named("unproven")
 }
 

@@ -1,6 +1,6 @@
 //! The `faucet` subcommand, which requests test money and explains the daily limit.
 
-use super::{keys, statement};
+use super::statement;
 use crate::{commands::CliContext, output};
 use matrixai_client::{
     Client, Result, ask,
@@ -33,8 +33,7 @@ pub(crate) async fn faucet(context: &CliContext, amount: &str) -> Result<()> {
         return Err(error);
     }
     // The payment has succeeded, so a failure to read the balance is not an error.
-    let balance =
-        keys::fetch_account(&client, account).await.ok().map(|account| wire_mai(&account.balance));
+    let balance = client.account(&account).await.ok().map(|account| wire_mai(&account.balance));
     output::show(
         context.format,
         &json!({ "result": "done", "id": "", "balance": balance }),

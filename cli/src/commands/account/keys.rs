@@ -1,7 +1,7 @@
 //! Key rotation, key recovery, key backup, and the choice of the account that receives earnings.
 
 use crate::{commands::CliContext, confirm, keys, output};
-use matrixai_client::{Client, Error, Result, ask, convert, ids::IdKind};
+use matrixai_client::{Client, Error, Result, convert, ids::IdKind};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -90,15 +90,6 @@ pub(super) fn parse_recovery_key(key: Option<&str>) -> Result<Vec<u8>> {
         })
     };
     key.map(read).transpose().map(Option::unwrap_or_default)
-}
-
-/// Fetches an account from the cluster.
-pub(super) async fn fetch_account(client: &Client, account: Vec<u8>) -> Result<v1::Account> {
-    ask!(
-        client,
-        accounts_client::AccountsClient.get_account,
-        v1::GetAccountRequest { account: account.clone() }
-    )
 }
 
 /// Returns the warning that is shown before an account's key is replaced.

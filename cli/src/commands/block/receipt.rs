@@ -1,7 +1,8 @@
-//! Reports which ledger block holds a training job's receipt.
+//! Adds the coordinators' signatures and the proof of a block to a receipt, and reports what they prove.
 
+use crate::{output, result::tolerance_line};
 use matrixai_client::{
-    Client, Result,
+    Client, Error, Result,
     format::{count, short_id},
     receipt::{self, COVERED_FIELDS},
 };
@@ -21,9 +22,41 @@ pub(crate) async fn add_block(
     Ok(format!("Block     {number} holds this receipt; machine {writer} wrote it first\n"))
 }
 
-/// Verifies a receipt's block proof. Returns the id of the cluster that it is proven for, and the
-/// report as JSON and as text.
+/// Adds the coordinators' signatures to the receipt of a closed job. The receipt is useful without them, so a
+/// failure is only reported.
+pub(crate) async fn add_signatures(client: &Client, job: &[u8], receipt: &mut Value) {
+    if let Err(error) = receipt::add_signatures(client, job, receipt).await {
+        output::note(&format!("`matrixai verify` cannot check this receipt yet, because {error}."));
+    }
+}
+
+/// Verifies a receipt's signatures and its block proof, of which it needs at least one. Returns the id of the
+/// cluster that it is proven for, and the report as JSON and as text.
 pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
+    let Some(signed) = receipt::verify_signatures(receipt)? else { return verify_block(receipt) };
+    let (cluster_id, mut value, text) = if receipt.get("block").is_some() {
+        verify_block(receipt)?
+    } else {
+        let (signers, all) = signed.signers;
+        let value = json!({ "job": receipt["job"], "signed_by": signers, "coordinators": all, "handovers": signed.handovers });
+        let text = format!(
+            "Signed    by {signers} of its {all} coordinators, {} after the genesis\nCovers    {}\nThe receipt is signed.",
+            count(signed.handovers as u64, "handover"),
+            signed.fields.join(", ")
+        );
+        (signed.cluster_id, value, text)
+    };
+    if cluster_id != signed.cluster_id {
+        return Err(Error::refused(
+            "the receipt's block and its signatures are from different clusters",
+        )
+        .named("unproven"));
+    }
+    value["tolerates"] = signed.tolerates.into();
+    Ok((cluster_id, value, format!("{}{text}", tolerance_line(signed.tolerates))))
+}
+
+fn verify_block(receipt: &Value) -> Result<([u8; 32], Value, String)> {
     let proven = receipt::verify_block(receipt)?;
     let ((signed, all), number, writer) = (proven.signers, proven.header.number, proven.writer);
     let value = json!({

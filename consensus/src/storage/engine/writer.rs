@@ -9,7 +9,7 @@ use raft_engine::{
     env::{DefaultFileSystem, FileSystem},
 };
 
-use super::{BOUNDARY, Entries, GROUP, HARD_STATE, IDENTITY, SNAPSHOT, encode_pair};
+use super::{BOUNDARY, Entries, GATE_RECORD, GROUP, HARD_STATE, IDENTITY, SNAPSHOT, encode_pair};
 use crate::plants::{InjectedRaftBug, is_injected};
 use crate::storage::{
     Batch, Boundary, Identity, LogWriter, SnapshotMeta, StoreError, Write,
@@ -35,6 +35,7 @@ pub struct EngineWriter<F: FileSystem = DefaultFileSystem> {
     snapshot: Option<SnapshotMeta>,
     boundary: Boundary,
     identity: Identity,
+    gate_record: Vec<u8>,
 }
 
 impl<F: FileSystem> EngineWriter<F> {
@@ -47,6 +48,7 @@ impl<F: FileSystem> EngineWriter<F> {
             snapshot: image.snapshot.clone(),
             boundary: image.boundary,
             identity: image.identity,
+            gate_record: image.gate_record.clone(),
         }
     }
 
@@ -96,6 +98,10 @@ impl<F: FileSystem> EngineWriter<F> {
                 encode_pair((identity.node, identity.incarnation)),
             )?;
         }
+        let kept = Some(&self.gate_record).filter(|kept| rewrite_metadata && !kept.is_empty());
+        if let Some(gate_record) = batch.gate_record.as_ref().or(kept) {
+            record.put(GROUP, GATE_RECORD.to_vec(), gate_record.clone())?;
+        }
         Ok(record)
     }
 
@@ -108,6 +114,9 @@ impl<F: FileSystem> EngineWriter<F> {
         }
         self.boundary = batch.compact.or(batch.restart).unwrap_or(self.boundary);
         self.identity = batch.identity.unwrap_or(self.identity);
+        if let Some(record) = &batch.gate_record {
+            self.gate_record.clone_from(record);
+        }
     }
 
     /// Removes files without a live entry or value. The watermark 0 keeps raft-engine from

@@ -86,6 +86,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
         html("<p><a class=\"button\" href=\"/check\">Check a receipt</a></p>", &[]),
         stat_cards(&[
             ("Coordinators", &status.nodes.len(), &leader),
+            ("Tolerates", &status.tolerates, &"dishonest coordinators"),
             ("Machines online", &machines.online, &format!("of {} enrolled", machines.total)),
             (
                 "Log entries",

@@ -223,7 +223,9 @@ impl ReplicaActor {
             let (members, progress) = (node.status().members, node.progress());
             let ledger_ms = self.replica.ledger_ms().unwrap_or(0);
             self.status.send_modify(|view| {
-                (view.members, view.progress, view.ledger_ms) = (members, progress, ledger_ms)
+                (view.members, view.progress, view.ledger_ms) = (members, progress, ledger_ms);
+                view.tolerates = node.committee().map_or(0, |committee| committee.tolerates);
+                view.evidence = node.evidence().to_vec();
             });
         }
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);

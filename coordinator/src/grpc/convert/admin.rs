@@ -131,6 +131,9 @@ fn action(action: &Action) -> Kind {
             block_bp: policy.block_bp,
             block_epochs: policy.epochs,
         }),
+        Action::RaiseTolerance(tolerates) => {
+            Kind::RaiseTolerance(v1::RaiseTolerance { tolerates: *tolerates })
+        }
         Action::SetDisputeOutage(outage_s) => {
             Kind::SetDisputeOutage(v1::SetDisputeOutage { outage_s: *outage_s })
         }

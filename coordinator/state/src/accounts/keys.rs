@@ -39,6 +39,7 @@ pub(crate) fn rotate(
         .key_changes
         .insert(account, KeyChanges { rotated: changes.rotated.saturating_add(1), ..changes });
     replace(state, account, cmd.new_key);
+    ctx.keep_envelope(account.0, false);
     ctx.event("account.rotated", account, format!("Account {account} rotated its key."));
     Outcome::DONE
 }
@@ -59,6 +60,7 @@ pub(crate) fn recover(state: &mut State, ctx: &mut Context, cmd: &RecoverAccount
         .key_changes
         .insert(cmd.account, KeyChanges { recovered, recovered_by: Some(ctx.key), ..changes });
     replace(state, cmd.account, cmd.new_key);
+    ctx.keep_envelope(cmd.account.0, false);
     if let (Some(key), Some(row)) = (cmd.recovery_key, state.accounts.rows.get_mut(&cmd.account)) {
         row.recovery_key = Some(Box::new(key));
     }

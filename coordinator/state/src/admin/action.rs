@@ -39,6 +39,7 @@ impl Action {
             | Action::SetMinimumBalance(_)
             | Action::SetStake(_)
             | Action::SetBlocks(_)
+            | Action::RaiseTolerance(_)
             | Action::SetDisputeOutage(_)
             | Action::SetPowerPolicy(_)
             | Action::Money { .. }
@@ -78,8 +79,10 @@ impl Action {
             Action::SetLimits { account, limits } => check_limits(state, *account, limits.as_ref()),
             Action::SetRole { account, role } => check_role(state, *account, *role),
             Action::SetThreshold(threshold) => {
-                check_threshold(*threshold, state.administration.policy.admins)
+                check_threshold(*threshold, state.administration.policy.admins)?;
+                nodes::tolerance::check_threshold(*threshold, state.tolerates())
             }
+            Action::RaiseTolerance(tolerates) => nodes::tolerance::check_raise(state, *tolerates),
             Action::PublishCampaign(campaign) => {
                 drilling::check_campaign(state, campaign).map(|_| ())
             }
@@ -107,9 +110,8 @@ impl Action {
     ) -> Result<(), Refusal> {
         match self {
             Action::AddNode { key, grpc, web } => nodes::add(state, ctx, *key, grpc, web),
-            Action::PromoteNode(node) => {
-                nodes::set_status(state, ctx, *node, NodeMembership::Voter)
-            }
+            Action::PromoteNode(node) => nodes::tolerance::promote(state, ctx, *node),
+            Action::RaiseTolerance(tolerates) => nodes::tolerance::raise(state, ctx, *tolerates),
             Action::RemoveNode(node) => {
                 nodes::set_status(state, ctx, *node, NodeMembership::Removed)
             }

@@ -57,6 +57,7 @@ pub(crate) fn append(
     }
     if let Some((program, lines)) = state.arrays.programs.get_mut(&job).zip(cmd.lines) {
         program.more_lines.push((first, lines));
+        ctx.keep_envelope(job.0, false);
     }
     if cmd.tasks > 0 {
         lease::add_pending(state, job, u32::try_from(first).unwrap_or(u32::MAX), cmd.tasks);

@@ -1,6 +1,9 @@
 //! Closing an array job, whether it completed, failed or was cancelled.
 
-use super::{checkpoints, grace, job_dependencies, lease, lending, renting, reruns, run_queue};
+use super::{
+    authorisations, checkpoints, grace, job_dependencies, lease, lending, renting, reruns,
+    run_queue,
+};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -64,6 +67,7 @@ pub(super) fn close(
     (row.closed, row.reason) = (Some(closed), reason.to_owned());
     let (owner, gang) = (row.owner, row.spec.gang);
     state.arrays.schedules.remove(&job);
+    authorisations::release(state, job);
     if closed == CloseReason::Completed {
         checkpoints::on_job_completed(state, job);
     }

@@ -20,6 +20,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.arrays.rows.iter().map(|(_, row)| row) {
         check_array(state, row)?;
     }
+    super::authorisations::check(state)?;
     lending::check(state)?;
     parallel_leases::check(state)?;
     outages::check(state)?;

@@ -5,7 +5,7 @@
 //! owner has put the schedule on hold. Occurrences that are missed while the cluster is down result
 //! in a single run.
 
-use super::{checkpoints, gang_networks, outages, submit};
+use super::{authorisations, checkpoints, gang_networks, outages, submit};
 use crate::{
     command::market::PlaceOrder,
     context::Context,
@@ -113,7 +113,7 @@ fn submit_next(
     });
     let directory = state.arrays.checkpoint_directories.get(&row.id).cloned().unwrap_or_default();
     let (custody, away_s) = (state.custodies.get(&row.id).cloned(), state.away_s(row.id));
-    let network = state.gang_network(row.id);
+    let (network, template) = (state.gang_network(row.id), row.id);
     submit::open(
         state,
         ctx,
@@ -123,6 +123,7 @@ fn submit_next(
         rent,
     )?;
     checkpoints::open(state, id, directory, None);
+    authorisations::inherit(state, template, id);
     state.custodies.open(id, custody);
     outages::configure(state, id, away_s);
     gang_networks::configure(state, id, network);

@@ -233,6 +233,7 @@ pub(crate) fn submit(
         if let Some(quote) = quote {
             royalties::reserve(state, ctx, owner, id, quote);
         }
+        ctx.keep_envelope(id.0, true);
         state.custodies.open(id, custody);
         outages::configure(state, id, away_s);
         gang_networks::configure(state, id, network);

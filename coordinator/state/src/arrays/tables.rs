@@ -61,6 +61,10 @@ subsystem! {
         pub(super) loans: Table<(AccountId, AccountId), LoanRow, 64> = "loans",
         /// The accepted loans of machines, indexed by borrower and lender.
         pub(super) borrowed: Table<(AccountId, AccountId), (), 64> = "borrowed",
+        /// The signed envelopes that are kept for workers to verify, by their hash, each with its number of uses.
+        pub(super) envelopes: Table<Hash, (u32, Vec<u8>), 8> = "kept_envelopes",
+        /// The envelopes of each open job and each account, and whether they are a job's submission.
+        pub(super) envelope_uses: Table<([u8; 20], Hash), bool, 64> = "envelope_uses",
         /// The schedules of recurring jobs.
         pub(super) schedules: Table<JobId, ScheduleRow, 4> = "schedules",
         /// The checkpoint directory of each job that has one.

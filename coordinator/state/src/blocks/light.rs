@@ -1,15 +1,18 @@
 //! Light-client proofs that a training job's receipt is in a block (protocol.md §6.5). A proof is
 //! built from the state, and can be verified without any other data.
 
-use super::handovers::{ascending, genesis_keys, is_majority, is_stuck};
+use super::handovers::{by_position, is_stuck, voters_after};
 use crate::{
     decode::blocks::statement,
-    genesis::{Genesis, NODES_MAX},
+    genesis::Genesis,
     ids::{Hash, JobId, Key, MachineId, cluster_id},
-    rows::blocks::{BlockRow, HandoverRow, WriterStatement},
+    rows::blocks::{BlockRow, WriterStatement},
     state::State,
 };
-use matrixai_proto::v1::{self, CoordinatorSignature, ReceiptProof};
+use matrixai_proto::{
+    v1::{self, CoordinatorSignature, ReceiptProof},
+    voters::{self, Voters},
+};
 use matrixai_protocol::{
     blocks::{self, BlockHeader, TrainingReceipt},
     inclusion::{self, MerkleTree},
@@ -118,50 +121,17 @@ impl State {
         let signed =
             votes.filter_map(|vote| Some((self.node(vote.node)?.key, vote.signature.clone())));
         let signed: Vec<(Key, Vec<u8>)> = signed.collect();
-        let (mut keys, mut handovers) = (genesis_keys(&self.genesis), self.handovers());
+        let mut handovers = self.handovers();
         for passed in 0..=handovers.len() {
-            let signatures = by_position(&keys, &signed);
-            if is_majority(signatures.len(), keys.len()) {
+            let voters = voters_after(self, passed as u64);
+            let signatures = by_position(&voters.keys, &signed);
+            if signatures.len() >= voters.majority() {
                 handovers.truncate(passed);
                 return Some((handovers, signatures));
             }
-            keys = apply_handover(&keys, handovers.get(passed)?)?;
         }
         None
     }
-
-    /// Returns every majority-signed change of the coordinator set since genesis.
-    pub fn handovers(&self) -> Vec<v1::Handover> {
-        let (mut keys, signed) =
-            (genesis_keys(&self.genesis), self.blocks.chain().map_or(0, |chain| chain.handovers));
-        let wire = |(_, next): (_, &HandoverRow)| {
-            let keys = std::mem::replace(&mut keys, next.keys.clone());
-            v1::Handover {
-                left: (0..)
-                    .zip(&keys)
-                    .filter(|(_, key)| !next.keys.contains(key))
-                    .map(|(place, _)| place)
-                    .collect(),
-                came: next
-                    .keys
-                    .iter()
-                    .filter(|key| !keys.contains(key))
-                    .map(|key| key.to_vec())
-                    .collect(),
-                signatures: by_position(&keys, &next.signatures),
-            }
-        };
-        self.blocks.handovers.range(..=signed).map(wire).collect()
-    }
-}
-
-/// Returns the signatures that these coordinators made, in the order of their keys.
-fn by_position(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignature> {
-    let of = |(place, key): (u32, &Key)| {
-        let (_, signature) = signed.iter().find(|(by, _)| by == key)?;
-        Some(CoordinatorSignature { place, signature: signature.clone() })
-    };
-    (0..).zip(keys).filter_map(of).collect()
 }
 
 /// Verifies that a receipt is in a block that an elected machine and a majority of the coordinators
@@ -171,12 +141,12 @@ fn by_position(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignat
 /// Returns a sentence that describes the first failed check.
 pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenReceipt, String> {
     let cluster_id = cluster_id(&proof.genesis);
-    let keys = coordinators(&proof.genesis, &proof.handovers)?.pop().unwrap_or_default();
+    let voters = history(&proof.genesis, &proof.handovers)?.pop().unwrap_or_default();
     let block = proof.block.clone().ok_or("the proof has no block")?;
     let WriterStatement { header, key, ticket, checked, signature } =
         statement(block).map_err(|reason| reason.to_string())?;
     let hash = header.hash(&cluster_id);
-    if !majority_signed(&keys, &hash, &proof.signatures) {
+    if !voters.have_signed(&hash, &proof.signatures) {
         return Err("the block is not signed by a majority of the coordinators".to_owned());
     }
     if !header.writers.contains(&key) || vrf::verify(&key, &header.alpha, &ticket).is_none() {
@@ -193,7 +163,7 @@ pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenR
         return Err(format!("block {} holds no such receipt", header.number));
     }
     let (writer, signers) =
-        (MachineId::of_key(&cluster_id, &key), (proof.signatures.len(), keys.len()));
+        (MachineId::of_key(&cluster_id, &key), (proof.signatures.len(), voters.keys.len()));
     Ok(ProvenReceipt { cluster_id, header, writer, handovers: proof.handovers.len(), signers })
 }
 
@@ -202,41 +172,10 @@ pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenR
 /// # Errors
 /// Returns a sentence that describes the first failed check.
 pub fn coordinators(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Vec<Key>>, String> {
-    let cluster_id = cluster_id(genesis);
-    let mut all = vec![genesis_keys(&Genesis::read(genesis).map_err(|error| error.to_string())?)];
-    for (number, handover) in (1..).zip(handovers) {
-        let keys = all.last().map_or(&[][..], Vec::as_slice);
-        let after = apply_handover(keys, handover)
-            .ok_or_else(|| format!("handover {number} is malformed"))?;
-        if !majority_signed(
-            keys,
-            &blocks::handover(&cluster_id, number, &after),
-            &handover.signatures,
-        ) {
-            return Err(format!(
-                "handover {number} is not signed by a majority of the coordinators before it"
-            ));
-        }
-        all.push(after);
-    }
-    Ok(all)
+    Ok(history(genesis, handovers)?.into_iter().map(|voters| voters.keys).collect())
 }
 
-fn apply_handover(keys: &[Key], handover: &v1::Handover) -> Option<Vec<Key>> {
-    let stayed =
-        (0..).zip(keys).filter(|(place, _)| !handover.left.contains(place)).map(|(_, key)| *key);
-    let joined: Vec<Key> =
-        handover.came.iter().map(|key| key.as_slice().try_into().ok()).collect::<Option<_>>()?;
-    Some(ascending(stayed.chain(joined))).filter(|after| after.len() <= NODES_MAX)
-}
-
-/// Returns whether the signatures are all valid, are in key order, and come from more than half of
-/// these coordinators.
-fn majority_signed(keys: &[Key], hash: &Hash, signatures: &[CoordinatorSignature]) -> bool {
-    let is_valid = |of: &CoordinatorSignature| {
-        keys.get(of.place as usize).is_some_and(|key| blocks::is_signed(key, hash, &of.signature))
-    };
-    is_majority(signatures.len(), keys.len())
-        && signatures.is_sorted_by(|one, next| one.place < next.place)
-        && signatures.iter().all(is_valid)
+fn history(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Voters>, String> {
+    Genesis::read(genesis).map_err(|error| error.to_string())?;
+    voters::history(genesis, handovers)
 }

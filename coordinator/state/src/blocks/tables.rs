@@ -24,6 +24,8 @@ subsystem! {
         pub(super) receipts: Table<u64, (JobId, Hash), 64> = "receipts",
         /// The handovers, numbered from 1. The last one may not have a majority of signatures yet.
         pub(super) handovers: Table<u64, HandoverRow, 4> = "handovers",
+        /// The number of dishonest voters that are tolerated after each handover, unless it is 0.
+        pub(super) handover_tolerances: Table<u64, u32, 4> = "handover_tolerances",
     }
 }
 

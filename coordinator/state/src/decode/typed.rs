@@ -378,6 +378,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
             })?)
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
+        Kind::RaiseTolerance(c) => Action::RaiseTolerance(c.tolerates),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
         Kind::SetBlocks(c) => {
             Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })

@@ -1,6 +1,7 @@
 //! Machines going online and offline, and the consequences for their offers, agreements, leases and
 //! jobs.
 
+use super::observations;
 use crate::{
     agreements::{ending, lifecycle},
     arrays::{outages, returns},
@@ -8,7 +9,7 @@ use crate::{
     command::{MachineLost, MachineOnline, RevokeMachine},
     context::Context,
     drilling::{unconfirmed, unit_leases},
-    ids::{AccountId, MachineId},
+    ids::{AccountId, MachineId, NodeId},
     jobs::failures,
     leases,
     market::{book, index_sync},
@@ -166,14 +167,24 @@ pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) 
 }
 
 /// Handles a coordinator's report that it has a live session with a machine.
-pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) -> Outcome {
-    let Some(row) = state.machines.rows.get_mut(&cmd.machine) else {
-        return Refusal::UnknownMachine.into();
-    };
-    if row.revoked {
+pub(crate) fn online(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    cmd: &MachineOnline,
+) -> Outcome {
+    if state.machines.rows.get(&cmd.machine).is_some_and(|row| row.revoked) {
         return Refusal::MachineRevoked.into();
+    } else if !state.machines.rows.contains(&cmd.machine) {
+        return Refusal::UnknownMachine.into();
     }
-    row.round_trip_us = cmd.round_trip_us;
+    let decided = observations::decide(state, ctx, (node, cmd.machine), false, cmd.round_trip_us);
+    let (Ok(Some(round_trip_us)), Some(row)) =
+        (&decided, state.machines.rows.get_mut(&cmd.machine))
+    else {
+        return decided.map(|_| Outcome::DONE).into();
+    };
+    row.round_trip_us = *round_trip_us;
     ctx.notify_machine(cmd.machine);
     if row.online {
         return Outcome::DONE;
@@ -191,15 +202,25 @@ pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) 
 
 /// Handles a report that no coordinator has had a live session with a machine for a full timeout
 /// period.
-pub(crate) fn lost(state: &mut State, ctx: &mut Context, cmd: &MachineLost) -> Outcome {
+pub(crate) fn lost(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    cmd: &MachineLost,
+) -> Outcome {
     let Some(row) = state.machines.rows.get(&cmd.machine) else {
         return Refusal::UnknownMachine.into();
     };
     if !row.online {
         return Refusal::MachineOffline.into();
     }
+    let silent_ms = match observations::decide(state, ctx, (node, cmd.machine), true, cmd.silent_ms)
+    {
+        Ok(Some(silent_ms)) => silent_ms,
+        undecided => return undecided.map(|_| Outcome::DONE).into(),
+    };
     ctx.event("machine.lost", cmd.machine, format!("Machine {} is lost.", cmd.machine));
-    offline(state, ctx, cmd.machine, cmd.silent_ms);
+    offline(state, ctx, cmd.machine, silent_ms);
     Outcome::DONE
 }
 

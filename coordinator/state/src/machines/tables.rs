@@ -17,6 +17,8 @@ subsystem! {
         /// The owner of each machine that is neither revoked nor suspended, indexed by the
         /// machine's memory size.
         pub(super) by_memory: Table<(u64, MachineId), AccountId> = "by_memory",
+        /// The reports about each machine on which too few coordinators agree so far.
+        pub(super) observations: Table<MachineId, Vec<crate::rows::machines::Observation>, 64> = "observations",
         /// The features of the machines whose workers support private jobs.
         pub(super) features: Table<MachineId, Features, 64> = "features",
         /// The machines whose workers can take part in step-synchronous training.

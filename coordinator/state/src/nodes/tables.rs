@@ -6,6 +6,10 @@ subsystem! {
     /// All current and former coordinators.
     Nodes {
         pub(super) rows: Table<NodeId, NodeRow> = "nodes",
+        /// The number of dishonest voters that are tolerated, once it differs from that of the genesis.
+        pub(super) tolerates: Table<(), u32, 4> = "tolerates",
+        /// The ledger time at which each announced learner becomes a voter, in ms.
+        pub(super) promotions: Table<NodeId, u64, 4> = "promotions",
     }
 }
 

@@ -145,4 +145,6 @@ pub enum Action {
     SetBlocks(BlockPolicy),
     /// Action 100 sets the time for which a party to a dispute may be offline, in seconds.
     SetDisputeOutage(u32),
+    /// Action 110 raises the number of dishonest coordinators that the cluster tolerates.
+    RaiseTolerance(u32),
 }

@@ -352,3 +352,14 @@ impl Inventory {
         self.isa.iter().any(|name| matches!(name.as_str(), "fma" | "avx2" | "neon"))
     }
 }
+
+/// One coordinator's report that a machine is online or lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Observation {
+    pub(crate) node: crate::ids::NodeId,
+    pub(crate) is_lost: bool,
+    /// The length of the silence in ms for a lost machine, and the round-trip time in µs otherwise.
+    pub(crate) value: u64,
+    /// The ledger time of the report, in ms.
+    pub(crate) at_ms: u64,
+}

@@ -78,13 +78,19 @@ pub(crate) enum Timer {
     Affiliation(AccountId),
     /// The clocks of a dispute are charged.
     Dispute(DisputeId),
+    /// The notice of a learner's promotion has ended.
+    Promotion(NodeId),
 }
 
 impl Timer {
     /// Returns the approximate cost of handling the timer, relative to expiring one offer.
     pub(crate) const fn cost(self) -> u32 {
         match self {
-            Timer::Offer(_) | Timer::Proposal(_) | Timer::Stake(_) | Timer::Loan(_) => 1,
+            Timer::Offer(_)
+            | Timer::Proposal(_)
+            | Timer::Stake(_)
+            | Timer::Loan(_)
+            | Timer::Promotion(_) => 1,
             Timer::Order(_) | Timer::Agreement(_) => 4,
             Timer::Power(_) | Timer::Weight(_) | Timer::Affiliation(_) => 16,
             Timer::Drill { .. }

@@ -93,6 +93,8 @@ impl TestGenesis {
             epoch_beats: self.epoch_beats,
             created_ms: START_MS,
             admin_threshold: self.admin_threshold,
+            tolerates: 0,
+            voter_notice_s: None,
             limits: (self.limits != v1::Limits::default()).then_some(self.limits),
             minimum_balance: if self.minimum_balance == 0 {
                 String::new()

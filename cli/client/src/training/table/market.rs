@@ -139,8 +139,7 @@ impl MarketSnapshot {
         };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
-        let request = v1::GetAccountRequest { account: buyer.clone() };
-        let balance = match ask!(client, accounts_client::AccountsClient.get_account, request) {
+        let balance = match client.account(&buyer).await {
             Ok(account) => units(&account.balance),
             Err(error) if error.name() == "not_found" => 0,
             Err(error) => return Err(error),

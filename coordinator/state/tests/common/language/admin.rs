@@ -59,6 +59,9 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
             Kind::AddNode(v1::AddNode { key: key(args.required("key")).to_vec(), grpc, web })
         }
         "promote" => Kind::PromoteNode(v1::PromoteNode { node }),
+        "tolerate" => {
+            Kind::RaiseTolerance(v1::RaiseTolerance { tolerates: args.number("of", 0) as u32 })
+        }
         "remove" => Kind::RemoveNode(v1::RemoveNode { node }),
         "move" => Kind::SetNodeAddress(v1::SetNodeAddress { node, grpc, web }),
         "fee" => Kind::SetFee(v1::SetFee { fee_bp: args.number("bp", 0) as u32 }),

@@ -124,6 +124,8 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "policy" => {
             let policy = world.state.policy();
             fields.insert("threshold", policy.admin_threshold.to_string());
+            fields.insert("tolerates", world.state.tolerates().to_string());
+            fields.insert("proven", world.state.provable_voters().tolerates.to_string());
             fields.insert("admins", policy.admins.to_string());
             fields.insert("fee", policy.fee_bp.to_string());
             fields.insert("minimum", policy.minimum_balance.to_string());

@@ -1,0 +1,195 @@
+//! Answers and signs queries about the certified state, and collects the other voters' answers, so that a
+//! caller needs to reach only one coordinator and believes none.
+
+use super::{accounts, assignments, convert, forwarding, market::query_blocking, streams};
+use crate::{core::Event, ingress, shared::Shared};
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use matrixai_proto::{
+    endorsement::{Endorsements, NONCE_BYTES_MAX, QUERIES_MAX, REPLY_BYTES_MAX},
+    envelope::{self, HEARTBEAT},
+    v1::{
+        self, EndorseReply, EndorseRequest, Endorsement, query::Kind, witness_client::WitnessClient,
+    },
+};
+use matrixai_state::{
+    Assignment, Signer, State,
+    ids::{JobId, MachineId},
+};
+use prost::Message as _;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Status};
+
+/// The time that the other voters have to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a challenge can be answered, in ms. A coordinator that relays a dead machine's last
+/// heartbeats keeps it online no longer than this.
+const CHALLENGE_MS: u64 = 3_000;
+/// The error of a time that is still confirmed, in ms. The state of an idle cluster is half a minute old.
+const TIME_ERROR_MS_MAX: u64 = 120_000;
+
+/// Returns this coordinator's endorsement and, unless the request was forwarded, those of the others.
+pub(super) async fn endorse(
+    shared: &Shared,
+    request: Request<EndorseRequest>,
+) -> Result<EndorseReply, Status> {
+    let (is_forwarded, request) = (forwarding::is_forwarded(&request), request.into_inner());
+    if request.queries.len() > QUERIES_MAX || request.nonce.len() > NONCE_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "a request may have at most {QUERIES_MAX} queries and a nonce of {NONCE_BYTES_MAX} bytes"
+        )));
+    }
+    if is_forwarded {
+        return Ok(EndorseReply { endorsements: vec![own(shared, &request).await?] });
+    }
+    let state = shared.stale_view()?;
+    let (voters, deadline) = (state.provable_voters(), Instant::now() + ANSWER_TIMEOUT);
+    let ask = |channel| async {
+        let mut client = WitnessClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+        let reply = client.endorse(forwarding::forward(Request::new(request.clone()))).await;
+        reply.map(|reply| reply.into_inner().endorsements).unwrap_or_default()
+    };
+    let others = state.voters().filter_map(|node| shared.links().channel(node.id.0));
+    let mut others: FuturesUnordered<_> = others.map(ask).collect();
+    let mut endorsements = Endorsements::new(state.cluster_id(), &voters, &request);
+    let mut own = std::pin::pin!(own(shared, &request));
+    let mut has_answered = false;
+    let collect = async {
+        while !endorsements.is_complete() {
+            tokio::select! {
+                endorsement = &mut own, if !has_answered => {
+                    has_answered = true;
+                    match endorsement {
+                        Err(status) if status.code() == tonic::Code::InvalidArgument => return Err(status),
+                        endorsement => endorsements.extend(endorsement.into_iter().collect()),
+                    }
+                }
+                Some(theirs) = others.next() => endorsements.extend(theirs),
+                else => break,
+            }
+        }
+        Ok(())
+    };
+    timeout_at(deadline, collect).await.unwrap_or(Ok(()))?;
+    Ok(EndorseReply { endorsements: endorsements.into_vec() })
+}
+
+async fn own(shared: &Shared, request: &EndorseRequest) -> Result<Endorsement, Status> {
+    let state = shared.view().await?;
+    if shared.running()?.status.borrow().tolerates < state.tolerates() {
+        return Err(Status::unavailable(
+            "the cluster is about to tolerate more dishonest coordinators: try again shortly",
+        ));
+    }
+    let (cluster_id, queries) = (*state.cluster_id(), request.queries.clone());
+    let is_slow =
+        queries.iter().any(|query| matches!(query.kind, Some(Kind::Offers(_) | Kind::Receipt(_))));
+    let answers = match is_slow {
+        true => query_blocking(state, move |state| answers(state, &queries)).await??,
+        false => answers(&state, &queries)?,
+    };
+    Ok(request.endorse(shared.node_signer(), &cluster_id, answers))
+}
+
+fn answers(state: &State, queries: &[v1::Query]) -> Result<Vec<Vec<u8>>, Status> {
+    let mut pending: BTreeMap<MachineId, Vec<Assignment>> = BTreeMap::new();
+    let (mut answers, mut bytes) = (Vec::new(), 0);
+    for query in queries {
+        let unknown =
+            || Status::invalid_argument("this coordinator does not know the kind of a query");
+        let answer = answer(state, query.kind.as_ref().ok_or_else(unknown)?, &mut pending)?
+            .unwrap_or_default();
+        bytes += answer.len();
+        if bytes > REPLY_BYTES_MAX / 4 {
+            return Err(Status::invalid_argument(format!(
+                "the answers exceed {} bytes",
+                REPLY_BYTES_MAX / 4
+            )));
+        }
+        answers.push(answer);
+    }
+    Ok(answers)
+}
+
+/// Answers one query. `pending` caches the assignments of the machines that earlier queries named.
+fn answer(
+    state: &State,
+    query: &Kind,
+    pending: &mut BTreeMap<MachineId, Vec<Assignment>>,
+) -> Result<Option<Vec<u8>>, Status> {
+    Ok(match query {
+        Kind::Account(account) => {
+            let row = accounts::account_id(state, account).ok().and_then(|id| state.account(id));
+            row.map(|row| convert::account(state, row).encode_to_vec())
+        }
+        Kind::Offers(v1::OffersQuery { all, owner }) => {
+            let offers = convert::offers(state, convert::optional_id("owner", owner)?, *all);
+            Some(v1::ListOffersReply { offers }.encode_to_vec())
+        }
+        Kind::Outcome(v1::OutcomeQuery { key, command_id, payload_sha256 }) => {
+            state.recorded_outcomes_of(key, command_id, payload_sha256).map(|(index, outcomes)| {
+                v1::SubmitReply {
+                    index,
+                    outcomes: outcomes.iter().map(ingress::wire_outcome).collect(),
+                }
+                .encode_to_vec()
+            })
+        }
+        Kind::Assignment(v1::AssignmentQuery { machine, key }) => {
+            let machine = MachineId(convert::id("machine", machine)?);
+            let all = pending.entry(machine).or_insert_with(|| state.assignments(machine));
+            all.iter()
+                .find(|of| of.key == *key)
+                .map(|of| assignments::wire(of.clone(), 0).encode_to_vec())
+        }
+        Kind::TimeMs(now_ms) => {
+            (now_ms.abs_diff(state.now_ms()) <= TIME_ERROR_MS_MAX).then(|| vec![1])
+        }
+        Kind::Stream(claim) => streams::grant(state, claim).map(|grant| grant.encode_to_vec()),
+        Kind::Receipt(job) => {
+            let job = convert::AnyJob::by_id(state, JobId(convert::id("job", job)?))
+                .filter(convert::AnyJob::closed);
+            job.map(|job| {
+                matrixai_views::signed_receipt_fields(&job.to_wire(state), state.tolerates())
+                    .to_string()
+                    .into_bytes()
+            })
+        }
+    })
+}
+
+/// Counts a machine as online if it has answered this coordinator's recent challenge.
+pub(super) fn heartbeat(
+    shared: &Shared,
+    claim: Option<&v1::Envelope>,
+) -> Result<v1::HeartbeatReply, Status> {
+    let (state, running) = (shared.stale_view()?, shared.running()?);
+    let is_signed = |of: &&v1::Envelope| {
+        of.method == HEARTBEAT
+            && of.cluster_id == state.cluster_id()
+            && envelope::verify(of).is_ok()
+    };
+    let claim = claim
+        .filter(is_signed)
+        .ok_or_else(|| Status::unauthenticated("a heartbeat needs a signed claim"))?;
+    let Some(Signer::Machine(machine, _)) =
+        claim.key.as_slice().try_into().ok().and_then(|key| state.key_role(&key))
+    else {
+        return Err(Status::permission_denied("only an enrolled machine can send heartbeats"));
+    };
+    let challenge =
+        |at_ms: u64| v1::HeartbeatReply::challenge(shared.node_signer(), &machine.0, at_ms);
+    let now_ms = running.status.borrow().ledger_ms;
+    let issued_ms = claim.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
+    if issued_ms.is_some_and(|at_ms| {
+        now_ms.saturating_sub(at_ms) <= CHALLENGE_MS && claim.payload == challenge(at_ms)
+    }) {
+        running.replica.notify(Event::Heartbeat { machine })?;
+    }
+    let assignments = state.assignments(machine).into_iter().map(|of| of.key).collect();
+    Ok(v1::HeartbeatReply {
+        challenge: challenge(now_ms),
+        assignments,
+        key: shared.node_signer().public_key().to_vec(),
+    })
+}

@@ -1,0 +1,113 @@
+//! Keeps the signed envelopes that submitted or extended each open array job, and those that changed an
+//! account's key. With them, a worker that runs only its owner's programs need not believe any coordinator.
+
+use crate::{
+    context::Context,
+    ids::{AccountId, Hash, JobId},
+    invariants::ensure,
+    outcome::Outcome,
+    rows::arrays::ArrayRow,
+    state::State,
+};
+use matrixai_proto::v1;
+use matrixai_protocol::sha256;
+use std::collections::BTreeMap;
+
+/// The id of a job or of an account.
+type Subject = [u8; 20];
+
+/// Returns the hashes of a subject's envelopes, each with whether it is the job's submission.
+fn of(state: &State, subject: Subject) -> impl Iterator<Item = (Hash, bool)> {
+    let uses = state.arrays.envelope_uses.range((subject, [0; 32])..=(subject, [0xff; 32]));
+    uses.map(|((_, hash), is_submission)| (*hash, *is_submission))
+}
+
+fn add_use(state: &mut State, subject: Subject, hash: Hash, is_submission: bool) {
+    if !state.arrays.envelope_uses.contains(&(subject, hash)) {
+        state.arrays.envelope_uses.insert((subject, hash), is_submission);
+        if let Some((uses, _)) = state.arrays.envelopes.get_mut(&hash) {
+            *uses = uses.saturating_add(1);
+        }
+    }
+}
+
+/// Keeps an envelope for the subjects that its successful commands have named in the context.
+pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcomes: &[Outcome]) {
+    let mut subjects = std::mem::take(&mut ctx.authorised);
+    // A later command may have reverted a linked one, or may have closed its job.
+    subjects.retain(|(position, subject, _)| {
+        let is_closed =
+            state.arrays.rows.get(&JobId(*subject)).is_some_and(|row| row.state.closed());
+        !is_closed && !matches!(outcomes.get(*position as usize), None | Some(Outcome::Refused(_)))
+    });
+    if subjects.is_empty() {
+        return;
+    }
+    let hash = sha256(&[envelope]);
+    if !state.arrays.envelopes.contains(&hash) {
+        state.arrays.envelopes.insert(hash, (0, envelope.to_vec()));
+    }
+    subjects
+        .into_iter()
+        .for_each(|(_, subject, is_submission)| add_use(state, subject, hash, is_submission));
+}
+
+/// Lets the envelopes of a recurring job authorise one of its runs.
+pub(super) fn inherit(state: &mut State, template: JobId, run: JobId) {
+    for (hash, is_submission) in of(state, template.0).collect::<Vec<_>>() {
+        add_use(state, run.0, hash, is_submission);
+    }
+}
+
+/// Forgets the envelopes that only a closed job has needed.
+pub(super) fn release(state: &mut State, job: JobId) {
+    for (hash, _) in of(state, job.0).collect::<Vec<_>>() {
+        state.arrays.envelope_uses.remove(&(job.0, hash));
+        match state.arrays.envelopes.get_mut(&hash) {
+            Some((uses, _)) if *uses > 1 => *uses = uses.saturating_sub(1),
+            _ => drop(state.arrays.envelopes.remove(&hash)),
+        }
+    }
+}
+
+impl State {
+    /// Returns the encoded envelopes that submitted and extended an open job, or that changed an account's key.
+    pub fn authorisations(&self, subject: [u8; 20]) -> impl Iterator<Item = &[u8]> {
+        of(self, subject)
+            .filter_map(|(hash, _)| Some(self.arrays.envelopes.get(&hash)?.1.as_slice()))
+    }
+
+    /// Returns an account's open array jobs. This reads all array jobs.
+    pub fn open_arrays_of(&self, owner: AccountId) -> impl Iterator<Item = &ArrayRow> {
+        self.arrays
+            .rows
+            .iter()
+            .map(|(_, row)| row)
+            .filter(move |row| row.owner == owner && !row.state.closed())
+    }
+
+    /// Returns the commands for an account's open jobs whose envelopes an earlier release has not kept.
+    pub fn jobs_without_envelopes(&self, owner: AccountId) -> Vec<v1::SubmitArray> {
+        let is_unsigned =
+            |row: &&ArrayRow| of(self, row.id.0).all(|(_, is_submission)| !is_submission);
+        self.open_arrays_of(owner)
+            .filter(is_unsigned)
+            .map(|row| self.resubmit_command(row))
+            .collect()
+    }
+}
+
+/// Checks that every envelope counts its uses, and that no closed job has one.
+pub(super) fn check(state: &State) -> Result<(), String> {
+    let mut counted: BTreeMap<Hash, u32> = BTreeMap::new();
+    for ((subject, hash), _) in state.arrays.envelope_uses.iter() {
+        let job = JobId(*subject);
+        ensure(state.arrays.rows.get(&job).is_none_or(|row| !row.state.closed()), || {
+            format!("closed job {job} keeps an envelope")
+        })?;
+        let uses = counted.entry(*hash).or_default();
+        *uses = uses.saturating_add(1);
+    }
+    let stored = state.arrays.envelopes.iter().map(|(hash, (uses, _))| (*hash, *uses));
+    ensure(stored.eq(counted), || "the kept envelopes miscount their uses".to_owned())
+}
