@@ -243,10 +243,11 @@ pub(crate) enum Subcommands {
     /// Challenge a wrong result, and follow the disputes that the coordinators decide.
     #[command(subcommand)]
     Dispute(DisputeCommand),
-    /// Verify a training job's receipt or an auditor's proof, offline.
+    /// Verify a job's receipt or an auditor's proof, offline.
     ///
-    /// For a receipt, this checks that a signed block contains it. For a proof written by
-    /// `auditor`, this checks the evidence that coordinators misbehaved. No cluster is needed.
+    /// For a receipt, this checks the coordinators' signatures, and its block if it names one. For
+    /// a proof written by `auditor` or `cluster evidence`, this checks that coordinators misbehaved.
+    /// No cluster is needed.
     ///
     /// This command checks signatures and recomputes no training. To check the computation itself,
     /// use `proof verify` on a downloaded directory, or `job verify` on a job in the cluster.

@@ -358,6 +358,8 @@ fn remedy_for(refusal: &str) -> &'static str {
     } else if refusal.contains("unknown_signer") {
         ": the machine has no owner, so start its worker with `--owner KEYFILE` or \
          `--owner-account ID`"
+    } else if refusal.contains("handovers contradict") {
+        ": if the operators confirm that they have restored a backup, delete the file `voters` in the data directory and restart the worker"
     } else if refusal.contains("revoked: ") {
         ": its owner has revoked it permanently, so start the worker with a new data directory to \
          enrol as a new machine"

@@ -89,6 +89,12 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
         }
         AdminCommand::Tolerate { tolerates } => {
+            if context.client().await?.status().await?.lineage.is_none() {
+                return Err(Error::refused(
+                    "this cluster runs an earlier version: upgrade all its coordinators",
+                )
+                .named("cluster_too_old"));
+            }
             propose(context, admin_action::Kind::RaiseTolerance(v1::RaiseTolerance { tolerates }))
                 .await
         }

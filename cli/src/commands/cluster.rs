@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 /// The number of beacon rounds per epoch in a new cluster. State roots are compared once per epoch.
 const EPOCH_BEATS: u32 = 8;
 const MACHINE_TIMEOUT_MS: u64 = 3_000;
+const VOTER_NOTICE_S_MAX: u32 = 30 * 86_400;
 /// The timeout of a leadership transfer.
 const TRANSFER_WAIT: Duration = Duration::from_secs(10);
 /// How long `cluster init` waits for the first leader.
@@ -122,6 +123,16 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
     let mut nodes = Vec::new();
     for (number, text) in args.nodes.iter().enumerate() {
         nodes.push(parse_node(number as u64 + 1, text)?);
+    }
+    let needed = matrixai_protocol::quorum::voters_min(args.tolerate);
+    if args.tolerate > 0 && (nodes.len() < needed || args.admin_threshold < 2) {
+        return Err(Error::usage(format!(
+            "--tolerate {} needs at least {needed} coordinators, two --admin keys and an --admin-threshold of 2",
+            args.tolerate
+        )));
+    }
+    if args.voter_notice_s.is_some_and(|notice_s| notice_s > VOTER_NOTICE_S_MAX) {
+        return Err(Error::usage("--voter-notice must be at most 30d"));
     }
     let mut admin_keys = Vec::new();
     for text in &args.admins {

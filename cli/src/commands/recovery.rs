@@ -68,7 +68,8 @@ fn decode(file: &Value) -> Result<(String, (Hash, Evidence))> {
     let bytes = file[EVIDENCE_FIELD].as_str().and_then(|text| STANDARD.decode(text).ok());
     let proof: Option<v1::Equivocation> =
         bytes.and_then(|bytes| matrixai_proto::bounded::decode(&bytes).ok());
-    let proof = proof.ok_or_else(|| unproven("`equivocation` is missing or malformed"))?;
+    let proof =
+        proof.ok_or_else(|| unproven("the file is not one that `cluster evidence` has written"))?;
     Ok((hex::encode(&proof.key), verify_equivocation(&proof).map_err(|reason| unproven(&reason))?))
 }
 

@@ -10,6 +10,8 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 
 const COMMON: Fields = &[
     ("job", &[]),
+    ("id", &[]),
+    ("fault", &[]),
     ("owner", &[]),
     ("name", &[]),
     ("state", &[]),
@@ -25,8 +27,13 @@ const TRAINING: Fields = &[
     ("proof", &["root", "verdict"]),
     ("shares", &["machine", "tasks", "paid"]),
 ];
-const ARRAY: Fields =
-    &[("tasks", &[]), ("done", &[]), ("failed", &[]), ("machines", &["machine", "tasks"])];
+const ARRAY: Fields = &[
+    ("array", &["tasks", "done", "failed"]),
+    ("tasks", &[]),
+    ("done", &[]),
+    ("failed", &[]),
+    ("machines", &["machine", "tasks"]),
+];
 
 /// Returns the signed fields of a closed job's receipt, with their keys in ascending order. `tolerates` is the
 /// number of dishonest coordinators that the cluster tolerates.

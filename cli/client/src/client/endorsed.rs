@@ -46,12 +46,17 @@ impl Client {
         self.trust.current().voters().is_some()
     }
 
+    /// Returns whether reads need endorsements. A weaker consistency asks for one coordinator's own view.
+    fn confirms_reads(&self) -> bool {
+        self.tolerates() > 0 && self.consistency == "linearizable"
+    }
+
     /// Fetches an account by its id or its key.
     ///
     /// # Errors
     /// Fails with the name `not_found` if there is no such account, or if the cluster is unreachable.
     pub async fn account(&self, account: &[u8]) -> Result<v1::Account> {
-        if self.tolerates() == 0 {
+        if !self.confirms_reads() {
             let request = v1::GetAccountRequest { account: account.to_vec() };
             return ask!(self, accounts_client::AccountsClient.get_account, request);
         }
@@ -66,7 +71,7 @@ impl Client {
     /// # Errors
     /// Fails if the cluster is unreachable or refuses the request.
     pub async fn offers_of(&self, owner: Vec<u8>, all: bool) -> Result<Vec<v1::Offer>> {
-        if self.tolerates() == 0 {
+        if !self.confirms_reads() {
             return Ok(ask!(
                 self,
                 market_client::MarketClient.list_offers,

@@ -60,7 +60,14 @@ impl TrustStore {
             (self.current(), self.directory.as_ref().map(|of| of.join(hex::encode(cluster))));
         for lineage in own.as_deref().and_then(read).into_iter().chain(lineage) {
             trust.follow(cluster, lineage).map_err(|reason| {
+                let hint = own.iter().map(|file| {
+                    format!(
+                        ": if the operators confirm that they have restored a backup, delete {}",
+                        file.display()
+                    )
+                });
                 Error::refused(format!("a coordinator's list of voters is not proven: {reason}"))
+                    .with_hint(hint.collect::<String>())
                     .named("unproven")
             })?;
         }

@@ -12,6 +12,7 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, ids::cluster_id};
 use prost::Message as _;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The facts that a receipt's signatures prove.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +24,10 @@ pub struct SignedReceipt {
     pub signers: (usize, usize),
     /// The number of changes of the voters between the genesis and the signatures.
     pub handovers: usize,
-    /// The names of the signed fields. Of `proof`, `shares` and `machines`, only some parts are signed.
-    pub fields: Vec<String>,
+    /// The names of the signed fields, such as `shares.paid`.
+    pub fields: BTreeSet<String>,
+    /// The names of the other fields, which anybody could have changed.
+    pub unsigned_fields: BTreeSet<String>,
 }
 
 /// Adds the fields `tolerates` and `signatures` to the receipt of a closed job, and `bundle` if the job
@@ -76,7 +79,7 @@ pub fn verify_signatures(receipt: &Value) -> Result<Option<SignedReceipt>> {
     let Some(text) = receipt.get("signatures") else {
         return receipt
             .get("tolerates")
-            .map_or(Ok(None), |_| Err(unproven("`tolerates` has no signatures")));
+            .map_or(Ok(None), |_| Err(unproven("it states `tolerates`, but has no `signatures`")));
     };
     let malformed = || -> Error { unproven("`signatures` is malformed") };
     let bytes = text.as_str().and_then(|text| STANDARD.decode(text).ok()).ok_or_else(malformed)?;
@@ -106,13 +109,34 @@ pub fn verify_signatures(receipt: &Value) -> Result<Option<SignedReceipt>> {
             "`{name:.40}` differs from what the coordinators have signed"
         )));
     }
+    let fields = field_names(&Value::Object(signed.clone()));
     Ok(Some(SignedReceipt {
         cluster_id,
         tolerates: signed.get("tolerates").and_then(Value::as_u64).ok_or_else(malformed)?,
         signers: (valid.into_vec().len(), voters.keys.len()),
         handovers: handovers.len(),
-        fields: signed.into_iter().map(|(name, _)| name).collect(),
+        unsigned_fields: field_names(receipt)
+            .into_iter()
+            .filter(|name| !fields.contains(name) && name != "signatures")
+            .collect(),
+        fields,
     }))
+}
+
+/// Returns the names of an object's fields, and those of the objects in them.
+fn field_names(object: &Value) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (name, value) in object.as_object().into_iter().flatten() {
+        let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let inner: Vec<String> = items
+            .iter()
+            .filter_map(Value::as_object)
+            .flatten()
+            .map(|(inner, _)| format!("{name}.{inner}"))
+            .collect();
+        names.extend(inner.is_empty().then(|| name.clone()).into_iter().chain(inner));
+    }
+    names
 }
 
 fn request(job: Vec<u8>) -> EndorseRequest {

@@ -7,7 +7,7 @@ use matrixai_client::{
     receipt::{self, COVERED_FIELDS},
 };
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Adds the proof of the containing block to a receipt, waiting up to `timeout` for the block to be
 /// written. Returns a line of text about the block.
@@ -38,11 +38,22 @@ pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
         verify_block(receipt)?
     } else {
         let (signers, all) = signed.signers;
-        let value = json!({ "job": receipt["job"], "signed_by": signers, "coordinators": all, "handovers": signed.handovers });
+        let value = json!({ "job": receipt["job"], "signed_by": signers, "coordinators": all, "handovers": signed.handovers, "unsigned_fields": signed.unsigned_fields });
+        // The names of unsigned fields are anybody's text.
+        let list = |names: &BTreeSet<String>| {
+            names
+                .iter()
+                .map(|name| format!("{:.40}", name.escape_debug().to_string()))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let text = format!(
-            "Signed    by {signers} of its {all} coordinators, {} after the genesis\nCovers    {}\nThe receipt is signed.",
+            "Signed    by {signers} of its {all} coordinators, {} after the genesis\nCovers    {}\nUnsigned  {}\nThe coordinators have signed that job {} is {}.",
             count(signed.handovers as u64, "handover"),
-            signed.fields.join(", ")
+            list(&signed.fields),
+            list(&signed.unsigned_fields),
+            receipt["job"].as_str().unwrap_or_default(),
+            receipt["state"].as_str().unwrap_or_default().escape_debug()
         );
         (signed.cluster_id, value, text)
     };
