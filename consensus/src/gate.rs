@@ -29,10 +29,9 @@ pub(crate) mod statements;
 pub(crate) mod suspicion;
 pub(crate) mod tally;
 
-pub use messages::Position;
-pub use statements::{Committee, Evidence, Key, Keyring};
+pub use messages::{Committee, Evidence, Key, Position};
+pub use statements::{Hash, Keyring, sha256};
 
-use matrixai_protocol::Hash;
 use std::collections::BTreeSet;
 
 /// The settings with which a node can seal and verify a log.
@@ -62,7 +61,7 @@ pub struct Target {
 
 /// The caller's judgement of an entry that a leader has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum EntryVerdict {
     Valid,
     /// The entry may become valid, for example because its time is ahead. The leader will send it again.
     Early,

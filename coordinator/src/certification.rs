@@ -3,7 +3,7 @@
 
 use matrixai_consensus::{
     Members,
-    gate::{Committee, Evidence, GateConfig, Keyring, Target, Verdict},
+    gate::{Committee, EntryVerdict, Evidence, GateConfig, Keyring, Target},
 };
 use matrixai_proto::{
     decode_strict,
@@ -76,21 +76,21 @@ pub(crate) struct EntryRules<'a> {
 impl EntryRules<'_> {
     /// Judges an encoded `LogEntry`. Only the clock and the release can differ between honest coordinators,
     /// so everything else is the leader's fault.
-    pub(crate) fn judge(self, data: &[u8]) -> Verdict {
+    pub(crate) fn judge(self, data: &[u8]) -> EntryVerdict {
         let Ok(entry) = decode_strict::<LogEntry>(data) else {
-            return Verdict::Invalid("an entry is malformed");
+            return EntryVerdict::Invalid("an entry is malformed");
         };
         if entry.rules_version < rules::FIRST {
-            return Verdict::Invalid("an entry names rules that have ended");
+            return EntryVerdict::Invalid("an entry names rules that have ended");
         }
         if entry.rules_version > self.rules
             || self.latest_ms.is_none_or(|latest_ms| entry.now_ms > latest_ms)
         {
-            return Verdict::Early;
+            return EntryVerdict::Early;
         }
         match entry.envelopes.chunks(BATCH_SIZE).all(|batch| self.signed(batch).is_some()) {
-            true => Verdict::Valid,
-            false => Verdict::Invalid("an entry has an envelope that its key has not signed"),
+            true => EntryVerdict::Valid,
+            false => EntryVerdict::Invalid("an entry has an envelope that its key has not signed"),
         }
     }
 

@@ -70,6 +70,8 @@ use upgrade::Upgrade;
 
 /// The maximum number of envelopes in one log entry.
 const ENTRY_ENVELOPES_MAX: usize = 8_192;
+/// The same limit if followers verify the signatures. They answer no heartbeat meanwhile.
+const VERIFIED_ENVELOPES_MAX: usize = 512;
 /// The maximum size of the envelopes in one log entry. One envelope is far smaller, so the entry
 /// stays below the consensus limit.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -297,6 +299,8 @@ impl Core {
         else {
             return;
         };
+        let is_verified = self.state.tolerates() > 0;
+        let envelopes_max = if is_verified { VERIFIED_ENVELOPES_MAX } else { ENTRY_ENVELOPES_MAX };
         while (self.own.has_queued() || self.pending.has_queued())
             && capacity >= matrixai_consensus::ENTRY_BYTES_MAX
         {
@@ -304,7 +308,7 @@ impl Core {
             let mut envelopes = self.own.take(self.proposals, now_ms);
             let used: usize = envelopes.iter().map(Vec::len).sum();
             let (count, bytes) =
-                (ENTRY_ENVELOPES_MAX - envelopes.len(), ENTRY_BYTES_MAX.saturating_sub(used));
+                (envelopes_max - envelopes.len(), ENTRY_BYTES_MAX.saturating_sub(used));
             envelopes.append(&mut self.pending.take(self.proposals, count, bytes));
             if envelopes.is_empty() {
                 return;
@@ -313,7 +317,7 @@ impl Core {
             self.liveness.on_proposed(now_ms);
             let entry = LogEntry { now_ms, rules_version: self.state.rules_version(), envelopes }
                 .encode_to_vec();
-            capacity = capacity.saturating_sub(entry.len());
+            capacity = if is_verified { 0 } else { capacity.saturating_sub(entry.len()) };
             actions.push(Action::Propose { number: self.proposals, entry, envelopes: count });
         }
     }

@@ -62,6 +62,9 @@ const APPLYING_BYTES_MAX: usize = 32 << 20;
 /// arrive meanwhile share one entry, and so one message, sync, apply and view. More writes in
 /// flight would only make entries smaller.
 const PROPOSED_WRITES_MAX: usize = 2;
+/// The maximum number of uncommitted entries if followers verify them. A longer backlog would keep them from
+/// answering their leader in time.
+const VERIFIED_ENTRIES_MAX: u64 = 2;
 /// The queued bytes that justify a new entry while another is uncommitted. An idle leader proposes
 /// immediately; under load, an entry holds everything that arrives during one consensus round.
 const ENTRY_BATCH_BYTES: usize = 128 << 10;
@@ -331,8 +334,10 @@ impl<S: LogStore> Replica<S> {
     }
 
     fn may_propose(&self) -> bool {
-        let all_committed = self.node.committed_index() >= self.node.last_index();
+        let uncommitted = self.node.last_index().saturating_sub(self.node.committed_index());
+        let all_committed = uncommitted == 0;
         !self.barriers.is_waiting()
+            && (self.node.committee().is_none() || uncommitted < VERIFIED_ENTRIES_MAX)
             && self.views.applying_bytes() < APPLYING_BYTES_MAX
             && self.proposed_writes.len() < PROPOSED_WRITES_MAX
             && (all_committed || self.core.queued_bytes() >= ENTRY_BATCH_BYTES)

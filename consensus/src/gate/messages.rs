@@ -1,13 +1,42 @@
 //! The encodings of the gate: what it adds to entries and to Raft's messages, and what it stores.
 
-use super::statements::{Committee, Evidence};
 use prost::Message as _;
 use raft::eraftpb::Entry;
+use std::collections::BTreeMap;
 
 /// The prefix that distinguishes a seal from the caller's context in an entry.
 const SEAL_PREFIX: &[u8] = b"\xffseal";
 /// The maximum size of a seal in bytes, which fits two signatures of each of 64 members.
 pub(crate) const SEAL_BYTES_MAX: usize = 16 << 10;
+
+/// A node's public key.
+pub type Key = Vec<u8>;
+
+/// The voters whose signatures count, and the number of dishonest ones among them that is tolerated.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Committee {
+    #[prost(btree_map = "uint64, bytes", tag = "1")]
+    pub voters: BTreeMap<u64, Key>,
+    #[prost(uint32, tag = "2")]
+    pub tolerates: u32,
+}
+
+impl Committee {
+    /// Returns the size of a quorum. Any two quorums share an honest voter.
+    pub fn quorum(&self) -> usize {
+        self.voters.len().saturating_add(self.tolerates as usize) / 2 + 1
+    }
+
+    /// Returns the smallest number of voters that includes an honest one.
+    pub const fn one_honest(&self) -> usize {
+        (self.tolerates as usize).saturating_add(1)
+    }
+
+    /// Returns whether the committee tolerates a dishonest voter, and is large enough for that.
+    pub fn is_tolerant(&self) -> bool {
+        self.tolerates > 0 && self.voters.len() > (self.tolerates as usize).saturating_mul(3)
+    }
+}
 
 /// An entry's place in the log, and the hash of the whole log up to it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -42,6 +71,15 @@ pub(crate) struct Signed {
     pub(crate) position: Position,
     #[prost(message, required, tag = "2")]
     pub(crate) by: Signature,
+}
+
+/// Two seals of one leader for the same term and index, which no honest leader makes.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Evidence {
+    #[prost(message, required, tag = "1")]
+    pub(crate) first: Signed,
+    #[prost(message, required, tag = "2")]
+    pub(crate) second: Signed,
 }
 
 /// The votes that made a node the leader of a term.

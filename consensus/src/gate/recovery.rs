@@ -5,8 +5,8 @@
 //! chain that q − f reports extend therefore contains every certified entry.
 
 use super::{
-    messages::{Position, Record, Seal, Signed},
-    statements::{Committee, Evidence, Keyring, Notary, Statement, extend},
+    messages::{Committee, Evidence, Position, Record, Seal, Signed},
+    statements::{Hash, Keyring, Notary, Statement, extend},
 };
 use crate::{
     node::delivery::to_committed,
@@ -14,7 +14,6 @@ use crate::{
     storage::LogStore,
     wire::{self, WireEntry},
 };
-use matrixai_protocol::Hash;
 use prost::Message as _;
 use raft::{GetEntriesContext, eraftpb::Entry};
 use std::collections::BTreeSet;

@@ -1,14 +1,25 @@
 //! The statements that voters sign, and the quorums that make them count.
 
-use super::messages::{Anchor, Election, Position, Signature, Signed};
+use super::messages::{Anchor, Committee, Election, Evidence, Position, Signature, Signed};
 use crate::storage::SnapshotMeta;
-use matrixai_protocol::{Hash, quorum, sha256};
 use prost::Message as _;
 use raft::eraftpb::Entry;
-use std::{collections::BTreeMap, fmt::Debug};
+use ring::digest;
+use std::fmt::Debug;
 
-/// A node's public key.
-pub type Key = Vec<u8>;
+/// A SHA-256 digest.
+pub type Hash = [u8; 32];
+
+/// Returns the SHA-256 digest of the concatenated parts.
+pub fn sha256(parts: &[&[u8]]) -> Hash {
+    let mut context = digest::Context::new(&digest::SHA256);
+    for part in parts {
+        context.update(part);
+    }
+    let mut hash = Hash::default();
+    hash.copy_from_slice(context.finish().as_ref());
+    hash
+}
 
 /// A node's private key, and the signature scheme.
 pub trait Keyring: Debug + Send {
@@ -17,32 +28,6 @@ pub trait Keyring: Debug + Send {
 
     /// Returns whether the owner of a key has made this signature.
     fn verify(&self, key: &[u8], digest: &Hash, signature: &[u8]) -> bool;
-}
-
-/// The voters whose signatures count, and the number of dishonest ones among them that is tolerated.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Committee {
-    #[prost(btree_map = "uint64, bytes", tag = "1")]
-    pub voters: BTreeMap<u64, Key>,
-    #[prost(uint32, tag = "2")]
-    pub tolerates: u32,
-}
-
-impl Committee {
-    /// Returns the size of a quorum. Any two quorums share an honest voter.
-    pub fn quorum(&self) -> usize {
-        quorum::certifying(self.voters.len(), self.tolerates)
-    }
-
-    /// Returns the smallest number of voters that includes an honest one.
-    pub const fn one_honest(&self) -> usize {
-        quorum::one_honest(self.tolerates)
-    }
-
-    /// Returns whether the committee tolerates a dishonest voter, and is large enough for that.
-    pub fn is_tolerant(&self) -> bool {
-        self.tolerates > 0 && self.voters.len() >= quorum::voters_min(self.tolerates)
-    }
 }
 
 /// A statement that a voter can sign.
@@ -140,15 +125,6 @@ pub(crate) fn extend(parent: &Position, entry: &Entry, is_barrier: bool) -> Posi
     let numbers = numbers.map(u64::to_le_bytes);
     let hash = sha256(&[b"MatrixAI/chain/v1", &parent.hash, numbers.as_flattened(), &entry.data]);
     Position { term: entry.term, index: entry.index, hash: hash.to_vec() }
-}
-
-/// Two seals of one leader for the same term and index, which no honest leader makes.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Evidence {
-    #[prost(message, required, tag = "1")]
-    pub(crate) first: Signed,
-    #[prost(message, required, tag = "2")]
-    pub(crate) second: Signed,
 }
 
 impl Evidence {

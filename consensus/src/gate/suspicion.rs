@@ -2,7 +2,7 @@
 //!
 //! Distrust only moves the leadership, so a false suspicion costs an election and nothing else.
 
-use super::statements::Committee;
+use super::messages::Committee;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The time for which a voter is distrusted, which is ten minutes.

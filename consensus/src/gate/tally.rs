@@ -4,10 +4,7 @@
 //! covers the whole log before it, so a report counts for every earlier entry too. It counts only once
 //! this node has the entry, since a hash says nothing about a chain that is not known.
 
-use super::{
-    messages::{Position, Signed},
-    statements::Committee,
-};
+use super::messages::{Committee, Position, Signed};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The number of one voter's reports that wait for entries. Keeping only the newest would starve a node

@@ -10,7 +10,7 @@ use super::Node;
 use crate::{
     config::UNWRITTEN_BYTES_MAX,
     error::Error,
-    gate::Verdict,
+    gate::EntryVerdict,
     reads::READS_PENDING_MAX,
     storage::LogStore,
     wire::{self, WireError},
@@ -29,7 +29,7 @@ impl<S: LogStore> Node<S> {
     /// message proves that this disk lost entries, and [`Error::Forked`] when it proves that two
     /// different logs were committed.
     pub fn step(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.step_validated(bytes, &|_| Verdict::Valid)
+        self.step_validated(bytes, &|_| EntryVerdict::Valid)
     }
 
     /// Processes a message like [`Node::step`]. In a sealed log, `validate` judges the data of each entry
@@ -40,7 +40,7 @@ impl<S: LogStore> Node<S> {
     pub fn step_validated(
         &mut self,
         bytes: &[u8],
-        validate: &dyn Fn(&[u8]) -> Verdict,
+        validate: &dyn Fn(&[u8]) -> EntryVerdict,
     ) -> Result<(), Error> {
         self.check_running()?;
         let mut justification = wire::justification(bytes)?;

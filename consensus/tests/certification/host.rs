@@ -4,9 +4,8 @@
 use matrixai_consensus::{
     Committed, LogWriter as _, MemberChange, Members, MemoryDisk, MemoryStore, MemoryWriter,
     Message, Node, NodeConfig, Role, SnapshotMeta, Start, Write,
-    gate::{Committee, GateConfig, Keyring, Rule, Target, Verdict},
+    gate::{Committee, EntryVerdict, GateConfig, Hash, Keyring, Rule, Target, sha256},
 };
-use matrixai_protocol::{Hash, sha256};
 
 pub(super) const SCOPE: Hash = [7; 32];
 pub(super) const FOUNDERS: [u64; 4] = [1, 2, 3, 4];
@@ -175,7 +174,11 @@ impl Host {
     pub(super) fn step(&mut self, bytes: &[u8]) {
         let is_strict = !self.conduct.is_liar;
         let validate = |data: &[u8]| {
-            if is_strict && data == FORGED { Verdict::Invalid("forged") } else { Verdict::Valid }
+            if is_strict && data == FORGED {
+                EntryVerdict::Invalid("forged")
+            } else {
+                EntryVerdict::Valid
+            }
         };
         if let Some(error) =
             self.node.step_validated(bytes, &validate).err().filter(|error| error.is_fatal())

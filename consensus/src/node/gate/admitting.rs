@@ -5,7 +5,7 @@ use super::{Gate, Node};
 use crate::{
     error::Error,
     gate::{
-        Committee, Rule, Verdict,
+        Committee, EntryVerdict, Rule,
         messages::{Election, Justification, Signature, TermProof},
         statements::Statement,
     },
@@ -21,12 +21,14 @@ use std::collections::BTreeMap;
 /// The result of a check. An error names what no honest peer would have sent.
 pub(super) type Checked<T> = Result<T, &'static str>;
 
-/// The granted responses to this node's candidacy.
+/// The granted responses to this node's candidacy, and what it knows of other candidacies.
 #[derive(Debug, Default)]
 pub(super) struct Ballots {
     /// The term that the responses are for, and whether they are pre-votes.
     round: (u64, bool),
     granted: BTreeMap<u64, (Signature, Message)>,
+    /// The term that each voter last claimed to be in when it asked for a pre-vote.
+    claimed_terms: BTreeMap<u64, u64>,
 }
 
 impl<S: LogStore> Node<S> {
@@ -36,7 +38,7 @@ impl<S: LogStore> Node<S> {
         message: Message,
         justification: Option<Justification>,
         bytes: usize,
-        validate: &dyn Fn(&[u8]) -> Verdict,
+        validate: &dyn Fn(&[u8]) -> EntryVerdict,
     ) -> Result<(), Error> {
         let Some(mut gate) = self.gate.take() else { return self.step_raft(message, bytes) };
         let from = message.from;
@@ -55,7 +57,7 @@ impl<S: LogStore> Node<S> {
         mut message: Message,
         justification: Option<Justification>,
         bytes: usize,
-        validate: &dyn Fn(&[u8]) -> Verdict,
+        validate: &dyn Fn(&[u8]) -> EntryVerdict,
     ) -> Checked<Result<(), Error>> {
         // A joining node cannot verify the entries from before the chain, so it waits for a snapshot instead.
         let awaits_snapshot = gate.config.introducers.is_some() && gate.record.chain.is_none();
@@ -71,6 +73,12 @@ impl<S: LogStore> Node<S> {
         }
         let justification = justification.unwrap_or_default();
         let (kind, from, term) = (message.get_msg_type(), message.from, message.term);
+        let is_voter = |of: &Committee| of.voters.contains_key(&from);
+        if kind == MessageType::MsgRequestPreVote
+            && gate.trusted(self.config.id).is_some_and(is_voter)
+        {
+            gate.ballots.claimed_terms.insert(from, term.saturating_sub(1));
+        }
         if is_enforced && !self.is_justified(gate, &mut message, &justification)? {
             return Ok(Ok(()));
         }
@@ -195,7 +203,9 @@ impl<S: LogStore> Node<S> {
                 || proof.is_some_and(|proof| proof.term == term && self.proves_term(gate, proof))
         };
         Ok(match kind {
-            MessageType::MsgRequestPreVote => is_proven(term - 1),
+            MessageType::MsgRequestPreVote => {
+                is_proven(term - 1) || gate.is_claimed(raft.id, term - 1)
+            }
             // A granted pre-vote names a future term, and raft-rs does not enter it.
             MessageType::MsgRequestPreVoteResponse if !message.reject => true,
             _ if is_from_leader(kind) && term >= raft.term => {
@@ -360,6 +370,16 @@ impl<S: LogStore> Node<S> {
 }
 
 impl Gate {
+    /// Returns whether an honest voter claims to have reached a term. A lagging node cannot verify a
+    /// handover by a leader that it has never heard of, and the others may need its pre-vote.
+    fn is_claimed(&self, me: u64, term: u64) -> bool {
+        self.trusted(me).is_some_and(|committee| {
+            let claims =
+                committee.voters.keys().filter_map(|id| self.ballots.claimed_terms.get(id));
+            claims.filter(|claimed| **claimed >= term).count() >= committee.one_honest()
+        })
+    }
+
     fn set_term(&mut self, proof: TermProof) {
         (self.record.term, self.is_dirty) = (Some(proof), true);
     }

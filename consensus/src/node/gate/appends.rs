@@ -4,7 +4,7 @@
 use super::{Gate, Node, admitting::Checked};
 use crate::{
     gate::{
-        Committee, Evidence, Position, Rule, Verdict,
+        Committee, EntryVerdict, Evidence, Position, Rule,
         messages::{Chain, Election, Justification, Seal, Signed},
         statements::{Statement, extend},
     },
@@ -29,7 +29,7 @@ impl<S: LogStore> Node<S> {
         gate: &mut Gate,
         message: &mut Message,
         justification: &Justification,
-        validate: &dyn Fn(&[u8]) -> Verdict,
+        validate: &dyn Fn(&[u8]) -> EntryVerdict,
     ) -> Checked<Option<Appended>> {
         let log = &self.raw.raft.raft_log;
         // raft-rs answers these without looking at their entries.
@@ -115,11 +115,11 @@ impl<S: LogStore> Node<S> {
             match if is_checked && !entry.data.is_empty() {
                 validate(&entry.data)
             } else {
-                Verdict::Valid
+                EntryVerdict::Valid
             } {
-                Verdict::Valid => (parent, accepted) = (seal.link(entry), accepted + 1),
-                Verdict::Early => break,
-                Verdict::Invalid(reason) => return Err(reason),
+                EntryVerdict::Valid => (parent, accepted) = (seal.link(entry), accepted + 1),
+                EntryVerdict::Early => break,
+                EntryVerdict::Invalid(reason) => return Err(reason),
             }
         }
         message.entries.truncate(accepted);

@@ -174,7 +174,8 @@ fn a_voter_pending_removal_still_counts_for_the_clock() {
         &signer(9),
         vec![Kind::FaucetDraw(v1::FaucetDraw { amount: "1".to_owned() })],
     );
-    assert_eq!(harness.proposed.len(), 1, "the quorum is there, so it serves");
+    let draws = harness.commands().into_iter().filter(|kind| matches!(kind, Kind::FaucetDraw(_)));
+    assert_eq!(draws.count(), 1, "the quorum is there, so it serves");
 }
 
 #[test]

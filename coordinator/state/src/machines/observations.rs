@@ -4,9 +4,8 @@
 use crate::{
     context::Context,
     ids::{MachineId, NodeId},
-    nodes::NodeMembership,
     outcome::Refusal,
-    rows::machines::Observation,
+    rows::{machines::Observation, nodes::NodeMembership},
     state::State,
 };
 use matrixai_protocol::quorum;

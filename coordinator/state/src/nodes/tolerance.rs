@@ -3,14 +3,14 @@
 //! Tolerating f needs 3f + 1 voters. Administrators choose the voters, so no single one of them may decide,
 //! and a new voter counts only after a public notice, during which users can leave.
 
-use super::{NodeMembership, set_status, subject};
+use super::{set_status, subject};
 use crate::{
     blocks::handovers,
     context::Context,
     genesis::TOLERANT_THRESHOLD_MIN,
     ids::{AccountId, Key, NodeId},
     outcome::{Detail, Refusal},
-    rows::time::Timer,
+    rows::{nodes::NodeMembership, time::Timer},
     state::State,
 };
 use matrixai_protocol::quorum;
