@@ -171,6 +171,11 @@ fn absent_verifiers(folder: &Path) {
         matrixai_client::receipt::to_json(&v1::Job::decode(&copy.read(RECORD)[..]).unwrap());
     copy.edit(RECEIPT, |receipt| {
         ["proof", "accuracy"].into_iter().for_each(|name| receipt[name] = derived[name].clone());
+        // The real coordinators have signed the receipt of the original job.
+        receipt
+            .as_object_mut()
+            .unwrap()
+            .retain(|name, _| name != "signatures" && name != "tolerates");
     });
     let answer = copy.answer(&["verify", "--coordinator", &signer], 0);
     let sample = answer["not_checked"]["sample"].as_str().unwrap();

@@ -30,7 +30,7 @@ pub(crate) mod suspicion;
 pub(crate) mod tally;
 
 pub use messages::{Committee, Evidence, Key, Position};
-pub use statements::{Hash, Keyring, sha256};
+pub use statements::{Keyring, Sha256Digest, sha256};
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub struct GateConfig {
     /// The hash that identifies the cluster and its era. No statement is valid in another scope.
-    pub scope: Hash,
+    pub scope: Sha256Digest,
     pub keyring: Box<dyn Keyring>,
     /// The committee of a log whose first entry is already sealed. It is used only with an empty store.
     pub founders: Option<Committee>,

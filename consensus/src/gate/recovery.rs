@@ -6,7 +6,7 @@
 
 use super::{
     messages::{Committee, Evidence, Position, Record, Seal, Signed},
-    statements::{Hash, Keyring, Notary, Statement, extend},
+    statements::{Keyring, Notary, Sha256Digest, Statement, extend},
 };
 use crate::{
     node::delivery::to_committed,
@@ -107,7 +107,7 @@ impl<'a, S: LogStore> StoppedLog<'a, S> {
     /// Fails if the log is not sealed.
     pub fn open(
         store: &'a S,
-        scope: &'a Hash,
+        scope: &'a Sha256Digest,
         keyring: &'a dyn Keyring,
     ) -> Result<Self, RecoveryError> {
         let record = Record::decode(store.gate_record()).map_err(unreadable)?;

@@ -8,15 +8,15 @@ use ring::digest;
 use std::fmt::Debug;
 
 /// A SHA-256 digest.
-pub type Hash = [u8; 32];
+pub type Sha256Digest = [u8; 32];
 
 /// Returns the SHA-256 digest of the concatenated parts.
-pub fn sha256(parts: &[&[u8]]) -> Hash {
+pub fn sha256(parts: &[&[u8]]) -> Sha256Digest {
     let mut context = digest::Context::new(&digest::SHA256);
     for part in parts {
         context.update(part);
     }
-    let mut hash = Hash::default();
+    let mut hash = Sha256Digest::default();
     hash.copy_from_slice(context.finish().as_ref());
     hash
 }
@@ -24,10 +24,10 @@ pub fn sha256(parts: &[&[u8]]) -> Hash {
 /// A node's private key, and the signature scheme.
 pub trait Keyring: Debug + Send {
     /// Signs a digest with this node's key.
-    fn sign(&self, digest: &Hash) -> Vec<u8>;
+    fn sign(&self, digest: &Sha256Digest) -> Vec<u8>;
 
     /// Returns whether the owner of a key has made this signature.
-    fn verify(&self, key: &[u8], digest: &Hash, signature: &[u8]) -> bool;
+    fn verify(&self, key: &[u8], digest: &Sha256Digest, signature: &[u8]) -> bool;
 }
 
 /// A statement that a voter can sign.
@@ -51,12 +51,12 @@ pub(crate) enum Statement<'a> {
 /// Signs and verifies the statements of one cluster and era.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Notary<'a> {
-    pub(crate) scope: &'a Hash,
+    pub(crate) scope: &'a Sha256Digest,
     pub(crate) keyring: &'a dyn Keyring,
 }
 
 impl Notary<'_> {
-    fn digest(self, statement: Statement<'_>) -> Hash {
+    fn digest(self, statement: Statement<'_>) -> Sha256Digest {
         let (kind, numbers, position, more) = match statement {
             Statement::Sealed(position) => (1, [0, 0], Some(position), [0; 32]),
             Statement::Final(position) => (2, [0, 0], Some(position), [0; 32]),
@@ -139,7 +139,7 @@ impl Evidence {
     }
 
     /// Returns whether the evidence proves that the owner of this key has equivocated in a scope.
-    pub fn convicts(&self, key: &[u8], scope: &Hash, keyring: &dyn Keyring) -> bool {
+    pub fn convicts(&self, key: &[u8], scope: &Sha256Digest, keyring: &dyn Keyring) -> bool {
         let (notary, first, second) = (Notary { scope, keyring }, &self.first, &self.second);
         let is_signed = |link: &Signed| {
             keyring.verify(key, &notary.digest(Statement::Sealed(&link.position)), &link.by.bytes)

@@ -4,10 +4,10 @@
 use matrixai_consensus::{
     Committed, LogWriter as _, MemberChange, Members, MemoryDisk, MemoryStore, MemoryWriter,
     Message, Node, NodeConfig, Role, SnapshotMeta, Start, Write,
-    gate::{Committee, EntryVerdict, GateConfig, Hash, Keyring, Rule, Target, sha256},
+    gate::{Committee, EntryVerdict, GateConfig, Keyring, Rule, Sha256Digest, Target, sha256},
 };
 
-pub(super) const SCOPE: Hash = [7; 32];
+pub(super) const SCOPE: Sha256Digest = [7; 32];
 pub(super) const FOUNDERS: [u64; 4] = [1, 2, 3, 4];
 /// The node that the administrators may add.
 pub(super) const JOINER: u64 = 5;
@@ -25,11 +25,11 @@ pub(super) struct Keys {
 }
 
 impl Keyring for Keys {
-    fn sign(&self, digest: &Hash) -> Vec<u8> {
+    fn sign(&self, digest: &Sha256Digest) -> Vec<u8> {
         [&[self.id as u8], &digest[..12]].concat()
     }
 
-    fn verify(&self, key: &[u8], digest: &Hash, signature: &[u8]) -> bool {
+    fn verify(&self, key: &[u8], digest: &Sha256Digest, signature: &[u8]) -> bool {
         self.is_gullible || signature == [key, &digest[..12]].concat()
     }
 }
@@ -43,7 +43,7 @@ fn committee(voters: impl IntoIterator<Item = u64>, tolerates: u32) -> Committee
 pub(super) struct State {
     pub(super) at: Start,
     /// The hash of all applied entries.
-    pub(super) digest: Hash,
+    pub(super) digest: Sha256Digest,
     /// The number of `DECISIONS` that have been made, in their order.
     pub(super) decided: usize,
 }
