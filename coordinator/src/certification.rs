@@ -62,7 +62,7 @@ pub(crate) fn target(state: &State) -> Target {
     }
 }
 
-/// What a follower knows when it judges an entry.
+/// The context in which a follower validates an entry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EntryRules<'a> {
     pub(crate) cluster_id: &'a Hash,

@@ -40,7 +40,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What the owner is known to have signed.
+/// The statements that the owner is known to have signed.
 #[derive(Debug, Default)]
 struct Signed {
     /// The owner's keys and recovery keys since the baseline. Earlier ones stay, because their jobs continue.

@@ -48,12 +48,12 @@ impl Front {
             v1::Account { balance: FALSE_BALANCE.to_owned(), ..Default::default() }.encode_to_vec();
         match path.strip_prefix("/matrixai.v1.").unwrap() {
             "Accounts/GetAccount" => stream::iter([Ok(account)]).boxed(),
-            // It claims that a command has succeeded, and drops it.
+            // The liar claims that a command has succeeded, and drops it.
             "Ledger/Submit" => {
                 let reply = v1::SubmitReply { index: 1, outcomes: vec![v1::Outcome::default()] };
                 stream::iter([Ok(reply.encode_to_vec())]).boxed()
             }
-            // It signs a false answer to every query twice, and once more under another key.
+            // The liar signs a false answer to every query twice, and once more under another key.
             "Witness/Endorse" => {
                 let lie = move |bytes: Vec<u8>| {
                     let request: v1::EndorseRequest = decode(&bytes);

@@ -30,13 +30,13 @@ const LAST_TICKS: u32 = 30;
 
 #[derive(Debug, Clone)]
 pub(super) enum Lie {
-    /// It proposes this envelope, whose signature is invalid.
+    /// The leader proposes this envelope, whose signature is invalid.
     Forges(v1::Envelope),
-    /// It stamps an entry a year ahead.
+    /// The leader stamps an entry a year ahead.
     MovesTheClock,
-    /// It sends heartbeats and proposes nothing.
+    /// The leader sends heartbeats and proposes nothing.
     Censors,
-    /// It sends node 1 another entry than the nodes 2 and 3.
+    /// The leader sends one entry to node 1, and a different one to nodes 2 and 3.
     Equivocates,
 }
 

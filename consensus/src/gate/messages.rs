@@ -196,7 +196,7 @@ pub(crate) struct Anchor {
     pub(crate) vouchers: Vec<Signature>,
 }
 
-/// What a node tells all other members about itself. The transport authenticates the sender, so only
+/// A node's status, which it sends to all other members. The transport authenticates the sender, so only
 /// the statements that are passed on need signatures.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Report {

@@ -15,7 +15,7 @@ use std::panic::catch_unwind;
 const FAULTY_TICKS: u64 = 300;
 const HALT_TICKS: u64 = 1_000;
 
-/// What happened in the runs, so that a test can tell that its faults had an effect.
+/// The counts of events in the runs, so that a test can tell that its faults had an effect.
 #[derive(Debug, Default)]
 struct Totals {
     entries: u64,

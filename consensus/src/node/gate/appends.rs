@@ -13,7 +13,7 @@ use crate::{
 };
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, Message};
 
-/// What the gate must record if raft-rs stores an append.
+/// The changes that the gate must record if raft-rs stores an append.
 #[derive(Debug, Default)]
 pub(super) struct Appended {
     /// The term and the index of the first new entry, if there is one.
