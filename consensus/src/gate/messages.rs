@@ -221,6 +221,9 @@ pub(crate) struct Report {
     /// to only some nodes.
     #[prost(message, repeated, tag = "7")]
     pub(crate) certificate: Vec<Signed>,
+    /// The index of the last snapshot that it has refused because it knows too few of the vouchers, or 0.
+    #[prost(uint64, tag = "8")]
+    pub(crate) refused_snapshot: u64,
 }
 
 /// The gate's addition to one of Raft's messages, or a report that travels alone.

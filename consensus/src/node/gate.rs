@@ -60,6 +60,8 @@ pub(super) struct Gate {
     snapshot_request: Option<(u64, u64)>,
     /// The index of a requested snapshot that the caller has not been told of.
     snapshot_due: Option<u64>,
+    /// The index of a snapshot that this node has refused since its last report.
+    refused_snapshot: Option<u64>,
     suspicion: Suspicion,
 }
 
@@ -110,6 +112,7 @@ impl Gate {
             vouchers: BTreeMap::new(),
             snapshot_request: None,
             snapshot_due: None,
+            refused_snapshot: None,
             suspicion: Suspicion::default(),
         })
     }

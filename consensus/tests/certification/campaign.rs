@@ -159,6 +159,15 @@ fn one_liar_breaks_no_property() {
     );
 }
 
+/// The seeds in which a joining or lagging voter is needed for the quorum, and cannot verify the leader's
+/// election or the vouchers of its snapshot at first.
+#[test]
+fn a_voter_that_cannot_verify_its_leader_yet_catches_up() {
+    for seed in [3680, 5604, 5928, 6396] {
+        assert_eq!(violation(seed, None, &mut Totals::default()), None, "seed {seed}");
+    }
+}
+
 #[test]
 #[cfg(debug_assertions)]
 fn a_campaign_notices_every_missing_rule() {

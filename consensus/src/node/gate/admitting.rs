@@ -353,6 +353,8 @@ impl<S: LogStore> Node<S> {
         if trusted
             .is_some_and(|of| !gate.notary().has(of.one_honest(), of, statement, &anchor.vouchers))
         {
+            // The vouchers may have joined after this node's last entry, so the leader must find others.
+            gate.refused_snapshot = Some(snapshot.index);
             return Ok(false);
         }
         if self.clashes(gate, &anchor.link) {
@@ -387,7 +389,7 @@ impl Gate {
 
 impl TermProof {
     /// Returns the leader of the term, if the proof is its election.
-    fn leader(&self) -> Option<u64> {
+    pub(super) fn leader(&self) -> Option<u64> {
         self.election.as_ref().filter(|of| of.term == self.term).map(|of| of.leader)
     }
 }

@@ -5,7 +5,7 @@ use super::{Gate, Node};
 use crate::{
     gate::{
         Committee, Position, Rule,
-        messages::{Chain, Justification, Report, Signature, Signed},
+        messages::{Chain, Justification, Report, Signature, Signed, TermProof},
         statements::Statement,
     },
     output::{Message, Output},
@@ -50,6 +50,19 @@ impl<S: LogStore> Node<S> {
                 node.count_complaint(gate, node.config.id, gate.suspicion.complaint());
             }
         });
+        if self.lacks_election() {
+            self.step_down();
+        }
+    }
+
+    /// Returns whether this node was elected before the chain began, and has since certified its first
+    /// barrier. Its votes were unsigned, so a node that joins later could never verify that it leads.
+    fn lacks_election(&self) -> bool {
+        let (Some(gate), raft) = (self.gate.as_deref(), &self.raw.raft) else { return false };
+        let proof = gate.record.term.as_ref().filter(|proof| proof.term == raft.term);
+        raft.state == StateRole::Leader
+            && gate.enforced().is_some_and(|chain| gate.record.certified >= chain.start)
+            && proof.and_then(TermProof::leader) != Some(self.config.id)
     }
 
     /// Counts another member's report.
@@ -83,6 +96,11 @@ impl<S: LogStore> Node<S> {
             {
                 (gate.snapshot_request, gate.snapshot_due) =
                     (Some((report.snapshot_at, now)), Some(report.snapshot_at));
+            }
+            if node.raw.raft.state == StateRole::Leader
+                && report.refused_snapshot == node.latest_snapshot_index().max(1)
+            {
+                node.request_snapshots(gate);
             }
             for evidence in report.evidence.into_iter().take(members) {
                 node.keep_evidence(gate, evidence);
@@ -323,6 +341,7 @@ impl<S: LogStore> Node<S> {
                 complaint: gate.suspicion.complaint().unwrap_or(0),
                 voucher: gate.vouchers.get(&me).cloned(),
                 snapshot_at: gate.snapshot_request.filter(|_| leads).map_or(0, |(index, _)| index),
+                refused_snapshot: gate.refused_snapshot.take().unwrap_or(0),
                 evidence: gate.record.evidence.clone(),
                 certificate: if std::mem::take(&mut gate.shares_certificate) {
                     gate.record.certificate.clone()
