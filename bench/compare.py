@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Compares the ledger's and the scheduler's speed in two builds: python3 bench/compare.py OLD NEW [RUNS [BENCHMARK...]]
 
-OLD and NEW are directories with the release builds of `matrixai`, `apply`, `market`, `jobs` and `tasks`. The benchmarks are `apply`, `market`, `jobs`,
-`tasks` and `spawn`. The last three start `matrixai`, and use NEW's load generator if OLD has none. The builds take turns, so that a drifting machine
-affects both. For each figure, the script prints the median and the range in each build, and the ratio of the medians.
+OLD and NEW are directories with the release builds of `matrixai`, `apply`, `market`, `load`, `jobs` and `tasks`. The benchmarks are `apply`, `market`,
+`load`, `jobs`, `tasks` and `spawn`. The last four start `matrixai`, and use NEW's load generator if OLD has none. In `load-tolerant` and `jobs-tolerant`,
+NEW has four coordinators that tolerate a dishonest one. The builds take turns, so that a drifting machine affects both.
+For each figure, the script prints the median and the range in each build, and the ratio of the medians.
 """
 
 import json
@@ -17,10 +18,12 @@ from typing import Any
 BENCHMARKS = {
     "apply": "apply --accounts 100000 --rounds 3",
     "market": "market --commands 200000 --rounds 3 --check 1000 --explain 10",
+    "load": "load --seconds 6 --warm 2 --binary {build}/matrixai",
     "jobs": "jobs --rounds 1 --timed 50 --binary {build}/matrixai",
     "tasks": "tasks --kind null --binary {build}/matrixai",
     "spawn": "tasks --kind spawn --tasks 4000 --rounds 1 --workers 1 --slots 2 --binary {build}/matrixai",
 }
+TOLERANT = {"load-tolerant": "load", "jobs-tolerant": "jobs"}
 # A figure is compared if its name contains one of these. Only `cpu_us_per_task` is better when it is lower.
 COMPARED = ("per_s", "spawn_ratio", "cpu_us_per_task")
 
@@ -35,7 +38,9 @@ def figures(report: dict[str, Any], prefix: str) -> Iterator[tuple[str, float]]:
 
 
 def command(benchmark: str, build: pathlib.Path, new: pathlib.Path) -> list[str]:
-    program, *options = BENCHMARKS[benchmark].split()
+    program, *options = BENCHMARKS[TOLERANT.get(benchmark, benchmark)].split()
+    if benchmark in TOLERANT and build == new:
+        options += ["--tolerate", "1"]
     uses_new_generator = "--binary" in options and not (build / program).exists()
     return [str((new if uses_new_generator else build) / program), *(option.format(build=build) for option in options)]
 
@@ -46,7 +51,7 @@ def span(values: list[float]) -> str:
 
 
 def main() -> None:
-    if len(sys.argv) < 3 or not set(sys.argv[4:]) <= set(BENCHMARKS):
+    if len(sys.argv) < 3 or not set(sys.argv[4:]) <= {*BENCHMARKS, *TOLERANT}:
         sys.exit(__doc__)
     builds = [pathlib.Path(directory).resolve() for directory in sys.argv[1:3]]
     for benchmark in sys.argv[4:] or BENCHMARKS:

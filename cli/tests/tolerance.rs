@@ -5,12 +5,14 @@
 mod front;
 mod interposer;
 mod leader;
+mod load;
 
 use crate::harness::{
     Cluster, PROGRAM, Process, client::Client, images, minor, needs, person::Person,
 };
 use front::Front;
 use leader::{LIAR, Liar, Lie};
+use load::Load;
 use matrixai_proto::{
     envelope::Signer,
     v1::{Transfer, command::Kind},
@@ -90,6 +92,7 @@ fn a_lying_leader_is_deposed_or_convicted_and_the_runbook_recovers_from_it() {
         refusal(&cluster, &["cluster", "recover", "--data", &data(LIAR)]).contains("no evidence")
     );
 
+    let load = Load::start(cluster.id(), &addresses[..3]);
     let theft = Transfer {
         to: hex::decode(&payee.account).unwrap(),
         amount: (50 * MAI).to_string(),
@@ -150,6 +153,7 @@ fn a_lying_leader_is_deposed_or_convicted_and_the_runbook_recovers_from_it() {
 
     pay(&payer, &payee);
     assert_eq!((balance(&payer), balance(&payee)), (96 * MAI, 4 * MAI));
+    load.assert_balances();
     assert_eq!(cluster.status(0)["tolerates"], 0);
     cluster.roots_equal_after(cluster.roots_equal_after(0));
     cluster.assert_conserved();
@@ -282,6 +286,7 @@ fn the_owners_signature_survives_new_keys_and_appended_tasks() {
 
 /// Checks that a job's receipt states a tolerance, and that no signed field of it can be changed.
 fn assert_signed(me: &Person, job: &str, tolerates: u64) {
+    let started = Instant::now();
     let receipt = me.json("job result", job);
     let verified = |change: &dyn Fn(&mut Value)| {
         let mut changed = receipt.clone();
@@ -290,6 +295,7 @@ fn assert_signed(me: &Person, job: &str, tolerates: u64) {
         me.run("verify receipt.json", "").status == 0
     };
     assert!(receipt["tolerates"] == tolerates && verified(&|_| {}), "{receipt}");
+    println!("a receipt was signed and verified in {:.2} s", started.elapsed().as_secs_f64());
     assert!(!verified(&|of| of["tolerates"] = 2.into()));
     assert!(!verified(&|of| of["done"] = 7.into()));
     assert!(!verified(&|of| of["machines"][0]["machine"] = "00".into()));

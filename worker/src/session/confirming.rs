@@ -8,6 +8,7 @@ use crate::{
 };
 use matrixai_proto::{
     bounded,
+    endorsement::QUERIES_MAX,
     v1::{self, query::Kind},
 };
 use matrixai_protocol::ids::machine_id;
@@ -21,8 +22,8 @@ use tokio::{sync::Notify, time::sleep};
 
 /// The maximum number of hints that wait. The heartbeats and the agent's retries replace lost ones.
 const HINTS_MAX: usize = 4_096;
-/// The number of queries in one request, whose answers must fit one reply.
-const BATCH_SIZE: usize = 32;
+/// The number of queries in a request after one that failed, whose answers may not have fitted one reply.
+const SMALL_BATCH_SIZE: usize = 32;
 /// The pause before the voters are asked again for what they did not agree on.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The time after which the worker leaves a coordinator through which a report has not reached the ledger.
@@ -117,7 +118,9 @@ impl Confirmer {
         let confirm = async {
             loop {
                 self.has_hints.notified().await;
-                while self.confirm_next(mailbox).await {}
+                // Every request makes each voter list all assignments, so large batches are cheaper.
+                let mut batch_size = QUERIES_MAX;
+                while self.confirm_next(&mut batch_size, mailbox).await {}
             }
         };
         let heartbeats = Heartbeats::new(self);
@@ -125,7 +128,7 @@ impl Confirmer {
     }
 
     /// Confirms the oldest hints, and returns whether there were any.
-    async fn confirm_next(&self, mailbox: &Mailbox) -> bool {
+    async fn confirm_next(&self, batch_size: &mut usize, mailbox: &Mailbox) -> bool {
         let (hints, queries): (Vec<Hint>, Vec<Kind>) = {
             let Pending { hints, unconfirmed, .. } = &mut *self.pending();
             let key = self.sealer.machine_key();
@@ -146,7 +149,9 @@ impl Confirmer {
                 })
             };
             let next = std::iter::from_fn(|| hints.pop_front());
-            next.filter_map(|hint| query(&hint).map(|query| (hint, query))).take(BATCH_SIZE).unzip()
+            next.filter_map(|hint| query(&hint).map(|query| (hint, query)))
+                .take(*batch_size)
+                .unzip()
         };
         if hints.is_empty() {
             return false;
@@ -160,6 +165,7 @@ impl Confirmer {
             }
         }
         if is_stalled {
+            *batch_size = SMALL_BATCH_SIZE;
             sleep(RETRY_PAUSE).await;
         }
         true

@@ -45,7 +45,7 @@ pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcom
     }
     let hash = sha256(&[envelope]);
     if !state.arrays.envelopes.contains(&hash) {
-        state.arrays.envelopes.insert(hash, (0, envelope.to_vec()));
+        state.arrays.envelopes.insert(hash, (0, envelope.into()));
     }
     subjects
         .into_iter()
@@ -73,8 +73,7 @@ pub(super) fn release(state: &mut State, job: JobId) {
 impl State {
     /// Returns the encoded envelopes that submitted and extended an open job, or that changed an account's key.
     pub fn authorisations(&self, subject: [u8; 20]) -> impl Iterator<Item = &[u8]> {
-        of(self, subject)
-            .filter_map(|(hash, _)| Some(self.arrays.envelopes.get(&hash)?.1.as_slice()))
+        of(self, subject).filter_map(|(hash, _)| Some(&*self.arrays.envelopes.get(&hash)?.1))
     }
 
     /// Returns an account's open array jobs. This reads all array jobs.

@@ -17,6 +17,7 @@ use matrixai_protocol::{
     reruns::TrackRecord,
     verification::AnswerCommitment,
 };
+use std::sync::Arc;
 
 subsystem! {
     /// Array jobs, their leases and reports, and the machines that each account may use for them.
@@ -62,7 +63,8 @@ subsystem! {
         /// The accepted loans of machines, indexed by borrower and lender.
         pub(super) borrowed: Table<(AccountId, AccountId), (), 64> = "borrowed",
         /// The signed envelopes that are kept for workers to verify, by their hash, each with its number of uses.
-        pub(super) envelopes: Table<Hash, (u32, Vec<u8>), 8> = "kept_envelopes",
+        /// The bytes are shared, because a page is copied whenever one of its counts changes.
+        pub(super) envelopes: Table<Hash, (u32, Arc<[u8]>), 8> = "kept_envelopes",
         /// The envelopes of each open job and each account, and whether they are a job's submission.
         pub(super) envelope_uses: Table<([u8; 20], Hash), bool, 64> = "envelope_uses",
         /// The schedules of recurring jobs.
