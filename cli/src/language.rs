@@ -11,6 +11,7 @@ mod memory;
 pub(crate) mod merge;
 mod progress;
 pub(crate) mod resources;
+mod resumption;
 pub(crate) mod served;
 mod staged;
 

@@ -13,6 +13,7 @@ mod checkpoints;
 mod containers;
 mod disputes;
 mod everyday;
+mod fine_tuning;
 mod gangs;
 mod gpus;
 mod harness;

@@ -2,6 +2,7 @@
 //! train in moments.
 #![allow(clippy::unwrap_used)]
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
     fs,
@@ -214,11 +215,7 @@ fn an_interrupted_training_saves_the_weights_of_its_last_step() {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().starts_with("step 1/")));
-    rustix::process::kill_process(
-        rustix::process::Pid::from_child(&child),
-        rustix::process::Signal::INT,
-    )
-    .unwrap();
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();
     let early: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((output.status.code(), &early["error"]["code"]), (Some(1), &"interrupted".into()));
@@ -226,6 +223,62 @@ fn an_interrupted_training_saves_the_weights_of_its_last_step() {
     let weights =
         |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
     assert!(weights("early") == weights("planned"));
+}
+
+#[test]
+fn the_same_command_resumes_after_ctrl_c_and_kill_9_with_the_same_weights() {
+    let home = Home::new();
+    home.put("lines.txt", (0..60).map(|n| format!("This is line {n}.\n")).collect::<String>());
+    for options in ["--patience 20", "--sync step --batch 4"] {
+        let train = format!("{TINY} --data lines.txt --steps 1500 {options}");
+        // Sends a signal after the first step that the command takes, and returns its notes.
+        let stop = |more: &str, signal| {
+            let mut command = home.command(&format!("{train} --out resumed{more}"));
+            let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+            let mut lines =
+                BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+            let notes: String =
+                lines.by_ref().take_while(|line| !line.starts_with("step ")).collect();
+            kill_process(Pid::from_child(&child), signal).unwrap();
+            assert!(!child.wait().unwrap().success());
+            notes + &lines.collect::<String>()
+        };
+        assert!(stop("", Signal::INT).contains("run the same command again"));
+        assert!(stop("", Signal::KILL).contains("Resuming after step"));
+        assert!(stop(" --seed 9", Signal::KILL).contains("this training starts from step 1"));
+        assert!(stop(" --recompute", Signal::TERM).contains("Resuming after step"));
+        let [resumed, whole] =
+            ["resumed", "whole"].map(|out| home.done(&format!("{train} --out {out}")));
+        for field in ["root", "losses", "tokens", "steps", "held_back_loss"] {
+            assert_eq!(resumed[field], whole[field], "{field} with {options}");
+        }
+        let files = |out| fs::read_dir(home.0.path().join(out)).unwrap().count();
+        assert_eq!(files("resumed"), files("whole"));
+    }
+}
+
+#[test]
+fn an_interruption_keeps_the_model_that_the_training_replaces_and_the_directory_has_one_writer() {
+    let home = Home::new();
+    home.done(&format!("{TINY} --data chats.jsonl --steps 2 --out base"));
+    let weights = || fs::read(home.0.path().join("base/model.safetensors")).unwrap();
+    let train = "train --here --model base --method full --data chats.jsonl --steps 600";
+    let (start, whole) = (weights(), home.done(&format!("{train} --out whole")));
+    let in_place = format!("{train} --out base");
+    let mut child = home.command(&in_place).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(progress.any(|line| line.unwrap().starts_with("step 1/")));
+    kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
+    home.refuses(&in_place, 2, "another training is writing to base");
+    for signal in [Signal::INT, Signal::CONT] {
+        kill_process(Pid::from_child(&child), signal).unwrap();
+    }
+    assert!(progress.any(|line| line.unwrap().contains("base/interrupted")));
+    assert!(!child.wait().unwrap().success() && weights() == start);
+    home.put("base/.matrixai-77-tokenizer.json", "");
+    assert_eq!(home.done(&in_place)["root"], whole["root"]);
+    let files = |out| fs::read_dir(home.0.path().join(out)).unwrap().count();
+    assert_eq!(files("base"), files("whole"));
 }
 
 #[test]

@@ -61,6 +61,8 @@ pub(crate) struct Artifacts {
     /// file.
     downloads: Arc<KeyedLocks<Hash, ()>>,
     cache: Arc<Cache>,
+    /// The cache of base models, whose files would displace everything else and each other.
+    models: Arc<Cache>,
     coordinators: Arc<Coordinators>,
     sealer: Arc<Sealer>,
     timeout: Duration,
@@ -128,7 +130,18 @@ impl Artifacts {
         sealer: Arc<Sealer>,
         timeout: Duration,
     ) -> Self {
-        Self { client: None, downloads: Arc::default(), cache, coordinators, sealer, timeout }
+        let (downloads, models) = (Arc::default(), Arc::clone(&cache));
+        Self { client: None, downloads, cache, models, coordinators, sealer, timeout }
+    }
+
+    /// Gives base models a cache of their own.
+    pub(crate) fn with_model_cache(self, models: Arc<Cache>) -> Self {
+        Self { models, ..self }
+    }
+
+    /// Returns a client that keeps its downloads in the cache of base models.
+    pub(crate) fn for_models(&self) -> Self {
+        Self { cache: Arc::clone(&self.models), ..self.clone() }
     }
 
     /// Returns a client for a tenant's job. It can read what that job may read, and its uploads are

@@ -249,7 +249,9 @@ async fn run_worker(
     journal.prune()?;
     let journal = Arc::new(journal);
     let cache = Arc::new(Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?);
-    let tenants = Tenants::open(&data.join("tenants"), Arc::clone(&cache))?;
+    let models = Arc::new(Cache::open(&data.join("uploaded-models"), config.models.bytes_max)?);
+    let caches = [Arc::clone(&cache), Arc::clone(&models)];
+    let tenants = Tenants::open(&data.join("tenants"), caches)?;
     let mut inventory =
         hardware::inventory(&data, &config.region, &devices.own, !data_dir.enrolled());
     if let Some(gpu) = devices.gpu() {
@@ -280,7 +282,8 @@ async fn run_worker(
 
     let machine_key = signer.public_key();
     let sealer = Arc::new(Sealer::new(signer, cluster, Arc::clone(&clock)));
-    let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), timeout);
+    let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), timeout)
+        .with_model_cache(models);
     let cores = if config.cores == 0 { inventory.cores } else { config.cores };
     let task_gpus = devices.task_gpus.clone();
     let resources = hardware::resources(&config.resources.0, &data);
@@ -453,8 +456,12 @@ async fn run_worker(
                     let models_on_gpu = devices.gpu().is_some();
                     let v1::Welcome { takes_features, takes_disputes: disputes, .. } =
                         *welcomes.borrow();
-                    let features =
-                        || v1::Features { models_on_gpu, disputes, ..arrays.containers.features() };
+                    let features = || v1::Features {
+                        models_on_gpu,
+                        disputes,
+                        training_options: disputes,
+                        ..arrays.containers.features()
+                    };
                     declaration.set_features(takes_features.then(features));
                     handle
                         .mailbox

@@ -77,6 +77,7 @@ pub(crate) fn language_model(width: u32, sequence: u32, batch: u32, steps: u32) 
         watched: 4,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     TrainingSpec::of_language(language, b"tokens", batch, 1)
 }

@@ -70,6 +70,8 @@ pub struct MarketTerms {
     pub uses_own_machines: bool,
     /// The model's listing, if it is sold by use.
     pub listing: Option<CatalogListing>,
+    /// A condition on the workers of all machines, including the verifiers, or an empty text.
+    pub worker_condition: &'static str,
 }
 
 impl MarketTerms {
@@ -97,10 +99,18 @@ impl MarketTerms {
         Ok(reader.with_listed_model(client.open_listed_model(listing).await?))
     }
 
-    /// Restricts a query to the hosts of the model's listing, if it has one.
+    /// Admits only machines whose workers meet this condition.
+    pub fn require(&mut self, condition: &'static str) {
+        if std::mem::replace(&mut self.worker_condition, condition) != condition {
+            self.query = Some(all_of(&[self.query.as_deref().unwrap_or_default(), condition]));
+        }
+    }
+
+    /// Restricts a query to the workers that can run the model, which are the hosts of its listing
+    /// if it has one.
     pub(crate) fn among_hosts(&self, query: &str) -> String {
         let hosts = self.listing.as_ref().map_or("", |listing| listing.terms.hosts.as_str());
-        all_of(&[hosts, query])
+        all_of(&[hosts, self.worker_condition, query])
     }
 }
 
@@ -195,7 +205,10 @@ fn job_of(terms: &MarketTerms, vault: [u8; 16], bundle: Hash, requests: u64) -> 
             verifier_wait_s: VERIFIER_WAIT_S,
         }),
         query: terms.query.clone().filter(|_| terms.uses_own_machines).unwrap_or_default(),
-        verifier_query: terms.verifiers.text().to_owned(),
+        verifier_query: match terms.worker_condition {
+            "" => terms.verifiers.text().to_owned(),
+            condition => all_of(&[terms.verifiers.text(), condition]),
+        },
         no_copies: requests == 0,
         // An answer takes seconds, so nothing is gained by waiting for a machine or for its tasks.
         no_notice: true,

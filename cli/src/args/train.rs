@@ -3,7 +3,9 @@
 
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
-use matrixai_client::training::language::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
+use matrixai_client::training::language::{
+    DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod,
+};
 use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
@@ -52,6 +54,12 @@ pub(crate) enum Schedule {
     Constant,
     Linear,
     Cosine,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PrecisionArg {
+    F32,
+    Int8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -108,6 +116,17 @@ pub(crate) struct TrainOptions {
     /// merge that adapter without training.
     #[arg(long, help_heading = MODEL)]
     pub(crate) merge: bool,
+    /// Arithmetic of the products with the base model's weights. int8 needs LoRA, and is up to twice
+    /// as fast with nearly the same loss. Each gives the same bits on every machine [default: f32].
+    #[arg(long, value_enum, help_heading = MODEL)]
+    pub(crate) precision: Option<PrecisionArg>,
+    /// Keep only each layer's input and recompute the other activations in the backward pass, which
+    /// needs far less memory and gives the same result. By default this is chosen if memory requires it.
+    #[arg(long, overrides_with = "no_recompute", help_heading = MODEL)]
+    pub(crate) recompute: bool,
+    /// Never recompute activations.
+    #[arg(long, overrides_with = "recompute", help_heading = MODEL)]
+    pub(crate) no_recompute: bool,
 
     /// Number of transformer layers [default: 3 to 6, depending on the amount of text].
     #[arg(long, value_name = "N", help_heading = SCRATCH)]
@@ -232,6 +251,9 @@ impl From<TrainOptions> for LanguageOptions {
             targets,
             adapter,
             merge,
+            precision,
+            recompute,
+            no_recompute,
             layers,
             width,
             heads,
@@ -278,6 +300,11 @@ impl From<TrainOptions> for LanguageOptions {
             targets,
             adapter,
             merge,
+            precision: precision.map(|precision| match precision {
+                PrecisionArg::F32 => Precision::F32,
+                PrecisionArg::Int8 => Precision::Int8,
+            }),
+            recompute: (recompute || no_recompute).then_some(recompute),
             layers,
             width,
             heads,

@@ -65,11 +65,16 @@ pub(crate) async fn run(
     }
     // Connect first, so that a connection error appears before a download that may take minutes.
     let (client, signer) = (context.client().await?, context.signer()?);
-    let job = tokio::task::block_in_place(|| file.prepare(&inputs::reader()))?;
+    let reader = inputs::reader().without_public_weights();
+    let job = tokio::task::block_in_place(|| file.prepare(&reader))?;
     let plan = job.plan(&client, &signer, &file.order).await?;
     let summary = job.summary_with(&plan);
     if submission.plan_only {
+        let options = plan.spec.language().map(|language| language.options).unwrap_or_default();
         let value = json!({
+            "precision": options.precision.as_str(),
+            "recompute": options.recompute,
+            "memory_bytes": plan.spec.language_needs().map(|needs| needs.memory_bytes),
             "sync": plan.spec.sync.as_str(),
             "sync_reason": plan.reason(),
             "predicted_s": {
@@ -170,6 +175,9 @@ pub(crate) async fn save_results(
             Err(refusal.named(job.state.clone())),
             || result::receipt_text(job),
         );
+    }
+    if prepared.is_some_and(LanguageJob::lacks_weights) {
+        output::note("Downloading the base model, which the proof and the trained model need.");
     }
     let uploads = prepared.map_or(&[][..], LanguageJob::uploads);
     let mut proven = proof::make(client, job, directory, directory, uploads).await?;

@@ -6,14 +6,15 @@ use super::{
     line, memory, next_steps,
     progress::{StepSource, TrainingProgress},
     resources::{self, device_error},
+    resumption::Checkpoints,
 };
 use crate::{args::TrainArgs, inputs, output};
 use matrixai_answers::merge::merge_bytes;
 use matrixai_client::{
     Error, Result,
-    training::language::{LanguageJob, LanguageOptions, SyncMode, local_output_directory},
+    training::language::{CheckpointFile, LanguageJob, LanguageOptions, LocalOutput, SyncMode},
 };
-use matrixai_kernels::Unthrottled;
+use matrixai_kernels::{Unthrottled, gpu::exact::DeviceError};
 use matrixai_language::{
     rounds::{merkle, run::TrainingRun},
     steps::LocalTrainer,
@@ -26,6 +27,8 @@ use serde_json::{Value, json};
 use std::path::Path;
 
 const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
+/// The memory of the process besides the model: its code, the tokenizer and the threads' buffers.
+const PROCESS_BYTES: u64 = 192 << 20;
 
 /// The result of a local run: JSON for scripts, text for the terminal, and whether the run
 /// succeeded.
@@ -40,6 +43,7 @@ struct LocalSteps<'a> {
     /// The trainer of a step-synchronous job.
     trainer: Option<LocalTrainer<'a>>,
     model: Transformer,
+    checkpoints: Checkpoints,
 }
 
 impl LocalSteps<'_> {
@@ -64,33 +68,70 @@ impl StepSource for LocalSteps<'_> {
     fn model(&mut self) -> &mut Transformer {
         &mut self.model
     }
+
+    fn between_steps(&mut self, progress: &TrainingProgress) {
+        self.checkpoints.save_if_due(progress, &self.model);
+    }
 }
 
 pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let options = LanguageOptions::from(args.options.clone());
-    let directory = local_output_directory(args.out.as_deref(), &options.job_name()?)?;
-    let admit = |language: &LanguageSpec| check_memory(language, &options);
-    let prepared = LanguageJob::prepare_if(&options, &inputs::reader(), &admit)?;
-    prepared.metadata().check(&directory)?;
+    let out = LocalOutput::lock(args.out.as_deref(), &options)?;
+    let directory = out.path();
+    let (admit, time) =
+        (|of: &LanguageSpec| check_memory(of, &options), CheckpointFile::template_time(directory));
+    let reader = inputs::reader().with_template_time(time);
+    let mut prepared = LanguageJob::prepare_if(&options, &reader, &admit)?;
+    prepared.metadata().check(directory)?;
+    if prepared.spec().language().is_some_and(|of| !memory::fits(memory_bytes(of, &options))) {
+        prepared.choose_recomputation();
+    }
     output::note(&prepared.summary());
 
-    let context = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
+    let context = context(&prepared);
     let training_run = TrainingRun::new(&context, prepared.tokens());
-    let model = resources::on_device(args.device, |device| {
-        let model = prepared.load_model(&training_run.weights_seed(), args.threads)?;
-        model.on_device(device).map_err(|error| device_error(&error))
+    let may_recompute = options.recompute.is_none() && !training_run.language.options.recompute;
+    let mut model = resources::on_device(args.device, |device| {
+        let load = || prepared.load_model(&training_run.weights_seed(), args.threads);
+        match load()?.on_device(device) {
+            Err(DeviceError::OutOfMemory) if may_recompute => {
+                load()?.recomputing().on_device(device)
+            }
+            moved => moved,
+        }
+        .map_err(|error| device_error(&error))
     })?;
+    let mut checkpoints = Checkpoints::new(CheckpointFile::new(directory, &context.spec, time));
+    let start = checkpoints.resume(&mut model, context.spec.steps())?;
     let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
-    let mut source = LocalSteps { training_run, trainer, model };
-    let steps = TrainingProgress::run(training_run, &mut source, &Interrupt::catch()?);
-    conclude((&prepared, &options), training_run, &steps, &source.model, &directory)
+    let mut source = LocalSteps { training_run, trainer, model, checkpoints };
+    let steps = start.run(training_run, &mut source, &Interrupt::catch()?);
+
+    let LocalSteps { model, checkpoints, .. } = source;
+    let ended = (&steps, checkpoints.exists());
+    let directory = if steps.interrupted { out.path_if_interrupted() } else { directory };
+    let mut outcome = conclude((&prepared, &options), training_run, ended, &model, directory)?;
+    if !steps.interrupted {
+        checkpoints.remove();
+    }
+    if outcome.verdict.is_ok() {
+        out.remove_interrupted();
+    }
+    outcome.value["memory_bytes"] = json!(memory_bytes(training_run.language, &options));
+    Ok(outcome)
 }
 
-/// Saves the weights of a training that has ended, and describes the result.
+/// Returns the context of a training that is not a job of the ledger.
+pub(super) fn context(prepared: &LanguageJob) -> Context {
+    Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] }
+}
+
+/// Saves the weights of a training that has ended, and describes the result. `is_resumable` says
+/// whether it has a checkpoint.
 pub(super) fn conclude(
     (prepared, options): (&LanguageJob, &LanguageOptions),
     training_run: TrainingRun<'_>,
-    steps: &TrainingProgress,
+    (steps, is_resumable): (&TrainingProgress, bool),
     model: &Transformer,
     directory: &Path,
 ) -> Result<LocalOutcome> {
@@ -110,6 +151,8 @@ pub(super) fn conclude(
         "steps": steps.weights_step,
         "seconds": steps.time.as_secs_f64(),
         "held_back_loss": steps.validation_loss,
+        "precision": training_run.language.options.precision.as_str(),
+        "recompute": training_run.language.options.recompute,
         "summary": prepared.summary(),
         "input": prepared.input(),
     });
@@ -144,9 +187,10 @@ pub(super) fn conclude(
         let (taken, total_steps) = (steps.losses.len(), training_run.spec.steps());
         let cause = steps.failure().map(|error| format!(" ({})", error.message()));
         let cause = cause.unwrap_or_default();
+        let resume = if is_resumable { "run the same command again to resume it, or " } else { "" };
         let reason = format!(
             "the training was interrupted after step {taken} of {total_steps}{cause}, and its \
-             weights are saved: continue with {option} {directory:?}{method}"
+             weights are saved: {resume}continue with {option} {directory:?}{method}"
         );
         Err(Error::refused(reason).named("interrupted"))
     } else {
@@ -155,16 +199,27 @@ pub(super) fn conclude(
     Ok(LocalOutcome { value, page: page.join("\n"), verdict })
 }
 
-fn check_memory(language: &LanguageSpec, options: &LanguageOptions) -> Result<()> {
+/// Estimates the memory of a training on this machine, in bytes.
+fn memory_bytes(language: &LanguageSpec, options: &LanguageOptions) -> u64 {
     // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
     // and deltas. A local run needs only one, for the best weights or the saved file.
     // Step-synchronous training needs two more, for the integer sums and the rounding scales.
     let unused_copies = if options.sync == Some(SyncMode::Step) { 1 } else { 3 };
     let merges = options.merge && language.lora.is_some();
-    let bytes = language.local_memory_bytes() - unused_copies * 4 * language.trainable_parameters()
-        + if merges { merge_bytes(&language.decoder) } else { 0 };
+    PROCESS_BYTES + language.memory_bytes() - unused_copies * 4 * language.trainable_parameters()
+        + if merges { merge_bytes(&language.decoder) } else { 0 }
+}
+
+/// Refuses a training that would not fit even if it recomputed its activations, where it may.
+fn check_memory(language: &LanguageSpec, options: &LanguageOptions) -> Result<()> {
+    let mut leanest = language.clone();
+    leanest.options.recompute = options.recompute.unwrap_or(true);
+    let advice = match options.recompute {
+        Some(false) => "omit --no-recompute, or use a shorter --sequence or a smaller model",
+        _ => "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
+    };
     memory::check_memory(
-        bytes,
-        "use a shorter --sequence, a smaller model, or LoRA instead of full fine-tuning",
+        memory_bytes(&leanest, options).min(memory_bytes(language, options)),
+        advice,
     )
 }

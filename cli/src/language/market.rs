@@ -56,7 +56,7 @@ impl ModelMarketArgs {
             machines,
             stages: self.stages,
             uses_own_machines: self.own_machines,
-            listing: None,
+            ..MarketTerms::default()
         })
     }
 

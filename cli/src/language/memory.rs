@@ -3,6 +3,11 @@
 use indicatif::HumanBytes;
 use matrixai_client::{Error, ErrorKind, Result};
 
+/// Returns whether `bytes` fit into the free memory, as far as that is known.
+pub(super) fn fits(bytes: u64) -> bool {
+    check_memory(bytes, "").is_ok()
+}
+
 /// Fails early if `bytes` exceeds the free memory, rather than being killed by the OOM killer
 /// later. `advice` tells the user how to reduce memory use.
 pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {

@@ -25,6 +25,8 @@ pub(super) trait StepSource {
     fn validation_loss(&mut self, examples: &[Example<'_>]) -> Result<f64>;
     /// Returns the model that holds the trained weights.
     fn model(&mut self) -> &mut Transformer;
+    /// Lets the source save a checkpoint between two steps.
+    fn between_steps(&mut self, _: &TrainingProgress) {}
 }
 
 /// The progress of a training.
@@ -42,18 +44,21 @@ pub(super) struct TrainingProgress {
     pub(super) diverged: bool,
     pub(super) interrupted: bool,
     /// The reason why the machines could not go on, which also counts as an interruption.
-    failure: Option<Error>,
+    pub(super) failure: Option<Error>,
+    pub(super) best: Option<BestCheckpoint>,
 }
 
 /// The weights with the lowest validation loss so far.
-struct BestCheckpoint {
-    step: u32,
-    loss: f64,
-    trained: Vec<f32>,
+pub(super) struct BestCheckpoint {
+    pub(super) step: u32,
+    pub(super) loss: f64,
+    pub(super) trained: Vec<f32>,
 }
 
 impl TrainingProgress {
+    /// Takes the steps that remain after this progress, which the source's model must have made.
     pub(super) fn run(
+        self,
         training_run: TrainingRun<'_>,
         source: &mut impl StepSource,
         interrupt: &Interrupt,
@@ -63,13 +68,13 @@ impl TrainingProgress {
             training_run.language.patience,
             training_run.eval_examples(),
         );
-        let (mut steps, mut best, stage) =
-            (Self::default(), None::<BestCheckpoint>, total_steps.div_ceil(PROGRESS_LINES));
+        let (first, stage) = (self.weights_step + 1, total_steps.div_ceil(PROGRESS_LINES));
+        let mut steps = self;
         let style = ProgressStyle::with_template("{wide_msg}")
             .unwrap_or_else(|_| ProgressStyle::default_spinner());
         let progress_bar = ProgressBar::no_length().with_style(style);
         let mut sampler = training_run.sampler();
-        for step in 1..=total_steps {
+        for step in first..=total_steps {
             let batch = sampler.batch((step - 1).into(), 0);
             let started = Instant::now();
             let Some(outcome) = steps.unless_failed(source.step(step - 1, &batch)) else { break };
@@ -91,12 +96,12 @@ impl TrainingProgress {
                 steps.validation_loss = Some(loss);
             }
             progress_bar.set_message(steps.progress(total_steps));
-            if staged || step == 1 {
+            if staged || step == first {
                 progress_bar.suspend(|| output::note(&steps.progress(total_steps)));
             }
-            match (steps.validation_loss.filter(|_| patience > 0), &best) {
-                (Some(loss), _) if best.as_ref().is_none_or(|best| loss < best.loss) => {
-                    best = Some(BestCheckpoint {
+            match (steps.validation_loss.filter(|_| patience > 0), &steps.best) {
+                (Some(loss), best) if best.as_ref().is_none_or(|best| loss < best.loss) => {
+                    steps.best = Some(BestCheckpoint {
                         step,
                         loss,
                         trained: source.model().trained().to_vec(),
@@ -106,6 +111,9 @@ impl TrainingProgress {
                 _ => {}
             }
             steps.interrupted = interrupt.is_requested() && step < total_steps;
+            if step < total_steps {
+                progress_bar.suspend(|| source.between_steps(&steps));
+            }
             if steps.interrupted {
                 break;
             }
@@ -113,7 +121,7 @@ impl TrainingProgress {
         progress_bar.finish_and_clear();
         // An interrupted training job keeps its latest weights, so that it can be resumed from
         // them.
-        if let Some(best) = best
+        if let Some(best) = (steps.best.take())
             .filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.weights_step)
         {
             source.model().restart(&best.trained);

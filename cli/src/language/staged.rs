@@ -21,7 +21,8 @@ use matrixai_client::{
     },
 };
 use matrixai_infer::{
-    Buyer, CONTRADICTED, PinnedBundle, Plan, TrainingStages, Workload, save_training_records,
+    Buyer, CONTRADICTED, MarketTerms, PinnedBundle, Plan, TrainingStages, Workload,
+    save_training_records,
 };
 use matrixai_language::{
     rounds::run::TrainingRun,
@@ -29,8 +30,7 @@ use matrixai_language::{
     tokens::Example,
     transformer::{StepOutcome, Transformer, WeightFile},
 };
-use matrixai_protocol::{language::LanguageSpec, money::rounded};
-use matrixai_training::Context;
+use matrixai_protocol::{language::LanguageSpec, money::rounded, spec::TRAINING_OPTIONS_QUERY};
 use serde_json::json;
 use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path};
 use tokio::{runtime::Handle, task::block_in_place};
@@ -82,17 +82,20 @@ pub(super) async fn run(
             Err(Error::usage(format!("{subject} trains only LoRA adapters: remove --method full")))
         }
     };
-    let prepared = block_in_place(|| LanguageJob::prepare_if(&options, &reader, &admit))?;
+    let mut prepared = block_in_place(|| LanguageJob::prepare_if(&options, &reader, &admit))?;
     prepared.metadata().check(&directory)?;
-    let job = Context { spec: prepared.spec().clone(), job: [0; 20], beacon: [0; 32] };
+    let rules_version = buyer.client.policy().await?.rules_version;
+    prepared.check_options(rules_version)?;
+    let (source, pinned, plan) = loop {
+        match plan((&buyer, &mut terms), (&prepared, &options), &reader).await {
+            Err(error) if error.name() == "no_machines" && prepared.saves_memory(rules_version) => {
+                prepared.choose_recomputation();
+            }
+            planned => break planned?,
+        }
+    };
+    let job = local::context(&prepared);
     let run = TrainingRun::new(&job, prepared.tokens());
-    let listing = terms.listing.as_ref().map(|listing| listing.reference());
-    let (source, pinned) =
-        block_in_place(|| pin((&prepared, &options), listing.as_deref(), run.language, &reader))?;
-
-    let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
-    let workload = Workload { sequences, tokens: PASSES_PER_TOKEN * tokens_max, tokens_max };
-    let plan = Plan::of(&buyer, &terms, &pinned.model, workload).await?;
     check_pass_size(run, &plan)?;
     let work = (vec![prepared.summary()], Some(prepared.input()));
     if !market.approve_input(context, work, (&plan, &pinned, &source))? {
@@ -112,6 +115,27 @@ pub(super) async fn run(
     // The adapter is saved, so an unreachable cluster only keeps the cost unknown.
     add_cost(&mut outcome, &buyer, &jobs).await.ok();
     context.print_result(outcome.value, outcome.verdict, || outcome.page)
+}
+
+/// Pins the model, and plans machines whose workers support the training's options.
+async fn plan(
+    (buyer, terms): (&Buyer, &mut MarketTerms),
+    (prepared, options): (&LanguageJob, &LanguageOptions),
+    reader: &InputReader,
+) -> Result<(InferenceSource, PinnedBundle, Plan)> {
+    let job = local::context(prepared);
+    let run = TrainingRun::new(&job, prepared.tokens());
+    if !run.language.options.is_default() {
+        terms.require(TRAINING_OPTIONS_QUERY);
+    }
+    let listing = terms.listing.as_ref().map(|listing| listing.reference());
+    let (source, pinned) =
+        block_in_place(|| pin((prepared, options), listing.as_deref(), run.language, reader))?;
+    let (sequences, tokens_max) = (run.spec.steps().into(), TrainingProgress::tokens_max(run));
+    let passes = PASSES_PER_TOKEN + u64::from(run.language.options.recompute);
+    let workload = Workload { sequences, tokens: passes * tokens_max, tokens_max };
+    let plan = Plan::of(buyer, terms, &pinned.model, workload).await?;
+    Ok((source, pinned, plan))
 }
 
 /// Refuses the options that only a training job of the ledger has.
@@ -148,7 +172,7 @@ fn train(
         let trainer = PipelineTrainer::new(run, adapter.as_ref(), 1)
             .map_err(|error| Error::usage(format!("the adapter cannot be used: {error}")))?;
         let mut source = StagedSteps { trainer, stages: &mut *stages };
-        let steps = TrainingProgress::run(run, &mut source, interrupt);
+        let steps = TrainingProgress::default().run(run, &mut source, interrupt);
         let mut failure = steps.failure().cloned();
         if failure.is_none() && !steps.diverged {
             // Without these signatures, a verifier has to repeat the whole training.
@@ -162,7 +186,8 @@ fn train(
             let (start, result) =
                 (adapter.as_ref().map(WeightFile::bytes), (steps.weights_step, model.trained()));
             return save_or_rescue(directory, |to| {
-                let outcome = local::conclude((prepared, options), run, &steps, model, to)?;
+                let outcome =
+                    local::conclude((prepared, options), run, (&steps, false), model, to)?;
                 if !steps.diverged {
                     evidence.write(to, (prepared, pinned), start, result)?;
                 }

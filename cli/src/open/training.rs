@@ -140,7 +140,8 @@ async fn prepare(
                 steps,
                 ..LanguageOptions::default()
             };
-            let mut job = Box::new(LanguageJob::prepare(&options, &reader)?);
+            let mut job =
+                Box::new(LanguageJob::prepare(&options, &reader.without_public_weights())?);
             job.name = name.unwrap_or(job.name);
             let plan = Box::new(job.plan(client, signer, &rental).await?);
             Ok(PlannedJob::Language { job, plan })

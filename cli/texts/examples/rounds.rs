@@ -104,6 +104,7 @@ fn parse_case(
         watched: VALIDATION_EXAMPLES,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     let spec = TrainingSpec {
         virtual_workers: machines,

@@ -60,6 +60,7 @@ fn spec() -> TrainingSpec {
         watched: 4,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     TrainingSpec::of_language(language, b"tokens", BATCH, 1).step_synchronous(true, 1)
 }

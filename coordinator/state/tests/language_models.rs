@@ -8,10 +8,10 @@ use crate::{
 use matrixai_proto::v1;
 use matrixai_protocol::{
     language::{
-        AdamW, AttentionKind, Decoder, DecoderFeatures, E12, Family, LanguageSpec, RateDecay,
-        RateSchedule, spot_checks,
+        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora,
+        ModelFile, Precision, RateDecay, RateSchedule, TrainingOptions, spot_checks,
     },
-    spec::TrainingSpec,
+    spec::{Model, TrainingSpec},
 };
 use matrixai_state::{
     Task,
@@ -59,6 +59,7 @@ pub(crate) fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::Trai
         watched: 4,
         patience,
         papers: None,
+        options: Default::default(),
     };
     let spot_checks = spot_checks((virtual_workers * rounds).into());
     let alone = TrainingSpec::of_language(language, b"tokens", 2, 1);
@@ -152,6 +153,79 @@ fn decoder_features_keep_earlier_workers_out_of_the_job_and_its_replays() {
     assert_eq!(sim.job(job).state, JobState::Seeding);
     settled(&mut sim, job);
     assert!(sim.job(job).external_verifiers.is_empty());
+}
+
+fn changed(spec: v1::TrainingSpec, change: impl FnOnce(&mut LanguageSpec)) -> TrainingSpec {
+    let mut spec = TrainingSpec::try_from(spec).unwrap();
+    let Model::Language(language) = &mut spec.model else { unreachable!("it has a language") };
+    change(language);
+    spec
+}
+
+fn with_adapter(language: &mut LanguageSpec) {
+    let file = ModelFile { name: "model.safetensors".to_owned(), sha256: [1; 32], bytes: 1 };
+    let targets = language.decoder.projections().to_vec();
+    language.base = Some(BaseModel { hub: None, files: vec![file] });
+    language.lora = Some(Lora { rank: 1, alpha_e12: E12, targets, start: None });
+}
+
+#[test]
+fn training_options_are_stored_and_cannot_be_ignored() {
+    let options = TrainingOptions { precision: Precision::Int8, recompute: true };
+    let in_rounds = changed(spec(1, 1, 0), |language| language.options = options);
+    assert!(in_rounds.validate().unwrap_err().to_string().contains("int8 applies only to LoRA"));
+    for spec in [in_rounds.clone(), in_rounds.step_synchronous(true, 16)] {
+        let bytes = postcard::to_allocvec(&spec).unwrap();
+        assert_eq!(postcard::from_bytes::<TrainingSpec>(&bytes).unwrap(), spec);
+        let mut wire = v1::TrainingSpec::from(&spec);
+        assert_eq!(TrainingSpec::try_from(wire.clone()).unwrap(), spec);
+        // An earlier release sees the message without its options.
+        wire.language.as_mut().unwrap().options = None;
+        assert!(TrainingSpec::try_from(wire).is_err());
+    }
+}
+
+#[test]
+fn options_and_little_memory_keep_earlier_workers_out_of_the_job_and_its_replays() {
+    let changes: [fn(&mut LanguageSpec); 2] = [
+        |language| language.options.recompute = true,
+        // Earlier workers would pack the frozen weights into 1.6 GB, and every machine has 1 GiB.
+        |language| {
+            let decoder = &mut language.decoder;
+            (decoder.width, decoder.inner) = (8_192, 8_192);
+            with_adapter(language);
+        },
+    ];
+    for (case, change) in changes.into_iter().enumerate() {
+        let mut sim = market(&[256_000_000; 4], 4);
+        let job = sim.submit(3, (&changed(spec(3, 4, 0), change)).into(), 3_600);
+        for name in ["m1", "m2", "m3"] {
+            assert_eq!(sim.job(job).state, JobState::Waiting);
+            let declaration = "capacity containers=none training_options=yes";
+            sim.send(name, command_of(&sim.world, name, declaration, ""));
+        }
+        assert_eq!(sim.job(job).state, JobState::Seeding);
+        // The large model would train for days of simulated time.
+        if case == 0 {
+            settled(&mut sim, job);
+            assert!(sim.job(job).external_verifiers.is_empty());
+        }
+    }
+}
+
+#[test]
+fn recomputation_is_paid_for_and_int8_costs_less() {
+    let ops = |precision, recompute| {
+        let spec = changed(spec(1, 1, 0), with_adapter);
+        let options = TrainingOptions { precision, recompute };
+        LanguageSpec { options, ..spec.language().unwrap().clone() }.example_ops() / 16
+    };
+    // The block has 10,240 weights, of which its last projection has 2,048, as does the head. The
+    // adapters have 544, and attention takes 1,024 operations in each pass.
+    let (plain, repeated) = (4 * 12_288, 2 * 8_192);
+    assert_eq!(ops(Precision::F32, false), plain + 6 * 544 + 3 * 1_024);
+    assert_eq!(ops(Precision::F32, true), plain + repeated + 8 * 544 + 4 * 1_024);
+    assert_eq!(ops(Precision::Int8, false), plain / 2 + 6 * 544 + 3 * 1_024);
 }
 
 fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {

@@ -25,6 +25,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "decoder_features": of.decoder_features, "streams": of.streams, "private_networks": of.private_networks,
             "inference": of.inference, "models_on_gpu": of.models_on_gpu,
             "verified_programs": of.verified_programs, "disputes": of.disputes,
+            "training_options": of.training_options,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

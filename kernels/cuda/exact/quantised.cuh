@@ -1,6 +1,7 @@
-// The products of inference with quantised weights (protocol.md §2.11). Activations are quantised
-// to 8 bits, each run of weights that share a scale gives an exact integer sum, and the runs extend
-// one chain of fused multiply-adds.
+// The products with quantised weights (protocol.md §2.11), and those in int8 (§2.9), which quantise
+// any weights as they read them. Activations are quantised to 8 bits, each run of weights that share
+// a scale gives an exact integer sum, and the runs extend one chain of fused multiply-adds. A group
+// has the 32 terms of one `mma.m16n8k32` instruction, so tensor cores can give the same bits.
 //
 // Roofline of the wide tile, 64 x 64 results: a group costs each result 8 dp4a and 4 other
 // instructions, and a thread loads one word from shared memory for every 2 dp4a. We expect 30 to
@@ -18,7 +19,21 @@ struct ActivationGroup {
     Real scale, total, half_totals[2];
 };
 
-// Eight threads quantise each group. The groups of a row are adjacent in `to`.
+INLINE u32 group_count(u32 terms) { return (terms + GROUP - 1) / GROUP; }
+
+// The quantisation of a group, given the bits of its largest magnitude.
+struct Quantiser {
+    Real largest, factor;
+    bool is_usable;
+
+    INLINE Quantiser(u32 size) : largest(from_bits(size)), factor(127.0f / largest), is_usable(size >= (127 - 100) << 23 && is_finite(largest)) {}
+    INLINE Real scale() const { return is_usable ? largest / 127.0f : Real(0); }
+    INLINE Real scale_or_nan() const { return is_finite(largest) ? scale() : from_bits(0x7fc00000); }
+    INLINE int code(Real value) const { return is_usable ? (int)(bits(value * factor + ROUNDER) - bits(ROUNDER)) : 0; }
+};
+
+// Eight threads quantise each group. The groups of a row are adjacent in `to`, and the last is
+// padded with zeros.
 EXACT_KERNEL exact_quantise(View x, ActivationGroup *to) {
     u32 column = 4 * (blockIdx.y * THREADS + threadIdx.x), word = threadIdx.x % 8;
     if (column / 128 * 128 >= x.columns) return;
@@ -28,23 +43,23 @@ EXACT_KERNEL exact_quantise(View x, ActivationGroup *to) {
     u32 largest = 0;
     for (Real value : values) largest = max(largest, bits(magnitude(value)));
     for (int half = 4; half > 0; half /= 2) largest = max(largest, __shfl_xor_sync(~0u, largest, half));
-    bool is_usable = largest >= (127 - 100) << 23 && is_finite(from_bits(largest));
-    Real scale = is_usable ? from_bits(largest) / 127.0f : Real(0), factor = 127.0f / from_bits(largest);
+    Quantiser quantiser(largest);
+    Real scale = quantiser.scale();
     u32 codes = 0;
     int sum = 0;
 #pragma unroll
     for (u32 e = 0; e < 4; e++) {
-        int code = is_usable ? (int)(bits(values[e] * factor + ROUNDER) - bits(ROUNDER)) : 0;
+        int code = quantiser.code(values[e]);
         codes |= (code & 0xff) << 8 * e, sum += code;
     }
     for (int half = 2; half > 0; half /= 2) sum += __shfl_xor_sync(~0u, sum, half);
     int other = __shfl_xor_sync(~0u, sum, 4);
-    if (column >= x.columns) return;
-    ActivationGroup &group = to[(u64)blockIdx.x * (x.columns / GROUP) + column / GROUP];
+    if (column / GROUP >= group_count(x.columns)) return;
+    ActivationGroup &group = to[(u64)blockIdx.x * group_count(x.columns) + column / GROUP];
     group.codes[word] = codes;
     if (word % 4 == 0) group.half_totals[word / 4] = scale * from_integer(sum);
     if (word == 0) {
-        group.scale = is_finite(from_bits(largest)) ? scale : from_bits(0x7fc00000);
+        group.scale = quantiser.scale_or_nan();
         group.total = scale * from_integer(sum + other);
     }
 }
@@ -66,6 +81,29 @@ template <u32 SIDE, u32 GROUPS> struct CodePanel {
             codes[word][row] = all.codes;
             if (word % 4 == 0) scales[word / 4][row] = all.scale, offsets[word / 4][row] = all.offset;
         }
+    }
+
+    // Each thread quantises one group of one output, for the outputs from `first` on and the groups
+    // from `start` on. The weights are read twice, so that they need no registers.
+    INLINE void requantise(const Weights &weights, bool along_terms, u32 first, u32 start) {
+        static_assert(SIDE * GROUPS == THREADS);
+        u32 row = threadIdx.x % SIDE, group = threadIdx.x / SIDE, output = first + row, largest = 0;
+        auto weight = [&](u32 i) {
+            u32 term = (start + group) * GROUP + i, r = along_terms ? output : term, c = along_terms ? term : output;
+            Real four[4];
+            widen(weights.format, weights.row(r), c / 4 * 4, r < weights.rows ? weights.columns : 0, four);
+            return c % 4 == 0 ? four[0] : c % 4 == 1 ? four[1] : c % 4 == 2 ? four[2] : four[3];
+        };
+#pragma unroll 1
+        for (u32 i = 0; i < GROUP; i++) largest = max(largest, bits(magnitude(weight(i))));
+        Quantiser quantiser(largest);
+        u32 word = 0;
+#pragma unroll 1
+        for (u32 i = 0; i < GROUP; i++) {
+            word = word >> 8 | (u32)quantiser.code(weight(i)) << 24;
+            if (i % 4 == 3) codes[group * GROUP / 4 + i / 4][row] = word;
+        }
+        scales[2 * group][row] = quantiser.scale_or_nan();
     }
 };
 
@@ -98,21 +136,19 @@ template <u32 ACROSS, u32 EACH, u32 GROUPS> struct QuantisedTile {
         }
     }
 
-    INLINE void compute(const ActivationGroup *activations, const Weights &weights, const Real *bias, const View &out) {
+    // `fill(first, start, words)` fills the panel of the outputs, whose codes have this format.
+    template <class Fill> INLINE void multiply(const ActivationGroup *activations, u32 groups, Format format, const Real *bias, const View &out, Fill fill) {
         u32 top = blockIdx.x * DOWN * EACH, first = blockIdx.y * ACROSS * EACH, y = threadIdx.x / ACROSS, x = threadIdx.x % ACROSS;
-        u32 groups = weights.columns / GROUP;
         Real results[EACH][EACH] = {};
         for (u32 start = 0; start < groups; start += GROUPS) {
             u32 words = min(GROUPS, groups - start) * GROUP / 4;
             tokens.fill(out.rows - top, words, [&](u32 row, u32 word) {
                 const ActivationGroup &group = activations[(u64)(top + row) * groups + start + word / 8];
-                return Quad{group.codes[word % 8], group.scale, weights.format == Q6_K ? group.half_totals[word / 4 % 2] : group.total};
+                return Quad{group.codes[word % 8], group.scale, format == Q6_K ? group.half_totals[word / 4 % 2] : group.total};
             });
-            outputs.fill(out.columns - first, words, [&](u32 row, u32 word) {
-                return quad(weights.format, weights.row(first + row), start * GROUP + 4 * word);
-            });
+            fill(first, start, words);
             __syncthreads();
-            if (top + y < out.rows) extend(results, y, x, words, weights.format);
+            if (top + y < out.rows) extend(results, y, x, words, format);
             __syncthreads();
         }
 #pragma unroll
@@ -121,6 +157,14 @@ template <u32 ACROSS, u32 EACH, u32 GROUPS> struct QuantisedTile {
                 u32 row = top + y + i * DOWN, column = first + x + j * ACROSS;
                 if (row < out.rows && column < out.columns) out.row(row)[column] = bias ? results[i][j] + bias[column] : results[i][j];
             }
+    }
+
+    INLINE void compute(const ActivationGroup *activations, const Weights &weights, const Real *bias, const View &out) {
+        multiply(activations, weights.columns / GROUP, weights.format, bias, out, [&](u32 first, u32 start, u32 words) {
+            outputs.fill(out.columns - first, words, [&](u32 row, u32 word) {
+                return quad(weights.format, weights.row(first + row), start * GROUP + 4 * word);
+            });
+        });
     }
 };
 
@@ -135,4 +179,11 @@ EXACT_KERNEL exact_quantised(const ActivationGroup *activations, Weights weights
 EXACT_KERNEL exact_quantised_narrow(const ActivationGroup *activations, Weights weights, const Real *bias, View out) {
     BLOCK_SHARED(NarrowQuantisedTile, tile);
     tile.compute(activations, weights, bias, out);
+}
+
+// `along_terms` says whether the rows of the weights run along the terms of the sums.
+EXACT_KERNEL exact_int8(const ActivationGroup *activations, Weights weights, u32 along_terms, const Real *bias, View out) {
+    BLOCK_SHARED(WideQuantisedTile, tile);
+    u32 groups = group_count(along_terms ? weights.columns : weights.rows);
+    tile.multiply(activations, groups, Q8_0, bias, out, [&](u32 first, u32 start, u32) { tile.outputs.requantise(weights, along_terms, first, start); });
 }

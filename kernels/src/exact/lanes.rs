@@ -116,6 +116,17 @@ pub(super) trait Lanes:
     /// Shifts the lowest bits of each lane into the exponent field.
     fn shift_to_exponent(self) -> Self;
 
+    #[inline(always)]
+    fn from_codes(codes: [i8; LANES]) -> Self {
+        Self::from_array(codes.map(f32::from))
+    }
+
+    /// Converts integers from −128 to 127.
+    #[inline(always)]
+    fn to_codes(self) -> [i8; LANES] {
+        self.to_array().map(|number| number as i8)
+    }
+
     /// Loads fewer than 16 floats and fills the remaining lanes with +0.
     #[inline(always)]
     fn load_partial(from: &[f32]) -> Self {

@@ -54,7 +54,8 @@ pub(super) enum CausalMask {
 pub struct Product<'a> {
     pub(super) left: Matrix<'a>,
     pub(super) right: Factor<'a>,
-    adds: bool,
+    /// The way in which the first block's sums enter the output.
+    start: SumStart,
     fused: bool,
     ends: Option<&'a [usize]>,
     triangle: Option<CausalMask>,
@@ -63,14 +64,14 @@ pub struct Product<'a> {
 /// A thread's scratch buffers for matrix products, reused between calls.
 #[derive(Debug, Default)]
 pub struct ProductScratch {
-    panels: Floats,
+    pub(super) panels: Floats,
     band: Floats,
-    widened: Floats,
+    pub(super) widened: Floats,
     blocks: Vec<Range<usize>>,
 }
 
 impl Factor<'_> {
-    const fn shape(&self) -> (usize, usize) {
+    pub(super) const fn shape(&self) -> (usize, usize) {
         match self {
             Self::Plain(matrix) => (matrix.rows(), matrix.columns()),
             Self::Stored(matrix) => (matrix.rows(), matrix.columns()),
@@ -81,7 +82,7 @@ impl Factor<'_> {
     /// Packs these rows and columns into panels that start `step` elements apart. Stored weights
     /// that cannot be packed directly are widened 16 rows at a time, so that they stay in L1 until
     /// they are packed.
-    fn pack(
+    pub(super) fn pack(
         &self,
         instructions: InstructionSet,
         (terms, columns): (Range<usize>, Range<usize>),
@@ -95,7 +96,7 @@ impl Factor<'_> {
             Self::Stored(matrix) => (matrix, terms, columns, false),
             Self::StoredTransposed(matrix) => (matrix, columns, terms, true),
         };
-        if matrix.packs_directly(along.len()) {
+        if matrix.packs_directly(&along, is_transposed) {
             return instructions.pack_stored(matrix, (rows, along), is_transposed, (panels, step));
         }
         for (index, piece) in pieces(rows, LANES).enumerate() {
@@ -124,7 +125,7 @@ impl<'a> Product<'a> {
             left.columns() == right.shape().0 && left.columns() > 0,
             "the factors of a product agree"
         );
-        Self { left, right, adds: false, fused: true, ends: None, triangle: None }
+        Self { left, right, start: SumStart::Zero, fused: true, ends: None, triangle: None }
     }
 
     /// Describes the product of two unpacked matrices.
@@ -136,7 +137,17 @@ impl<'a> Product<'a> {
     /// Makes the product accumulate into the output instead of overwriting it.
     #[must_use]
     pub const fn accumulating(self) -> Self {
-        Self { adds: true, ..self }
+        Self { start: SumStart::NewBlock, ..self }
+    }
+
+    /// Makes the output `fma(factor, product, output)`.
+    ///
+    /// # Panics
+    /// Panics if the product has more than one block of terms.
+    #[must_use]
+    pub fn scaled_into(self, factor: f32) -> Self {
+        assert!(self.left.columns() <= BLOCK && self.ends.is_none(), "the product has one block");
+        Self { start: SumStart::Scaled(factor), ..self }
     }
 
     /// Makes each step round the product and the sum separately, as MLP training does (§2.3).
@@ -245,10 +256,10 @@ impl<'a> Product<'a> {
                                 panel_step,
                                 left: left
                                     .part(rows.start - band.start..rows.end - band.start, depth),
-                                start: if self.adds || block.start > 0 {
+                                start: if block.start > 0 {
                                     SumStart::NewBlock
                                 } else {
-                                    SumStart::Zero
+                                    self.start
                                 },
                             };
                             let out =

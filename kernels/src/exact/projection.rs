@@ -27,6 +27,16 @@ const TOKENS_PER_FETCH: usize = 4;
 #[derive(Debug, Default)]
 pub struct ProjectionScratch(Vec<ActivationGroup>);
 
+impl ProjectionScratch {
+    /// Returns room for this many groups, whose contents are arbitrary.
+    pub(super) fn fit(&mut self, groups: usize) -> &mut [ActivationGroup] {
+        if self.0.len() < groups {
+            self.0.resize(groups, ActivationGroup::default());
+        }
+        &mut self.0[..groups]
+    }
+}
+
 /// A range of one matrix's rows, to be multiplied with some of the tokens.
 struct ProjectionTask<'a> {
     rows: (&'a StoredMatrix<'a>, usize),
@@ -62,10 +72,7 @@ impl PoolScope<'_> {
         }
         let band = tokens.div_ceil(tokens.div_ceil(TOKENS_MAX));
         if weights.iter().any(|matrix| matrix.format().is_quantised()) {
-            if scratch.0.len() < tokens * groups {
-                scratch.0.resize(tokens * groups, ActivationGroup::default());
-            }
-            let bands = scratch.0[..tokens * groups].chunks_mut(band * groups).enumerate();
+            let bands = scratch.fit(tokens * groups).chunks_mut(band * groups).enumerate();
             self.each(bands, |thread, (index, to)| {
                 let rows = index * band..tokens.min((index + 1) * band);
                 thread.instructions.quantise(x.part(rows, 0..columns), to);

@@ -1,8 +1,9 @@
 //! Matrix products with weights that stay in their file's format (protocol.md §2.11).
 //!
-//! Training widens the weights to f32 while it packs them, and then multiplies as usual. Inference
+//! In f32, training widens the weights while it packs them, and then multiplies as usual. Inference
 //! does the same for floating-point weights. With quantised weights, it also quantises the
-//! activations and multiplies integers, which is two to three times as fast.
+//! activations and multiplies integers, which is two to three times as fast. In int8, all other
+//! weights are quantised as they are read.
 
 pub(super) mod activations;
 pub(super) mod dispatch;
@@ -11,7 +12,8 @@ pub(super) mod format;
 mod integer_kernel;
 pub(super) mod matrix;
 pub(super) mod panels;
-mod reference;
+pub(super) mod reference;
+pub(super) mod requantised;
 #[cfg(test)]
 mod tests;
 mod unpack;

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError, RwLock};
 
 use super::floats::Floats;
 use super::helper_threads::{HelperThreads, locked};
+use super::int8::Int8Scratch;
 use super::lanes::{InstructionSet, LANES};
 use super::matrix::MatrixMut;
 use super::product::{COLUMNS_MAX, OPS_PER_FETCH, Product, ProductScratch};
@@ -54,7 +55,8 @@ pub struct ThreadContext<'a> {
 
 #[derive(Default)]
 pub(super) struct ThreadScratch {
-    product: ProductScratch,
+    pub(super) product: ProductScratch,
+    pub(super) int8: Int8Scratch,
     /// The attention weights and their gradients.
     pub(super) scores: [Floats; 2],
 }

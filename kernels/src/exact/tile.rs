@@ -23,7 +23,7 @@ pub(super) struct Strip<'a> {
 }
 
 /// The way in which a strip's sums are combined with the existing output.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum SumStart {
     /// The sums start from +0 and replace the output.
     Zero,
@@ -31,6 +31,8 @@ pub(super) enum SumStart {
     NewBlock,
     /// The sums start from the output, so that a block can be computed in several parts.
     SameBlock,
+    /// The sums start from +0, and this multiple of them is added to the output with one rounding.
+    Scaled(f32),
 }
 
 vectorised! {
@@ -120,12 +122,14 @@ unsafe fn tiles<V: Lanes, const FUSED: bool, const ROWS: usize>(mut at: Cursor) 
                     offset_pointer(at.out, row, at.out_step),
                     at.columns,
                 );
-                ((if at.start == SumStart::NewBlock {
-                    V::load_partial(out)
-                } else {
-                    V::splat(0.0)
-                }) + sum)
-                    .store_partial(out);
+                match at.start {
+                    SumStart::Zero | SumStart::SameBlock => V::splat(0.0) + sum,
+                    SumStart::NewBlock => V::load_partial(out) + sum,
+                    SumStart::Scaled(by) => {
+                        V::splat(by).mul_add(V::splat(0.0) + sum, V::load_partial(out))
+                    }
+                }
+                .store_partial(out);
             }
         }
     }
@@ -197,20 +201,27 @@ unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(
     sums: [[V; PANELS]; ROWS],
     at: &mut Cursor,
 ) {
-    for row in 0..ROWS {
-        for panel in 0..PANELS {
-            let out =
-                offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
-            // SAFETY: the caller guarantees that the cursor is valid for this row and panel.
-            unsafe {
-                let total = if at.start == SumStart::NewBlock {
-                    V::from_array(out.read())
-                } else {
-                    V::splat(0.0)
-                };
-                out.write((total + sums[row][panel]).to_array());
+    // Each arm has loops of its own, so that they contain no branch.
+    macro_rules! update {
+        (|$old:pat_param, $sum:ident| $new:expr) => {
+            for row in 0..ROWS {
+                for panel in 0..PANELS {
+                    let line = offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>();
+                    let (out, $sum) = (line.wrapping_add(panel), sums[row][panel]);
+                    // SAFETY: the caller guarantees that the cursor is valid for this row and panel.
+                    unsafe {
+                        let $old = V::from_array(out.read());
+                        out.write($new.to_array());
+                    }
+                }
             }
-        }
+        };
+    }
+    let zero = V::splat(0.0);
+    match at.start {
+        SumStart::Zero | SumStart::SameBlock => update!(|_, sum| zero + sum),
+        SumStart::NewBlock => update!(|old, sum| old + sum),
+        SumStart::Scaled(by) => update!(|old, sum| V::splat(by).mul_add(zero + sum, old)),
     }
     at.panel = offset_pointer(at.panel, PANELS, at.panel_step);
     at.out = offset_pointer(at.out, PANELS, LANES);

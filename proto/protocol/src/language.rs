@@ -4,10 +4,13 @@
 
 mod decoder;
 mod features;
+mod memory;
+mod options;
 mod origin;
 
 pub use decoder::*;
 pub use features::*;
+pub use options::*;
 pub use origin::*;
 
 use crate::Hash;
@@ -100,6 +103,10 @@ pub struct LanguageSpec {
     /// An artifact with the model metadata for the output directory, such as the tokenizer. Workers
     /// do not read it.
     pub papers: Option<Hash>,
+    /// The encoding of a [`crate::spec::TrainingSpec`] stores the options beside this struct, so that
+    /// a job without them has the same bytes as in formats 3 to 5.
+    #[serde(skip)]
+    pub options: TrainingOptions,
 }
 
 impl Default for AdamW {
@@ -138,6 +145,7 @@ impl LanguageSpec {
             watched: 1,
             patience: 0,
             papers: None,
+            options: TrainingOptions::default(),
         }
     }
 
@@ -157,6 +165,10 @@ impl LanguageSpec {
             require(fit, "targets must list projections of this model family in ascending order")?;
             lora.start.iter().try_for_each(ModelFile::validate)?;
         }
+        require(
+            self.lora.is_some() || self.options.precision == Precision::F32,
+            "the precision int8 applies only to LoRA",
+        )?;
         check("beta1_e12", optimiser.beta1_e12, 0, E12 - 1)?;
         check("beta2_e12", optimiser.beta2_e12, 0, E12 - 1)?;
         check("epsilon_e12", optimiser.epsilon_e12, 1, E12)?;
@@ -185,15 +197,24 @@ impl LanguageSpec {
     /// 2001.08361, table 1). Per weight and token, the forward pass takes 2, the input gradient 2,
     /// and the weight gradient another 2 unless the weight is frozen. Attention adds two products
     /// over half of all token pairs, counted three times.
+    ///
+    /// Recomputation repeats the forward pass of each layer up to its last projection. An operation
+    /// on 8-bit integers counts half, because it takes at most half as long on every supported CPU.
     #[must_use]
     pub fn example_ops(&self) -> u64 {
         let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens));
+        let (layers, repeats) = (u64::from(decoder.layers), u64::from(self.options.recompute));
+        let unrepeated = layers * u64::from(decoder.inner) + u64::from(decoder.vocabulary);
+        let repeated = 2 * repeats * (decoder.multiplied() - unrepeated * u64::from(decoder.width));
         let weights = match self.lora {
-            Some(_) => 4 * decoder.multiplied() + 6 * self.trainable_parameters(),
-            None => 6 * decoder.multiplied(),
+            Some(_) => {
+                (4 * decoder.multiplied() + repeated) / self.options.precision.speed_up()
+                    + (6 + 2 * repeats) * self.trainable_parameters()
+            }
+            None => 6 * decoder.multiplied() + repeated,
         };
         let attention =
-            6 * u64::from(decoder.layers) * u64::from(decoder.heads * decoder.head_width) * tokens;
+            (6 + 2 * repeats) * layers * u64::from(decoder.heads * decoder.head_width) * tokens;
         (weights + attention).saturating_mul(tokens)
     }
 
@@ -223,80 +244,14 @@ impl LanguageSpec {
         self.lora.as_ref()?.start.as_ref()
     }
 
-    /// Estimates the memory that a machine needs, in bytes. The estimate covers the frozen weights
-    /// packed for the forward and backward passes, ten copies of the trainable weights (including
-    /// gradients, moments, checkpoints, outer momentum and deltas), and the activations that one
-    /// micro-batch saves for the backward pass.
-    ///
-    /// Frozen weights are multiplied straight from their files. The packed copies are counted only
-    /// for models that workers of earlier releases can train, which still make those copies.
-    #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
-        let Decoder { vocabulary, width, .. } = self.decoder;
-        let frozen = if self.lora.is_some() && !self.needs_current_workers() {
-            2 * self.decoder.parameters() + u64::from(vocabulary) * u64::from(width)
-        } else {
-            0
-        };
-        self.local_memory_bytes() + 4 * frozen
-    }
-
-    /// Estimates the memory that this release needs to train the model, in bytes.
-    #[must_use]
-    pub fn local_memory_bytes(&self) -> u64 {
-        self.start_bytes() + 4 * (10 * self.trainable_parameters() + self.activations())
-    }
-
-    /// Whether the model has [`DecoderFeatures`] or a GGUF file, which workers of earlier releases
-    /// do not support.
+    /// Whether the model has [`DecoderFeatures`] or a GGUF file, which workers before rules version
+    /// 5 do not support.
     #[must_use]
     pub fn needs_current_workers(&self) -> bool {
         self.decoder.features != DecoderFeatures::default()
             || self.base.iter().flat_map(|base| &base.files).any(ModelFile::is_gguf)
     }
-
-    /// Estimates the memory that a member of a step-synchronous job needs, in bytes. It trains one
-    /// model and checks other members' shares on a second. The two share the frozen weights, so the
-    /// second adds its activations and three copies of the trainable weights.
-    #[must_use]
-    pub fn step_memory_bytes(&self) -> u64 {
-        self.memory_bytes() + 4 * (3 * self.trainable_parameters() + self.activations())
-    }
-
-    /// Estimates the memory in bytes that a pipeline stage with this many layers needs to train
-    /// their adapters, besides its frozen weights. A micro-batch is one example. Each trainable
-    /// weight has ten copies, including those in messages.
-    #[must_use]
-    pub fn stage_memory_bytes(&self, layers: u64, is_last: bool) -> u64 {
-        let tokens = u64::from(self.sequence);
-        let logits = tokens.min(MICRO_BATCH_TOKENS) * u64::from(self.decoder.vocabulary);
-        let activations = tokens * self.layer_activations() * (layers + 2);
-        let trainable = self.trainable_parameters() / u64::from(self.decoder.layers) * layers;
-        4 * (10 * trainable + (activations + u64::from(is_last) * logits) / 8 * 9)
-    }
-
-    /// Estimates the number of values that one micro-batch saves for the backward pass.
-    fn activations(&self) -> u64 {
-        let Decoder { vocabulary, layers, .. } = self.decoder;
-        let tokens = MICRO_BATCH_TOKENS.max(self.sequence.into());
-        let activations = tokens * self.layer_activations() * u64::from(layers + 1)
-            + MICRO_BATCH_TOKENS * u64::from(vocabulary);
-        activations / 8 * 9
-    }
-
-    /// Returns the number of values that one layer saves for one token.
-    fn layer_activations(&self) -> u64 {
-        let Decoder { width, heads, key_heads, head_width, inner, .. } = self.decoder;
-        let rank = self.lora.as_ref().map_or(0, |lora| lora.rank);
-        let features = &self.decoder.features;
-        let normed = u32::from(features.head_norms) * (heads + key_heads) * head_width
-            + u32::from(features.output_norms) * 2 * width;
-        u64::from(4 * width + 2 * (heads + key_heads) * head_width + 3 * inner + 7 * rank + normed)
-    }
 }
-
-/// The number of tokens in a micro-batch, unless one example has more.
-const MICRO_BATCH_TOKENS: u64 = 512;
 
 /// Returns the number of segments to replay in addition to the first and the last. The result is a
 /// tenth of the remaining segments, clamped to between 1 and 8.

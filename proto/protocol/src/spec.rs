@@ -3,7 +3,10 @@
 //! choices to make. Fractions are integers in millionths, so that no machine rounds them
 //! differently.
 
+mod needs;
 mod stored;
+
+pub use needs::{TRAINING_OPTIONS_QUERY, WorkerNeeds};
 
 use serde::{Deserialize, Serialize};
 

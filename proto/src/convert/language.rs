@@ -5,7 +5,7 @@ use crate::v1;
 use matrixai_protocol::{
     language::{
         AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Family, HubModel, LanguageSpec,
-        Lora, ModelFile, Projection, RateDecay, RateSchedule,
+        Lora, ModelFile, Precision, Projection, RateDecay, RateSchedule, TrainingOptions,
     },
     reading::CheckpointReading,
 };
@@ -13,6 +13,8 @@ use matrixai_protocol::{
 /// The suffix of the family's name for a decoder with features. A release that ignored the features
 /// would train a different model, so the suffix makes it refuse the message instead.
 const FEATURES_SUFFIX: &str = "+features";
+/// The further suffix in a training with other than the default options, which has the same purpose.
+const OPTIONS_SUFFIX: &str = "+options";
 
 const fn family_name(family: Family) -> &'static str {
     match family {
@@ -86,8 +88,16 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
             decline_name,
             &decline,
         )?;
+        let (mut decoder, mut options) =
+            (wire.decoder.unwrap_or_default(), TrainingOptions::default());
+        if let Some(v1::TrainingOptions { precision, recompute }) = wire.options {
+            let precision = named("precision", &Precision::ALL, Precision::as_str, &precision)?;
+            let family = decoder.family.strip_suffix(OPTIONS_SUFFIX);
+            decoder.family = family.ok_or(BadMessage::Unknown("family"))?.to_owned();
+            options = TrainingOptions { precision, recompute };
+        }
         Ok(Self {
-            decoder: wire.decoder.unwrap_or_default().try_into()?,
+            decoder: decoder.try_into()?,
             base: wire.base.map(TryInto::try_into).transpose()?,
             lora: wire.lora.map(TryInto::try_into).transpose()?,
             optimiser: AdamW { beta1_e12, beta2_e12, epsilon_e12, weight_decay_e12, clip_norm_e12 },
@@ -104,6 +114,7 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
             watched: wire.watched,
             patience: wire.patience,
             papers: optional("papers", &wire.papers)?,
+            options,
         })
     }
 }
@@ -115,8 +126,14 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
         let RateSchedule { peak_e12, floor_e12, decline, steps, warmup_steps, round_warmup_steps } =
             spec.schedule;
         let decline = decline_name(decline).to_owned();
+        let options = (!spec.options.is_default()).then(|| v1::TrainingOptions {
+            precision: spec.options.precision.as_str().to_owned(),
+            recompute: spec.options.recompute,
+        });
+        let mut decoder = v1::Decoder::from(&spec.decoder);
+        decoder.family.extend(options.is_some().then_some(OPTIONS_SUFFIX));
         Self {
-            decoder: Some((&spec.decoder).into()),
+            decoder: Some(decoder),
             base: spec.base.as_ref().map(Into::into),
             lora: spec.lora.as_ref().map(Into::into),
             optimiser: Some(v1::AdamW {
@@ -139,6 +156,7 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
             watched: spec.watched,
             patience: spec.patience,
             papers: spec.papers.map(Vec::from).unwrap_or_default(),
+            options,
         }
     }
 }

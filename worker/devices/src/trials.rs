@@ -18,7 +18,7 @@ use matrixai_protocol::{
     Hash, Sha256,
     language::{
         AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora,
-        ModelFile, RateDecay, RateSchedule,
+        ModelFile, Precision, RateDecay, RateSchedule, TrainingOptions,
     },
     philox::Draw,
 };
@@ -35,6 +35,8 @@ pub struct Trial {
     pub format: Option<WeightFormat>,
     /// Whether LoRA adapters are trained and applied, instead of all weights.
     pub has_adapter: bool,
+    /// The options of the training, whose precision the generation has too.
+    pub options: TrainingOptions,
     /// The number of tokens of each text.
     pub lengths: Vec<usize>,
 }
@@ -64,6 +66,7 @@ impl Trial {
             decoder,
             format: None,
             has_adapter: false,
+            options: TrainingOptions::default(),
             lengths: vec![11, 4],
         }
     }
@@ -118,7 +121,15 @@ impl Trial {
     /// Returns the trials that a GPU must pass before it is used.
     #[must_use]
     pub fn self_test() -> Vec<Self> {
-        vec![Self::gpt2(), Self::gemma(), Self::stored(WeightFormat::Q4_0)]
+        let quantised = Self::stored(WeightFormat::Q4_0);
+        vec![Self::gpt2(), Self::gemma(), quantised.clone(), quantised.in_int8()]
+    }
+
+    /// Returns this trial with LoRA adapters, in int8.
+    #[must_use]
+    pub fn in_int8(self) -> Self {
+        let options = TrainingOptions { precision: Precision::Int8, ..self.options };
+        Self { name: format!("{} in int8", self.name), has_adapter: true, options, ..self }
     }
 
     /// Runs the training and the generation on a GPU and on the CPU.
@@ -163,6 +174,7 @@ impl Trial {
             watched: 1,
             patience: 0,
             papers: None,
+            options: self.options,
         }
     }
 
@@ -179,7 +191,8 @@ impl Trial {
                 .finish()
                 .into();
         }
-        let spec = LanguageSpec { base: None, lora: None, ..self.spec() };
+        let options = TrainingOptions::default();
+        let spec = LanguageSpec { base: None, lora: None, options, ..self.spec() };
         randomised(Transformer::new(&spec, &[], None, &[0; 32], 1).expect(VALID))
             .to_safetensors()
             .into()
@@ -248,7 +261,7 @@ impl Trial {
         let layers = 0..self.decoder.layers as usize;
         let mut model = match Model::load_layers(device, &self.decoder, &[self.weights()], layers) {
             Err(ModelLoadError::Device(error)) => return Err(error),
-            loaded => loaded.expect(VALID),
+            loaded => loaded.expect(VALID).with_precision(self.options.precision),
         };
         let adapter = (self.spec().lora).map(|lora| {
             model.add_adapter(&lora, &self.trainer().to_safetensors().into()).expect(VALID)

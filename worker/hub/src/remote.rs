@@ -8,6 +8,7 @@ use matrixai_transport::proxy_for_url;
 use std::{
     fmt,
     io::Read,
+    ops::Range,
     sync::{Arc, LazyLock},
     time::{Duration, Instant, SystemTime},
 };
@@ -87,6 +88,8 @@ pub(crate) struct RangeResponse {
 enum Request {
     Head,
     From(u64),
+    /// The first and the last byte of a range.
+    Part(u64, u64),
 }
 
 impl Remote {
@@ -140,6 +143,17 @@ impl Remote {
         };
         let end = end.and_then(|end| end.parse().ok());
         Ok(RangeResponse { start, end, body: Box::new(response.into_body().into_reader()) })
+    }
+
+    /// Returns a range of a file that is not empty, or `None` if the server does not support ranges.
+    pub(crate) fn part(&self, url: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, HubError> {
+        let response = self.send(url, Request::Part(range.start, range.end - 1), &mut || true)?;
+        if response.status() != 206 {
+            return Ok(None);
+        }
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let read = response.into_body().into_reader().read_exact(&mut bytes);
+        read.map(|()| Some(bytes)).map_err(|error| HubError::Unreachable(error.to_string()))
     }
 
     /// Sends a request, retrying after transient statuses. Every attempt starts at the Hub again,
@@ -203,6 +217,9 @@ impl Remote {
                 Request::Head => AGENT.head(&url),
                 Request::From(0) => AGENT.get(&url),
                 Request::From(byte) => AGENT.get(&url).header("range", format!("bytes={byte}-")),
+                Request::Part(first, last) => {
+                    AGENT.get(&url).header("range", format!("bytes={first}-{last}"))
+                }
             };
             if let Some(token) =
                 self.token.as_ref().filter(|_| origin(&url) == origin(&self.endpoint))

@@ -8,10 +8,10 @@ use crate::{
 };
 use matrixai_protocol::{
     Hash,
-    language::{HubModel, is_plain},
+    language::{HubModel, ModelFile, is_plain},
     sha256,
 };
-use std::path::PathBuf;
+use std::{ops::Range, path::PathBuf};
 
 #[derive(Debug, Clone)]
 pub struct HubRevision {
@@ -100,6 +100,34 @@ impl HubRevision {
         check_names(&self.model, name)
             .ok()
             .and_then(|()| self.model_cache.recorded_sha256(&self.snapshot, name))
+    }
+
+    /// Describes a file without downloading it. Returns `None` if the file is missing or cached, or
+    /// if the Hub does not state its SHA-256, as it does for the files of Git LFS.
+    ///
+    /// # Errors
+    /// Fails if the Hub cannot be reached or refuses the request.
+    pub fn uncached_file(&self, name: &str) -> Result<Option<ModelFile>, HubError> {
+        check_names(&self.model, name)?;
+        if self.is_offline() || self.model_cache.file(&self.snapshot, name).is_file() {
+            return Ok(None);
+        }
+        let description = match self.remote.describe(&self.model, name) {
+            Err(HubError::Missing) => return Ok(None),
+            description => description?,
+        };
+        let hash = hex::decode(&description.tag).ok().and_then(|hash| hash.try_into().ok());
+        Ok(hash.map(|sha256| ModelFile { name: name.to_owned(), sha256, bytes: description.bytes }))
+    }
+
+    /// Returns a range of a file that is not empty, or `None` if the Hub does not serve ranges. The
+    /// bytes are not verified, so nothing is stored.
+    ///
+    /// # Errors
+    /// Fails like [`HubRevision::uncached_file`], and if the file ends within the range.
+    pub fn range(&self, name: &str, range: Range<u64>) -> Result<Option<Vec<u8>>, HubError> {
+        check_names(&self.model, name)?;
+        self.remote.part(&self.remote.url(&self.model, name), range)
     }
 
     /// Returns a file's path in the cache, downloading it if necessary. Returns `None` if the model

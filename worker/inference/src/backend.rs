@@ -11,7 +11,7 @@ use matrixai_kernels::{
     gpu::exact::DeviceError,
 };
 use matrixai_model::weights::StoredTensor;
-use matrixai_protocol::language::{AttentionKind, Decoder};
+use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
 use std::{fmt::Debug, ops::Range};
 
 /// A LoRA adapter of a [`crate::Model`].
@@ -130,6 +130,9 @@ pub(crate) trait Backend: Debug + Send + Sized {
     /// Makes a device with memory of its own only allocate the outputs of operations, or compute
     /// them again.
     fn set_rehearsing(&mut self, _is_rehearsing: bool) {}
+
+    /// Sets the precision of [`Backend::linear`].
+    fn set_precision(&mut self, precision: Precision);
 
     /// Makes a matrix available on the device.
     fn load_matrix(&mut self, tensor: &StoredTensor) -> Self::Matrix;

@@ -12,11 +12,11 @@ use matrixai_kernels::{
     Stopped,
     exact::{
         Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope,
-        Product, ProjectionScratch,
+        Product, ProjectionScratch, StoredMatrix,
     },
 };
 use matrixai_model::{rope::RopeTable, weights::StoredTensor};
-use matrixai_protocol::language::{AttentionKind, Decoder};
+use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
 use std::ops::Range;
 
 /// The cost per element in matrix product operations, from which the thread pool decides whether a
@@ -30,6 +30,7 @@ const NORM_TASK_ELEMENTS: usize = 1 << 14;
 /// The back end that computes on the thread pool of each operation's scope.
 #[derive(Debug, Default)]
 pub(crate) struct CpuBackend {
+    precision: Precision,
     projection: ProjectionScratch,
     /// The products A · x and B · A · x of a LoRA adapter.
     lora: [CpuBuffer; 2],
@@ -74,6 +75,10 @@ impl Backend for CpuBackend {
     type Buffer = CpuBuffer;
     type Rope = RopeTable;
     type KvPages = CpuKvPages;
+
+    fn set_precision(&mut self, precision: Precision) {
+        self.precision = precision;
+    }
 
     fn load_matrix(&mut self, tensor: &StoredTensor) -> StoredTensor {
         tensor.clone()
@@ -166,7 +171,15 @@ impl Backend for CpuBackend {
     ) -> Result<(), Stopped> {
         let x = x.matrix();
         let matrices: Vec<_> = weights.matrices.iter().map(StoredTensor::matrix).collect();
-        if weights.is_input_major {
+        if self.precision == Precision::Int8 {
+            let (factor, outputs): (fn(_) -> _, fn(&_) -> _) = match weights.is_input_major {
+                true => (Factor::Stored, StoredMatrix::columns),
+                false => (Factor::StoredTransposed, StoredMatrix::rows),
+            };
+            let out = out.reshape(x.rows(), matrices.iter().map(outputs).sum());
+            let factors: Vec<_> = matrices.into_iter().map(factor).collect();
+            scope.multiply_int8(x, &factors, out, &mut self.projection)?;
+        } else if weights.is_input_major {
             let mut out = out.reshape(x.rows(), matrices.iter().map(|one| one.columns()).sum());
             for matrix in matrices {
                 let product = Product::new(x, Factor::Stored(matrix));

@@ -14,13 +14,14 @@ use matrixai_kernels::{
     },
 };
 use matrixai_model::{rope::RopeTable, weights::StoredTensor};
-use matrixai_protocol::language::AttentionKind;
+use matrixai_protocol::language::{AttentionKind, Precision};
 use std::{array, ops::Range, sync::Arc};
 
 #[derive(Debug)]
 pub(crate) struct CudaBackend {
     gpu: ExactGpu,
     on: GpuStream,
+    precision: Precision,
     batch: DeviceBatch,
     /// The rows that are being gathered.
     rows: DeviceArray<u32>,
@@ -64,6 +65,7 @@ impl CudaBackend {
         Self {
             gpu: gpu.clone(),
             on: gpu.stream(),
+            precision: Precision::F32,
             batch: DeviceBatch::default(),
             rows: DeviceArray::default(),
             quantised: DeviceArray::default(),
@@ -141,6 +143,10 @@ impl Backend for CudaBackend {
 
     fn set_rehearsing(&mut self, is_rehearsing: bool) {
         self.on.set_rehearsing(is_rehearsing);
+    }
+
+    fn set_precision(&mut self, precision: Precision) {
+        self.precision = precision;
     }
 
     fn load_matrix(&mut self, tensor: &StoredTensor) -> Arc<DeviceWeights> {
@@ -245,7 +251,12 @@ impl Backend for CudaBackend {
         });
         let placed: Vec<_> = placed.collect();
         let out = self.reshape(out, x.rows(), first);
-        if weights.is_input_major {
+        if self.precision == Precision::Int8 {
+            for (columns, (matrix, bias)) in placed {
+                let (factor, out) = ((matrix, !weights.is_input_major), out.column_range(columns));
+                self.on.multiply_int8(x, factor, bias, &mut self.quantised, out);
+            }
+        } else if weights.is_input_major {
             for (columns, (matrix, bias)) in placed {
                 let product = DeviceProduct::of(x, matrix, false);
                 self.on.multiply(

@@ -15,7 +15,7 @@ use matrixai_model::{
     plan::{Plan, TensorId},
     weights::StoredTensor,
 };
-use matrixai_protocol::language::{Decoder, Lora, RANK_MAX};
+use matrixai_protocol::language::{Decoder, Lora, Precision, RANK_MAX};
 use std::{mem, ops::Range};
 
 /// The weights, the KV cache and the activations of a [`crate::Model`], whose methods describe those
@@ -126,6 +126,10 @@ impl<B: Backend> Network<B> {
             sublayer.output.adapters.push(output);
         }
         Ok(())
+    }
+
+    pub(crate) fn set_precision(&mut self, precision: Precision) {
+        self.backend.set_precision(precision);
     }
 
     pub(crate) fn confirm(&self) -> Result<(), DeviceError> {

@@ -16,7 +16,7 @@ use matrixai_kernels::{
     gpu::exact::{ComputeDevice, DeviceError},
 };
 use matrixai_model::{ModelLoadError, WeightFile};
-use matrixai_protocol::language::{Decoder, Lora};
+use matrixai_protocol::language::{Decoder, Lora, Precision};
 use std::ops::Range;
 
 /// A decoder's weights and adapters, with its KV cache and the buffers of its forward pass.
@@ -84,6 +84,15 @@ impl Model {
             ),
         };
         Ok(Self { decoder: decoder.clone(), layers, adapters: 0, network })
+    }
+
+    /// Makes the model compute in a training's precision, so that its logits have the bits of that
+    /// training's forward pass. This must precede any forward pass. In f32, which is the default,
+    /// the bits are those of training only if the weights are not quantised.
+    #[must_use]
+    pub fn with_precision(mut self, precision: Precision) -> Self {
+        with_network!(&mut self.network, |network| network.set_precision(precision));
+        self
     }
 
     /// Adds a LoRA adapter from a file in PEFT's format. Requests choose an adapter by its id, and

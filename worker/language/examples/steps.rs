@@ -120,6 +120,7 @@ fn steps(decoder: Decoder, length: usize, threads: usize) {
         watched: 1,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     let mut model = Transformer::new(&spec, &[], None, &[7; 32], threads).unwrap();
     let time = seconds(|| model.step(&batch, 1e-3, &mut Unthrottled));

@@ -29,11 +29,13 @@ mod pass;
 #[cfg(test)]
 mod reference;
 mod rounding;
+mod sharing;
 pub mod stage;
 mod store;
 mod synchronous;
 #[cfg(test)]
 pub(crate) mod tests;
+mod turns;
 pub mod units;
 mod witness;
 
@@ -44,10 +46,11 @@ pub use matrixai_model::{
 };
 pub use optimiser::BadCheckpoint;
 pub use rounding::{ExampleOutcome, ExamplePlace};
+pub use sharing::ActivationTurns;
 
 use crate::tokens::Example;
 use attention::Attention;
-use cpu::CpuLayers;
+use cpu::{CpuLayers, CpuScratch};
 use gpu::GpuModel;
 use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
@@ -60,7 +63,7 @@ use matrixai_protocol::{
     language::{Decoder, LanguageSpec},
 };
 use optimiser::Optimiser;
-use pass::{Activations, Pass};
+use pass::{Activations, Pass, mean_loss};
 use rounding::{Rounder, TensorLevel};
 use std::collections::BTreeMap;
 use store::{ParameterStore, UNTHROTTLED};
@@ -91,12 +94,14 @@ pub struct Transformer {
     rounder: Rounder,
     attention: Attention,
     activations: Activations<Floats>,
-    scratch: [Floats; 2],
+    scratch: CpuScratch,
     thread_pool: ThreadPool,
     /// The maximum number of tokens in a sequence.
     tokens_max: usize,
     /// The model's state on a GPU. If there is one, the weights, moments and levels above are unused.
     gpu: Option<Box<GpuModel>>,
+    /// The activations that the model shares with another, in place of its own.
+    turns: Option<ActivationTurns>,
 }
 
 impl Transformer {
@@ -168,7 +173,7 @@ impl Transformer {
         {
             return Err(ModelLoadError::Spec(WRONG_FILES.into()));
         }
-        let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
+        let plan = Plan::of_training(spec);
         let store = ParameterStore::new(
             &plan,
             base,
@@ -218,7 +223,16 @@ impl Transformer {
             thread_pool,
             tokens_max: spec.sequence as usize,
             gpu: None,
+            turns: None,
         }
+    }
+
+    /// Makes a model that is not on a GPU yet recompute its activations, whatever its spec says. No
+    /// result changes.
+    #[must_use]
+    pub fn recomputing(mut self) -> Self {
+        self.plan.options.recompute = true;
+        self
     }
 
     /// Moves a model that has taken no step to a device. Its sequences may then have at most the
@@ -349,7 +363,9 @@ impl Transformer {
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
         self.begin();
-        let loss = with_pass!(self, throttle, |pass| pass.loss(batch, true))?;
+        let loss = self.in_turn(throttle, |model, throttle| {
+            with_pass!(model, throttle, |pass| pass.loss(batch, true))
+        })?;
         let finite = match &mut self.gpu {
             Some(gpu) => gpu.update(self.optimiser.advance(rate), None)?,
             None => self.optimiser.finish(
@@ -371,7 +387,18 @@ impl Transformer {
         examples: &[Example<'_>],
         throttle: &mut dyn Throttle,
     ) -> Result<f64, Stopped> {
-        with_pass!(self, throttle, |pass| pass.loss(examples, false))
+        // A model that shares its activations gives them up after each example.
+        let (together, mut total) = (if self.turns.is_some() { 1 } else { usize::MAX }, 0.0);
+        for examples in examples.chunks(together) {
+            total += self.in_turn(throttle, |model, throttle| {
+                with_pass!(model, throttle, |pass| pass.loss_sum(
+                    examples,
+                    None,
+                    &mut |_, _| Ok(())
+                ))
+            })?;
+        }
+        Ok(mean_loss(total, examples))
     }
 
     /// Serialises the trainable tensors as f32 in layout order, as a `model.safetensors` or an
@@ -467,8 +494,7 @@ pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<
 /// Validates a spec for training in pipeline stages, and returns its plan.
 fn lora_plan(spec: &LanguageSpec) -> Result<Plan, ModelLoadError> {
     spec.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
-    let lora = spec.lora.as_ref().ok_or_else(|| {
+    spec.lora.as_ref().map(|_| Plan::of_training(spec)).ok_or_else(|| {
         ModelLoadError::Spec("only LoRA adapters can be trained in pipeline stages".into())
-    })?;
-    Ok(Plan::new(&spec.decoder, Some(lora)))
+    })
 }

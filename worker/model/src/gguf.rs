@@ -17,4 +17,5 @@ pub use decoder::decoder;
 pub use metadata::{GgufMetadata, is_gguf};
 pub use random::{BYTE_TOKENIZER_TOKENS, random_model};
 pub(crate) use table::GgufContents;
+pub use table::setting_ranges;
 pub use writer::GgufWriter;

@@ -2,7 +2,9 @@
 //! initialisation, and the layers that use them.
 
 use matrixai_kernels::exact::Activation;
-use matrixai_protocol::language::{Decoder, E12, Family, Lora, Projection};
+use matrixai_protocol::language::{
+    Decoder, E12, Family, LanguageSpec, Lora, Projection, TrainingOptions,
+};
 use std::ops::Range;
 
 /// The mean square of randomly initialised weights, which is GPT-2's 0.02².
@@ -97,6 +99,7 @@ pub struct Plan {
     pub sublayers: Vec<Sublayer>,
     pub norm: Norm,
     pub head: Linear,
+    pub options: TrainingOptions,
 }
 
 struct PlanBuilder<'a> {
@@ -181,7 +184,13 @@ impl Plan {
             sublayers,
             norm,
             head,
+            options: TrainingOptions::default(),
         }
+    }
+
+    /// Returns the plan of a training, with its adapters and its options.
+    pub fn of_training(spec: &LanguageSpec) -> Self {
+        Self { options: spec.options, ..Self::new(&spec.decoder, spec.lora.as_ref()) }
     }
 
     pub fn linears(&self) -> impl Iterator<Item = &Linear> {

@@ -49,7 +49,8 @@ enum Retention {
 #[derive(Debug)]
 pub(crate) struct Tenants {
     root: PathBuf,
-    cache: Arc<Cache>,
+    /// The caches of artifacts and of uploaded models.
+    caches: [Arc<Cache>; 2],
     known: Mutex<BTreeMap<Id, Arc<Tenant>>>,
 }
 
@@ -65,7 +66,7 @@ pub(super) struct Tenant {
 }
 
 impl Tenants {
-    pub(crate) fn open(root: &Path, cache: Arc<Cache>) -> Result<Arc<Self>, IdentityError> {
+    pub(crate) fn open(root: &Path, caches: [Arc<Cache>; 2]) -> Result<Arc<Self>, IdentityError> {
         create_private_dir(root)?;
         let root = std::path::absolute(root).map_err(IdentityError::io("find", root))?;
         let mut known = BTreeMap::new();
@@ -86,7 +87,7 @@ impl Tenants {
                 retention.zip(fs::metadata(&file).and_then(|found| found.modified()).ok());
             known.insert(id, Tenant::new(id, entry.path(), retention));
         }
-        Ok(Arc::new(Self { root, cache, known: Mutex::new(known) }))
+        Ok(Arc::new(Self { root, caches, known: Mutex::new(known) }))
     }
 
     /// Returns the job and the tenant of an assignment, or `None` if it belongs to no job.
@@ -190,7 +191,7 @@ impl Tenants {
                 Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention
             };
             let Some(tenant) = known.get(&id).filter(has_left) else { return Ok(()) };
-            self.cache.forget(&id).map_err(io::Error::other)?;
+            self.caches.iter().try_for_each(|cache| cache.forget(&id)).map_err(io::Error::other)?;
             fs::create_dir_all(&trash)?;
             if tenant.dir.exists() {
                 fs::rename(&tenant.dir, trash.join(hex::encode(id)))?;

@@ -8,7 +8,10 @@ use super::{
     plot::Plot,
     readme, receipt, settlement, transcript,
 };
-use crate::{Client, Error, Notice, Result, convert, format::short_id, model::Evaluation};
+use crate::{
+    Client, Error, Notice, Result, convert, format::short_id, model::Evaluation,
+    training::language::mark_output_directory,
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proof::audit::{self, EvidenceFile, Transcript};
 use matrixai_proto::v1;
@@ -75,9 +78,13 @@ pub async fn make_with_local_weights(
         client.observer().notice(Notice::TooFewSignatures(error));
     }
     let transcript = transcript::of(signed.cluster_id(), &signed.job()?)?;
+    let language = transcript.context.spec.language();
+    if language.is_some() {
+        mark_output_directory(&directory.0)
+            .map_err(|error| Error::local(&format!("write {}", directory.0.display()), error))?;
+    }
     fetch(client, &directory, &transcript.data()).await?;
     let mut evidence_files = audit::evidence_files(&transcript, &directory.evidence())?;
-    let language = transcript.context.spec.language();
     evidence_files.extend(language.and_then(metadata_evidence));
     let fetches: Vec<_> = evidence_files
         .iter()

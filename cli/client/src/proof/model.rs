@@ -225,11 +225,21 @@ pub(super) fn map_initial_weights(
             }
         }
         (Some(model), HubAccess::Online) => {
-            let fetched =
-                Hub::from_environment().pinned_with(model, file, WeightFile::map, &mut |_| true);
-            fetched.map_err(|error| {
+            let hub = Hub::from_environment();
+            if let Some(cached) = hub.cached_with(model, file, WeightFile::map) {
+                return Ok(cached);
+            }
+            let fetched = hub.pinned_with(model, file, WeightFile::map, &mut |_| true);
+            let fetched = fetched.map_err(|error| {
                 Error::local(&format!("fetch the base model {}", model.name), error)
-            })
+            })?;
+            // The cache has the file only under its hash so far, and offline use needs its name.
+            if let Ok(revision) = hub.revision_with_file(model, &file.name)
+                && revision.uncached_file(&file.name).is_ok_and(|of| of.as_ref() == Some(file))
+            {
+                revision.file(&file.name, file.bytes, &mut |_, _| {}).ok();
+            }
+            Ok(fetched)
         }
         (Some(model), HubAccess::CacheOnly) => {
             Hub::from_environment().cached_with(model, file, WeightFile::map).ok_or_else(|| {

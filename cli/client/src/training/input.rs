@@ -1,6 +1,7 @@
 //! Reads the local inputs of training jobs and predictions, with the caller's hooks.
 
 use crate::{Error, Observer, Result, Silent, catalog::model::ListedModel, text};
+use chrono::NaiveDateTime;
 use matrixai_tables::{JsonRows, Setting, SettingStyle, TableError, TableText};
 use std::{
     fmt,
@@ -55,6 +56,8 @@ pub struct InputReader {
     pub(super) decoder: Arc<dyn TableDecoder>,
     pub(super) resolver: AmbiguityResolver,
     pub(crate) listed: Option<Arc<ListedModel>>,
+    pub(super) leaves_public_weights: bool,
+    pub(super) template_time: Option<NaiveDateTime>,
 }
 
 impl InputReader {
@@ -67,6 +70,8 @@ impl InputReader {
             decoder: Arc::new(InProcess),
             resolver: |_, _| Ok(None),
             listed: None,
+            leaves_public_weights: false,
+            template_time: None,
         }
     }
 
@@ -74,6 +79,19 @@ impl InputReader {
     #[must_use]
     pub fn with_listed_model(self, model: ListedModel) -> Self {
         Self { listed: Some(Arc::new(model)), ..self }
+    }
+
+    /// Makes a training take the sizes and hashes of a public model's weights from the Hub, instead of
+    /// downloading them. Such a job can be planned and submitted, but not trained on this machine.
+    #[must_use]
+    pub fn without_public_weights(self) -> Self {
+        Self { leaves_public_weights: true, ..self }
+    }
+
+    /// Sets the local time that chat templates see in a training's examples, instead of the present.
+    #[must_use]
+    pub fn with_template_time(self, time: NaiveDateTime) -> Self {
+        Self { template_time: Some(time), ..self }
     }
 
     /// Sets the observer of downloads from the Hugging Face Hub.

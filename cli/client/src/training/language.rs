@@ -10,6 +10,7 @@ mod estimate;
 mod hyperparameters;
 mod job_file;
 mod loading;
+mod local_output;
 mod metadata;
 mod options;
 mod planning;
@@ -18,6 +19,7 @@ mod pretrained;
 mod proposal;
 mod rental;
 mod requirements;
+mod resumption;
 mod rounds;
 mod selection;
 pub(crate) mod source;
@@ -28,12 +30,15 @@ mod work;
 
 pub use choice::PredictedTimes;
 pub use job_file::LanguageFile;
+pub use local_output::LocalOutput;
+pub(crate) use metadata::mark_output_directory;
 pub use metadata::{
     ModelMetadata, STAGES_MANIFEST, local_output_directory, metadata_file_names, output_directory,
     staged_output_directory,
 };
-pub use options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
+pub use options::{DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod};
 pub use preparation::LanguageJob;
 pub use pretrained::Pretrained;
 pub(crate) use pretrained::report_unapplied;
 pub use rental::RentalPlan;
+pub use resumption::CheckpointFile;

@@ -49,6 +49,7 @@ fn logits(decoder: Decoder) -> Vec<f32> {
         watched: 1,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     let mut model = Transformer::new(&spec, &[], None, &[0; 32], 1).unwrap();
     let weights = model.layout().iter().flat_map(|tensor| {

@@ -110,6 +110,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     Some(v1::Features {
         decoder_features: state.supports_decoder_features(row.id),
         disputes: state.plays_disputes(row.id),
+        training_options: state.abilities(row.id).contains(Abilities::TRAINING_OPTIONS),
         step_sync: state.supports_step_sync(row.id),
         streams: state.abilities(row.id).contains(Abilities::STREAMS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),

@@ -348,6 +348,8 @@ impl Abilities {
     pub const VERIFIED_PROGRAMS: Self = Self(16);
     /// The worker plays in disputes. A machine cannot withdraw this ability.
     pub const DISPUTES: Self = Self(32);
+    /// The worker trains in int8 and with recomputation, and needs less memory than earlier ones.
+    pub const TRAINING_OPTIONS: Self = Self(64);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -200,6 +200,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::MODELS_ON_GPU, c.models_on_gpu)
         .with(Abilities::VERIFIED_PROGRAMS, c.verified_programs)
         .with(Abilities::DISPUTES, c.disputes)
+        .with(Abilities::TRAINING_OPTIONS, c.training_options)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

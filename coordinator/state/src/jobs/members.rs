@@ -2,9 +2,10 @@
 
 use crate::{
     beacon,
+    command::arrays::Abilities,
     context::Context,
     earning,
-    ids::JobId,
+    ids::{JobId, MachineId},
     power::speeds,
     rows::{
         jobs::{JobState, Member, MemberStatus},
@@ -13,7 +14,7 @@ use crate::{
     },
     state::State,
 };
-use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
+use matrixai_protocol::spec::TrainingSpec;
 
 /// The number of copies of an MLP that a member holds at once: weights, outer momentum, delta and
 /// gradient.
@@ -25,12 +26,20 @@ const PARAMETER_BYTES: u64 = 4;
 /// model.
 pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     let copies = spec.parameters().saturating_mul(PARAMETER_BYTES).saturating_mul(MODEL_COPIES);
-    let of_language = if spec.sync.is_step() {
-        LanguageSpec::step_memory_bytes
-    } else {
-        LanguageSpec::memory_bytes
+    let of_language = || Some(spec.language_needs()?.memory_bytes);
+    of_language().unwrap_or_else(|| spec.dataset_bytes.saturating_add(copies))
+}
+
+/// Returns whether a machine's worker supports a job's options, and has the memory that it needs
+/// for the job.
+pub(crate) fn can_hold(state: &State, machine: MachineId, spec: &TrainingSpec) -> bool {
+    let is_current = state.abilities(machine).contains(Abilities::TRAINING_OPTIONS);
+    let needed = match spec.language_needs().filter(|_| !is_current) {
+        Some(needs) => needs.older_worker_bytes,
+        None => Some(memory_bytes(spec)),
     };
-    spec.dataset_bytes.saturating_add(spec.language().map_or(copies, of_language))
+    let ram_bytes = state.machines.get(&machine).map_or(0, |row| row.inventory.ram_bytes);
+    needed.is_some_and(|needed| needed <= ram_bytes)
 }
 
 /// Starts a job for which the market has found all machines. The machines' rows already name the

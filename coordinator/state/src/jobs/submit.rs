@@ -17,7 +17,9 @@ use crate::{
     },
     state::State,
 };
-use matrixai_protocol::{array::Custody, language::LanguageSpec, steps::MACHINES_MAX};
+use matrixai_protocol::{
+    array::Custody, language::LanguageSpec, spec::WorkerNeeds, steps::MACHINES_MAX,
+};
 
 /// The query that requires support for private jobs. Workers of earlier versions cannot read
 /// private data, and would publish their outputs.
@@ -85,6 +87,15 @@ pub(crate) fn submit_training(
         return Refusal::BadSpec(Detail::new(
             "the query is too long to add the required condition for workers that support this \
              model: shorten it",
+        ))
+        .into();
+    };
+    let condition = cmd.spec.language_needs().and_then(WorkerNeeds::condition);
+    let Some(order) = condition.map_or(Some(order.clone()), |text| order.with_condition(&text))
+    else {
+        return Refusal::BadSpec(Detail::new(
+            "the query is too long to add the required condition for workers that can hold this \
+             training: shorten it",
         ))
         .into();
     };

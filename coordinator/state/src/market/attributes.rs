@@ -195,6 +195,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Inference => self.has(Abilities::INFERENCE),
             TextAttribute::VerifiedPrograms => self.has(Abilities::VERIFIED_PROGRAMS),
             TextAttribute::Disputes => self.has(Abilities::DISPUTES),
+            TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
                 let is_gpu = abilities.is_some_and(|all| all.contains(Abilities::MODELS_ON_GPU));
@@ -377,6 +378,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::PrivateNetworks
             | TextAttribute::Inference
             | TextAttribute::Disputes
+            | TextAttribute::TrainingOptions
             | TextAttribute::VerifiedPrograms
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
@@ -419,6 +421,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::PrivateNetworks
         | TextAttribute::Inference
         | TextAttribute::Disputes
+        | TextAttribute::TrainingOptions
         | TextAttribute::VerifiedPrograms
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures

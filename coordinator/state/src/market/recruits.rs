@@ -23,7 +23,7 @@ const OFFERS_SCANNED_MAX: usize = 4_096;
 /// Returns the offers of free machines that fit a job's order, cheapest first and then oldest
 /// first. If there are too many offers, the cheapest are examined, to within a price bucket.
 pub(crate) fn offers_for(state: &State, now_ms: u64, job: &JobRow) -> Vec<MatchedMachine> {
-    let (order, memory_bytes) = (&job.order, members::memory_bytes(&job.spec));
+    let order = &job.order;
     let buyer = Buyer::new(job.owner, BuyerProfile::of(state, job.owner, now_ms));
     let fits = |offer: &&OfferRow| {
         let rows = OfferRows::of(state, offer);
@@ -33,7 +33,7 @@ pub(crate) fn offers_for(state: &State, now_ms: u64, job: &JobRow) -> Vec<Matche
             && offer.interruption.is_none()
             && (offer.duration_min_s..=offer.duration_max_s).contains(&order.duration_s)
             && index_sync::available(state, offer)
-            && rows.memory_bytes() >= memory_bytes
+            && members::can_hold(state, offer.machine, &job.spec)
             && offer.buyers.accepts(&buyer)
             && order.query.accepts(&rows)
     };

@@ -140,7 +140,6 @@ fn elect(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]) -> 
 /// verifier query, each at its cheapest offer, in order of id. If there are too many offers, the
 /// cheapest are scanned, to within a price bucket of about a quarter.
 fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
-    let memory_bytes = members::memory_bytes(&job.spec);
     let needs_current_workers =
         job.spec.language().is_some_and(LanguageSpec::needs_current_workers);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
@@ -158,7 +157,7 @@ fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidat
                 && (!needs_current_workers || state.machines.decoder_features().contains(&row.id));
             let reads = state.custodies.get(&job.id).is_none()
                 || state.machines.features().contains(&row.id);
-            row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads
+            row.may_be_hired() && members::can_hold(state, row.id, &job.spec) && computes && reads
         });
         let is_trusted = || query.is_none_or(|query| query.accepts(&OfferRows::of(state, offer)));
         let is_dismissed =

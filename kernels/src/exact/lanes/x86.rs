@@ -30,6 +30,29 @@ impl Lanes for Avx2 {
     }
 
     #[inline(always)]
+    fn from_codes(codes: [i8; LANES]) -> Self {
+        // SAFETY: AVX2 support was detected, and both types consist of 16 bytes.
+        unsafe {
+            let low = transmute::<[i8; LANES], __m128i>(codes);
+            let (low, high) =
+                (_mm256_cvtepi8_epi32(low), _mm256_cvtepi8_epi32(_mm_srli_si128::<8>(low)));
+            Self([_mm256_cvtepi32_ps(low), _mm256_cvtepi32_ps(high)])
+        }
+    }
+
+    #[inline(always)]
+    fn to_codes(self) -> [i8; LANES] {
+        // SAFETY: AVX2 support was detected, and both types consist of 16 bytes.
+        unsafe {
+            let mixed =
+                _mm256_packs_epi32(_mm256_cvtps_epi32(self.0[0]), _mm256_cvtps_epi32(self.0[1]));
+            let words = _mm256_permute4x64_epi64::<0b11_01_10_00>(mixed);
+            let (low, high) = (_mm256_castsi256_si128(words), _mm256_extracti128_si256::<1>(words));
+            transmute::<__m128i, [i8; LANES]>(_mm_packs_epi16(low, high))
+        }
+    }
+
+    #[inline(always)]
     fn mul_add(mut self, factor: Self, term: Self) -> Self {
         registers!(self, i => _mm256_fmadd_ps(self.0[i], factor.0[i], term.0[i]))
     }
@@ -161,6 +184,22 @@ impl Lanes for Avx512 {
     fn splat(number: f32) -> Self {
         // SAFETY: AVX-512 support was detected.
         Self([unsafe { _mm512_set1_ps(number) }; 1])
+    }
+
+    #[inline(always)]
+    fn from_codes(codes: [i8; LANES]) -> Self {
+        // SAFETY: AVX-512 support was detected, and both types consist of 16 bytes.
+        Self([unsafe {
+            _mm512_cvtepi32_ps(_mm512_cvtepi8_epi32(transmute::<[i8; LANES], __m128i>(codes)))
+        }])
+    }
+
+    #[inline(always)]
+    fn to_codes(self) -> [i8; LANES] {
+        // SAFETY: AVX-512 support was detected, and both types consist of 16 bytes.
+        unsafe {
+            transmute::<__m128i, [i8; LANES]>(_mm512_cvtepi32_epi8(_mm512_cvtps_epi32(self.0[0])))
+        }
     }
 
     #[inline(always)]

@@ -1,12 +1,16 @@
 //! Quantises activations to 8 bits in groups of 32, for products with quantised weights.
 
 use super::format::GROUP;
-use crate::exact::{lanes::vectorised, matrix::Matrix};
+use crate::exact::{
+    lanes::{LANES, Lanes, vectorised},
+    matrix::Matrix,
+    rows::fold,
+};
 
 /// A group whose largest magnitude is below this bit pattern, 2⁻¹⁰⁰, counts as zero.
 const NEGLIGIBLE_BITS: u32 = (127 - 100) << 23;
 /// Adding 1.5 · 2²³ rounds to the nearest even integer, and leaves that in the lowest bits.
-const ROUNDER: f32 = 12_582_912.0;
+pub(super) const ROUNDER: f32 = 12_582_912.0;
 
 /// A group of quantised activations. Activation i is about `scale · codes[i]`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -26,52 +30,107 @@ pub(crate) struct ActivationGroup {
 }
 
 impl ActivationGroup {
-    #[inline(always)]
-    #[allow(clippy::needless_range_loop)] // counted loops are vectorised
+    /// Quantises at most a group of values, followed by zeros.
+    pub(super) fn padded(values: &[f32]) -> Self {
+        let mut whole = [0.0; GROUP];
+        whole[..values.len()].copy_from_slice(values);
+        Self::new(&whole)
+    }
+
+    /// Quantises a group in plain loops, which define the result.
     pub(super) fn new(values: &[f32; GROUP]) -> Self {
-        // Magnitudes are ordered like their bit patterns, and a NaN is above all others.
-        let mut largest = 0;
-        for value in values {
-            largest = largest.max(value.abs().to_bits());
+        let (scale, factor) = scale_and_factor(largest(values));
+        if factor == 0.0 {
+            return Self { scale, ..Self::default() };
         }
-        if largest < NEGLIGIBLE_BITS {
-            return Self::default();
+        let codes = values.map(|value| (value * factor + ROUNDER - ROUNDER) as i8);
+        let sum = |half: &[i8]| half.iter().copied().map(f32::from).sum();
+        Self::of_codes(codes, scale, [sum(&codes[..GROUP / 2]), sum(&codes[GROUP / 2..])])
+    }
+
+    /// Adds the dot product with a group of weights that are quantised in the same way to `sum`.
+    pub(super) fn add_dot(&self, weights: &Self, sum: f32) -> f32 {
+        let pairs = self.codes.iter().zip(weights.codes);
+        let dot: i32 = pairs.map(|(x, w)| i32::from(*x) * i32::from(w)).sum();
+        (weights.scale * self.scale).mul_add(dot as f32, sum)
+    }
+
+    /// Works like [`ActivationGroup::new`], given the results of [`scale_and_factor`].
+    #[inline(always)]
+    fn scaled<V: Lanes>(values: &[f32; GROUP], (scale, factor): (f32, f32)) -> Self {
+        if factor == 0.0 {
+            return Self { scale, ..Self::default() };
         }
-        let largest = f32::from_bits(largest);
-        if !largest.is_finite() {
-            return Self { scale: f32::NAN, ..Self::default() };
+        let (mut codes, mut sums, rounder) = ([0; GROUP], [0.0; 2], V::splat(ROUNDER));
+        for (half, values) in values.as_chunks().0.iter().enumerate() {
+            let rounded = V::from_array(*values) * V::splat(factor) + rounder - rounder;
+            (codes.as_chunks_mut().0[half], sums[half]) = (rounded.to_codes(), fold(rounded));
         }
-        let (scale, factor) = (largest / 127.0, 127.0 / largest);
-        let (mut rounded, mut codes, mut sums) = ([0; GROUP], [0; GROUP], [0_i32; 2]);
-        for i in 0..GROUP {
-            let bits = (values[i] * factor + ROUNDER).to_bits();
-            rounded[i] = bits.wrapping_sub(ROUNDER.to_bits()).cast_signed();
-            // The clamp changes no code, but lets the compiler use saturating packs.
-            codes[i] = rounded[i].clamp(-128, 127) as i8;
-        }
-        for i in 0..GROUP / 2 {
-            sums[0] = sums[0].wrapping_add(rounded[i]);
-            sums[1] = sums[1].wrapping_add(rounded[GROUP / 2 + i]);
-        }
-        let sum = sums[0].wrapping_add(sums[1]);
+        Self::of_codes(codes, scale, sums)
+    }
+
+    /// Completes a group, given the sum of each half's codes. Such sums are exact in f32.
+    #[inline(always)]
+    fn of_codes(codes: [i8; GROUP], scale: f32, [low, high]: [f32; 2]) -> Self {
+        let sum = (low + high + ROUNDER).to_bits().wrapping_sub(ROUNDER.to_bits()).cast_signed();
         Self {
             codes,
             scale,
-            total: scale * sum as f32,
-            half_totals: [scale * sums[0] as f32, scale * sums[1] as f32],
+            total: scale * (low + high),
+            half_totals: [scale * low, scale * high],
             sign_correction: sum.wrapping_mul(-128),
         }
     }
 }
 
+/// Returns the largest magnitude, or NaN if there is one.
+#[inline(always)]
+fn largest(values: &[f32; GROUP]) -> f32 {
+    // Magnitudes are ordered like their bit patterns, and a NaN is above all others.
+    let mut largest = 0;
+    for value in values {
+        largest = largest.max(value.abs().to_bits());
+    }
+    f32::from_bits(largest)
+}
+
+/// Returns the scale of a group with this largest magnitude, and the factor that turns its values
+/// into codes. That factor is 0 if the group is negligible or not finite.
+#[inline(always)]
+pub(super) fn scale_and_factor(largest: f32) -> (f32, f32) {
+    let (is_finite, counts) = (largest.is_finite(), largest.to_bits() >= NEGLIGIBLE_BITS);
+    let scale = if counts { largest / 127.0 } else { 0.0 };
+    (
+        if is_finite { scale } else { f32::NAN },
+        if is_finite & counts { 127.0 / largest } else { 0.0 },
+    )
+}
+
 vectorised! {
     /// Quantises the rows of `x`, one per token. The groups of all tokens for the same columns are
-    /// adjacent in `to`, which is the order in which the kernel reads them.
-    #[allow(clippy::extra_unused_type_parameters)] // the compiler vectorises these loops
+    /// adjacent in `to`, which is the order in which the kernel reads them. A last group that is
+    /// not whole is padded with zeros.
     pub(crate) fn quantise<V>(x: Matrix<'_>, to: &mut [ActivationGroup]) {
         for token in 0..x.rows() {
-            for (index, values) in x.row(token).as_chunks().0.iter().enumerate() {
-                to[index * x.rows() + token] = ActivationGroup::new(values);
+            let (groups, rest) = x.row(token).as_chunks();
+            // Each pass handles several groups, whose long chains of dependencies then overlap.
+            for (piece, groups) in groups.chunks(LANES).enumerate() {
+                let [mut scales, mut factors] = [[0.0; LANES]; 2];
+                for (size, values) in scales.iter_mut().zip(groups) {
+                    *size = largest(values);
+                    // Without the barrier, the compiler vectorises across the groups with gathers.
+                    std::hint::black_box(());
+                }
+                for (scale, factor) in scales.iter_mut().zip(&mut factors) {
+                    (*scale, *factor) = scale_and_factor(*scale);
+                }
+                for (i, values) in groups.iter().enumerate() {
+                    let group = ActivationGroup::scaled::<V>(values, (scales[i], factors[i]));
+                    to[(piece * LANES + i) * x.rows() + token] = group;
+                }
+            }
+            if !rest.is_empty() {
+                to[groups.len() * x.rows() + token] = ActivationGroup::padded(rest);
             }
         }
     }

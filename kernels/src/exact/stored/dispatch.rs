@@ -9,6 +9,7 @@ use super::{
     integer_kernel,
     matrix::StoredMatrix,
     reference,
+    requantised::Int8Block,
     words::{self, ROWS_MAX, Words},
 };
 use crate::exact::{
@@ -30,9 +31,20 @@ pub(crate) enum KernelInput<'a> {
 
 type Kernel = unsafe fn(&[u8], KernelInput<'_>, &mut MatrixMut<'_>);
 
-/// Returns the kernel for a format, compiled with these target features.
-macro_rules! kernel_for {
-    ($format:expr, $words:ty, $features:literal) => {{
+/// The kernels of one kind of CPU.
+struct Kernels {
+    /// The products with weights in each of [`WeightFormat::ALL`].
+    stored: [Kernel; WeightFormat::ALL.len()],
+    int8: unsafe fn(Int8Block<'_>),
+}
+
+/// Returns all kernels, compiled with these target features.
+macro_rules! kernels_for {
+    ($words:ty, $features:literal) => {{
+        #[target_feature(enable = $features)]
+        fn int8(block: Int8Block<'_>) {
+            block.multiply::<$words>();
+        }
         #[target_feature(enable = $features)]
         fn kernel<const FORMAT: usize>(
             weights: &[u8],
@@ -41,7 +53,7 @@ macro_rules! kernel_for {
         ) {
             run::<$words, FORMAT>(weights, input, out);
         }
-        const KERNELS: [Kernel; WeightFormat::ALL.len()] = [
+        const STORED: [Kernel; WeightFormat::ALL.len()] = [
             kernel::<0>,
             kernel::<1>,
             kernel::<2>,
@@ -54,7 +66,7 @@ macro_rules! kernel_for {
             kernel::<9>,
             kernel::<10>,
         ];
-        KERNELS[$format as usize]
+        &Kernels { stored: STORED, int8 }
     }};
 }
 
@@ -79,25 +91,38 @@ fn run<W: Words, const FORMAT: usize>(
 }
 
 impl InstructionSet {
-    /// Returns the SIMD kernel for a format, if this CPU has the extensions that it needs.
-    fn stored_kernel(self, format: WeightFormat) -> Option<Kernel> {
+    /// Returns the SIMD kernels, if this CPU has the extensions that they need.
+    fn stored_kernels(self) -> Option<&'static Kernels> {
         match self.detected() {
             #[cfg(target_arch = "x86_64")]
             Detected::Avx512
                 if is_x86_feature_detected!("avx512bw")
                     && is_x86_feature_detected!("avx512vnni") =>
             {
-                Some(kernel_for!(format, words::x86::Avx512Words, "avx512f,avx512bw,avx512vnni"))
+                Some(kernels_for!(words::x86::Avx512Words, "avx512f,avx512bw,avx512vnni"))
             }
             #[cfg(target_arch = "x86_64")]
             Detected::Avx512 | Detected::Avx2 if is_x86_feature_detected!("f16c") => {
-                Some(kernel_for!(format, words::x86::Avx2Words, "avx2,fma,f16c"))
+                Some(kernels_for!(words::x86::Avx2Words, "avx2,fma,f16c"))
             }
             #[cfg(target_arch = "aarch64")]
             Detected::Neon if std::arch::is_aarch64_feature_detected!("dotprod") => {
-                Some(kernel_for!(format, words::neon::NeonWords, "neon,dotprod"))
+                Some(kernels_for!(words::neon::NeonWords, "neon,dotprod"))
             }
             _ => None,
+        }
+    }
+
+    fn stored_kernel(self, format: WeightFormat) -> Option<Kernel> {
+        self.stored_kernels().map(|kernels| kernels.stored[format as usize])
+    }
+
+    /// Extends the sums of a product in int8 by one block of terms.
+    pub(crate) fn multiply_int8(self, block: Int8Block<'_>) {
+        match self.stored_kernels() {
+            // SAFETY: the CPU has the kernel's target features.
+            Some(kernels) => unsafe { (kernels.int8)(block) },
+            None => block.multiply_plainly(),
         }
     }
 

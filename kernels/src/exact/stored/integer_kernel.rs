@@ -18,8 +18,10 @@ use std::{mem::replace, slice};
 pub(super) const TOKENS_MAX: usize = 128;
 /// The size of a tile in registers of rows and in tokens. Its eight sums and their operands fit in
 /// AVX2's 16 registers, and each broadcast of activations is used twice.
-const TILE_REGISTERS: usize = 2;
+pub(super) const TILE_REGISTERS: usize = 2;
 const TILE_TOKENS: usize = 4;
+/// The number of tokens in a tile of AVX-512, whose sums take 16 of its 32 registers.
+pub(super) const WIDE_TILE_TOKENS: usize = 8;
 /// The largest number of groups in a block.
 const BLOCK_GROUPS_MAX: usize = 8;
 /// The distance in bytes at which each lane's weights are prefetched for a single token.
@@ -32,7 +34,7 @@ struct TokenSums<'a, W> {
 }
 
 /// One group of a tile's rows.
-type TileGroup<W> = [(Unpacked<W>, SignTerms<W>); TILE_REGISTERS];
+pub(super) type TileGroup<W> = [(Unpacked<W>, SignTerms<W>); TILE_REGISTERS];
 
 /// The operands and sums of a tile while one group is multiplied.
 struct Tile<'a, W, const TOKENS: usize> {
@@ -121,12 +123,7 @@ fn multiply_tokens<W: Words>(
                 unsafe { unpack::block(&mut writer, format, at) };
             }
             for (group, activations) in groups.iter().zip(activations.chunks_exact(tokens)) {
-                // Q6_K keeps two sums for each row and token, so its tiles have half the tokens.
-                if format == WeightFormat::Q6K {
-                    add_tiles::<W, { TILE_TOKENS / 2 }>(format, group, activations, sums);
-                } else {
-                    add_tiles::<W, TILE_TOKENS>(format, group, activations, sums);
-                }
+                add_group(format, group, activations, sums);
             }
         }
         for (token, sums) in sums.iter_mut().enumerate() {
@@ -138,21 +135,42 @@ fn multiply_tokens<W: Words>(
     }
 }
 
+/// The activations of some tokens for one group, and those tokens' sums.
+type Tokens<'a, W> = (&'a [ActivationGroup], &'a mut [[W; TILE_REGISTERS]]);
+
 /// Extends the sums of all tokens by one group.
 #[inline(always)]
-fn add_tiles<W: Words, const TOKENS: usize>(
+pub(super) fn add_group<W: Words>(
     format: WeightFormat,
     group: &TileGroup<W>,
     activations: &[ActivationGroup],
     sums: &mut [[W; TILE_REGISTERS]],
 ) {
+    let mut rest = (activations, sums);
+    if W::ROWS == ROWS_MAX {
+        rest = add_tiles::<W, WIDE_TILE_TOKENS>(format, group, rest);
+    }
+    // Q6_K keeps two sums for each row and token, so its tiles have half the tokens.
+    rest = if format == WeightFormat::Q6K {
+        add_tiles::<W, { TILE_TOKENS / 2 }>(format, group, rest)
+    } else {
+        add_tiles::<W, TILE_TOKENS>(format, group, rest)
+    };
+    add_tiles::<W, 1>(format, group, rest);
+}
+
+/// Extends the sums of as many tokens as fill whole tiles, and returns the others.
+#[inline(always)]
+fn add_tiles<'a, W: Words, const TOKENS: usize>(
+    format: WeightFormat,
+    group: &TileGroup<W>,
+    (activations, sums): Tokens<'a, W>,
+) -> Tokens<'a, W> {
     let ((tiles, rest), (x_tiles, x_rest)) = (sums.as_chunks_mut(), activations.as_chunks());
     for (sums, x) in tiles.iter_mut().zip(x_tiles) {
         add_tile::<W, TOKENS>(format, group, x, sums);
     }
-    for (sums, x) in rest.as_chunks_mut().0.iter_mut().zip(x_rest.as_chunks().0) {
-        add_tile::<W, 1>(format, group, x, sums);
-    }
+    (x_rest, rest)
 }
 
 /// Extends the sums of a few tokens by one group.
@@ -177,38 +195,59 @@ fn add_tile<W: Words, const TOKENS: usize>(
     tile.add_register(format, 7);
 }
 
+/// Runs a statement for each token of a tile. The compiler does not unroll a loop over a wide tile,
+/// whose sums would then be in memory.
+macro_rules! each_token {
+    ($t:ident in $tokens:ident => $body:expr) => {
+        each_token!($t in $tokens, 0 1 2 3 4 5 6 7 => $body)
+    };
+    ($t:ident in $tokens:ident, $($index:literal)* => $body:expr) => {{
+        const { assert!($tokens <= WIDE_TILE_TOKENS) };
+        $(if $tokens > $index {
+            let $t = $index;
+            $body;
+        })*
+    }};
+}
+
 impl<W: Words, const TOKENS: usize> Tile<'_, W, TOKENS> {
     /// Multiplies register `j` of the codes, and completes the sums that end with it.
     #[inline(always)]
     fn add_register(&mut self, format: WeightFormat, j: usize) {
-        let Self { group, x, partial, dots, sums } = self;
         let (run, is_signed) = (run_registers(format), format == WeightFormat::Q8_0);
         let terms = if is_signed { run } else { W::partial_sum_terms(code_bits(format)).min(run) };
-        for t in 0..TOKENS {
-            let codes = W::splat_codes(x[t].codes.as_chunks().0[j]);
-            for r in 0..TILE_REGISTERS {
-                let (weights, signs) = &group[r];
-                let sum = if is_signed {
-                    let sum = if j == 0 { W::signed_start(signs, &x[t]) } else { partial[t][r] };
-                    sum.add_signed_products(weights.codes[j], signs.masks[j], codes)
-                } else {
-                    partial[t][r].add_products(weights.codes[j], codes)
-                };
-                partial[t][r] = sum.pinned();
-            }
+        each_token!(t in TOKENS => self.add_products(is_signed, j, t));
+        if (j + 1).is_multiple_of(terms) {
+            each_token!(t in TOKENS => self.finish_partial_sums(format, j, t));
         }
-        if !(j + 1).is_multiple_of(terms) {
-            return;
+    }
+
+    #[inline(always)]
+    fn add_products(&mut self, is_signed: bool, j: usize, t: usize) {
+        let Self { group, x, partial, .. } = self;
+        let codes = W::splat_codes(x[t].codes.as_chunks().0[j]);
+        for r in 0..TILE_REGISTERS {
+            let (weights, signs) = &group[r];
+            let sum = if is_signed {
+                let sum = if j == 0 { W::signed_start(signs, &x[t]) } else { partial[t][r] };
+                sum.add_signed_products(weights.codes[j], signs.masks[j], codes)
+            } else {
+                partial[t][r].add_products(weights.codes[j], codes)
+            };
+            partial[t][r] = sum.pinned();
         }
-        for t in 0..TOKENS {
-            for r in 0..TILE_REGISTERS {
-                let sum = replace(&mut partial[t][r], W::splat(0));
-                dots[t][r] =
-                    dots[t][r].add_integers(if is_signed { sum } else { sum.finish_partial_sum() });
-                if (j + 1).is_multiple_of(run) {
-                    let dots = replace(&mut dots[t][r], W::splat(0));
-                    sums[t][r] = add_run(format, (&group[r].0, &x[t], j / run), dots, sums[t][r]);
-                }
+    }
+
+    #[inline(always)]
+    fn finish_partial_sums(&mut self, format: WeightFormat, j: usize, t: usize) {
+        let (Self { group, x, partial, dots, sums }, run) = (self, run_registers(format));
+        for r in 0..TILE_REGISTERS {
+            let sum = replace(&mut partial[t][r], W::splat(0));
+            let sum = if format == WeightFormat::Q8_0 { sum } else { sum.finish_partial_sum() };
+            dots[t][r] = dots[t][r].add_integers(sum);
+            if (j + 1).is_multiple_of(run) {
+                let dots = replace(&mut dots[t][r], W::splat(0));
+                sums[t][r] = add_run(format, (&group[r].0, &x[t], j / run), dots, sums[t][r]);
             }
         }
     }

@@ -1,8 +1,15 @@
 //! A view of a weight matrix in its file's format, and its conversion to f32.
 
-use super::format::{GROUP, WeightFormat, from_half};
-use crate::exact::{lanes::vectorised, packed::BLOCK};
-use std::fmt;
+use super::{
+    format::{GROUP, WeightFormat, from_half},
+    words::Words,
+};
+use crate::exact::{
+    lanes::{LANES, Lanes, vectorised},
+    matrix::MatrixMut,
+    packed::BLOCK,
+};
+use std::{fmt, ops::Range};
 
 /// The distance in rows at which `widen` prefetches the same columns.
 const PREFETCH_ROWS: usize = 16;
@@ -77,6 +84,56 @@ impl<'a> StoredMatrix<'a> {
     }
 }
 
+/// Prefetches a part of a matrix, a few rows at a time. The default has no rows.
+#[derive(Debug, Default)]
+pub(crate) struct RowPrefetcher {
+    /// The address of the next row's first byte.
+    next: usize,
+    rows: usize,
+    row_bytes: usize,
+    bytes: usize,
+}
+
+impl RowPrefetcher {
+    /// Ignores any interleaving of the rows, which only permutes them within a head.
+    pub(crate) fn new(
+        matrix: &StoredMatrix<'_>,
+        rows: Range<usize>,
+        columns: Range<usize>,
+    ) -> Self {
+        let ((weights, size), row_bytes) = (matrix.format.block(), matrix.row_bytes);
+        let (first, end) = (columns.start / weights * size, columns.end.div_ceil(weights) * size);
+        let next = matrix.bytes.as_ptr().addr() + rows.start * row_bytes + first;
+        Self {
+            next,
+            rows: if columns.is_empty() { 0 } else { rows.len() },
+            row_bytes,
+            bytes: end - first,
+        }
+    }
+
+    /// Prefetches a matrix that is about to be written.
+    pub(crate) fn of_result(matrix: &mut MatrixMut<'_>) -> Self {
+        let ((first, stride), bytes) = (matrix.raw(), 4 * matrix.columns());
+        Self { next: first.addr(), rows: matrix.rows(), row_bytes: 4 * stride, bytes }
+    }
+
+    #[inline(always)]
+    pub(super) const fn rows(&self) -> usize {
+        self.rows
+    }
+
+    #[inline(always)]
+    pub(super) fn advance<W: Words>(&mut self, rows: usize) {
+        for _ in 0..rows.min(self.rows) {
+            for line in self.next / 64..(self.next + self.bytes).div_ceil(64) {
+                W::prefetch(std::ptr::without_provenance(64 * line));
+            }
+            (self.next, self.rows) = (self.next + self.row_bytes, self.rows - 1);
+        }
+    }
+}
+
 impl fmt::Debug for StoredMatrix<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} × {} weights in {:?}", self.rows(), self.columns, self.format)
@@ -113,34 +170,42 @@ vectorised! {
                     *to = f32::from_bits(u32::from(u16::from_le_bytes(*bytes)) << 16);
                 }
             }
-            Q4_0 => dequantise(Q4_0, row, first, to),
-            Q4_1 => dequantise(Q4_1, row, first, to),
-            Q5_0 => dequantise(Q5_0, row, first, to),
-            Q5_1 => dequantise(Q5_1, row, first, to),
-            Q8_0 => dequantise(Q8_0, row, first, to),
-            Q4K => dequantise(Q4K, row, first, to),
-            Q5K => dequantise(Q5K, row, first, to),
-            Q6K => dequantise(Q6K, row, first, to),
+            Q4_0 => dequantise::<V>(Q4_0, row, first, to),
+            Q4_1 => dequantise::<V>(Q4_1, row, first, to),
+            Q5_0 => dequantise::<V>(Q5_0, row, first, to),
+            Q5_1 => dequantise::<V>(Q5_1, row, first, to),
+            Q8_0 => dequantise::<V>(Q8_0, row, first, to),
+            Q4K => dequantise::<V>(Q4K, row, first, to),
+            Q5K => dequantise::<V>(Q5K, row, first, to),
+            Q6K => dequantise::<V>(Q6K, row, first, to),
         }
     }
 }
 
 #[inline(always)]
-#[allow(clippy::needless_range_loop)] // counted loops are vectorised
-fn dequantise(format: WeightFormat, row: &[u8], mut column: usize, mut to: &mut [f32]) {
+fn dequantise<V: Lanes>(format: WeightFormat, row: &[u8], mut column: usize, mut to: &mut [f32]) {
     while !to.is_empty() {
-        let (group, skipped) = (format.group(row, column / GROUP), column % GROUP);
-        let mut values = [0.0; GROUP];
-        for half in 0..2 {
-            for i in half * GROUP / 2..(half + 1) * GROUP / 2 {
-                values[i] = group.scales[half] * f32::from(group.codes[i]) + group.offsets[half];
-            }
-        }
+        let (values, skipped) = (widen_group::<V>(format, row, column / GROUP), column % GROUP);
         let count = to.len().min(GROUP - skipped);
-        match to.first_chunk_mut() {
+        match to.as_chunks_mut().0.first_chunk_mut() {
             Some(whole) if skipped == 0 => *whole = values,
-            _ => to[..count].copy_from_slice(&values[skipped..][..count]),
+            _ => to[..count].copy_from_slice(&values.as_flattened()[skipped..][..count]),
         }
         (to, column) = (&mut to[count..], column + count);
     }
+}
+
+/// Converts one group of a row of quantised weights to f32.
+#[inline(always)]
+pub(super) fn widen_group<V: Lanes>(
+    format: WeightFormat,
+    row: &[u8],
+    index: usize,
+) -> [[f32; LANES]; 2] {
+    let (group, mut values) = (format.group(row, index), [[0.0; LANES]; 2]);
+    for (half, codes) in group.codes.as_chunks().0.iter().enumerate() {
+        let (scale, offset) = (V::splat(group.scales[half]), V::splat(group.offsets[half]));
+        values[half] = (scale * V::from_codes(*codes) + offset).to_array();
+    }
+    values
 }

@@ -1,10 +1,10 @@
-//! Packs floating-point weights from their file straight into the panels of a matrix product. LoRA
+//! Packs weights from their file straight into the panels of a matrix product. LoRA
 //! training does this for every product, so a separate pass for widening would slow it down.
 #![allow(clippy::needless_range_loop)] // counted loops unroll into registers
 
 use super::{
-    format::{WeightFormat, from_half},
-    matrix::StoredMatrix,
+    format::{GROUP, WeightFormat, from_half},
+    matrix::{StoredMatrix, widen_group},
 };
 use crate::exact::lanes::{LANES, Lanes, vectorised};
 use std::ops::Range;
@@ -16,26 +16,40 @@ const PREFETCH_ROWS: usize = 16;
 type Part = (Range<usize>, Range<usize>);
 
 impl StoredMatrix<'_> {
-    /// Whether `pack_stored` supports a part of this matrix with this many columns.
-    pub(crate) const fn packs_directly(&self, columns: usize) -> bool {
-        !self.format.is_quantised() && columns.is_multiple_of(LANES)
+    /// Whether `pack_stored` supports a part of this matrix with these columns.
+    pub(crate) fn packs_directly(&self, columns: &Range<usize>, is_transposed: bool) -> bool {
+        match self.format.is_quantised() {
+            true => {
+                !is_transposed
+                    && columns.start.is_multiple_of(GROUP)
+                    && columns.end.is_multiple_of(GROUP)
+            }
+            false => columns.len().is_multiple_of(LANES),
+        }
     }
 }
 
 vectorised! {
     /// Packs a part of the matrix, or its transpose, into panels that start `step` elements apart.
     pub(crate) fn pack_stored<V>(matrix: &StoredMatrix<'_>, part: Part, is_transposed: bool, to: (&mut [f32], usize)) {
-        use WeightFormat::{Bf16, F16, F32};
-        assert!(matrix.packs_directly(part.1.len()), "the part consists of whole vectors of \
-            floats");
+        use WeightFormat::{Bf16, F16, F32, Q4_0, Q4_1, Q4K, Q5_0, Q5_1, Q5K, Q6K, Q8_0};
+        assert!(matrix.packs_directly(&part.1, is_transposed), "the part consists of whole vectors");
         // Each arm passes a constant, so that the loops are compiled for that format alone.
         match (matrix.format, is_transposed) {
             (Bf16, false) => pack_rows::<V>(Bf16, matrix, part, to),
             (Bf16, true) => pack_columns::<V>(Bf16, matrix, part, to),
             (F16, false) => pack_rows::<V>(F16, matrix, part, to),
             (F16, true) => pack_columns::<V>(F16, matrix, part, to),
-            (_, false) => pack_rows::<V>(F32, matrix, part, to),
-            (_, true) => pack_columns::<V>(F32, matrix, part, to),
+            (F32, false) => pack_rows::<V>(F32, matrix, part, to),
+            (F32, true) => pack_columns::<V>(F32, matrix, part, to),
+            (Q4_0, _) => pack_groups::<V>(Q4_0, matrix, part, to),
+            (Q4_1, _) => pack_groups::<V>(Q4_1, matrix, part, to),
+            (Q5_0, _) => pack_groups::<V>(Q5_0, matrix, part, to),
+            (Q5_1, _) => pack_groups::<V>(Q5_1, matrix, part, to),
+            (Q8_0, _) => pack_groups::<V>(Q8_0, matrix, part, to),
+            (Q4K, _) => pack_groups::<V>(Q4K, matrix, part, to),
+            (Q5K, _) => pack_groups::<V>(Q5K, matrix, part, to),
+            (Q6K, _) => pack_groups::<V>(Q6K, matrix, part, to),
         }
     }
 }
@@ -61,6 +75,28 @@ fn pack_rows<V: Lanes>(
                 };
             }
             lines[k + panel * (step / LANES)] = line;
+        }
+    }
+}
+
+/// Works like [`pack_rows`], for whole groups of quantised weights.
+#[inline(always)]
+fn pack_groups<V: Lanes>(
+    format: WeightFormat,
+    matrix: &StoredMatrix<'_>,
+    (rows, columns): Part,
+    (panels, step): (&mut [f32], usize),
+) {
+    let ((weights, size), lines) = (format.block(), panels.as_chunks_mut::<LANES>().0);
+    for (k, row) in rows.enumerate() {
+        let (row, mut line) = (matrix.row(row), k);
+        let later = row.as_ptr().wrapping_add(PREFETCH_ROWS * matrix.row_bytes);
+        for group in columns.start / GROUP..columns.end / GROUP {
+            V::prefetch(later.wrapping_add(group * GROUP * size / weights).cast());
+            for half in widen_group::<V>(format, row, group) {
+                lines[line] = half;
+                line += step / LANES;
+            }
         }
     }
 }

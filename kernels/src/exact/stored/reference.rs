@@ -33,3 +33,17 @@ pub(super) fn quantised_dot<'a>(
     }
     result
 }
+
+/// Continues the sum `start` with the dot product of two vectors in int8 (protocol.md §2.9).
+///
+/// Both vectors are quantised in groups of 32 values, of which the last is padded with zeros. Each
+/// group gives an exact integer sum, and the groups extend one chain of fused multiply-adds in
+/// ascending order.
+#[must_use]
+pub fn int8_dot(start: f32, x: &[f32], weights: &[f32]) -> f32 {
+    let mut result = start;
+    for (x, weights) in x.chunks(GROUP).zip(weights.chunks(GROUP)) {
+        result = ActivationGroup::padded(x).add_dot(&ActivationGroup::padded(weights), result);
+    }
+    result
+}

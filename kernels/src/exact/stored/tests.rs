@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::disallowed_methods, reason = "no other machine reproduces the values of a test")]
 
+mod int8;
+
 use super::{activations::ActivationGroup, format::from_half, reference::quantised_dot};
 use crate::{
     Unthrottled,

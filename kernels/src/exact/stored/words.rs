@@ -20,6 +20,8 @@ pub(super) const ROWS_MAX: usize = 16;
 /// bits of an f32. Shift counts and indices are constants once the methods are inlined.
 pub(super) trait Words: Copy {
     const ROWS: usize;
+    /// Whether products of signed codes read the [`SignTerms`].
+    const HAS_SIGN_TERMS: bool = false;
 
     /// Loads 16 bytes from each of `ROWS` rows, which are `stride` bytes apart. Register j of the
     /// result has the bytes 4j to 4j + 3 of every row.
@@ -27,6 +29,13 @@ pub(super) trait Words: Copy {
     /// # Safety
     /// The 16 bytes of every row must be readable.
     unsafe fn load_transposed(first: *const u8, stride: usize) -> [Self; 4];
+    /// Loads the first `ROWS` floats.
+    #[inline(always)]
+    fn load(from: &[f32]) -> Self {
+        const { assert!(size_of::<Self>() == 4 * Self::ROWS) };
+        // SAFETY: the slice has the size of a register, in which every bit pattern is valid.
+        unsafe { from[..Self::ROWS].as_ptr().cast::<Self>().read_unaligned() }
+    }
     /// Stores the floats in the first `ROWS` elements of `to`.
     fn store(self, to: &mut [f32]);
     /// Prefetches a cache line. The address need not be valid.
@@ -58,6 +67,8 @@ pub(super) trait Words: Copy {
         self
     }
     fn add_integers(self, other: Self) -> Self;
+    /// Returns the larger of each two unsigned integers.
+    fn max_integers(self, other: Self) -> Self;
     /// Adds the four products of unsigned codes with activations to each of these partial sums.
     fn add_products(self, codes: Self, x: Self) -> Self;
     /// Returns how often [`Words::add_products`] may extend a partial sum of codes with this many

@@ -26,9 +26,10 @@ const IDS: [u32; ROWS] = [2, 0, 1, 2, 2, 0, 1, 1, 2];
 /// The name of each group of kernels, its test, and the digest of that test's results.
 type Case = (&'static str, fn(&mut Operands, &dyn Fn(&Operands)), u32);
 
-const CASES: [Case; 9] = [
+const CASES: [Case; 10] = [
     ("matrix products", products, 0x8c9c_543e),
     ("products with stored weights", stored_products, 0xa2eb_140c),
+    ("products in int8", int8_products, 0x5184_4d7e),
     ("attention", attention, 0x0383_2332),
     ("attention over a KV cache", cached_attention, 0xdacf_5366),
     ("norms", norms, 0xfc96_dda1),
@@ -160,6 +161,18 @@ fn stored_products(of: &mut Operands, record: &dyn Fn(&Operands)) {
         let out = part(&of.work, 0, rows, WEIGHTS[0] * of.weights.len());
         of.on.project(x, of.weights.iter().map(|one| (one.view(), None)), &mut of.words, out);
         include(of, &of.words);
+        record(of);
+    }
+}
+
+fn int8_products(of: &mut Operands, record: &dyn Fn(&Operands)) {
+    let [outputs, inputs] = WEIGHTS;
+    // The formats are decoded as in the other products, so a floating-point and a quantised one do.
+    for (format, is_transposed) in [(WeightFormat::Bf16, true), (WeightFormat::Q4K, false)] {
+        let [terms, columns] = if is_transposed { [inputs, outputs] } else { [outputs, inputs] };
+        let (x, out) = (part(&of.inputs, 0, 2, terms), part(&of.work, 0, 2, columns));
+        let weights = (of.weights[format as usize].view(), is_transposed);
+        of.on.multiply_int8(x, weights, None, &mut of.words, out);
         record(of);
     }
 }

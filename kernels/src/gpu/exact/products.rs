@@ -135,9 +135,7 @@ impl GpuStream {
             }
             assert!(x.shape() == [out.rows, weights.columns], "the factors of a product agree");
             if !std::mem::replace(&mut is_quantised, true) {
-                self.fit(groups, x.len() / GROUP * GROUP_WORDS);
-                let strips = x.columns().div_ceil(4 * THREADS);
-                self.launch("exact_quantise", [x.rows(), strips, 1], &[&x, &groups.address()]);
+                self.quantise(x, groups);
             }
             let (kernel, tile) = match x.rows() <= NARROW[0] {
                 true => ("exact_quantised_narrow", NARROW),
@@ -146,6 +144,38 @@ impl GpuStream {
             let bias = bias.map_or(0, |bias| bias.list(out.columns()));
             self.launch(kernel, grid(out, tile), &[&groups.address(), &weights, &bias, &out]);
         }
+    }
+
+    /// Writes x · W, or x · Wᵀ if `is_transposed`, plus any bias, with the bits of
+    /// [`crate::exact::PoolScope::multiply_int8`]. `groups` is a scratch array.
+    pub fn multiply_int8(
+        &self,
+        x: DeviceMatrix<'_>,
+        (weights, is_transposed): (WeightsView<'_>, bool),
+        bias: Option<DeviceMatrix<'_>>,
+        groups: &mut DeviceArray<u32>,
+        out: DeviceMatrix<'_>,
+    ) {
+        let WeightsView { rows, columns, .. } = weights;
+        let [terms, outputs] = if is_transposed { [columns, rows] } else { [rows, columns] };
+        assert!(x.shape() == [out.rows, terms] && out.columns == outputs, "the factors agree");
+        if is_transposed && weights.format().is_quantised() {
+            return self.project(x, [(weights, bias)], groups, out);
+        }
+        self.quantise(x, groups);
+        let (along_terms, bias) =
+            (u32::from(is_transposed), bias.map_or(0, |bias| bias.list(out.columns())));
+        self.launch(
+            "exact_int8",
+            grid(out, WIDE_QUANTISED),
+            &[&groups.address(), &weights, &along_terms, &bias, &out],
+        );
+    }
+
+    fn quantise(&self, x: DeviceMatrix<'_>, groups: &mut DeviceArray<u32>) {
+        self.fit(groups, x.rows() * x.columns().div_ceil(GROUP) * GROUP_WORDS);
+        let strips = x.columns().div_ceil(4 * THREADS);
+        self.launch("exact_quantise", [x.rows(), strips, 1], &[&x, &groups.address()]);
     }
 }
 

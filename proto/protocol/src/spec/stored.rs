@@ -7,7 +7,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Model, PerceptronSpec, TrainingSpec};
-use crate::{Hash, language::LanguageSpec, steps::Synchronisation};
+use crate::{
+    Hash,
+    language::{LanguageSpec, TrainingOptions},
+    steps::Synchronisation,
+};
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "TrainingSpec")]
@@ -37,9 +41,20 @@ pub(super) struct StoredSpec {
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Model")]
 enum StoredModel {
-    Perceptron { hidden: Vec<u32> },
+    Perceptron {
+        hidden: Vec<u32>,
+    },
     Language(Box<LanguageSpec>),
-    StepSynchronous { language: Box<LanguageSpec>, seeded: bool },
+    StepSynchronous {
+        language: Box<LanguageSpec>,
+        seeded: bool,
+    },
+    /// A language model with other than the default options. `seeded` is absent in rounds.
+    WithOptions {
+        language: Box<LanguageSpec>,
+        seeded: Option<bool>,
+        options: TrainingOptions,
+    },
 }
 
 impl From<StoredSpec> for TrainingSpec {
@@ -51,6 +66,11 @@ impl From<StoredSpec> for TrainingSpec {
             }
             StoredModel::StepSynchronous { language, seeded } => {
                 (Vec::new(), Some(language), Synchronisation::Step { seeded })
+            }
+            StoredModel::WithOptions { mut language, seeded, options } => {
+                language.options = options;
+                let sync = seeded.map(|seeded| Synchronisation::Step { seeded });
+                (Vec::new(), Some(language), sync.unwrap_or(Synchronisation::Rounds))
             }
         };
         let perceptron = PerceptronSpec {
@@ -87,12 +107,19 @@ impl From<TrainingSpec> for StoredSpec {
         let perceptron = spec.perceptron().clone();
         let model = match spec.model {
             Model::Perceptron(_) => StoredModel::Perceptron { hidden: perceptron.hidden },
-            Model::Language(language) | Model::Conflicting(language, _) => match spec.sync {
-                Synchronisation::Rounds => StoredModel::Language(language),
-                Synchronisation::Step { seeded } => {
-                    StoredModel::StepSynchronous { language, seeded }
+            Model::Language(language) | Model::Conflicting(language, _) => {
+                let seeded = match spec.sync {
+                    Synchronisation::Rounds => None,
+                    Synchronisation::Step { seeded } => Some(seeded),
+                };
+                match (seeded, language.options) {
+                    (_, options) if !options.is_default() => {
+                        StoredModel::WithOptions { language, seeded, options }
+                    }
+                    (None, _) => StoredModel::Language(language),
+                    (Some(seeded), _) => StoredModel::StepSynchronous { language, seeded },
                 }
-            },
+            }
         };
         Self {
             dataset: spec.dataset,

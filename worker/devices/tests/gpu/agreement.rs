@@ -8,6 +8,7 @@ use matrixai_inference::{
 use matrixai_kernels::{
     Unthrottled,
     exact::{InstructionSet, ThreadPool, WeightFormat},
+    gpu::exact::ComputeDevice,
 };
 use matrixai_language::{
     steps::checkpoint::StepCheckpoint,
@@ -90,6 +91,24 @@ fn every_weight_format() {
 }
 
 #[test]
+fn both_precisions_with_and_without_recomputation() {
+    let deep =
+        |trial| Trial { has_adapter: true, lengths: vec![7], ..with(trial, |of| of.layers = 2) };
+    let wide = with(Trial::llama(), |of| (of.inner, of.vocabulary) = (135, 70));
+    let quantised = Trial::stored(WeightFormat::Q5_1);
+    for trial in [deep(Trial::gpt2()), deep(wide).in_int8(), deep(quantised).in_int8()] {
+        let mut recomputing = trial.clone();
+        recomputing.options.recompute = true;
+        let expected = trial.train(&ComputeDevice::Cpu).unwrap();
+        assert_agreement(&trial.name, |device| {
+            assert_eq!(recomputing.train(device).unwrap(), expected);
+            trial.generate(device).unwrap()
+        });
+    }
+    check(&Trial::gpt2().in_int8());
+}
+
+#[test]
 fn sequences_that_span_tiles_pages_and_blocks() {
     let long =
         |trial: Trial| Trial { lengths: vec![263, 65, 2], ..with(trial, |of| of.positions = 300) };
@@ -115,7 +134,7 @@ fn a_fork_and_a_restored_model_continue_alike() {
         let mut model = trial.trainer().on_device(device).unwrap();
         let start = model.trained().to_vec();
         model.step(&batch, 0.1, &mut Unthrottled).unwrap();
-        let mut fork = model.fork(1);
+        let mut fork = model.fork(1).fork_in_turns(1);
         let loss = fork.loss(&batch, &mut Unthrottled).unwrap();
         StepCheckpoint::of(&model).restore(&mut fork).unwrap();
         model.restart(&start);

@@ -8,14 +8,15 @@ use matrixai_inference::{
     EngineLimits, GenerationRequest, InferenceEngine, InferenceError, Model, SequenceChunk,
     kv_cache_bytes,
 };
-use matrixai_kernels::Unthrottled;
 use matrixai_kernels::gpu::exact::ComputeDevice;
+use matrixai_kernels::{Unthrottled, exact::WeightFormat};
 use matrixai_language::transformer::{KvCache, Transformer};
+use matrixai_model::{WeightFile, gguf};
 use matrixai_protocol::{
     Sha256,
     language::{
         AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora,
-        ModelFile, Projection, RateDecay, RateSchedule,
+        ModelFile, Precision, Projection, RateDecay, RateSchedule, TrainingOptions,
     },
 };
 
@@ -47,6 +48,15 @@ fn featured() -> Decoder {
 }
 
 fn transformer(decoder: &Decoder, lora: Option<&Lora>) -> Transformer {
+    transformer_on(random_file(decoder, None), decoder, lora, Precision::F32)
+}
+
+fn transformer_on(
+    base: WeightFile,
+    decoder: &Decoder,
+    lora: Option<&Lora>,
+    precision: Precision,
+) -> Transformer {
     let file = ModelFile { name: "model.safetensors".into(), sha256: [0; 32], bytes: 1 };
     let spec = LanguageSpec {
         decoder: decoder.clone(),
@@ -66,17 +76,26 @@ fn transformer(decoder: &Decoder, lora: Option<&Lora>) -> Transformer {
         watched: 1,
         patience: 0,
         papers: None,
+        options: TrainingOptions { precision, recompute: false },
     };
     let adapter = lora.map(|lora| random_file(decoder, Some(lora)));
-    Transformer::from_files(&spec, &[random_file(decoder, None)], adapter.as_ref(), &[0; 32], 1)
-        .unwrap()
+    Transformer::from_files(&spec, &[base], adapter.as_ref(), &[0; 32], 1).unwrap()
 }
 
 /// Generates with the base model and two adapters in one batch, and compares all logits.
 fn check_against_training(decoder: &Decoder) {
+    for precision in Precision::ALL {
+        check_in_precision(&random_file(decoder, None), decoder, precision);
+    }
+}
+
+fn check_in_precision(base: &WeightFile, decoder: &Decoder, precision: Precision) {
     let loras = [lora(3, decoder.projections()), lora(16, &[Projection::Up])];
-    let variants = [Some(&loras[0]), None, Some(&loras[1])];
-    let mut model = random_model(decoder);
+    // Only a training with an adapter can be in int8.
+    let second = (precision == Precision::Int8).then_some(&loras[0]);
+    let variants = [Some(&loras[0]), second, Some(&loras[1])];
+    let model = Model::load(decoder, std::slice::from_ref(base)).unwrap();
+    let mut model = model.with_precision(precision);
     let adapters = variants.map(|lora| {
         lora.map(|lora| model.add_adapter(lora, &random_file(decoder, Some(lora))).unwrap())
     });
@@ -89,8 +108,8 @@ fn check_against_training(decoder: &Decoder) {
         run(&mut InferenceEngine::new(model, thread_pool(3), limits).unwrap(), requests).answers;
     assert_eq!(answers.len(), 3);
     for ((answer, mut ids), lora) in answers.values().zip(prompts).zip(variants) {
-        let (mut transformer, mut cache) = (transformer(decoder, lora), KvCache::default());
-        let mut hasher = Sha256::new();
+        let mut transformer = transformer_on(base.clone(), decoder, lora, precision);
+        let (mut cache, mut hasher) = (KvCache::default(), Sha256::new());
         assert_eq!(answer.tokens.len(), 6);
         for token in &answer.tokens {
             let logits = transformer.logits(&mut cache, &ids);
@@ -119,6 +138,15 @@ fn every_feature_has_the_logits_of_training() {
     check_against_training(&featured());
     let features = DecoderFeatures { fused_projections: true, ..Default::default() };
     check_against_training(&Decoder { features, ..llama() });
+}
+
+#[test]
+fn a_quantised_model_has_the_logits_of_training_in_int8() {
+    let shape = Decoder { width: 256, head_width: 64, inner: 256, layers: 1, ..llama() };
+    for format in [WeightFormat::Q4K, WeightFormat::Q8_0] {
+        let base = gguf::random_model("llama", &shape, format, 1).unwrap().finish().into();
+        check_in_precision(&base, &gguf::decoder(&base).unwrap(), Precision::Int8);
+    }
 }
 
 #[test]

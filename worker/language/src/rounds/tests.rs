@@ -73,6 +73,7 @@ pub(crate) fn context(tokens: &TokenDataset) -> Context {
         watched: 4,
         patience: 0,
         papers: None,
+        options: Default::default(),
     };
     let alone = TrainingSpec::of_language(language, &tokens.to_bytes(), 4, 1);
     let spec = TrainingSpec {

@@ -1,13 +1,19 @@
-//! Multi-head attention over a micro-batch, with RoPE and with the heads distributed over threads.
-//! Each input row holds the queries, keys and values of one token.
+//! Multi-head attention over a micro-batch, with RoPE and with each head's blocks of queries
+//! distributed over threads. Each input row holds the queries, keys and values of one token.
 
 use super::{costs::LIGHT, micro_batch::MicroBatch};
 use matrixai_kernels::{
     Stopped,
-    exact::{AttentionHead, HeadGradients, Matrix, MatrixMut, PoolScope},
+    exact::{
+        AttentionHead, BLOCK, Floats, HeadGradients, InstructionSet, Matrix, MatrixMut, PoolScope,
+    },
 };
 use matrixai_model::{plan::Plan, rope::RopeTable};
-use std::ops::Range;
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Mutex, PoisonError},
+};
 
 #[derive(Debug)]
 pub(super) struct Attention {
@@ -84,18 +90,20 @@ impl Attention {
             (0..new.rows()).for_each(|row| kv_cache.extend(new.row(row)));
             Matrix::new(kv_cache, new.columns())
         });
-        let mut heads = Vec::new();
+        let mut tasks = Vec::new();
         for rows in &micro_batch.sequences {
-            let ((queries, own), mut out) =
-                (self.split(qkv, rows.clone()), out.take_rows(rows.len()));
-            for head in 0..self.heads {
-                heads.push((
-                    self.inputs(layer, queries, kv_cache.unwrap_or(own), head),
-                    out.take_columns(self.head_dim),
-                ));
+            let (queries, own) = self.split(qkv, rows.clone());
+            for block in query_blocks(rows.len()) {
+                let (inputs, mut out) =
+                    ((queries, kv_cache.unwrap_or(own)), out.take_rows(block.len()));
+                for head in 0..self.heads {
+                    let inputs = self.inputs(layer, inputs, (head, block.clone()));
+                    tasks.push((inputs, out.take_columns(self.head_dim)));
+                }
             }
         }
-        scope.each(heads.into_iter(), |thread, (head, out)| head.forward(thread, out))
+        // The later blocks take longest, so they start first.
+        scope.each(tasks.into_iter().rev(), |thread, (head, out)| head.forward(thread, out))
     }
 
     /// Runs the backward pass and writes the gradient of `qkv` before RoPE. `g` is the gradient of
@@ -108,44 +116,37 @@ impl Attention {
         to: &mut [f32],
     ) -> Result<(), Stopped> {
         let (width, shared) = (self.head_dim, self.heads / self.kv_heads);
-        let (mut rest, mut parts) = (MatrixMut::new(to, self.row_width()), Vec::new());
+        let mut rest = MatrixMut::new(to, self.row_width());
+        let (mut sums, mut tasks) = (Vec::new(), Vec::new());
         for rows in &micro_batch.sequences {
             let mut values = rest.take_rows(rows.len());
-            let (mut queries, mut keys) = (
-                values.take_columns(self.heads * width),
-                values.take_columns(self.kv_heads * width),
-            );
-            for first in (0..self.heads).step_by(shared) {
-                parts.push((
-                    rows,
-                    first,
-                    queries.take_columns(shared * width),
-                    keys.take_columns(width),
-                    values.take_columns(width),
-                ));
+            let mut queries = values.take_columns(self.heads * width);
+            let mut keys = values.take_columns(self.kv_heads * width);
+            for head in 0..self.heads {
+                if head % shared == 0 {
+                    let to = [keys.take_columns(width), values.take_columns(width)];
+                    sums.push(Mutex::new(OrderedSums::new(to)));
+                }
+                let (mut queries, blocks) = (queries.take_columns(width), query_blocks(rows.len()));
+                for (turn, block) in (head % shared * blocks.len()..).zip(blocks) {
+                    let (to, sum) = (queries.take_rows(block.len()), sums.len() - 1);
+                    tasks.push(((rows, head, block), (sum, turn), to));
+                }
             }
         }
-        // Heads that share keys and values must accumulate their gradients in order, so one thread
-        // handles all of them.
-        scope.each(
-            parts.into_iter(),
-            |thread, (rows, first, mut queries, mut keys, mut values)| {
-                for row in 0..rows.len() {
-                    keys.row(row).fill(0.0);
-                    values.row(row).fill(0.0);
-                }
-                let inputs = self.split(qkv, rows.clone());
-                (first..first + shared).try_for_each(|head| {
-                    let [out, g] = [out, g].map(|all| {
-                        Matrix::new(all, self.heads * width).part(rows.clone(), self.columns(head))
-                    });
-                    let (keys, values) =
-                        (keys.part(0..rows.len(), 0..width), values.part(0..rows.len(), 0..width));
-                    let to = HeadGradients { queries: queries.take_columns(width), keys, values };
-                    self.inputs(layer, inputs.0, inputs.1, head).backward(thread, out, g, to)
-                })
-            },
-        )?;
+        scope.each(tasks.into_iter(), |thread, ((rows, head, block), (sum, turn), queries)| {
+            let [out, g] = [out, g].map(|all| {
+                let own = rows.start + block.start..rows.start + block.end;
+                Matrix::new(all, self.heads * width).part(own, self.columns(head))
+            });
+            let mut terms = [block.end * width; 2].map(Floats::zeros);
+            let [keys, values] = terms.each_mut().map(|all| MatrixMut::new(all, width));
+            let inputs = self.inputs(layer, self.split(qkv, rows.clone()), (head, block));
+            inputs.backward(thread, out, g, HeadGradients { queries, keys, values })?;
+            let mut sums = sums[sum].lock().unwrap_or_else(PoisonError::into_inner);
+            sums.add(thread.instructions, turn, terms);
+            Ok(())
+        })?;
         self.apply_rope(scope, (layer, micro_batch), to, -1.0)
     }
 
@@ -173,19 +174,19 @@ impl Attention {
         (all.part(rows.clone(), 0..queries), all.part(rows, queries..all.columns()))
     }
 
+    /// Returns the inputs of one head for a block of the queries, and the keys up to its end.
     fn inputs<'a>(
         &self,
         layer: usize,
-        queries: Matrix<'a>,
-        keys_and_values: Matrix<'a>,
-        head: usize,
+        (queries, keys_and_values): (Matrix<'a>, Matrix<'a>),
+        (head, block): (usize, Range<usize>),
     ) -> AttentionHead<'a> {
         let kv_head = head / (self.heads / self.kv_heads);
-        let of = |all: Matrix<'a>, head| all.part(0..all.rows(), self.columns(head));
+        let seen = 0..keys_and_values.rows() - queries.rows() + block.end;
         AttentionHead {
-            queries: of(queries, head),
-            keys: of(keys_and_values, kv_head),
-            values: of(keys_and_values, self.kv_heads + kv_head),
+            queries: queries.part(block, self.columns(head)),
+            keys: keys_and_values.part(seen.clone(), self.columns(kv_head)),
+            values: keys_and_values.part(seen, self.columns(self.kv_heads + kv_head)),
             window: self.kinds[self.layer_kinds[layer]].window,
             scale: self.score_scale,
         }
@@ -198,4 +199,38 @@ impl Attention {
     const fn row_width(&self) -> usize {
         (self.heads + 2 * self.kv_heads) * self.head_dim
     }
+}
+
+/// The gradients of one head's keys and values. The definition adds the terms of the heads that share
+/// them and of those heads' blocks of queries in order, so terms that are computed early are held back.
+struct OrderedSums<'a> {
+    totals: [MatrixMut<'a>; 2],
+    next_turn: usize,
+    early: BTreeMap<usize, [Floats; 2]>,
+}
+
+impl<'a> OrderedSums<'a> {
+    fn new(mut totals: [MatrixMut<'a>; 2]) -> Self {
+        for total in &mut totals {
+            (0..total.rows()).for_each(|row| total.row(row).fill(0.0));
+        }
+        Self { totals, next_turn: 0, early: BTreeMap::new() }
+    }
+
+    fn add(&mut self, simd: InstructionSet, turn: usize, terms: [Floats; 2]) {
+        self.early.insert(turn, terms);
+        while let Some(terms) = self.early.remove(&self.next_turn) {
+            for (total, terms) in self.totals.iter_mut().zip(&terms) {
+                for (row, terms) in terms.chunks(total.columns()).enumerate() {
+                    simd.add(total.row(row), terms);
+                }
+            }
+            self.next_turn += 1;
+        }
+    }
+}
+
+/// Divides a sequence's queries into the blocks in which sums over them are accumulated.
+fn query_blocks(rows: usize) -> impl ExactSizeIterator<Item = Range<usize>> {
+    (0..rows).step_by(BLOCK).map(move |start| start..rows.min(start + BLOCK))
 }

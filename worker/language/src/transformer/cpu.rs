@@ -1,5 +1,7 @@
 //! The layers of a model on the CPU, over the rows of several sequences at once.
 
+mod linear;
+
 use super::{
     attention::{Attention, KvCache},
     costs::{HEAVY, LIGHT},
@@ -10,7 +12,7 @@ use super::{
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{Activation, BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
+    exact::{Activation, Floats, Matrix, MatrixMut, PoolScope, ProjectionScratch},
 };
 use matrixai_model::plan::{Linear, Norm, Plan, TensorId};
 use matrixai_training::math::detlog;
@@ -19,6 +21,16 @@ use std::{borrow::Cow, collections::BTreeMap, iter};
 /// The number of matrix columns that one thread sums over all rows.
 const STRIP_COLUMNS: usize = 384;
 
+/// The buffers whose contents last for one operation.
+#[derive(Debug, Default)]
+pub(super) struct CpuScratch {
+    /// Rows as wide as a layer's input or a norm.
+    rows: Floats,
+    /// The gradient of a LoRA adapter's inner activations.
+    low_rank: Floats,
+    quantised: ProjectionScratch,
+}
+
 /// The resources that every layer uses: threads, parameters, gradients and scratch buffers.
 pub(super) struct CpuLayers<'a> {
     pub(super) plan: &'a Plan,
@@ -26,7 +38,7 @@ pub(super) struct CpuLayers<'a> {
     pub(super) store: &'a ParameterStore,
     /// The gradients of all trainable parameters.
     pub(super) gradients: &'a mut [f32],
-    pub(super) scratch: &'a mut [Floats; 2],
+    pub(super) scratch: &'a mut CpuScratch,
     pub(super) attention: &'a mut Attention,
     /// The KV cache that the attention continues, if any.
     pub(super) kv_cache: Option<&'a mut KvCache>,
@@ -108,32 +120,24 @@ impl Layers for CpuLayers<'_> {
         }
     }
 
-    fn linear(
+    fn project(
+        &mut self,
+        layers: &[Linear],
+        x: &Floats,
+        (y, columns): (&mut Floats, Columns),
+    ) -> Result<(), Stopped> {
+        self.project_rows(layers, Matrix::new(x, layers[0].inputs), part_mut(y, columns))
+    }
+
+    fn adapt(
         &mut self,
         layer: &Linear,
         x: &Floats,
         low_rank: &mut Floats,
-        (y, columns): (&mut Floats, Columns),
+        y: Option<(&mut Floats, Columns)>,
     ) -> Result<(), Stopped> {
-        let (x, mut y) = (Matrix::new(x, layer.inputs), part_mut(y, columns));
-        let (rows, outputs) = (y.rows(), layer.outputs);
-        self.scope
-            .multiply(Product::new(x, self.store.forward(layer)), y.part(0..rows, 0..outputs))?;
-        if let Some(bias) = layer.bias.map(|id| self.store.values(id)) {
-            self.scope
-                .rows([y.part(0..rows, 0..outputs)], LIGHT, &|simd, _, [y]| simd.add(y, bias))?;
-        }
-        let Some(adapter) = layer.adapter else { return Ok(()) };
-        let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
-        let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
-        self.scope
-            .multiply(Product::of(x, a.transposed()), shaped(low_rank, rows, adapter.rank))?;
-        let widened = Product::of(Matrix::new(low_rank, adapter.rank), b.transposed());
-        self.scope.multiply(widened, shaped(&mut self.scratch[0], rows, outputs))?;
-        self.scope.instructions().scale(low_rank, adapter.scale);
-        let change = Matrix::new(&self.scratch[0], outputs);
-        self.scope
-            .rows([y], LIGHT, &|simd, row, [y]| simd.add_scaled(y, adapter.scale, change.row(row)))
+        let y = y.map(|(y, columns)| part_mut(y, columns));
+        self.adapt_rows(layer, Matrix::new(x, layer.inputs), low_rank, y)
     }
 
     fn linear_backward(
@@ -144,42 +148,8 @@ impl Layers for CpuLayers<'_> {
         ends: &[usize],
         (dx, adds): (&mut Floats, bool),
     ) -> Result<(), Stopped> {
-        let (dx, x, g) = (dx.fit(x.len()), Matrix::new(x, layer.inputs), part(g, columns));
-        let [mut separate, mut low_rank_gradient] = std::mem::take(self.scratch);
-        self.add_gradient(layer.weight, if layer.is_input_major { [x, g] } else { [g, x] }, ends)?;
-        if let Some(bias) = layer.bias {
-            self.add_column_sums(bias, g, None, ends)?;
-        }
-        // A layer's blocks must be summed before they are added to those of other layers, so only a
-        // single block may be added in place.
-        let in_place = !adds || (layer.outputs <= BLOCK && layer.adapter.is_none());
-        let own = if in_place { &mut *dx } else { separate.fit(dx.len()) };
-        let product = Product::new(g, self.store.backward(layer));
-        self.scope.multiply(
-            if adds && in_place { product.accumulating() } else { product },
-            MatrixMut::new(own, layer.inputs),
-        )?;
-        if let Some(adapter) = layer.adapter {
-            let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
-            let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
-            self.scope.multiply(
-                Product::of(g, b),
-                shaped(&mut low_rank_gradient, g.rows(), adapter.rank),
-            )?;
-            self.scope.instructions().scale(&mut low_rank_gradient, adapter.scale);
-            let low_rank_gradient = Matrix::new(&low_rank_gradient, adapter.rank);
-            self.add_gradient(adapter.b, [g, Matrix::new(low_rank, adapter.rank)], ends)?;
-            self.add_gradient(adapter.a, [low_rank_gradient, x], ends)?;
-            self.scope.multiply(
-                Product::of(low_rank_gradient, a).accumulating(),
-                MatrixMut::new(own, layer.inputs),
-            )?;
-        }
-        if !in_place {
-            self.add_matrix(dx, Matrix::new(&separate, layer.inputs))?;
-        }
-        *self.scratch = [separate, low_rank_gradient];
-        Ok(())
+        let (dx, x) = (dx.fit(x.len()), Matrix::new(x, layer.inputs));
+        self.linear_rows_backward(layer, (x, low_rank), part(g, columns), ends, (dx, adds))
     }
 
     fn norm(
@@ -245,7 +215,7 @@ impl Layers for CpuLayers<'_> {
         let (rows, columns, width) = (x.rows(), x.columns(), weight.len());
         let buffers = [
             x,
-            shaped(&mut self.scratch[0], rows, width),
+            shaped(&mut self.scratch.rows, rows, width),
             shaped(&mut saved.unit, rows, columns),
             shaped(&mut saved.factors, rows, columns / width),
         ];
@@ -359,20 +329,6 @@ impl CpuLayers<'_> {
         self.scope.rows([MatrixMut::new(to, x.columns())], LIGHT, &|simd, row, [to]| {
             simd.add(to, x.row(row))
         })
-    }
-
-    /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
-    pub(super) fn add_gradient(
-        &mut self,
-        id: TensorId,
-        [left, right]: [Matrix<'_>; 2],
-        ends: &[usize],
-    ) -> Result<(), Stopped> {
-        let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
-        self.scope.multiply(
-            Product::of(left.transposed(), right).in_blocks(ends).accumulating(),
-            MatrixMut::new(gradient, right.columns()),
-        )
     }
 
     /// Adds the column sums of `g`, or of `g` · `factors`, to a vector's gradient, unless the

@@ -124,6 +124,13 @@ impl GpuModel {
         Pass { plan, layers: GpuLayers { on, tensors, scratch, throttle }, buffers: activations }
     }
 
+    /// Swaps the model's activations with others, once its queued work no longer uses them.
+    pub(super) fn exchange_activations(&mut self, others: &mut Activations<DeviceArray>) {
+        // The stream records any failure.
+        self.on.synchronise().ok();
+        std::mem::swap(&mut self.activations, others);
+    }
+
     pub(super) fn failure(&self) -> Option<&DeviceError> {
         self.on.failure()
     }

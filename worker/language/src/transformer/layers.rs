@@ -62,14 +62,22 @@ pub(super) trait Layers {
     /// Completes the token embedding's gradient after a batch's last backward pass.
     fn end_batch(&mut self);
 
-    /// Writes x · W + b plus the LoRA term to `y`. `low_rank` saves (α / rank) · A · x for the
-    /// backward pass.
-    fn linear(
+    /// Writes x · W + b for each of the layers to consecutive columns of `y`, in the plan's precision.
+    fn project(
+        &mut self,
+        layers: &[Linear],
+        x: &Self::Buffer,
+        y: (&mut Self::Buffer, Columns),
+    ) -> Result<(), Stopped>;
+
+    /// Saves (α / rank) · A · x in `low_rank` for the backward pass, and adds the LoRA term to `y` if
+    /// that is given. For a layer without an adapter, this does nothing.
+    fn adapt(
         &mut self,
         layer: &Linear,
         x: &Self::Buffer,
         low_rank: &mut Self::Buffer,
-        y: (&mut Self::Buffer, Columns),
+        y: Option<(&mut Self::Buffer, Columns)>,
     ) -> Result<(), Stopped>;
 
     /// Runs a linear layer's backward pass, from its input and saved `low_rank`, and the gradient

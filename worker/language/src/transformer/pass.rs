@@ -23,9 +23,11 @@ pub(super) struct Activations<B> {
     /// A buffer as wide as the residual stream, which holds a sublayer's output or the gradient of
     /// a norm's output.
     side: B,
-    /// The saved activations of each sublayer. If there is no backward pass, all sublayers reuse
-    /// the first entry.
+    /// The saved activations of each sublayer. With recomputation or without a backward pass, all
+    /// layers reuse the first two entries.
     saved: Vec<SavedActivations<B>>,
+    /// With recomputation, the residual stream before each layer.
+    layer_inputs: Vec<B>,
     final_norm: NormActivations<B>,
     /// The gradients of a sublayer's `projected` and `mixed` activations.
     projected: B,
@@ -75,8 +77,7 @@ impl<L: Layers> Pass<'_, L> {
         let counted: usize = examples.iter().map(Example::loss_tokens).sum();
         let share = with_gradients.then_some(1.0 / counted as f32);
         let total = self.loss_sum(examples, share, &mut |_, _| Ok(()))?;
-        // The NaN is canonicalised, because CPUs produce NaNs with different bits.
-        Ok(Some(total / counted as f64).filter(|mean| !mean.is_nan()).unwrap_or(f64::NAN))
+        Ok(mean_loss(total, examples))
     }
 
     /// Returns the sum of the losses of all unmasked tokens. If `share` is given, it also
@@ -143,51 +144,77 @@ impl<L: Layers> Pass<'_, L> {
         range: Range<usize>,
         saves_activations: bool,
     ) -> Result<(), Stopped> {
+        for index in range {
+            if saves_activations && self.plan.options.recompute && index.is_multiple_of(2) {
+                let Activations { layer_inputs, residual, .. } = &mut *self.buffers;
+                layer_inputs.resize_with(self.plan.sublayers.len() / 2, Default::default);
+                self.layers.copy(residual, &mut layer_inputs[index / 2]);
+            }
+            let slot = self.slot(index, saves_activations);
+            self.sublayer_activations(micro_batch, (index, slot), true)?;
+            self.layers.add(&self.buffers.side, &mut self.buffers.residual)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the entry of `saved` that holds a sublayer's activations.
+    const fn slot(&self, index: usize, saves_activations: bool) -> usize {
+        if saves_activations && !self.plan.options.recompute { index } else { index % 2 }
+    }
+
+    /// Computes a sublayer's activations from the residual stream into an entry of `saved`. With
+    /// `needs_output`, it leaves the sublayer's output in `side`.
+    fn sublayer_activations(
+        &mut self,
+        micro_batch: &MicroBatch,
+        (index, slot): (usize, usize),
+        needs_output: bool,
+    ) -> Result<(), Stopped> {
         let Self { plan, layers, buffers } = self;
         let (rows, all) = (micro_batch.rows(), Columns::all(plan.width()));
         buffers.saved.resize_with(plan.sublayers.len(), SavedActivations::default);
-        layers.fit(&mut buffers.side, rows * plan.width());
-        for index in range {
-            let (sublayer, projected_width) =
-                (&plan.sublayers[index], plan.sublayers[index].projected_width());
-            let saved = &mut buffers.saved[if saves_activations { index } else { 0 }];
-            let NormActivations { y: normed, normalised } = &mut saved.normed;
-            layers.norm(&sublayer.norm, &buffers.residual, normed, normalised)?;
-            layers.fit(&mut saved.projected, rows * projected_width);
-            let projections = sublayer.input_projections.iter().zip(projection_columns(sublayer));
-            for ((projection, columns), low_rank) in projections.zip(&mut saved.low_rank_inputs) {
-                layers.linear(projection, normed, low_rank, (&mut saved.projected, columns))?;
-            }
-            let head_norms = sublayer.head_norms.iter().flatten().zip(&mut saved.head_norms);
-            for ((norm, normalised), columns) in head_norms.zip(query_and_key_columns(plan)) {
-                layers.norm_in_place(norm, (&mut saved.projected, columns), normalised)?;
-            }
-            layers.fit(&mut saved.mixed, rows * sublayer.output_projection.inputs);
-            if sublayer.is_attention {
-                layers.attend((index / 2, micro_batch), &mut saved.projected, &mut saved.mixed)?;
-            } else {
-                layers.activate(
-                    plan.activation(),
-                    (&saved.projected, projected_width),
-                    &mut saved.mixed,
-                )?;
-            }
-            let output = (&mut buffers.side, all.clone());
-            layers.linear(
-                &sublayer.output_projection,
-                &saved.mixed,
-                &mut saved.low_rank_output,
-                output,
-            )?;
-            if let Some(norm) = &sublayer.output_norm {
-                layers.norm_in_place(
-                    norm,
-                    (&mut buffers.side, all.clone()),
-                    &mut saved.output_norm,
-                )?;
-            }
-            layers.add(&buffers.side, &mut buffers.residual)?;
+        let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[slot]);
+        let (inputs, output) = (&sublayer.input_projections, &sublayer.output_projection);
+        let (projected_width, NormActivations { y: normed, normalised }) =
+            (sublayer.projected_width(), &mut saved.normed);
+        layers.norm(&sublayer.norm, &buffers.residual, normed, normalised)?;
+        layers.fit(&mut saved.projected, rows * projected_width);
+        layers.project(inputs, normed, (&mut saved.projected, Columns::all(projected_width)))?;
+        let projections = inputs.iter().zip(projection_columns(sublayer));
+        for ((projection, columns), low_rank) in projections.zip(&mut saved.low_rank_inputs) {
+            layers.adapt(projection, normed, low_rank, Some((&mut saved.projected, columns)))?;
         }
+        let head_norms = sublayer.head_norms.iter().flatten().zip(&mut saved.head_norms);
+        for ((norm, normalised), columns) in head_norms.zip(query_and_key_columns(plan)) {
+            layers.norm_in_place(norm, (&mut saved.projected, columns), normalised)?;
+        }
+        layers.fit(&mut saved.mixed, rows * output.inputs);
+        if sublayer.is_attention {
+            layers.attend((index / 2, micro_batch), &mut saved.projected, &mut saved.mixed)?;
+        } else {
+            let x = (&saved.projected, projected_width);
+            layers.activate(plan.activation(), x, &mut saved.mixed)?;
+        }
+        if !needs_output && sublayer.output_norm.is_none() {
+            return layers.adapt(output, &saved.mixed, &mut saved.low_rank_output, None);
+        }
+        let (side, x) = (&mut buffers.side, &saved.mixed);
+        layers.fit(side, rows * plan.width());
+        layers.project(&[*output], x, (side, all.clone()))?;
+        layers.adapt(output, x, &mut saved.low_rank_output, Some((side, all.clone())))?;
+        match &sublayer.output_norm {
+            Some(norm) => layers.norm_in_place(norm, (side, all), &mut saved.output_norm),
+            None => Ok(()),
+        }
+    }
+
+    /// Computes a layer's activations again from its input. The gradient in `residual` is kept.
+    fn recompute(&mut self, micro_batch: &MicroBatch, layer: usize) -> Result<(), Stopped> {
+        std::mem::swap(&mut self.buffers.residual, &mut self.buffers.layer_inputs[layer]);
+        self.sublayer_activations(micro_batch, (2 * layer, 0), true)?;
+        self.layers.add(&self.buffers.side, &mut self.buffers.residual)?;
+        self.sublayer_activations(micro_batch, (2 * layer + 1, 1), false)?;
+        std::mem::swap(&mut self.buffers.residual, &mut self.buffers.layer_inputs[layer]);
         Ok(())
     }
 
@@ -249,7 +276,7 @@ impl<L: Layers> Pass<'_, L> {
         layers.gather(targets, &buffers.final_norm.y, &mut buffers.loss_rows);
         layers.fit(&mut buffers.logits, targets.len() * pitch);
         let logits = (&mut buffers.logits, columns.clone());
-        layers.linear(head, &buffers.loss_rows, &mut L::Buffer::default(), logits)?;
+        layers.project(&[*head], &buffers.loss_rows, logits)?;
         Ok(columns)
     }
 
@@ -286,10 +313,14 @@ impl<L: Layers> Pass<'_, L> {
         range: Range<usize>,
         on_stage: &mut OnStage<'_, L>,
     ) -> Result<(), Stopped> {
-        let Self { plan, layers, buffers } = self;
-        let (all, ends) = (Columns::all(plan.width()), &micro_batch.ends);
-        for index in range.rev() {
-            let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[index]);
+        let (all, ends) = (Columns::all(self.plan.width()), &micro_batch.ends);
+        for index in range.clone().rev() {
+            // The forward pass has left the activations of the range's last layer.
+            if self.plan.options.recompute && index % 2 == 1 && index + 1 < range.end {
+                self.recompute(micro_batch, index / 2)?;
+            }
+            let (slot, Self { plan, layers, buffers }) = (self.slot(index, true), &mut *self);
+            let (sublayer, saved) = (&plan.sublayers[index], &mut buffers.saved[slot]);
             let g = if let Some(norm) = &sublayer.output_norm {
                 layers.copy(&buffers.residual, &mut buffers.side);
                 let g = (&mut buffers.side, all.clone());
@@ -352,6 +383,13 @@ fn query_and_key_columns(Plan { decoder, .. }: &Plan) -> [Columns; 2] {
     let [queries, keys] =
         [decoder.heads, decoder.key_heads].map(|n| (n * decoder.head_width) as usize);
     [0..queries, queries..queries + keys].map(|range| Columns { pitch: queries + 2 * keys, range })
+}
+
+/// Returns the mean loss per unmasked token, from the sum of the examples' losses.
+pub(super) fn mean_loss(total: f64, examples: &[Example<'_>]) -> f64 {
+    let counted: usize = examples.iter().map(Example::loss_tokens).sum();
+    // The NaN is canonicalised, because CPUs produce NaNs with different bits.
+    Some(total / counted as f64).filter(|mean| !mean.is_nan()).unwrap_or(f64::NAN)
 }
 
 /// Adds the losses of one sequence's tokens in order.

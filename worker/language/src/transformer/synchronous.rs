@@ -50,10 +50,15 @@ impl Transformer {
     /// trainable weights and a new optimiser.
     #[must_use]
     pub fn fork(&mut self, threads: usize) -> Self {
+        let mut fork = self.fork_without_activations(threads);
+        fork.gpu.iter_mut().for_each(|gpu| gpu.reserve(&fork.plan, &fork.store));
+        fork
+    }
+
+    pub(super) fn fork_without_activations(&self, threads: usize) -> Self {
         let mut rounder = self.rounder.clone();
         rounder.levels.fill(TensorLevel::default());
-        let mut gpu = self.gpu.as_ref().map(|gpu| Box::new(gpu.fork(&self.plan, &self.store)));
-        gpu.iter_mut().for_each(|gpu| gpu.reserve(&self.plan, &self.store));
+        let gpu = self.gpu.as_ref().map(|gpu| Box::new(gpu.fork(&self.plan, &self.store)));
         let mut fork = Self {
             plan: self.plan.clone(),
             store: self.store.fork(self.trained()),
@@ -65,6 +70,7 @@ impl Transformer {
             thread_pool: ThreadPool::new(InstructionSet::fastest(), threads),
             tokens_max: self.tokens_max,
             gpu,
+            turns: None,
         };
         fork.upload_weights();
         fork
@@ -161,20 +167,22 @@ impl Transformer {
         assert_eq!(sums.len(), self.parameters(), "there is one sum per trainable parameter");
         let dither = self.rounder.dither(place, salt);
         self.begin();
-        if let Some(gpu) = &mut self.gpu {
-            let output =
-                work.run(&mut gpu.pass((&self.plan, &self.store), throttle), &mut |_, _| Ok(()))?;
-            gpu.round(dither);
-            return Ok((output, Vec::new()));
-        }
-        let (mut pass, rounder, second) = self.cpu_pass(throttle);
-        let rounding = rounder.begin_example(second, dither);
-        let output = work.run(&mut pass, &mut |stage, layers| {
-            rounding.round_stage(stage, (layers.gradients, sums), &mut layers.scope, on_block)
-        })?;
-        let digests = rounding.digests();
-        self.optimiser.gradients_consumed();
-        Ok((output, digests))
+        self.in_turn(throttle, |model, throttle| {
+            if let Some(gpu) = &mut model.gpu {
+                let pass = &mut gpu.pass((&model.plan, &model.store), throttle);
+                let output = work.run(pass, &mut |_, _| Ok(()))?;
+                gpu.round(dither);
+                return Ok((output, Vec::new()));
+            }
+            let (mut pass, rounder, second) = model.cpu_pass(throttle);
+            let rounding = rounder.begin_example(second, dither);
+            let output = work.run(&mut pass, &mut |stage, layers| {
+                rounding.round_stage(stage, (layers.gradients, sums), &mut layers.scope, on_block)
+            })?;
+            let digests = rounding.digests();
+            model.optimiser.gradients_consumed();
+            Ok((output, digests))
+        })
     }
 
     /// Returns the digest of the last rounded gradient, given what [`Transformer::round`] returned.

@@ -14,7 +14,7 @@ pub use super::{
 
 use super::{
     attention::Attention,
-    cpu::CpuLayers,
+    cpu::{CpuLayers, CpuScratch},
     initialisation::initialise_from,
     layers::{Columns, Layers, Normalised},
     micro_batch::MicroBatch,
@@ -23,7 +23,7 @@ use super::{
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope, Product},
+    exact::{BLOCK, Floats, Matrix, MatrixMut, PoolScope},
 };
 use matrixai_model::{
     plan::{Initialiser, Linear, Plan, TensorId},
@@ -44,7 +44,7 @@ pub struct PartialModel<'a> {
     /// The gradients of the trainable tensors, in the order in which these were given.
     pub gradients: Vec<f32>,
     attention: Attention,
-    scratch: [Floats; 2],
+    scratch: CpuScratch,
 }
 
 impl<'a> PartialModel<'a> {
@@ -132,7 +132,7 @@ impl<'a> PartialModel<'a> {
         let tile = Linear { outputs, ..self.plan.head };
         let mut logits = Floats::zeros(x.len() / tile.inputs * outputs);
         let y = (&mut logits, Columns::all(outputs));
-        self.layers(scope).linear(&tile, &buffer(x), &mut Floats::default(), y)?;
+        self.layers(scope).project(&[tile], &buffer(x), y)?;
         Ok(logits.to_vec())
     }
 
@@ -148,8 +148,7 @@ impl<'a> PartialModel<'a> {
         let tile = Linear { outputs: g.len() / x.rows(), ..self.plan.head };
         let (g, mut layers) = (Matrix::new(g, tile.outputs), self.layers(scope));
         layers.add_gradient(tile.weight, [g, x], &[x.rows()])?;
-        let product = Product::new(g, layers.store.backward(&tile)).accumulating();
-        layers.scope.multiply(product, MatrixMut::new(dx, tile.inputs))
+        layers.through_weights(&tile, g, (MatrixMut::new(dx, tile.inputs), true))
     }
 
     /// Returns the loss of each target. `logits` has rows of `pitch` values, which must be a

@@ -3,10 +3,11 @@
 use super::{
     architecture::{GgufArchitecture, ROPE_TENSORS},
     metadata::{GgufMetadata, missing},
-    value::{HeaderCursor, Result, damaged, refusal},
+    value::{HeaderCursor, Result, damaged, refusal, truncated},
 };
 use crate::error::quoted;
 use matrixai_kernels::exact::WeightFormat;
+use matrixai_protocol::language::HEAD_WIDTH_MAX;
 use std::{collections::BTreeSet, ops::Range};
 
 pub(super) const DEFAULT_ALIGNMENT: usize = 32;
@@ -159,6 +160,22 @@ impl<'a> GgufContents<'a> {
         let heads = self.required_integer("attention.head_count")?;
         Ok(self.required_integer("embedding_length")? / heads.max(1))
     }
+}
+
+/// Returns the ranges of the small tensors that [`super::decoder`] reads besides the header, given
+/// the beginning of a file that has `length` bytes. Returns `None` if the header is longer.
+///
+/// # Errors
+/// Fails if the header is damaged, exceeds a limit, or describes an unsupported model.
+pub fn setting_ranges(beginning: &[u8], length: usize) -> Result<Option<Vec<Range<usize>>>> {
+    let contents = match GgufContents::parse_header(beginning, length) {
+        Err(error) if beginning.len() < length && error == truncated() => return Ok(None),
+        parsed => parsed?,
+    };
+    // The decoder refuses a larger tensor by its shape, without reading it.
+    let tensors = ROPE_TENSORS.iter().filter_map(|name| contents.tensor(name));
+    let ranges = tensors.map(|tensor| tensor.range.clone());
+    Ok(Some(ranges.filter(|range| range.len() <= 4 * HEAD_WIDTH_MAX as usize).collect()))
 }
 
 /// Reads one entry. Its range is relative to the start of the data, and is not yet checked.

@@ -54,6 +54,11 @@ pub(super) fn damaged(fault: &str) -> ModelLoadError {
     refusal(format!("{fault}, so the file is damaged or incomplete: download or convert it again"))
 }
 
+/// Builds the error for bytes that end within the header.
+pub(super) fn truncated() -> ModelLoadError {
+    damaged("its header extends beyond the end of the file")
+}
+
 impl<'a> GgufValue<'a> {
     pub(super) fn integer(self) -> Option<u32> {
         if let Self::Integer(integer) = self { integer.try_into().ok() } else { None }
@@ -97,9 +102,7 @@ impl<'a> HeaderCursor<'a> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        let taken = self.bytes[self.position..]
-            .get(..length)
-            .ok_or_else(|| damaged("its header extends beyond the end of the file"))?;
+        let taken = self.bytes[self.position..].get(..length).ok_or_else(truncated)?;
         self.position += length;
         if self.position > HEADER_BYTES_MAX {
             let mib = HEADER_BYTES_MAX >> 20;

@@ -92,6 +92,7 @@ impl Trial {
             watched: 2,
             patience: 0,
             papers: None,
+            options: Default::default(),
         };
         let tokens = token_set(&sentences(u64::from(base.is_some())));
         let virtual_workers = one_of(rng, &[2, 2, 3]);

@@ -50,7 +50,7 @@ impl<'a> Language<'a> {
         limits: RefereeLimits,
     ) -> Computed<Self> {
         let spec = context.spec.language().or_failed()?;
-        let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
+        let plan = Plan::of_training(spec);
         let files = spec.base.iter().flat_map(|base| &base.files);
         let base: Vec<Value> = files.map(|file| t.open(&file.sha256)).collect::<Computed<_>>()?;
         let adapter = spec.adapter().map(|file| t.open(&file.sha256)).transpose()?;

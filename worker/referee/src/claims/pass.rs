@@ -34,7 +34,8 @@ pub(super) fn compute(
     question: &Question<'_>,
     spec: &LanguageSpec,
 ) -> Computed<Computation> {
-    let plan = &Plan::new(&spec.decoder, Some(spec.lora.as_ref().or_failed()?));
+    spec.lora.as_ref().or_failed()?;
+    let plan = &Plan::of_training(spec);
     let mut ids = tensors::of_layers(plan, &question.layers);
     ids.retain(|id| *id >= plan.base_tensors);
     ids.sort_unstable();

@@ -122,6 +122,7 @@ pub(super) fn all() -> Vec<Work> {
     all.extend(stages(&Served::of(gpt2(), in_pieces), request(258, 2)));
     all.extend(passes(gemma(), in_pieces, &[0..1, 1..2, 2..3]));
     all.extend(passes(gpt2(), merge, &[0..3, 1..3]));
+    all.extend(passes(gemma().with_options(), in_pieces, &[0..2, 2..3]));
     all.push(encoder().batch(request(7, 0)));
     all
 }
@@ -167,6 +168,7 @@ fn passes(
     let lora = matrixai_protocol::language::Lora { start: None, ..model.adapter(3) };
     let spec = LanguageSpec {
         base: model.base.clone(),
+        options: model.options,
         ..LanguageSpec::untrained(model.decoder.clone(), Some(lora))
     };
     let (per_layer, tensors) =

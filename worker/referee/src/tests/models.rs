@@ -6,7 +6,8 @@ use matrixai_language::transformer::Transformer;
 use matrixai_model::{WeightFile, gguf};
 use matrixai_protocol::{
     language::{
-        BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora, ModelFile, Projection,
+        BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora, ModelFile, Precision,
+        Projection, TrainingOptions,
     },
     philox::Draw,
 };
@@ -18,6 +19,8 @@ pub(super) struct Model {
     pub(super) decoder: Decoder,
     pub(super) base: Option<BaseModel>,
     pub(super) files: Files,
+    /// The options with which the model is trained.
+    pub(super) options: TrainingOptions,
 }
 
 pub(super) fn llama(width: u32) -> Decoder {
@@ -46,7 +49,14 @@ pub(super) fn gpt2() -> Decoder {
 
 impl Model {
     pub(super) fn untrained(name: &str, decoder: Decoder) -> Self {
-        Self { name: name.to_owned(), decoder, base: None, files: Files::default() }
+        let (files, options) = Default::default();
+        Self { name: name.to_owned(), decoder, base: None, files, options }
+    }
+
+    /// Makes the model train in int8, with recomputation.
+    pub(super) fn with_options(self) -> Self {
+        let options = TrainingOptions { precision: Precision::Int8, recompute: true };
+        Self { name: format!("{} in int8", self.name), options, ..self }
     }
 
     pub(super) fn file(&mut self, name: &str, bytes: Vec<u8>) -> ModelFile {

@@ -51,6 +51,12 @@ pub(super) fn all() -> Vec<Work> {
             .map(|lora| Lora { start: lora.start.filter(|_| index % 2 == 0), ..lora });
         all.extend(in_rounds(&model, lora, 5, false));
     }
+    let mut quantised = Model::gguf("llama", WeightFormat::Q4_0).with_options();
+    let adapter = Some(quantised.adapter(2));
+    all.extend(in_steps(&quantised, adapter, 9));
+    let mut tied = Model::untrained("gpt2 file", gpt2()).saved().with_options();
+    let adapter = Some(tied.adapter(2));
+    all.extend(in_rounds(&tied, adapter, 270, false));
     all
 }
 
@@ -199,6 +205,7 @@ fn job(
         base: model.base.clone(),
         mean_tokens: tokens.mean_tokens(),
         watched: 2,
+        options: model.options,
         ..LanguageSpec::untrained(model.decoder.clone(), lora)
     };
     (language.schedule.peak_e12, language.schedule.steps) = (E12 / 100, 4);

@@ -27,9 +27,9 @@ use crate::{
 use background::Evaluated;
 use board::{Board, CheckRequest, Interruption};
 use files::StepFiles;
-use matrixai_language::steps::checkpoint::StepCheckpoint;
+use matrixai_language::{steps::checkpoint::StepCheckpoint, transformer::Transformer};
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{Hash, MODEL_BYTES_MAX, ids::machine_id};
+use matrixai_protocol::{Hash, MODEL_BYTES_MAX, ids::machine_id, spec::TrainingSpec};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
@@ -82,9 +82,14 @@ async fn follow(
     let board =
         Arc::new(Board::new(Arc::clone(&task.context), (machine, task.attempt), round, files));
     let (initial, prepared) = (trainer.initial_weights(), Arc::clone(&board));
-    let fork = trainer.compute(move |_, model, _| {
+    let ram_bytes = job.env.ram_bytes;
+    let fork = trainer.compute(move |run, model, _| {
         let started = foreground::start(&prepared, model, &initial, checkpoint);
-        Some(started.map(|()| model.fork(hardware::cores() as usize)))
+        let fork = match takes_turns(run.spec, ram_bytes) {
+            true => Transformer::fork_in_turns,
+            false => Transformer::fork,
+        };
+        Some(started.map(|()| fork(model, hardware::cores() as usize)))
     });
     let mut fork = fork.await??;
 
@@ -103,6 +108,16 @@ async fn follow(
         ended = link::run(job, &board, complaints) => ended,
         ended = report_checkpoints(job, &board, reports) => ended,
     }
+}
+
+/// Returns whether the foreground and the background share one set of activations. A second set lets
+/// the foreground interrupt a check at once instead of after its current example, but is allocated
+/// only if the whole job then takes at most half of the machine's memory.
+fn takes_turns(spec: &TrainingSpec, ram_bytes: u64) -> bool {
+    spec.language().is_some_and(|language| {
+        language.step_memory_bytes() + language.activation_bytes() + spec.dataset_bytes
+            > ram_bytes / 2
+    })
 }
 
 /// Stores the excerpt of each evaluated checkpoint on a quorum, and then reports the checkpoint.

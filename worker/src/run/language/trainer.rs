@@ -151,7 +151,7 @@ impl<'a> ModelHandle<'a> {
 
 async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure> {
     let language = context.spec.language().expect("the task belongs to a language model").clone();
-    let (needed, available) = (language.local_memory_bytes(), job.env.ram_bytes);
+    let (needed, available) = (language.memory_bytes(), job.env.ram_bytes);
     if needed > available {
         return Err(Failure::Internal(format!(
             "the model needs {needed} bytes of memory, and there are {available}"
@@ -194,7 +194,8 @@ pub(in crate::run) async fn base_files(
     let Some(base) = base else { return Ok(files) };
     for file in &base.files {
         let Some(model) = base.hub.clone() else {
-            files.push(job.fetch_mapped(file).await?);
+            let mapped = job.artifacts.for_models().map(&file.sha256, file.bytes).await;
+            files.push(mapped.map_err(Failure::from_download)?);
             continue;
         };
         let (store, file, cancel) =

@@ -1,7 +1,7 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option
 //! names, and supplies defaults for the rest.
 
-use super::options::{DecaySchedule, LanguageOptions, SyncMode, TuningMethod};
+use super::options::{DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod};
 use crate::{Error, Result};
 use matrixai_protocol::{
     language::{
@@ -91,6 +91,12 @@ pub(super) fn check(options: &LanguageOptions) -> Result<()> {
         (
             adapted && options.method == Some(TuningMethod::Full),
             "--rank, --alpha, --targets and --merge require --method lora",
+        ),
+        (
+            options.precision == Some(Precision::Int8)
+                && (!base || options.method == Some(TuningMethod::Full)),
+            "--precision int8 applies only to the frozen weights of LoRA: name a base model with \
+             --model and use --method lora, or omit --precision",
         ),
         (
             options.tokens.is_some() && options.validation_fraction > Some(0.0),

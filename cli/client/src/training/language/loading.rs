@@ -17,6 +17,9 @@ impl LanguageJob {
     /// # Errors
     /// Fails if a weight file cannot be read or does not match the model's config.
     pub fn load_model(&self, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
+        if self.lacks_weights() {
+            return Err(Error::usage("the job was prepared without the base model's weights"));
+        }
         load(self.language(), &self.initial_weights, seed, threads)
     }
 

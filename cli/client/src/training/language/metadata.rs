@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const MANIFEST: &str = ".matrixai";
+pub(super) const MANIFEST: &str = ".matrixai";
 const RECEIPT: &str = "receipt.json";
 /// The file that marks the proof of a training in stages, relative to its output directory.
 pub const STAGES_MANIFEST: &str = "proof/stages.json";
@@ -205,7 +205,7 @@ pub fn staged_output_directory(out: Option<&Path>, name: &str) -> Result<PathBuf
 }
 
 fn directory_in_use(directory: &Path, reason: &str) -> Error {
-    Error::usage(format!("{} {reason}: choose another directory with --out", directory.display()))
+    Error::usage(format!("{} {reason}: choose another output directory", directory.display()))
 }
 
 /// Returns the file names that model metadata may contain.
@@ -213,8 +213,15 @@ pub fn metadata_file_names() -> impl Iterator<Item = &'static str> {
     TOKENIZER_FILES.into_iter().chain([CONFIG, GENERATION_CONFIG, ADAPTER_CONFIG])
 }
 
+/// Creates an output directory and its manifest, so that the next command accepts the directory even
+/// if this one ends before it has written a model.
+pub(crate) fn mark_output_directory(directory: &Path) -> io::Result<File> {
+    fs::create_dir_all(directory)?;
+    File::options().create(true).append(true).open(directory.join(MANIFEST))
+}
+
 /// Lists the model files in `directory`. Fails if one of them was not written by MatrixAI.
-fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
+pub(super) fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
     let manifest = fs::read_to_string(directory.join(MANIFEST)).unwrap_or_default();
     let found: Vec<&str> = metadata_file_names()
         .chain([WEIGHTS, ADAPTER_WEIGHTS])
@@ -230,11 +237,10 @@ fn earlier_files(directory: &Path) -> Result<Vec<&'static str>> {
 }
 
 fn replace(directory: &Path, earlier: &[&str], files: &[(String, Vec<u8>)]) -> io::Result<()> {
-    fs::create_dir_all(directory)?;
     let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
     // The manifest is extended first, so that it lists all our files even if the process is
     // interrupted.
-    let mut manifest = File::options().create(true).append(true).open(directory.join(MANIFEST))?;
+    let mut manifest = mark_output_directory(directory)?;
     writeln!(manifest, "{}", names.join("\n"))?;
     for (name, bytes) in files {
         let mut file = File::create(temporary_path(directory, name))?;

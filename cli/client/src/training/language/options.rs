@@ -1,6 +1,7 @@
 //! The options of training a language model, which are also the `[language]` section of a job file.
 
 use crate::training::InputReader;
+pub use matrixai_protocol::language::Precision;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
@@ -80,6 +81,12 @@ pub struct LanguageOptions {
     pub adapter: Option<PathBuf>,
     /// Whether to save the full model, with the adapters merged into its weights.
     pub merge: bool,
+    /// The arithmetic of the products with the base model's weights. The default is f32, and int8
+    /// needs LoRA.
+    pub precision: Option<Precision>,
+    /// Whether the backward pass recomputes each layer's activations, which saves memory and changes
+    /// no result. By default it does if the memory requires it.
+    pub recompute: Option<bool>,
 
     /// The number of transformer layers of a new model. The default is 3 to 6, depending on the
     /// amount of text.

@@ -3,10 +3,10 @@
 use super::{
     choice::{self, Choice, PredictedTimes},
     options::SyncMode,
-    preparation::LanguageJob,
+    preparation::{LanguageJob, recomputing},
     proposal::SpendingLimits,
     rental::RentalPlan,
-    requirements::{Requirement, disk_gib, no_machines},
+    requirements::{OPTIONS_RULES_VERSION, Requirement, disk_gib, no_machines},
     rounds::RoundsPlanner,
     selection::{Candidate, MachineSelection},
     steps::StepPlanner,
@@ -40,6 +40,7 @@ struct Market<'a> {
     client: &'a Client,
     buyer: Vec<u8>,
     options: &'a RentalOptions,
+    rules_version: u32,
     /// Whether machines whose workers do not take part in disputes are left out.
     avoids_older_workers: bool,
 }
@@ -73,7 +74,7 @@ impl LanguageJob {
     /// Selects machines from those currently offered to this buyer, and plans their rental. Unless
     /// the options select a synchronisation mode, the one that is predicted to reach the result
     /// soonest is chosen. Older workers are used only if the others cannot run the job within its
-    /// limits. Planning changes nothing on the cluster.
+    /// limits, and activations are recomputed only if too few machines could hold them. Planning changes nothing on the cluster.
     ///
     /// # Errors
     /// Fails with the name `no_machines` if too few suitable machines are offered or the queries
@@ -88,17 +89,25 @@ impl LanguageJob {
         let mode = requested_mode(self.sync, options)?;
         self.check_upload_sizes()?;
         let buyer = client.own_account(buyer).await?;
-        let market = Market { client, buyer, options, avoids_older_workers: false };
         let policy =
             ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
+        let rules_version = policy.rules_version;
+        self.check_options(rules_version)?;
+        let market = Market { client, buyer, options, rules_version, avoids_older_workers: false };
         options.verifier_query().warn_if_ignored(client).await?;
         let limits = SpendingLimits {
             total: options.total_limit.as_deref().map(money::parse_mai).transpose()?,
             duration_s: options.duration_s,
             fee_bp: policy.fee_bp,
         };
-        let terms = (mode, policy.rules_version, &limits);
-        let plan = self.plan_on(&market, terms).await?;
+        let mut terms = (mode, false, &limits);
+        let plan = match self.plan_on(&market, terms).await {
+            Err(error) if error.name() == "no_machines" && self.saves_memory(rules_version) => {
+                terms.1 = true;
+                self.plan_on(&market, terms).await
+            }
+            planned => planned,
+        }?;
         if !plan.has_older_worker {
             return Ok(plan);
         }
@@ -106,23 +115,49 @@ impl LanguageJob {
         Ok(self.plan_on(&current, terms).await.unwrap_or(plan))
     }
 
+    /// Refuses options that a cluster with this rules version does not know.
+    ///
+    /// # Errors
+    /// Fails for int8 and for recomputation before rules version 6.
+    pub fn check_options(&self, rules_version: u32) -> Result<()> {
+        if rules_version >= OPTIONS_RULES_VERSION || self.language().options.is_default() {
+            return Ok(());
+        }
+        Err(Error::refused(format!(
+            "--precision int8 and --recompute need rules version {OPTIONS_RULES_VERSION}, but the \
+             cluster runs version {rules_version}"
+        ))
+        .with_hint(": omit them, or ask the operator to upgrade the cluster"))
+    }
+
+    /// Whether the planner may choose recomputation, and that would admit smaller machines.
+    pub fn saves_memory(&self, rules_version: u32) -> bool {
+        let gib = |spec: &TrainingSpec| Some(spec.language_needs()?.memory_bytes.div_ceil(1 << 30));
+        let mut specs = std::iter::once(&self.spec).chain(&self.step_spec);
+        self.may_recompute
+            && rules_version >= OPTIONS_RULES_VERSION
+            && specs.any(|spec| gib(&recomputing(spec)) < gib(spec))
+    }
+
     async fn plan_on(
         &self,
         market: &Market<'_>,
-        (mode, rules_version, limits): (Option<SyncMode>, u32, &SpendingLimits),
+        (mode, recomputes, limits): (Option<SyncMode>, bool, &SpendingLimits),
     ) -> Result<RentalPlan> {
-        let options = market.options;
-        let work = TrainingCost::of(self.language(), work::counted_share(&self.tokens));
-        let rounds = RoundsPlanner {
-            spec: &self.spec,
-            may_split_batch: self.uses_default_steps,
-            work,
-            options,
-        };
+        let chosen = if recomputes { recomputing } else { TrainingSpec::clone };
+        let (spec, step_spec) = (chosen(&self.spec), self.step_spec.as_ref().map(chosen));
+        let (options, language) = (market.options, spec.language().unwrap_or(self.language()));
+        let work = TrainingCost::of(language, work::counted_share(&self.tokens));
+        let rounds =
+            RoundsPlanner { spec: &spec, may_split_batch: self.uses_default_steps, work, options };
         if mode == Some(SyncMode::Rounds) {
             return market.plan_rounds(&rounds, Vec::new(), limits).await;
         }
-        let steps = self.step_planner(work, options, rules_version);
+        let steps = self.step_planner(
+            step_spec.as_ref().map_err(|reason| Error::usage(*reason)),
+            work,
+            market,
+        );
         if mode == Some(SyncMode::Step) {
             return market.plan_best(&steps?, None, limits).await;
         }
@@ -151,15 +186,17 @@ impl LanguageJob {
             let stale = lines.iter_mut().filter(|line| **line == prepared);
             stale.for_each(|line| *line = steps_line(&plan.spec));
         }
+        let recomputes = plan.spec.language().is_some_and(|language| language.options.recompute);
+        lines.extend((recomputes && self.may_recompute).then(|| summary::recomputation_line(true)));
         [lines, plan.summary_lines(self.public)].concat().join("\n")
     }
 
-    fn step_planner(
+    fn step_planner<'a>(
         &self,
+        spec: Result<&'a TrainingSpec>,
         work: TrainingCost,
-        options: &RentalOptions,
-        rules_version: u32,
-    ) -> Result<StepPlanner<'_>> {
+        &Market { options, rules_version, .. }: &Market<'_>,
+    ) -> Result<StepPlanner<'a>> {
         if rules_version < STEP_RULES_VERSION {
             return Err(Error::refused(format!(
                 "--sync step needs rules version {STEP_RULES_VERSION}, but the cluster runs \
@@ -168,11 +205,10 @@ impl LanguageJob {
             ))
             .with_hint(": use --sync rounds, or ask the operator to upgrade the cluster"));
         }
-        let spec = self.step_spec.as_ref().map_err(Error::usage)?;
         let lengths: Vec<usize> = (0..self.tokens.training_len())
             .map(|index| self.tokens.example(index).ids.len())
             .collect();
-        StepPlanner::new(spec, (work, &lengths), options.machines, options.link_mbit)
+        StepPlanner::new(spec?, (work, &lengths), options.machines, options.link_mbit)
     }
 }
 
@@ -279,7 +315,8 @@ impl Market<'_> {
     }
 
     async fn supply(&self, spec: &TrainingSpec, demand: Demand) -> Result<Supply> {
-        let mut requirements = Requirement::all(spec, demand.disk_gib, self.options)?;
+        let mut requirements =
+            Requirement::all(spec, demand.disk_gib, (self.options, self.rules_version))?;
         requirements.extend(demand.durations_s.iter().copied().map(Requirement::Duration));
         requirements.extend(self.avoids_older_workers.then_some(Requirement::Disputes));
         let offered = self.search(&requirements).await?;

@@ -13,7 +13,7 @@ use super::{
 use crate::{Error, Result, training::InputReader};
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::{
-    language::LanguageSpec,
+    language::{LanguageSpec, TrainingOptions},
     spec::{Model, TrainingSpec},
 };
 use matrixai_texts::{
@@ -30,7 +30,7 @@ use std::path::PathBuf;
 const EVAL_TOKENS: u32 = 2048;
 const EVAL_EXAMPLES: [u32; 2] = [8, 64];
 
-/// A language model's training job whose data is tokenized and whose initial weights are on disk.
+/// A language model's training job whose data is tokenized and whose initial weights are known.
 #[derive(Debug)]
 pub struct LanguageJob {
     /// The job's name, which is visible to everyone. The default is the name of the data file.
@@ -46,6 +46,8 @@ pub struct LanguageJob {
     /// Whether the user left both steps and batch size unspecified, so that they may be adapted to
     /// the machines.
     pub(super) uses_default_steps: bool,
+    /// Whether the user left the choice of recomputation open.
+    pub(super) may_recompute: bool,
     pub(super) tokens: TokenDataset,
     /// The local paths of the spec's `buyers_files`, in the same order.
     pub(super) uploads: Vec<PathBuf>,
@@ -137,11 +139,16 @@ impl LanguageJob {
             watched: (EVAL_TOKENS / tokens.mean_tokens()).clamp(EVAL_EXAMPLES[0], EVAL_EXAMPLES[1]),
             patience: options.patience.unwrap_or(0),
             papers: None,
+            options: Default::default(),
         };
         // A LoRA spec is valid only with its base model's files, so it is validated later, once
         // those are known.
         language.validate().map_err(|error| Error::usage(error.to_string()))?;
         language.lora = lora;
+        language.options = TrainingOptions {
+            precision: options.precision.unwrap_or_default(),
+            recompute: options.recompute.unwrap_or(false),
+        };
         admit(&language)?;
         let initial_weights =
             model.map(|model| model.fetch_into(&mut language)).transpose()?.unwrap_or_default();
@@ -149,6 +156,7 @@ impl LanguageJob {
         let private = language.base.as_ref().is_some_and(|base| base.hub.is_none());
         let batch = hyperparameters::batch(options);
         let mut summary = summary::model_lines(model, &language);
+        summary.extend(summary::option_lines(&language, options));
         summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
         summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
         summary.extend(notes.iter().map(|note| summary::line("Note", note)));
@@ -179,6 +187,7 @@ impl LanguageJob {
             sync: options.sync,
             step_spec,
             uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
+            may_recompute: options.recompute.is_none(),
             tokens,
             initial_weights,
             summary,
@@ -213,9 +222,37 @@ impl LanguageJob {
         self.summary.join("\n")
     }
 
+    /// Makes the job recompute its activations if the user left that choice open, and returns whether
+    /// that has changed the job.
+    pub fn choose_recomputation(&mut self) -> bool {
+        if !std::mem::take(&mut self.may_recompute) {
+            return false;
+        }
+        for spec in std::iter::once(&mut self.spec).chain(&mut self.step_spec) {
+            *spec = recomputing(spec);
+        }
+        self.summary.push(summary::recomputation_line(true));
+        true
+    }
+
+    /// Whether the base model's weights have stayed on the Hub.
+    pub fn lacks_weights(&self) -> bool {
+        let is_public = self.language().base.as_ref().is_some_and(|base| base.hub.is_some());
+        is_public && self.initial_weights.base.is_empty()
+    }
+
     pub(super) fn language(&self) -> &LanguageSpec {
         self.spec.language().expect("a language job has a language model")
     }
+}
+
+/// Returns a language model's spec with recomputation.
+pub(super) fn recomputing(spec: &TrainingSpec) -> TrainingSpec {
+    let mut spec = spec.clone();
+    if let Model::Language(language) = &mut spec.model {
+        language.options.recompute = true;
+    }
+    spec
 }
 
 /// Returns the step-synchronous form of a single-machine spec with `examples` training examples. It

@@ -12,6 +12,7 @@ use crate::{
     catalog::{lookup::is_reference, model::ListedModel},
     training::InputReader,
 };
+use chrono::NaiveDateTime;
 use matrixai_answers::ModelShape;
 use matrixai_inference::{AdapterId, Model};
 use matrixai_kernels::gpu::exact::ComputeDevice;
@@ -56,6 +57,9 @@ pub struct Pretrained {
     /// Whether the model or the adapter is configured to use dropout.
     pub(super) dropout: bool,
     pub(crate) texts: ModelTextFiles,
+    /// Whether a training leaves the weights of a public model on the Hub.
+    leaves_public_weights: bool,
+    template_time: Option<NaiveDateTime>,
 }
 
 /// The local paths of a training job's initial weights.
@@ -100,7 +104,7 @@ impl Pretrained {
         base.check_revision(revision)?;
         let (ModelConfig { decoder, mut dropout }, mut texts) = match &base {
             ModelSource::Listing(listed) => listed_config(listed)?,
-            ModelSource::Gguf(..) => gguf_config(&base)?,
+            ModelSource::Gguf(..) => gguf_config(&base, reader.leaves_public_weights)?,
             _ => saved_config(&base)?,
         };
         // An adapter was trained with the tokenizer and chat template in its own directory, so
@@ -135,7 +139,9 @@ impl Pretrained {
             dropout |= config.dropout;
             lora_of(&source, &config, &decoder).map(|lora| (source, lora))
         });
-        Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
+        let InputReader { leaves_public_weights, template_time, .. } = *reader;
+        let adapter = adapter.transpose()?;
+        Ok(Self { base, adapter, decoder, dropout, texts, leaves_public_weights, template_time })
     }
 
     /// Returns the `catalog:` reference of the base model that [`open`](Self::open) would use for
@@ -160,7 +166,8 @@ impl Pretrained {
     pub fn tokenizer(&self) -> Result<ModelTokenizer> {
         let tokenizer = ModelTokenizer::new(&self.texts)
             .map_err(|error| Error::usage(format!("{}: {error}", self.base)))?;
-        Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
+        Ok(tokenizer
+            .at_time(self.template_time.unwrap_or_else(|| chrono::Local::now().naive_local())))
     }
 
     /// Tells the reader's observer about the settings in the model's files that generation does not
@@ -270,7 +277,8 @@ impl Pretrained {
         deferred_fingerprint(weights, texts)
     }
 
-    /// Downloads and hashes the weight files, and records them in `spec`.
+    /// Downloads and hashes the weight files, unless they may stay on the Hub, and records them in
+    /// `spec`.
     pub(super) fn fetch_into(&self, spec: &mut LanguageSpec) -> Result<InitialWeightFiles> {
         let mut adapter = None;
         if let Some(((source, _), lora)) = self.adapter.as_ref().zip(spec.lora.as_mut()) {
@@ -278,8 +286,11 @@ impl Pretrained {
             (lora.start, adapter) = (Some(start.file), Some(start.path));
         }
         let mut base = Vec::new();
+        let remote = if self.leaves_public_weights { self.base.remote_weights()? } else { None };
         spec.base = Some(if let ModelSource::Listing(listed) = &self.base {
             listed.pinned.weights.clone()
+        } else if let Some(remote) = remote {
+            remote
         } else {
             let files: Vec<_>;
             (files, base) = self.base.weights()?.into_iter().map(|of| (of.file, of.path)).unzip();
@@ -314,12 +325,15 @@ fn listed_config(listed: &ListedModel) -> Result<(ModelConfig, ModelTextFiles)> 
 }
 
 /// Reads the architecture and the tokenizer from the header of a GGUF file.
-fn gguf_config(base: &ModelSource) -> Result<(ModelConfig, ModelTextFiles)> {
-    let (files, invalid) = (base.mapped_weights()?, |error| unusable(base, error));
+fn gguf_config(base: &ModelSource, may_stay_remote: bool) -> Result<(ModelConfig, ModelTextFiles)> {
+    let header = if may_stay_remote { base.remote_header()? } else { None };
+    let find = if header.is_some() { weights::find_in_headers } else { weights::find };
+    let files = header.map_or_else(|| base.mapped_weights(), |header| Ok(vec![header]))?;
+    let invalid = |error| unusable(base, error);
     let decoder = gguf::decoder(&files[0]).map_err(invalid)?;
     // The tensors are checked here, so that a job is not submitted with a file that workers refuse.
     let plan = Plan::new(&decoder, None);
-    weights::find(&plan, 0..plan.base_tensors, &files).map_err(invalid)?;
+    find(&plan, 0..plan.base_tensors, &files).map_err(invalid)?;
     let metadata = GgufMetadata::parse(files[0].bytes()).map_err(invalid)?;
     let texts = text_files(&metadata, decoder.vocabulary).map_err(|error| unusable(base, error))?;
     Ok((ModelConfig { decoder, dropout: false }, texts))

@@ -13,6 +13,8 @@ use matrixai_protocol::{spec::TrainingSpec, steps::UNVERIFIED_SEGMENTS_MAX};
 use std::collections::BTreeSet;
 
 const GIB: u64 = 1 << 30;
+/// The first rules version with int8 and recomputation.
+pub(super) const OPTIONS_RULES_VERSION: u32 = 6;
 /// The number of segments whose totals a member of a step-synchronous job keeps. It also keeps the
 /// checkpoints before and after each of them.
 const SEGMENTS_KEPT: u32 = UNVERIFIED_SEGMENTS_MAX + 1;
@@ -38,6 +40,8 @@ pub(super) enum Requirement {
     StepSync,
     /// The worker supports decoder features and GGUF files.
     DecoderFeatures,
+    /// The condition under which the worker supports the job's options in the machine's memory.
+    Version(String),
     /// The worker takes part in refereed disputes. The planner drops this if it cannot be met.
     Disputes,
 }
@@ -48,15 +52,13 @@ impl Requirement {
     pub(super) fn all(
         spec: &TrainingSpec,
         disk_gib: u64,
-        options: &RentalOptions,
+        (options, rules_version): (&RentalOptions, u32),
     ) -> Result<Vec<Self>> {
         let language = spec.language().expect("a language model's training");
-        let memory_bytes = if spec.sync.is_step() {
-            language.step_memory_bytes()
-        } else {
-            language.memory_bytes()
-        };
-        let memory_gib = (memory_bytes + spec.dataset_bytes).div_ceil(GIB);
+        let needs = spec.language_needs().expect("a language model's training");
+        let is_current = rules_version >= OPTIONS_RULES_VERSION;
+        let older_bytes = needs.older_worker_bytes.filter(|_| !is_current);
+        let memory_gib = older_bytes.unwrap_or(needs.memory_bytes).div_ceil(GIB);
         let mut all =
             vec![Self::Measured, Self::Fma, Self::MemoryGib(memory_gib), Self::DiskGib(disk_gib)];
         all.extend(options.price_limit.as_deref().map(parse_mai).transpose()?.map(Self::Price));
@@ -67,6 +69,7 @@ impl Requirement {
         all.extend(verifiers.map(|query| Self::Verifier(query.to_owned())));
         all.extend(language.needs_current_workers().then_some(Self::DecoderFeatures));
         all.extend(spec.sync.is_step().then_some(Self::StepSync));
+        all.extend(needs.condition().filter(|_| is_current).map(Self::Version));
         Ok(all)
     }
 
@@ -82,7 +85,12 @@ impl Requirement {
     pub(super) const fn belongs_in_order(&self) -> bool {
         !matches!(
             self,
-            Self::Measured | Self::Fma | Self::StepSync | Self::DecoderFeatures | Self::Duration(_)
+            Self::Measured
+                | Self::Fma
+                | Self::StepSync
+                | Self::DecoderFeatures
+                | Self::Version(_)
+                | Self::Duration(_)
         )
     }
 
@@ -109,6 +117,7 @@ impl Requirement {
             Self::Price(price) => format!("price <= {}", mai(*price)),
             Self::Query(query) | Self::Verifier(query) => format!("({query})"),
             Self::DecoderFeatures => "decoder_features == \"yes\"".to_owned(),
+            Self::Version(condition) => condition.clone(),
             Self::Disputes => market::PLAYS_DISPUTES.to_owned(),
             Self::StepSync => "step_sync == \"yes\"".to_owned(),
         }
@@ -196,6 +205,10 @@ impl Requirement {
             Self::DecoderFeatures => {
                 format!("the job needs workers of a version that supports this model; {too_few}")
             }
+            Self::Version(condition) => format!(
+                "older workers support neither --precision int8 nor recomputation, and need more \
+                 memory, so the job needs machines with `{condition}`; {too_few}"
+            ),
             Self::Disputes => {
                 format!("the job needs workers that take part in disputes; {too_few}")
             }

@@ -1,6 +1,8 @@
 //! Locates a model's files in a local directory, in a GGUF file, on the Hugging Face Hub or in the
 //! catalog.
 
+mod remote;
+
 use crate::{
     Error, ErrorKind, Notice, Observer, Result,
     catalog::{lookup::is_reference, model::ListedModel},
@@ -243,8 +245,12 @@ impl ModelSource {
     /// Returns the names of the safetensors files: a single file, or the shards listed in the
     /// index, sorted by name.
     fn weight_names(&self) -> Result<Vec<String>> {
-        let index =
-            if self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some() { None } else { self.text(INDEX)? };
+        let is_described = match self {
+            Self::Hub(revision, _) => self.uncached_file(revision, WEIGHTS)?.is_some(),
+            _ => false,
+        };
+        let is_whole = is_described || self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some();
+        let index = if is_whole { None } else { self.text(INDEX)? };
         let Some(index) = index else { return Ok(vec![WEIGHTS.to_owned()]) };
         let index: Value = index.parse().map_err(|error| self.file_error(INDEX, error))?;
         let shards = index["weight_map"].as_object().into_iter().flatten();
@@ -265,6 +271,10 @@ impl ModelSource {
     pub(super) fn weight_path(&self, name: &str) -> Result<PathBuf> {
         let Some(path) = self.path(name, FILE_BYTES_MAX)? else {
             self.check_not_only_gguf()?;
+            if matches!(self, Self::Hub(revision, _) if revision.is_offline()) {
+                let reason = "the file has not been downloaded, and the hub is unreachable";
+                return Err(self.file_error(name, reason));
+            }
             return Err(self.file_error(
                 name,
                 "the file is missing; weights are read only from safetensors files, as \

@@ -1,9 +1,9 @@
 //! Formats the summary that describes a training job before it starts.
 
-use super::{corpus::Corpus, pretrained::Pretrained, work};
+use super::{corpus::Corpus, options::LanguageOptions, pretrained::Pretrained, work};
 use crate::format::count;
 use matrixai_language::tokens::TokenDataset;
-use matrixai_protocol::language::{E12, LanguageSpec, RateDecay, RateSchedule};
+use matrixai_protocol::language::{E12, LanguageSpec, Precision, RateDecay, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};
 
 pub(super) fn line(label: &str, text: &str) -> String {
@@ -54,6 +54,30 @@ pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -
         );
     }
     lines
+}
+
+/// Describes the options of the computation, and names the faster one unless the user has chosen.
+pub(super) fn option_lines(language: &LanguageSpec, options: &LanguageOptions) -> Vec<String> {
+    let precision = match (language.options.precision, options.precision) {
+        (Precision::Int8, _) => Some("int8 for the products with the base model's weights"),
+        (Precision::F32, None) if language.lora.is_some() => {
+            Some("f32; --precision int8 trains up to twice as fast, with nearly the same loss")
+        }
+        (Precision::F32, _) => None,
+    };
+    let precision = precision.map(|text| line("Precision", text));
+    precision
+        .into_iter()
+        .chain(language.options.recompute.then(|| recomputation_line(false)))
+        .collect()
+}
+
+pub(super) fn recomputation_line(is_chosen_for_user: bool) -> String {
+    let reason = match is_chosen_for_user {
+        true => ", because they would not fit otherwise (--no-recompute forbids this)",
+        false => "",
+    };
+    line("Memory", &format!("activations are recomputed in the backward pass{reason}"))
 }
 
 pub(super) fn data_lines(

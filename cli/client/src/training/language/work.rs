@@ -83,8 +83,11 @@ impl TrainingCost {
         let decoder = &language.decoder;
         let (width, vocabulary) = (f64::from(decoder.width), f64::from(decoder.vocabulary));
         let (trained, all) = (language.trainable_parameters() as f64, decoder.parameters() as f64);
-        let (ops_per_weight, frozen) =
-            if language.lora.is_some() { (4.0, all) } else { (6.0, 0.0) };
+        let (ops_per_weight, frozen) = if language.lora.is_some() {
+            (4.0 / language.options.precision.speed_up() as f64, all)
+        } else {
+            (6.0, 0.0)
+        };
         let skipped = (1.0 - counted_share) * ops_per_weight * vocabulary * width;
         let between_products = f64::from(decoder.layers) * (LAYER_OPS + WIDTH_OPS * width)
             + counted_share * LOGIT_OPS * vocabulary;

@@ -142,6 +142,8 @@ attributes! {
         VerifiedPrograms = "verified_programs",
         /// Whether the machine's worker plays in disputes: `yes` or `no`.
         Disputes = "disputes",
+        /// Whether the machine's worker trains in int8 and with recomputation: `yes` or `no`.
+        TrainingOptions = "training_options",
     }
 }
 

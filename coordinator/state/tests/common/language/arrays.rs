@@ -297,6 +297,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         private_networks: args.get("streams") == Some("private"),
         step_sync: args.get("step_sync") == Some("yes"),
         disputes: args.get("disputes") == Some("yes"),
+        training_options: args.get("training_options") == Some("yes"),
         containers: args.get("containers")?.to_owned(),
         internet: args.get("internet").unwrap_or("none").to_owned(),
         arch: args.get("arch").unwrap_or("amd64").replace("ESC", "\x1b"),

@@ -56,6 +56,7 @@ pub fn step_spec(steps: u32, seeded: bool, patience: u32) -> v1::TrainingSpec {
         watched: 4,
         patience,
         papers: None,
+        options: Default::default(),
     };
     (&TrainingSpec::of_language(language, b"tokens", BATCH, 1).step_synchronous(seeded, 32)).into()
 }

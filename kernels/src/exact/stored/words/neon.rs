@@ -106,6 +106,7 @@ impl Words for NeonWords {
             Self::of_floats(vfmaq_f32(term.floats(), self.floats(), factor.floats()))
         }
         fn add_integers(self, other: Self) -> Self { Self(vaddq_u32(self.0, other.0)) }
+        fn max_integers(self, other: Self) -> Self { Self(vmaxq_u32(self.0, other.0)) }
         fn add_products(self, codes: Self, x: Self) -> Self { Self(add_dots(self.0, codes.0, x.0)) }
     }
 

@@ -63,6 +63,7 @@ impl Avx2Words {
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
 impl Words for Avx2Words {
     const ROWS: usize = 8;
+    const HAS_SIGN_TERMS: bool = true;
 
     #[inline(always)]
     unsafe fn load_transposed(first: *const u8, stride: usize) -> [Self; 4] {
@@ -132,6 +133,7 @@ impl Words for Avx2Words {
         }
         fn pinned(self) -> Self { Self(pinned(self.0)) }
         fn add_integers(self, other: Self) -> Self { Self(_mm256_add_epi32(self.0, other.0)) }
+        fn max_integers(self, other: Self) -> Self { Self(_mm256_max_epu32(self.0, other.0)) }
         fn add_products(self, codes: Self, x: Self) -> Self {
             Self(_mm256_add_epi16(self.0, _mm256_maddubs_epi16(codes.0, x.0)))
         }
@@ -258,6 +260,7 @@ impl Words for Avx512Words {
             Self::of_floats(_mm512_fmadd_ps(self.floats(), factor.floats(), term.floats()))
         }
         fn add_integers(self, other: Self) -> Self { Self(_mm512_add_epi32(self.0, other.0)) }
+        fn max_integers(self, other: Self) -> Self { Self(_mm512_max_epu32(self.0, other.0)) }
         fn add_products(self, codes: Self, x: Self) -> Self {
             Self(_mm512_dpbusd_epi32(self.0, codes.0, x.0))
         }

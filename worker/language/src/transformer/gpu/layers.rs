@@ -16,6 +16,7 @@ use matrixai_kernels::{
     },
 };
 use matrixai_model::plan::{Linear, Norm, Plan, TensorId};
+use matrixai_protocol::language::Precision;
 
 /// A tensor that is not trained, on the device.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ pub(super) struct GpuScratch {
     targets: DeviceArray<u32>,
     losses: DeviceArray,
     row_bits: DeviceArray<u32>,
+    quantised: DeviceArray<u32>,
     attention: AttentionScratch,
     /// One layer's gradient of its input, and the gradient of a LoRA adapter's inner activations.
     gradients: [DeviceArray; 2],
@@ -120,6 +122,26 @@ impl GpuScratch {
 }
 
 impl GpuLayers<'_> {
+    /// Writes the product of `x` with a layer's stored weights or their transpose, plus any bias.
+    fn multiply(
+        &mut self,
+        x: DeviceMatrix<'_>,
+        (layer, is_transposed): (&Linear, bool),
+        bias: Option<DeviceMatrix<'_>>,
+        out: DeviceMatrix<'_>,
+    ) {
+        let (weights, groups) = (self.tensors.weights(layer.weight), &mut self.scratch.quantised);
+        match self.tensors.plan.options.precision {
+            Precision::F32 => {
+                let product = DeviceProduct::of(x, weights, is_transposed);
+                self.on.multiply(product, ProductOutput::Overwrite(bias), out);
+            }
+            Precision::Int8 => {
+                self.on.multiply_int8(x, (weights, is_transposed), bias, groups, out)
+            }
+        }
+    }
+
     /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
     fn add_gradient(
         &self,
@@ -282,26 +304,39 @@ impl Layers for GpuLayers<'_> {
         }
     }
 
-    fn linear(
+    fn project(
+        &mut self,
+        layers: &[Linear],
+        x: &DeviceArray,
+        (y, columns): (&mut DeviceArray, Columns),
+    ) -> Result<(), Stopped> {
+        let (y, mut first) = (part(y, columns), 0);
+        for layer in layers {
+            let bias = layer.bias.map(|id| self.tensors.values(id));
+            let y = y.column_range(first..first + layer.outputs);
+            self.multiply(x.matrix(layer.inputs), (layer, !layer.is_input_major), bias, y);
+            first += layer.outputs;
+        }
+        Ok(())
+    }
+
+    fn adapt(
         &mut self,
         layer: &Linear,
         x: &DeviceArray,
         low_rank: &mut DeviceArray,
-        (y, columns): (&mut DeviceArray, Columns),
+        y: Option<(&mut DeviceArray, Columns)>,
     ) -> Result<(), Stopped> {
-        let (on, tensors, x, y) = (self.on, self.tensors, x.matrix(layer.inputs), part(y, columns));
-        let product = DeviceProduct::of(x, tensors.weights(layer.weight), !layer.is_input_major);
-        on.multiply(product, ProductOutput::Overwrite(layer.bias.map(|id| tensors.values(id))), y);
-        if let Some(adapter) = layer.adapter {
-            let [a, b] = [adapter.a, adapter.b].map(|id| tensors.values(id));
-            let (inner, scale) =
-                (on.shaped(&mut self.scratch.gradients[1], x.rows(), adapter.rank), adapter.scale);
-            let (reduced, saved) =
-                (DeviceProduct::of(x, a, true), on.shaped(low_rank, x.rows(), adapter.rank));
-            on.multiply(reduced, ProductOutput::Overwrite(None), inner);
-            on.multiply(DeviceProduct::of(inner, b, true), ProductOutput::AddScaled(scale), y);
-            on.scale(inner, scale, saved);
+        let (on, x) = (self.on, x.matrix(layer.inputs));
+        let Some(adapter) = layer.adapter else { return Ok(()) };
+        let [a, b] = [adapter.a, adapter.b].map(|id| self.tensors.values(id));
+        let inner = on.shaped(&mut self.scratch.gradients[1], x.rows(), adapter.rank);
+        on.multiply(DeviceProduct::of(x, a, true), ProductOutput::Overwrite(None), inner);
+        if let Some((y, columns)) = y {
+            let output = ProductOutput::AddScaled(adapter.scale);
+            on.multiply(DeviceProduct::of(inner, b, true), output, part(y, columns));
         }
+        on.scale(inner, adapter.scale, on.shaped(low_rank, x.rows(), adapter.rank));
         Ok(())
     }
 
@@ -315,33 +350,26 @@ impl Layers for GpuLayers<'_> {
     ) -> Result<(), Stopped> {
         let (on, tensors, x, g) = (self.on, self.tensors, x.matrix(layer.inputs), part(g, columns));
         let dx = on.shaped(dx, g.rows(), layer.inputs);
-        let has_list = self.scratch.ends(on, ends).is_some();
         let [mut separate, mut inner] = std::mem::take(&mut self.scratch.gradients);
+        // A layer's terms must all be summed before they are added to those of other layers.
+        let own = if adds { on.shaped(&mut separate, g.rows(), layer.inputs) } else { dx };
+        self.multiply(g, (layer, layer.is_input_major), None, own);
+        let has_list = self.scratch.ends(on, ends).is_some();
         let ends = has_list.then(|| self.scratch.ends.1.matrix(1));
         self.add_gradient(layer.weight, if layer.is_input_major { [x, g] } else { [g, x] }, ends);
         if let Some(gradient) = layer.bias.and_then(|id| tensors.gradient(id)) {
             on.add_column_sums((g, None), ends, gradient);
         }
-        let product = DeviceProduct::of(g, tensors.weights(layer.weight), layer.is_input_major);
         if let Some(adapter) = layer.adapter {
-            // A layer's terms must all be summed before they are added to those of other layers.
-            let own = if adds { on.shaped(&mut separate, g.rows(), layer.inputs) } else { dx };
             let [a, b] = [adapter.a, adapter.b].map(|id| tensors.values(id));
             let inner = on.shaped(&mut inner, g.rows(), adapter.rank);
-            on.multiply(product, ProductOutput::Overwrite(None), own);
             on.multiply(DeviceProduct::of(g, b, false), ProductOutput::Scale(adapter.scale), inner);
             self.add_gradient(adapter.b, [g, low_rank.matrix(adapter.rank)], ends);
             self.add_gradient(adapter.a, [inner, x], ends);
             on.multiply(DeviceProduct::of(inner, a, false), ProductOutput::Accumulate, own);
-            if adds {
-                on.add(own, dx);
-            }
-        } else {
-            on.multiply(
-                product,
-                if adds { ProductOutput::Add } else { ProductOutput::Overwrite(None) },
-                dx,
-            );
+        }
+        if adds {
+            on.add(own, dx);
         }
         self.scratch.gradients = [separate, inner];
         Ok(())

@@ -40,7 +40,7 @@ impl<L: Layers> Pass<'_, L> {
         saves_activations: bool,
     ) -> Result<Vec<u64>, Stopped> {
         self.sublayers_forward(micro_batch, index..index + 1, saves_activations)?;
-        let saved = &self.buffers.saved[if saves_activations { index } else { 0 }];
+        let saved = &self.buffers.saved[self.slot(index, saves_activations)];
         self.layers.row_bits(&saved.mixed, self.plan.sublayers[index].output_projection.inputs)
     }
 

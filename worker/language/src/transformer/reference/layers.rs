@@ -3,8 +3,9 @@
 
 use super::{
     functions::{gelu, log, sigmoid},
-    sums::{Matrix, add, add_column_products, add_product, dot, softmax, sum},
+    sums::{Matrix, add, add_column_products, add_product, dot, softmax, sum, weight_product},
 };
+use matrixai_protocol::language::Precision;
 
 /// The values of each tensor, in the order of the weights file.
 pub(crate) type Tensors = Vec<Vec<f32>>;
@@ -18,6 +19,7 @@ pub(crate) struct Linear {
     pub(crate) outputs: usize,
     pub(crate) is_input_major: bool,
     pub(crate) adapter: Option<Adapter>,
+    pub(crate) precision: Precision,
 }
 
 /// A LoRA adapter: `y = fma(scale, B·(A·x), x·W + b)`, where A is rank × inputs and B is outputs ×
@@ -84,8 +86,7 @@ impl Linear {
     pub(crate) fn forward(&self, weights: &Tensors, x: &[f32]) -> Vec<f32> {
         let w = self.matrix(weights);
         let x = Matrix::new(x, w.rows);
-        let mut y = vec![0.0; x.rows * self.outputs];
-        add_product(x, w, &mut y);
+        let mut y = weight_product(x, w, self.precision);
         if let Some(bias) = self.bias {
             y.chunks_exact_mut(self.outputs).for_each(|y| add(y, &weights[bias]));
         }
@@ -111,8 +112,7 @@ impl Linear {
         if let Some(bias) = self.bias {
             add_product(Matrix::new(&vec![1.0; g.rows], g.rows), g, &mut gradients[bias]);
         }
-        let mut dx = vec![0.0; x.data.len()];
-        add_product(g, w.transposed(), &mut dx);
+        let mut dx = weight_product(g, w.transposed(), self.precision);
         if let Some(adapter) = self.adapter {
             adapter.backward(weights, gradients, x, g, &mut dx);
         }

@@ -8,7 +8,7 @@ use super::{
     },
     sums::add,
 };
-use matrixai_protocol::language::{AttentionKind, DecoderFeatures, Family};
+use matrixai_protocol::language::{AttentionKind, DecoderFeatures, Family, Precision};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
@@ -33,6 +33,7 @@ pub(crate) struct Config {
     pub(crate) tied: bool,
     /// The LoRA rank and α. Adapters, like biases, are detected by their tensor names.
     pub(crate) lora: (usize, f64),
+    pub(crate) precision: Precision,
 }
 
 struct Layer {
@@ -145,6 +146,7 @@ impl Finder<'_> {
             bias: self.bias(name, outputs)?,
             outputs,
             is_input_major: self.config.family == Family::Gpt2,
+            precision: self.config.precision,
             adapter: self
                 .position_of(&format!("{name}.lora_A.weight"))
                 .map(|_| self.adapter(name, inputs, outputs))
@@ -259,6 +261,7 @@ impl Model {
                 bias: None,
                 outputs: config.vocabulary,
                 is_input_major: false,
+                precision: config.precision,
                 adapter: None,
             },
             activation: match (gpt2, config.features.gelu_gate) {

@@ -1,6 +1,8 @@
 //! Defines the order of every sum: in matrix products, over positions and along a row.
 
 use super::functions::exp;
+use matrixai_kernels::exact::int8_dot;
+use matrixai_protocol::language::Precision;
 
 /// The number of terms of a dot product that share one accumulator. The block sums of a longer dot
 /// product are added in order.
@@ -51,6 +53,21 @@ pub(crate) fn add_product(a: Matrix<'_>, b: Matrix<'_>, out: &mut [f32]) {
             }
         }
     }
+}
+
+/// Returns the product of activations with frozen weights. In int8, `int8_dot` defines each result.
+pub(crate) fn weight_product(x: Matrix<'_>, w: Matrix<'_>, precision: Precision) -> Vec<f32> {
+    let mut out = vec![0.0; x.rows * w.columns];
+    if precision == Precision::F32 {
+        add_product(x, w, &mut out);
+        return out;
+    }
+    for (index, total) in out.iter_mut().enumerate() {
+        let (i, j) = (index / w.columns, index % w.columns);
+        let (row, column): (Vec<_>, Vec<_>) = (0..w.rows).map(|k| (x.at(i, k), w.at(k, j))).unzip();
+        *total = int8_dot(0.0, &row, &column);
+    }
+    out
 }
 
 /// Computes `out[j] += Σ a[i][j] · b[i][j]` over the rows of one sequence, in the same blocks as a

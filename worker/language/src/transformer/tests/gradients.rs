@@ -130,8 +130,14 @@ fn linear_layers() {
         (0..w.len()).map(|i| w[i % outputs * inputs + i / outputs]).collect()
     };
     for by_input in [true, false] {
-        let layer =
-            Linear { weight: 0, bias: Some(1), outputs, is_input_major: by_input, adapter: None };
+        let layer = Linear {
+            precision: Default::default(),
+            weight: 0,
+            bias: Some(1),
+            outputs,
+            is_input_major: by_input,
+            adapter: None,
+        };
         let order = |w: &[f64]| if by_input { w.to_vec() } else { turn(w) };
         let mut gradients = vec![vec![0.0; inputs * outputs], vec![0.0; outputs]];
         let dx = layer.backward(&weights, &mut gradients, &x, &g);
@@ -152,7 +158,14 @@ fn adapters() {
     let weights =
         vec![noise(3, inputs * outputs), noise(4, rank * inputs), noise(5, outputs * rank)];
     let adapter = Some(Adapter { a: 1, b: 2, rank, scale: 1.5 });
-    let layer = Linear { weight: 0, bias: None, outputs, is_input_major: true, adapter };
+    let layer = Linear {
+        precision: Default::default(),
+        weight: 0,
+        bias: None,
+        outputs,
+        is_input_major: true,
+        adapter,
+    };
     let [w, a, b] = [0, 1, 2].map(|i| to_f64(&weights[i]));
     let merged = |x: &[f64], a: &[f64], b: &[f64]| {
         let change = |i: usize| {
@@ -254,6 +267,7 @@ fn check_attention(score_width: usize, kind: AttentionKind) {
 fn embeddings_head_and_loss() {
     let (width, vocabulary, length) = (8, 9, 5);
     let config = Config {
+        precision: Default::default(),
         family: Family::Gpt2,
         layers: 0,
         width,

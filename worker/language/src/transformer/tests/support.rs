@@ -128,6 +128,7 @@ pub(crate) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> La
         watched: 1,
         patience: 0,
         papers: None,
+        options: Default::default(),
         decoder,
     }
 }

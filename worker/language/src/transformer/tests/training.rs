@@ -17,7 +17,7 @@ use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
     exact::{InstructionSet, ThreadPool},
 };
-use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Projection::*};
+use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Precision, Projection::*};
 
 pub(super) const RATE: f32 = 0.01;
 const STEPS: usize = 2;
@@ -41,6 +41,7 @@ pub(super) fn config(decoder: &Decoder) -> Config {
         features: decoder.features.clone(),
         tied: decoder.tied,
         lora: (3, 7.0),
+        precision: Precision::F32,
     }
 }
 
@@ -81,8 +82,9 @@ fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<
     let (mut optimiser, mut losses) = (AdamW::new(settings(spec), &trained), Vec::new());
     for _ in 0..STEPS {
         let all = [&trained[..], &frozen].concat();
+        let config = Config { precision: spec.options.precision, ..config(&spec.decoder) };
         let (loss, mut gradients) =
-            Model::new(config(&spec.decoder), &names, &all).unwrap().gradients(&all, &batch);
+            Model::new(config, &names, &all).unwrap().gradients(&all, &batch);
         gradients.truncate(trained.len());
         assert!(optimiser.step(&mut trained, &gradients));
         losses.push(loss);
@@ -115,14 +117,16 @@ pub(super) fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
     spec
 }
 
-/// Compares all implementations with the reference. `known` is a prefix of the weights' digest and
-/// must never change, because stored proofs depend on these bits.
+/// Compares all implementations with the reference, with and without recomputation. `known` is a
+/// prefix of the weights' digest and must never change, because stored proofs depend on these bits.
 pub(super) fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     let texts = Texts::new(&spec.decoder, lengths);
     let reference_outcome = reference_outcome(spec, &usual(spec), &texts.batch());
     for instructions in InstructionSet::available() {
         for threads in if instructions.has_fma() { 1..=3 } else { 2..=2 } {
-            let mut model = model(spec, ThreadPool::new(instructions, threads));
+            let mut spec = spec.clone();
+            spec.options.recompute = threads == 2;
+            let mut model = model(&spec, ThreadPool::new(instructions, threads));
             assert_eq!(model.parameters() as u64, spec.trainable_parameters());
             assert_eq!(
                 train(&mut model, &texts.batch()),
@@ -194,6 +198,38 @@ fn adapters_on_parts_of_llama_with_clipping() {
         &[45, 12, 3],
         "3aaff4c2a3d0a017693947fac4daefbf",
     );
+}
+
+pub(super) fn in_int8(decoder: Decoder) -> LanguageSpec {
+    let mut spec = spec(decoder.clone(), 1, decoder.projections());
+    spec.options.precision = Precision::Int8;
+    spec
+}
+
+#[test]
+fn adapters_in_int8_on_every_family() {
+    let wide = Decoder { layers: 3, width: 70, inner: 300, vocabulary: 530, ..llama() };
+    check(&in_int8(wide), &[45, 12, 3], "7657be0aba0ccbe0b12e2319ab06ce24");
+    check(&in_int8(gpt2()), &[21, 30], "ceb20d8528d050d92f9e0fcd53050215");
+    check(&in_int8(gemma()), &[21, 30], "6b7083ae6583bd89b275f49847166c9e");
+    check(&in_int8(phi()), &[560, 9], "0387201e711df562462f164f9304165a");
+}
+
+#[test]
+fn models_that_share_their_activations_compute_at_the_same_time_with_the_same_bits() {
+    let spec = in_int8(llama());
+    let texts = [&[33, 1, 16][..], &[50, 7]].map(|lengths| Texts::new(&spec.decoder, lengths));
+    let expected = texts.each_ref().map(|texts| train(&mut usual(&spec), &texts.batch()));
+    let mut first = usual(&spec);
+    let mut second = first.fork_in_turns(2);
+    let found = std::thread::scope(|threads| {
+        let other = threads.spawn(|| train(&mut second, &texts[1].batch()));
+        [train(&mut first, &texts[0].batch()), other.join().unwrap()]
+    });
+    assert_eq!(found, expected);
+    for model in [first, second] {
+        assert_eq!(format!("{:?}", model.activations), format!("{:?}", usual(&spec).activations));
+    }
 }
 
 #[test]

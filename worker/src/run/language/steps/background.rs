@@ -1,5 +1,6 @@
 //! The thread that evaluates checkpoints and checks other members' shares, on a second model that
-//! shares the frozen weights. It pauses within milliseconds whenever the foreground has work.
+//! shares the frozen weights. It pauses within milliseconds whenever the foreground has work, or
+//! after its current example if the two models share their activations.
 
 use super::board::{Board, CheckRequest, Interruption};
 use crate::{
@@ -12,7 +13,7 @@ use matrixai_kernels::{Stopped, Throttle};
 use matrixai_language::{
     rounds::run::{BatchSampler, TrainingRun},
     steps::{self, checkpoint, share::Share},
-    transformer::Transformer,
+    transformer::{ActivationTurns, Transformer},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -51,12 +52,14 @@ struct Background<'a> {
 /// A throttle that also blocks while the foreground thread is working.
 struct WhileIdle<'a, 'p> {
     board: &'a Board,
+    turns: Option<ActivationTurns>,
     pacer: &'a mut Pacer<'p>,
 }
 
 impl Throttle for WhileIdle<'_, '_> {
     fn tick(&mut self) -> Result<(), Stopped> {
-        self.board.wait(self.pacer, |state| state.foreground_waits.then_some(()))?;
+        let has_turn = self.turns.as_ref().is_some_and(ActivationTurns::has_turn);
+        self.board.wait(self.pacer, |state| (state.foreground_waits || has_turn).then_some(()))?;
         self.pacer.tick()
     }
 
@@ -99,7 +102,7 @@ pub(super) fn run(
             let due = state.checks.iter().position(|request| request.task.round < reached)?;
             state.checks.remove(due).map(BackgroundWork::Check)
         })?;
-        let throttle = &mut WhileIdle { board, pacer };
+        let throttle = &mut WhileIdle { board, turns: thread.model.turns().cloned(), pacer };
         throttle.tick()?;
         match work {
             BackgroundWork::Evaluate(round) => {

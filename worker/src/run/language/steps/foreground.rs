@@ -254,6 +254,10 @@ impl Foreground<'_> {
     ) -> Result<(), Stopped> {
         let Self { board, batches: [batch, _], position, share, codec, .. } = self;
         let Turn { step, connection, generation } = turn;
+        // The aggregator measures this member's speed from the start of an example.
+        if let Some(turns) = model.turns() {
+            pacer.suspended(|| turns.wait());
+        }
         board.lock().send(
             connection,
             Kind::Started(v1::ExampleStarted { step, generation, example, last }),

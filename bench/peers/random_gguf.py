@@ -1,0 +1,100 @@
+#!/usr/bin/env python3
+"""Writes a GGUF model with random weights, in the shape of TinyLlama (1.1b) or Llama 3.1 8B (8b).
+
+    python3 bench/peers/random_gguf.py 1.1b|8b Q4_K_M|F16 FILE
+
+The tensors have the types that llama.cpp gives them in Q4_K_M. The weights of an F16 file are all zero and occupy no disk space, so it
+suits only plans. The tokenizer has one token for each byte. The script needs the packages gguf and numpy.
+"""
+
+import importlib
+import math
+import os
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+# The packages are imported dynamically, so that this file can be type-checked without installing them.
+gguf, np = map(importlib.import_module, ["gguf", "numpy"])
+
+# The keys are those of `transformers.LlamaConfig`.
+SHAPES = {
+    "1.1b": {"vocab_size": 32000, "hidden_size": 2048, "intermediate_size": 5632, "num_hidden_layers": 22,
+             "num_attention_heads": 32, "num_key_value_heads": 4, "max_position_embeddings": 8192},
+    "8b": {"vocab_size": 128256, "hidden_size": 4096, "intermediate_size": 14336, "num_hidden_layers": 32,
+           "num_attention_heads": 32, "num_key_value_heads": 8, "max_position_embeddings": 8192},
+}
+GGUF_KEYS = {"context_length": "max_position_embeddings", "embedding_length": "hidden_size", "block_count": "num_hidden_layers",
+             "feed_forward_length": "intermediate_size", "attention.head_count": "num_attention_heads",
+             "attention.head_count_kv": "num_key_value_heads"}
+# For each type: the offset of a block's scales, and scales that keep its weights within about 1/64.
+SCALES = {"Q4_K": (0, [2**-14, 2**-11]), "Q6_K": (208, [2**-17])}
+
+
+def tensors(shape: dict[str, int]) -> Iterator[tuple[str, tuple[int, ...], str]]:
+    """Yields each tensor's name, dimensions and type in Q4_K_M."""
+    width, inner, layers = shape["hidden_size"], shape["intermediate_size"], shape["num_hidden_layers"]
+    keys = width // shape["num_attention_heads"] * shape["num_key_value_heads"]
+    yield "token_embd", (shape["vocab_size"], width), "Q4_K"
+    for layer in range(layers):
+        is_sensitive = layer < layers // 8 or layer >= 7 * layers // 8 or (layer - layers // 8) % 3 == 2
+        finer = "Q6_K" if is_sensitive else "Q4_K"
+        block: list[tuple[str, tuple[int, ...], str]] = [
+            ("attn_norm", (width,), "F32"), ("attn_q", (width, width), "Q4_K"), ("attn_k", (keys, width), "Q4_K"),
+            ("attn_v", (keys, width), finer), ("attn_output", (width, width), "Q4_K"), ("ffn_norm", (width,), "F32"),
+            ("ffn_gate", (inner, width), "Q4_K"), ("ffn_up", (inner, width), "Q4_K"), ("ffn_down", (width, inner), finer)]
+        yield from ((f"blk.{layer}.{name}", dimensions, kind) for name, dimensions, kind in block)
+    yield "output_norm", (width,), "F32"
+    yield "output", (shape["vocab_size"], width), "Q6_K"
+
+
+def add_settings(writer: Any, shape: dict[str, int]) -> None:
+    for key, entry in GGUF_KEYS.items():
+        writer.add_uint32(f"llama.{key}", shape[entry])
+    writer.add_float32("llama.attention.layer_norm_rms_epsilon", 1e-5)
+    writer.add_float32("llama.rope.freq_base", 10000.0)
+    # Byte-level BPE writes the bytes that are not visible in Latin-1 as U+0100 and onwards.
+    substitutes = iter(range(256, 512))
+    tokens = [chr(byte if 33 <= byte <= 126 or (byte >= 161 and byte != 173) else next(substitutes)) for byte in range(256)]
+    tokens += ["<|end|>", "ab", *(f"[{index}]" for index in range(258, shape["vocab_size"]))]
+    writer.add_tokenizer_model("gpt2")
+    writer.add_tokenizer_pre("gpt-2")
+    writer.add_token_list(tokens)
+    writer.add_token_types([gguf.TokenType.CONTROL if token == "<|end|>" else gguf.TokenType.NORMAL for token in tokens])
+    writer.add_token_merges(["a b"])
+    writer.add_bos_token_id(256)
+    writer.add_eos_token_id(256)
+
+
+def write(shape: dict[str, int], is_quantised: bool, path: str) -> None:
+    writer = gguf.GGUFWriter(path, "llama")
+    add_settings(writer, shape)
+    table = []
+    for name, dimensions, quantised in tensors(shape):
+        kind = gguf.GGMLQuantizationType[quantised if is_quantised or quantised == "F32" else "F16"]
+        block_values, block_bytes = gguf.GGML_QUANT_SIZES[kind]
+        blocks = math.prod(dimensions) // block_values
+        writer.add_tensor_info(f"{name}.weight", dimensions, np.dtype(np.float32), blocks * block_bytes, raw_dtype=kind)
+        table.append((kind.name, blocks, block_bytes))
+    writer.write_header_to_file()
+    writer.write_kv_data_to_file()
+    writer.write_ti_data_to_file()
+    generator = np.random.default_rng(1)
+    for kind_name, blocks, block_bytes in table if is_quantised else []:
+        if kind_name == "F32":
+            writer.write_tensor_data(np.ones(blocks, np.float32))
+            continue
+        data = np.frombuffer(bytearray(generator.bytes(blocks * block_bytes)), np.uint8).reshape(blocks, block_bytes)
+        offset, scales = SCALES[kind_name]
+        data[:, offset:offset + 2 * len(scales)] = np.array(scales, np.float16).view(np.uint8)
+        writer.write_tensor_data(data)
+    writer.close()
+    if not is_quantised:
+        header_bytes = -(-os.path.getsize(path) // 32) * 32
+        os.truncate(path, header_bytes + sum(blocks * block_bytes for _, blocks, block_bytes in table))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 4 or sys.argv[1] not in SHAPES or sys.argv[2] not in ("Q4_K_M", "F16"):
+        sys.exit(__doc__)
+    write(SHAPES[sys.argv[1]], sys.argv[2] == "Q4_K_M", sys.argv[3])

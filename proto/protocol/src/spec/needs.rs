@@ -1,0 +1,46 @@
+//! The demands of a language model's training on the memory and the version of a worker. The ledger
+//! and the planner must agree on them.
+
+use super::TrainingSpec;
+
+const GIB: u64 = 1 << 30;
+/// The query for workers that support all [`crate::language::TrainingOptions`].
+pub const TRAINING_OPTIONS_QUERY: &str = "training_options == \"yes\"";
+
+/// The memory that a member of a job needs, including that of the data set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkerNeeds {
+    /// The least memory of any member, in bytes.
+    pub memory_bytes: u64,
+    /// The memory of a worker before rules version 6, or `None` if it cannot run the job.
+    pub older_worker_bytes: Option<u64>,
+}
+
+impl TrainingSpec {
+    /// Returns the needs of a language model's training.
+    #[must_use]
+    pub fn language_needs(&self) -> Option<WorkerNeeds> {
+        let (language, is_step) = (self.language()?, self.sync.is_step());
+        let own = if is_step { language.step_memory_bytes() } else { language.memory_bytes() };
+        let own = own.saturating_add(self.dataset_bytes);
+        let older = language.older_worker_memory_bytes(is_step).saturating_add(self.dataset_bytes);
+        let older_worker_bytes = language.options.is_default().then_some(older);
+        // A difference within one GiB is not worth a further condition in the job's order.
+        let alike = older_worker_bytes.filter(|older| older.div_ceil(GIB) == own.div_ceil(GIB));
+        Some(WorkerNeeds { memory_bytes: alike.unwrap_or(own), older_worker_bytes })
+    }
+}
+
+impl WorkerNeeds {
+    /// Returns the condition that excludes the older workers for which `memory_bytes` is not enough.
+    #[must_use]
+    pub fn condition(self) -> Option<String> {
+        match self.older_worker_bytes {
+            None => Some(TRAINING_OPTIONS_QUERY.to_owned()),
+            Some(older) if older == self.memory_bytes => None,
+            Some(older) => {
+                Some(format!("({TRAINING_OPTIONS_QUERY} || ram >= {}GiB)", older.div_ceil(GIB)))
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! One set of activations for two models that take turns, so that a member of a step-synchronous
+//! job can check other members in little more memory than it needs to train.
+
+use super::{cpu::CpuScratch, pass::Activations};
+use matrixai_kernels::{exact::Floats, gpu::exact::DeviceArray};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// The buffers whose size grows with the length of a sequence.
+#[derive(Debug, Default)]
+pub(super) struct Workspace {
+    pub(super) activations: Activations<Floats>,
+    pub(super) scratch: CpuScratch,
+    pub(super) on_gpu: Activations<DeviceArray>,
+}
+
+/// One model's access to shared activations. A turn lasts for the passes of one example.
+#[derive(Debug, Clone, Default)]
+pub struct ActivationTurns {
+    workspace: Arc<Mutex<Workspace>>,
+    has_turn: Arc<AtomicBool>,
+}
+
+impl ActivationTurns {
+    /// Whether the model is in the middle of a turn. Its throttle must not wait for the other model
+    /// then, because that one may be waiting for the activations.
+    #[must_use]
+    pub fn has_turn(&self) -> bool {
+        self.has_turn.load(Ordering::Relaxed)
+    }
+
+    /// Blocks until the other model's current turn has ended.
+    pub fn wait(&self) {
+        drop(self.lock());
+    }
+
+    /// Returns the access of a second model to the same activations.
+    pub(super) fn for_other_model(&self) -> Self {
+        Self { has_turn: Arc::default(), ..self.clone() }
+    }
+
+    pub(super) fn set_turn(&self, has_turn: bool) {
+        self.has_turn.store(has_turn, Ordering::Relaxed);
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Workspace> {
+        self.workspace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
