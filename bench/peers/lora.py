@@ -122,4 +122,5 @@ def main() -> None:
     sys.exit(0 if succeeded else 1)
 
 
-main()
+if __name__ == "__main__":
+    main()

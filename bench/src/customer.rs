@@ -111,7 +111,7 @@ impl Customer {
     async fn done(&self, job: &[u8]) -> Result<Job> {
         let (mut client, started) = (JobsClient::new(self.channel.clone()), Instant::now());
         loop {
-            let found = client.get_job(GetJobRequest { job: job.to_vec() }).await;
+            let found = client.get_job(GetJobRequest { job: job.to_vec(), claim: None }).await;
             let found = found
                 .map_err(|status| format!("get a job's status: {}", status.message()))?
                 .into_inner();

@@ -116,7 +116,7 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 19] = [
+    let forbidden: [(&str, &[&str]); 20] = [
         // The client library contains no server and no user interface.
         (
             "matrixai-client",
@@ -165,6 +165,7 @@ fn forbidden_edges_are_absent() {
         ("matrixai-model", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-language", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-inference", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
+        ("matrixai-rewards", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-vm", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         // Answers are protobuf messages that pass through channels, so this package needs `proto`
         // and tokio. Workers and clients both use it, so it may depend on neither.
@@ -240,7 +241,7 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
 }
 
 /// The packages, besides the kernels, whose results other machines must reproduce bit for bit.
-const DETERMINISTIC: [&str; 10] = [
+const DETERMINISTIC: [&str; 11] = [
     "proto/gradients",
     "worker/answers",
     "worker/devices",
@@ -249,6 +250,7 @@ const DETERMINISTIC: [&str; 10] = [
     "worker/model",
     "worker/proof",
     "worker/referee",
+    "worker/rewards",
     "worker/training",
     "worker/vm",
 ];

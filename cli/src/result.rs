@@ -93,8 +93,12 @@ fn accuracy_line(job: &v1::Job) -> Option<String> {
     ))
 }
 
-/// Returns the losses of a language model, or `None` if no checkpoint has been evaluated.
+/// Returns the losses, rewards or margins of a language model, or `None` if no checkpoint has been evaluated.
 fn loss_lines(job: &v1::Job) -> Option<String> {
+    if let Some(progress) = views::ObjectiveProgress::of(job, None) {
+        let lines = progress.result_lines().into_iter();
+        return Some(lines.map(|(label, text)| format!("{label:<10}{text}\n")).collect());
+    }
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
     let (first, last) = readings().next().zip(readings().next_back())?;
     let both = |first: u32, last: u32| {

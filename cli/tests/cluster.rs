@@ -35,6 +35,7 @@ mod outages;
 mod piping;
 mod planners;
 mod pools;
+mod post_training;
 mod privacy;
 mod programs;
 mod proofs;

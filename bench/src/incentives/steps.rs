@@ -300,6 +300,7 @@ impl Training {
             loss_e6: 1,
             held_back_loss_e6: None,
             diverged_at: None,
+            tallies: None,
         };
         Kind::CheckpointReached(Box::new(v1::CheckpointReached {
             job: self.job.0.to_vec(),

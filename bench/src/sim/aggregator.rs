@@ -212,7 +212,17 @@ pub(crate) fn true_share(machine: MachineId, step: u32, examples: Vec<u32>) -> (
     let bytes: Vec<u8> = examples.iter().flat_map(|example| example.to_le_bytes()).collect();
     let sum = sha256(&[&step.to_le_bytes(), &bytes]);
     let trace = steps::trace(&steps::digest_salt(&[0; 20], &machine.0, step), [&sum]);
-    (ShareRecord { machine: machine.0, examples, loss: 1, sum, seal: steps::seal(&trace) }, trace)
+    (
+        ShareRecord {
+            machine: machine.0,
+            examples,
+            loss: 1,
+            sum,
+            seal: steps::seal(&trace),
+            tally: Default::default(),
+        },
+        trace,
+    )
 }
 
 fn true_total(step: u32) -> Hash {

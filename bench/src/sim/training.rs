@@ -37,6 +37,7 @@ pub(crate) fn reading(round: u32) -> CheckpointReading {
         loss_e6: 1_000_000 / (round + 1),
         held_back_loss_e6: None,
         diverged_at: None,
+        tallies: None,
     }
 }
 

@@ -40,7 +40,11 @@ impl Client {
     /// # Errors
     /// Fails with the name `not_found` if the job does not exist, or if the cluster is unreachable.
     pub async fn job(&self, id: &[u8]) -> Result<v1::Job> {
-        ask!(self, jobs_client::JobsClient.get_job, v1::GetJobRequest { job: id.to_vec() })
+        ask!(
+            self,
+            jobs_client::JobsClient.get_job,
+            v1::GetJobRequest { job: id.to_vec(), claim: None }
+        )
     }
 
     /// Calls `on_update` with each change of a job, and returns the job once it is no longer open.
@@ -66,8 +70,12 @@ impl Client {
     }
 
     async fn request_progress(&self, id: &[u8]) -> Option<v1::TrainingProgress> {
+        // Without a claim, the reply only lacks the samples of a private job.
+        let claim =
+            tokio::time::timeout(PROGRESS_TIMEOUT, self.read_claim(id)).await.ok()?.ok().flatten();
         let call = |channel| {
-            let request = self.read_request(v1::GetJobRequest { job: id.to_vec() });
+            let request =
+                self.read_request(v1::GetJobRequest { job: id.to_vec(), claim: claim.clone() });
             async move { v1::jobs_client::JobsClient::new(channel).get_training_progress(request).await }
         };
         let reply = tokio::time::timeout(PROGRESS_TIMEOUT, self.read_once(call)).await;
@@ -128,7 +136,7 @@ impl Client {
         mut on_update: impl FnMut(&v1::Job),
     ) -> Result<v1::Job> {
         loop {
-            let request = v1::GetJobRequest { job: id.to_vec() };
+            let request = v1::GetJobRequest { job: id.to_vec(), claim: None };
             let mut stream = ask!(self, jobs_client::JobsClient.watch_job, request)?;
             while let Ok(Some(job)) = stream.message().await {
                 on_update(&job);

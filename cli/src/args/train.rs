@@ -4,13 +4,14 @@
 use super::train_market::MarketOptions;
 use clap::{Args, ValueEnum, value_parser};
 use matrixai_client::training::language::{
-    DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod,
+    DecaySchedule, LanguageOptions, ObjectiveChoice, Precision, SyncMode, TuningMethod,
 };
 use matrixai_devices::DeviceChoice;
 use std::path::PathBuf;
 
 const DATA: &str = "Data";
 const MODEL: &str = "Model";
+const OBJECTIVE: &str = "Preference tuning and reinforcement learning";
 const SCRATCH: &str = "Training from scratch";
 const OPTIMISER: &str = "Steps and optimiser (AdamW)";
 
@@ -68,6 +69,13 @@ pub(crate) enum SyncArg {
     Rounds,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ObjectiveArg {
+    Sft,
+    Dpo,
+    Grpo,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct TrainOptions {
     /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
@@ -78,7 +86,8 @@ pub(crate) struct TrainOptions {
     /// × sequence + 1 in total.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
     pub(crate) tokens: Option<PathBuf>,
-    /// Maximum sequence length, in tokens [default: 512, or 128 without a base model].
+    /// Maximum sequence length, in tokens; in GRPO, that of a prompt [default: 512, 1024 in DPO and
+    /// GRPO, or 128 without a base model].
     #[arg(long, value_name = "N", help_heading = DATA)]
     pub(crate) sequence: Option<u32>,
     /// Fraction of the examples used as the validation set [default: 0.05].
@@ -128,6 +137,30 @@ pub(crate) struct TrainOptions {
     #[arg(long, overrides_with = "recompute", help_heading = MODEL)]
     pub(crate) no_recompute: bool,
 
+    /// Train on given texts and answers (sft), on pairs of a chosen and a rejected answer (dpo), or on
+    /// the rewards of the model's own completions (grpo) [default: grpo with --reward, dpo if the data
+    /// has such pairs, otherwise sft].
+    #[arg(long, value_enum, help_heading = OBJECTIVE)]
+    pub(crate) objective: Option<ObjectiveArg>,
+    /// DPO's beta; a larger one keeps the model closer to its start [default: 0.1].
+    #[arg(long, value_name = "NUMBER", help_heading = OBJECTIVE)]
+    pub(crate) beta: Option<f64>,
+    /// Reward of a completion: exact or number (compared with the column `answer`), regex:PATTERN, json,
+    /// schema:FILE, length, length:TOKENS or a WASI program FILE.wasm; with --here also FILE.py or
+    /// command:COMMAND. Repeat it for a weighted mean, as in --reward number --reward 0.2:length.
+    #[arg(long, value_name = "[WEIGHT:]REWARD", allow_hyphen_values = true, help_heading = OBJECTIVE)]
+    pub(crate) reward: Vec<String>,
+    /// Number of completions that GRPO samples for each prompt [default: 8].
+    #[arg(long, value_name = "N", help_heading = OBJECTIVE)]
+    pub(crate) group: Option<u32>,
+    /// Maximum number of tokens in a completion [default: 128].
+    #[arg(long, value_name = "N", help_heading = OBJECTIVE)]
+    pub(crate) max_tokens: Option<u32>,
+    /// Fuel that the WASI rewards may use for one prompt's completions, about one unit per instruction
+    /// [default: 1000000000].
+    #[arg(long, value_name = "N", help_heading = OBJECTIVE)]
+    pub(crate) reward_fuel: Option<u64>,
+
     /// Number of transformer layers [default: 3 to 6, depending on the amount of text].
     #[arg(long, value_name = "N", help_heading = SCRATCH)]
     pub(crate) layers: Option<u32>,
@@ -149,7 +182,7 @@ pub(crate) struct TrainOptions {
     /// mode that is predicted to reach the result soonest.
     #[arg(long, value_enum, value_name = "MODE", help_heading = OPTIMISER)]
     pub(crate) sync: Option<SyncArg>,
-    /// Batch size, in examples [default: 16 with --sync step, otherwise 4].
+    /// Batch size, in examples [default: 8 prompts in GRPO, 16 with --sync step, otherwise 4].
     #[arg(long, value_name = "N", help_heading = OPTIMISER)]
     pub(crate) batch: Option<u32>,
     /// Gradient accumulation: number of batches per optimiser step. The result is bit-identical to
@@ -162,7 +195,8 @@ pub(crate) struct TrainOptions {
     /// Number of passes over the examples, instead of --steps.
     #[arg(long, value_name = "NUMBER", help_heading = OPTIMISER)]
     pub(crate) epochs: Option<f64>,
-    /// Peak learning rate [default: 2e-4 for lora, 5e-5 for full, 0.384 / width from scratch].
+    /// Peak learning rate [default: 2e-4 for lora, 5e-5 for full, 0.384 / width from scratch; in DPO
+    /// and GRPO, 2e-5 for lora and 1e-6 for full].
     #[arg(long, value_name = "RATE", help_heading = OPTIMISER)]
     pub(crate) learning_rate: Option<f64>,
     /// Learning rate schedule [default: cosine].
@@ -254,6 +288,12 @@ impl From<TrainOptions> for LanguageOptions {
             precision,
             recompute,
             no_recompute,
+            objective,
+            beta,
+            reward,
+            group,
+            max_tokens,
+            reward_fuel,
             layers,
             width,
             heads,
@@ -305,6 +345,17 @@ impl From<TrainOptions> for LanguageOptions {
                 PrecisionArg::Int8 => Precision::Int8,
             }),
             recompute: (recompute || no_recompute).then_some(recompute),
+            objective: objective.map(|objective| match objective {
+                ObjectiveArg::Sft => ObjectiveChoice::Sft,
+                ObjectiveArg::Dpo => ObjectiveChoice::Dpo,
+                ObjectiveArg::Grpo => ObjectiveChoice::Grpo,
+            }),
+            beta,
+            reward,
+            group,
+            max_tokens,
+            reward_fuel,
+            is_sync_default: false,
             layers,
             width,
             heads,

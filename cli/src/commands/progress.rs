@@ -33,6 +33,13 @@ pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job
             events(job).iter().for_each(|event| output::note(&event.to_string()));
             if let Some(line) = log.next_line(job, live, Instant::now()) {
                 output::note(&line);
+                let samples = ProgressSummary::of(job, live).map(|of| language::sample_lines(&of));
+                samples
+                    .unwrap_or_default()
+                    .iter()
+                    .rev()
+                    .take(2)
+                    .for_each(|line| output::note(line));
             }
         });
         return Ok(client.with_bundle_fields(job.await?).await);
@@ -88,7 +95,10 @@ fn panel(job: &v1::Job, live: Option<&v1::TrainingProgress>) -> (String, Vec<Str
     };
     let figures = language::figures(&summary);
     let figures = (!figures.is_empty()).then(|| format!("  {}", figures.join(", ")));
-    let details = figures.into_iter().chain(language::machine_lines(job, &summary));
+    let details = figures
+        .into_iter()
+        .chain(language::machine_lines(job, &summary))
+        .chain(language::sample_lines(&summary));
     (headline(job, &language::position(job, &summary)), details.collect())
 }
 

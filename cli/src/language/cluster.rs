@@ -66,6 +66,7 @@ pub(crate) async fn run(
     // Connect first, so that a connection error appears before a download that may take minutes.
     let (client, signer) = (context.client().await?, context.signer()?);
     let reader = inputs::reader().without_public_weights();
+    let reader = if submission.plan_only { reader } else { reader.with_weights_for_trial() };
     let job = tokio::task::block_in_place(|| file.prepare(&reader))?;
     let plan = job.plan(&client, &signer, &file.order).await?;
     let summary = job.summary_with(&plan);
@@ -74,6 +75,7 @@ pub(crate) async fn run(
         let value = json!({
             "precision": options.precision.as_str(),
             "recompute": options.recompute,
+            "objective": options.objective.as_str(),
             "memory_bytes": plan.spec.language_needs().map(|needs| needs.memory_bytes),
             "sync": plan.spec.sync.as_str(),
             "sync_reason": plan.reason(),

@@ -16,12 +16,13 @@ use matrixai_client::{
 };
 use matrixai_kernels::{Unthrottled, gpu::exact::DeviceError};
 use matrixai_language::{
+    objective::ObjectiveEvaluation,
     rounds::{merkle, run::TrainingRun},
     steps::LocalTrainer,
     tokens::Example,
     transformer::{StepOutcome, Transformer},
 };
-use matrixai_protocol::language::LanguageSpec;
+use matrixai_protocol::language::{LanguageSpec, ObjectiveTally};
 use matrixai_training::Context;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -65,6 +66,23 @@ impl StepSource for LocalSteps<'_> {
         self.model.loss(examples, &mut Unthrottled).map_err(|_| self.failure())
     }
 
+    fn tally(&self) -> ObjectiveTally {
+        self.trainer
+            .as_ref()
+            .and_then(|trainer| trainer.tallies().last().copied())
+            .unwrap_or_default()
+    }
+
+    fn evaluate_objective(&mut self) -> Option<Result<ObjectiveEvaluation>> {
+        let (tokens, examples) =
+            (self.training_run.tokens, self.training_run.objective_eval_examples());
+        Some(
+            self.model
+                .evaluate_objective(tokens, &examples, &mut Unthrottled)
+                .map_err(|_| self.failure()),
+        )
+    }
+
     fn model(&mut self) -> &mut Transformer {
         &mut self.model
     }
@@ -80,7 +98,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let directory = out.path();
     let (admit, time) =
         (|of: &LanguageSpec| check_memory(of, &options), CheckpointFile::template_time(directory));
-    let reader = inputs::reader().with_template_time(time);
+    let reader = inputs::reader().with_template_time(time).with_native_rewards();
     let mut prepared = LanguageJob::prepare_if(&options, &reader, &admit)?;
     prepared.metadata().check(directory)?;
     if prepared.spec().language().is_some_and(|of| !memory::fits(memory_bytes(of, &options))) {
@@ -102,7 +120,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         .map_err(|error| device_error(&error))
     })?;
     let mut checkpoints = Checkpoints::new(CheckpointFile::new(directory, &context.spec, time));
-    let start = checkpoints.resume(&mut model, context.spec.steps())?;
+    let start = checkpoints.resume(&mut model, training_run)?;
     let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
     let mut source = LocalSteps { training_run, trainer, model, checkpoints };
     let steps = start.run(training_run, &mut source, &Interrupt::catch()?);
@@ -156,6 +174,12 @@ pub(super) fn conclude(
         "summary": prepared.summary(),
         "input": prepared.input(),
     });
+    let report = model.sampling_report().cloned().unwrap_or_default();
+    if let Some(objective) = &steps.objective {
+        value["objective"] = objective.json();
+        value["objective"]["compared_tokens"] = json!(report.compared_tokens);
+        value["objective"]["last_failure"] = json!(report.failure);
+    }
     if steps.diverged {
         let reason = format!(
             "diverged at step {}: lower --learning-rate, or set --clip 1",
@@ -173,6 +197,7 @@ pub(super) fn conclude(
         directory.display().to_string(),
     );
     let mut page = steps.lines(training_run.spec.steps());
+    page.extend(report.failure.map(|reason| line("Failure", &output::one_line(&reason))));
     page.extend([line("Root", &root), line("Saved", &directory)]);
     page.extend(options.tokens.is_none().then(|| next_steps(&directory)));
     value["root"] = json!(root);
@@ -204,7 +229,8 @@ fn memory_bytes(language: &LanguageSpec, options: &LanguageOptions) -> u64 {
     // A cluster member keeps four extra copies of the weights for the checkpoint, outer momentum
     // and deltas. A local run needs only one, for the best weights or the saved file.
     // Step-synchronous training needs two more, for the integer sums and the rounding scales.
-    let unused_copies = if options.sync == Some(SyncMode::Step) { 1 } else { 3 };
+    let is_step = options.sync == Some(SyncMode::Step) || !language.options.objective.is_sft();
+    let unused_copies = if is_step { 1 } else { 3 };
     let merges = options.merge && language.lora.is_some();
     PROCESS_BYTES + language.memory_bytes() - unused_copies * 4 * language.trainable_parameters()
         + if merges { merge_bytes(&language.decoder) } else { 0 }

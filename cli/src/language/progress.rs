@@ -5,10 +5,13 @@ use crate::output;
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_client::{Error, Result, duration, format::count};
 use matrixai_language::{
+    objective::ObjectiveEvaluation,
     rounds::run::TrainingRun,
     tokens::Example,
     transformer::{StepOutcome, Transformer},
 };
+use matrixai_protocol::language::{Objective, ObjectiveTally};
+use matrixai_views::{ObjectiveKind, ObjectiveProgress, sample_line};
 use std::time::{Duration, Instant};
 
 /// The number of progress lines that a training job prints. With early stopping, the validation
@@ -17,12 +20,23 @@ const PROGRESS_LINES: u32 = 20;
 /// The maximum number of steps whose tokens are counted for a plan.
 const COUNTED_STEPS_MAX: u64 = 100_000;
 
+/// The least ratio of the time of the steps to that of the optional evaluations of DPO and GRPO.
+const EVALUATION_FACTOR: u32 = 10;
+
 /// The place where a training's steps are computed.
 pub(super) trait StepSource {
     /// Takes the step with this index, counted from 0, on its batch.
     fn step(&mut self, index: u32, batch: &[Example<'_>]) -> Result<StepOutcome>;
     /// Returns the mean loss per target on the validation examples, in nats.
     fn validation_loss(&mut self, examples: &[Example<'_>]) -> Result<f64>;
+    /// Returns the tally of the latest step of DPO or GRPO.
+    fn tally(&self) -> ObjectiveTally {
+        ObjectiveTally::default()
+    }
+    /// Evaluates the weights in DPO or GRPO, or returns `None` if the source has neither.
+    fn evaluate_objective(&mut self) -> Option<Result<ObjectiveEvaluation>> {
+        None
+    }
     /// Returns the model that holds the trained weights.
     fn model(&mut self) -> &mut Transformer;
     /// Lets the source save a checkpoint between two steps.
@@ -46,6 +60,8 @@ pub(super) struct TrainingProgress {
     /// The reason why the machines could not go on, which also counts as an interruption.
     pub(super) failure: Option<Error>,
     pub(super) best: Option<BestCheckpoint>,
+    /// The figures of DPO or GRPO.
+    pub(super) objective: Option<ObjectiveProgress>,
 }
 
 /// The weights with the lowest validation loss so far.
@@ -56,6 +72,23 @@ pub(super) struct BestCheckpoint {
 }
 
 impl TrainingProgress {
+    /// Returns the progress of a training that has not begun.
+    pub(super) fn new(training_run: TrainingRun<'_>) -> Self {
+        let kind = match training_run.language.options.objective {
+            Objective::Sft => None,
+            Objective::Dpo { .. } => Some(ObjectiveKind::Dpo),
+            Objective::Grpo(_) => Some(ObjectiveKind::Grpo),
+        };
+        let is_held_out = training_run.tokens.validation_len() > 0;
+        let objective = |kind| ObjectiveProgress {
+            kind,
+            evaluations: Vec::new(),
+            is_held_out,
+            steps: Vec::new(),
+        };
+        Self { objective: kind.map(objective), ..Self::default() }
+    }
+
     /// Takes the steps that remain after this progress, which the source's model must have made.
     pub(super) fn run(
         self,
@@ -74,12 +107,19 @@ impl TrainingProgress {
             .unwrap_or_else(|_| ProgressStyle::default_spinner());
         let progress_bar = ProgressBar::no_length().with_style(style);
         let mut sampler = training_run.sampler();
+        let started = Instant::now();
+        if first == 1 && !steps.evaluate_objective(source) {
+            return steps;
+        }
+        let (mut evaluation_time, mut evaluated_at) = (started.elapsed(), steps.time);
         for step in first..=total_steps {
             let batch = sampler.batch((step - 1).into(), 0);
             let started = Instant::now();
             let Some(outcome) = steps.unless_failed(source.step(step - 1, &batch)) else { break };
             steps.time += started.elapsed();
-            steps.tokens += input_tokens(&batch);
+            let tally = source.tally();
+            steps.tokens +=
+                if steps.objective.is_some() { tally.work } else { input_tokens(&batch) };
             steps.diverged = !outcome.finite || !outcome.loss.is_finite();
             if steps.diverged {
                 break;
@@ -90,14 +130,30 @@ impl TrainingProgress {
             let evaluated =
                 !validation.is_empty() && staged && (patience > 0 || step == total_steps);
             steps.validation_loss = None;
-            if evaluated {
+            if let Some(objective) = &mut steps.objective {
+                objective.steps.push((step, tally));
+                let is_cheap = steps.time - evaluated_at >= evaluation_time * EVALUATION_FACTOR;
+                if evaluated || staged && (is_cheap || step == total_steps) {
+                    let started = Instant::now();
+                    if !steps.evaluate_objective(source) {
+                        break;
+                    }
+                    (evaluation_time, evaluated_at) = (started.elapsed(), steps.time);
+                }
+            } else if evaluated {
                 let loss = source.validation_loss(&validation);
                 let Some(loss) = steps.unless_failed(loss) else { break };
                 steps.validation_loss = Some(loss);
             }
             progress_bar.set_message(steps.progress(total_steps));
             if staged || step == first {
-                progress_bar.suspend(|| output::note(&steps.progress(total_steps)));
+                let samples =
+                    source.model().sampling_report().into_iter().flat_map(|of| &of.samples);
+                let samples = samples.map(|of| {
+                    format!("\n  {}", sample_line(&of.prompt, &of.completion, of.reward_e6))
+                });
+                let text = steps.progress(total_steps) + &samples.collect::<String>();
+                progress_bar.suspend(|| output::note(&text));
             }
             match (steps.validation_loss.filter(|_| patience > 0), &steps.best) {
                 (Some(loss), best) if best.as_ref().is_none_or(|best| loss < best.loss) => {
@@ -126,6 +182,10 @@ impl TrainingProgress {
         {
             source.model().restart(&best.trained);
             (steps.weights_step, steps.validation_loss) = (best.step, Some(best.loss));
+            steps
+                .objective
+                .iter_mut()
+                .for_each(|of| of.evaluations.retain(|(step, _)| *step <= best.step));
         }
         steps
     }
@@ -143,6 +203,20 @@ impl TrainingProgress {
         let tokens: u64 = (0..counted).map(|step| input_tokens(&sampler.batch(step, 0))).sum();
         let all = u128::from(tokens) * u128::from(steps) / u128::from(counted);
         all as u64 + u64::from(evaluations) * input_tokens(&validation)
+    }
+
+    /// Evaluates the current weights if the objective is DPO or GRPO, and returns false if that fails.
+    fn evaluate_objective(&mut self, source: &mut impl StepSource) -> bool {
+        let Some(result) = self.objective.as_ref().and_then(|_| source.evaluate_objective()) else {
+            return true;
+        };
+        let Some((evaluation, objective)) = self.unless_failed(result).zip(self.objective.as_mut())
+        else {
+            return false;
+        };
+        objective.evaluations.push((self.weights_step, evaluation.tally));
+        self.validation_loss = objective.is_held_out.then_some(evaluation.loss);
+        true
     }
 
     fn unless_failed<T>(&mut self, result: Result<T>) -> Option<T> {
@@ -176,10 +250,13 @@ impl TrainingProgress {
                 0 => String::new(),
                 seconds => format!(", {} left", duration::format_approx(seconds)),
             };
+        let quality = match &self.objective {
+            Some(objective) => objective.figures().join(", "),
+            None => format!("loss {}", self.loss(total_steps)),
+        };
         format!(
-            "step {}/{total_steps}: loss {}, {:.0} tokens/s{left}",
+            "step {}/{total_steps}: {quality}, {:.0} tokens/s{left}",
             self.weights_step,
-            self.loss(total_steps),
             self.tokens_per_s()
         )
     }
@@ -194,13 +271,22 @@ impl TrainingProgress {
             &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()),
         )];
         if self.weights_step < total_steps && !self.interrupted {
+            let has_rewards =
+                self.objective.as_ref().is_some_and(|of| of.kind == ObjectiveKind::Grpo);
+            let best =
+                if has_rewards { "highest held-out reward" } else { "lowest validation loss" };
             lines.push(line(
                 "",
                 &format!(
-                    "the weights of step {} are kept because they have the lowest validation loss",
+                    "the weights of step {} are kept because they have the {best}",
                     self.weights_step
                 ),
             ));
+        }
+        if let Some(objective) = &self.objective {
+            // An interrupted training has no evaluation of its last weights.
+            let result = objective.result_lines().into_iter().filter(|_| !self.interrupted);
+            return result.map(|(label, text)| line(label, &text)).chain(lines).collect();
         }
         lines.push(line(
             "Loss",

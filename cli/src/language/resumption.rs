@@ -4,13 +4,17 @@
 use super::progress::{BestCheckpoint, TrainingProgress};
 use crate::output;
 use matrixai_client::{Error, Result, training::language::CheckpointFile};
-use matrixai_language::{steps::checkpoint::StepCheckpoint, transformer::Transformer};
+use matrixai_language::{
+    rounds::run::TrainingRun, steps::checkpoint::StepCheckpoint, transformer::Transformer,
+};
+use matrixai_protocol::language::ObjectiveTally;
 use std::time::{Duration, Instant};
 
 /// The least time between two checkpoints.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The least ratio of that time to the time that saving takes, which limits its cost to 2 %.
 const INTERVAL_FACTOR: u32 = 50;
+const TALLY_BYTES: usize = size_of::<ObjectiveTally>();
 
 pub(super) struct Checkpoints {
     file: CheckpointFile,
@@ -30,8 +34,9 @@ impl Checkpoints {
     pub(super) fn resume(
         &mut self,
         model: &mut Transformer,
-        steps: u32,
+        training_run: TrainingRun<'_>,
     ) -> Result<TrainingProgress> {
+        let (start, steps) = (TrainingProgress::new(training_run), training_run.spec.steps());
         let unusable = |reason: &dyn std::fmt::Display| {
             Error::local(&format!("resume from {}", self.file.path().display()), reason)
                 .with_hint(": delete it to start the training again")
@@ -43,9 +48,10 @@ impl Checkpoints {
                      data, weights or options. It is kept, and this training starts from step 1.",
                 );
             }
-            return Ok(TrainingProgress::default());
+            return Ok(start);
         };
-        let progress = restore(&sections, model).filter(|of| (1..steps).contains(&of.weights_step));
+        let progress =
+            restore(&sections, start, model).filter(|of| (1..steps).contains(&of.weights_step));
         let progress = progress.ok_or_else(|| unusable(&"the file does not fit this training"))?;
         self.saved_step = progress.weights_step;
         output::note(&format!("Resuming after step {} of {steps}.", self.saved_step));
@@ -71,13 +77,18 @@ impl Checkpoints {
         let losses: Vec<_> = progress.losses.iter().map(|loss| loss.to_le_bytes()).collect();
         let best = best.map_or(&[][..], |best| &best.trained);
         let best: Vec<_> = best.iter().map(|weight| weight.to_le_bytes()).collect();
-        match self.file.write(&[
-            numbers.map(u64::to_le_bytes).as_flattened(),
+        let numbers = numbers.map(u64::to_le_bytes);
+        let mut sections = vec![
+            numbers.as_flattened(),
             losses.as_flattened(),
             &weights,
             &optimiser,
             best.as_flattened(),
-        ]) {
+        ];
+        let tallies = progress.objective.iter().flat_map(|of| [&of.evaluations, &of.steps]);
+        let tallies: Vec<Vec<u8>> = tallies.map(|entries| encode_tallies(entries)).collect();
+        sections.extend(tallies.iter().map(Vec::as_slice));
+        match self.file.write(&sections) {
             Ok(()) => self.saved_step = progress.weights_step,
             Err(error) if !std::mem::replace(&mut self.has_warned, true) => output::note(&format!(
                 "No checkpoint can be saved in {}: {error}. The training goes on.",
@@ -97,8 +108,36 @@ impl Checkpoints {
     }
 }
 
-fn restore(sections: &[Vec<u8>], model: &mut Transformer) -> Option<TrainingProgress> {
-    let [numbers, losses, weights, optimiser, best] = sections else { return None };
+/// Writes each entry's step and tally. No tally is empty, so each has [`TALLY_BYTES`].
+fn encode_tallies(entries: &[(u32, ObjectiveTally)]) -> Vec<u8> {
+    entries
+        .iter()
+        .flat_map(|(step, tally)| [&step.to_le_bytes()[..], &tally.to_bytes()].concat())
+        .collect()
+}
+
+fn decode_tallies(bytes: &[u8]) -> Option<Vec<(u32, ObjectiveTally)>> {
+    let entry = |bytes: &[u8]| {
+        let (step, tally) = bytes.split_first_chunk()?;
+        Some((u32::from_le_bytes(*step), ObjectiveTally::from_bytes(tally)?))
+    };
+    bytes.chunks(4 + TALLY_BYTES).map(entry).collect()
+}
+
+fn restore(
+    sections: &[Vec<u8>],
+    mut start: TrainingProgress,
+    model: &mut Transformer,
+) -> Option<TrainingProgress> {
+    let [numbers, losses, weights, optimiser, best, tallies @ ..] = sections else { return None };
+    match (&mut start.objective, tallies) {
+        (Some(objective), [evaluations, steps]) => {
+            (objective.evaluations, objective.steps) =
+                (decode_tallies(evaluations)?, decode_tallies(steps)?);
+        }
+        (None, []) => {}
+        _ => return None,
+    }
     let numbers: [[u8; 8]; 4] = numbers.as_chunks().0.try_into().ok()?;
     let [tokens, time_us, best_step, best_loss] = numbers.map(u64::from_le_bytes);
     let losses: Vec<f64> = losses.as_chunks().0.iter().copied().map(f64::from_le_bytes).collect();
@@ -114,6 +153,6 @@ fn restore(sections: &[Vec<u8>], model: &mut Transformer) -> Option<TrainingProg
         tokens,
         time: Duration::from_micros(time_us),
         best: (step > 0).then_some(BestCheckpoint { step, loss, trained }),
-        ..TrainingProgress::default()
+        ..start
     })
 }

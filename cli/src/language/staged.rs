@@ -77,6 +77,9 @@ pub(super) async fn run(
     let reader = terms.admit_listing(&buyer.client, base, inputs::reader()).await?;
     let directory = staged_output_directory(out, &options.job_name()?)?;
     let admit = |language: &LanguageSpec| match language.lora {
+        Some(_) if !language.options.objective.is_sft() => Err(Error::usage(format!(
+            "DPO and GRPO need the whole model on each machine, which {subject} does not allow"
+        ))),
         Some(_) => Ok(()),
         None => {
             Err(Error::usage(format!("{subject} trains only LoRA adapters: remove --method full")))

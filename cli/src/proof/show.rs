@@ -33,6 +33,10 @@ pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
         "rounds": curves.rounds, "loss": curves.loss, "held_back_loss": curves.validation_loss,
         "steps": curves.steps, "distances": curves.distances,
     });
+    if !curves.reward.is_empty() {
+        value["curves"]["reward"] = json!(curves.reward);
+        value["curves"]["held_back_reward"] = json!(curves.validation_reward);
+    }
     output::show(format, &value, || lines.join("\n"));
     Ok(())
 }

@@ -47,7 +47,16 @@ pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     let losses: Vec<u32> =
         job.rounds.iter().filter_map(|round| Some(round.reading.as_ref()?.loss_e6)).collect();
     let is_language = !losses.is_empty();
-    require(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
+    // A short run of GRPO need not raise its noisy reward.
+    let options = job.spec.as_ref().and_then(|spec| spec.language.as_ref()?.options.as_ref());
+    let is_grpo = matches!(
+        options.and_then(|of| of.objective),
+        Some(v1::training_options::Objective::Grpo(_))
+    );
+    require(
+        !is_language || is_grpo || losses.last() < losses.first(),
+        "the loss has not fallen".to_owned(),
+    );
     require(
         is_language || accuracy.total > 0,
         "the verifiers have not established the model's accuracy".to_owned(),

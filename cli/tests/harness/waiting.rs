@@ -89,7 +89,7 @@ impl Cluster {
                         .ok()?;
                     let mut client = JobsClient::new(channel).max_decoding_message_size(64 << 20);
                     let mut stream = client
-                        .watch_job(v1::GetJobRequest { job: job.to_vec() })
+                        .watch_job(v1::GetJobRequest { job: job.to_vec(), claim: None })
                         .await
                         .ok()?
                         .into_inner();

@@ -1,5 +1,5 @@
-//! A scripted member that follows every step and reports every checkpoint correctly, but saves its
-//! work by sending shares of zeros, and can contradict the shares of others.
+//! A scripted member that follows every step and reports every checkpoint correctly, but sends false
+//! shares, and can contradict the shares of others.
 
 use crate::harness::{
     client::submit_to_any,
@@ -8,10 +8,11 @@ use crate::harness::{
 use matrixai_gradients::{BLOCK_VALUES, BlockCodec};
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{
+    objective::ObjectiveExample,
     rounds::run::TrainingRun,
-    steps::{self, checkpoint, checkpoint::StepCheckpoint},
+    steps::{self, checkpoint, checkpoint::StepCheckpoint, share::Share},
     tokens::TokenDataset,
-    transformer::Transformer,
+    transformer::{PlacedExample, Transformer},
 };
 use matrixai_proto::{
     envelope::{GRADIENTS, random},
@@ -23,7 +24,9 @@ use matrixai_proto::{
 use matrixai_protocol::{
     ids::machine_id,
     sha256,
-    steps::{ShareOpening, ShareRecord, StepRecord, contributions, record_hash},
+    steps::{
+        ShareOpening, StepRecord, contributions, digest_salt, record_hash, tallied_contributions,
+    },
 };
 use matrixai_referee::Input;
 use matrixai_training::Context;
@@ -38,8 +41,20 @@ use tonic::Streaming;
 /// The record and the total of each step so far.
 type Steps = Arc<Mutex<Vec<(StepRecord, Vec<i32>)>>>;
 
+/// The way in which the shares are false.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forgery {
+    Zeros,
+    /// The member samples each group twice with seeds of its own, and trains on the better one.
+    PickedSamples,
+    /// The member never updates the adapter with which it computes its shares.
+    OldAdapter,
+    InflatedReward,
+}
+
 pub(crate) struct FalseShares {
     coordinators: Vec<String>,
+    forgery: Forgery,
     /// Whether the member contradicts the shares that it checks, instead of failing the checks.
     slanders: bool,
     steps: Steps,
@@ -47,7 +62,11 @@ pub(crate) struct FalseShares {
 
 impl FalseShares {
     pub(crate) fn new(coordinators: Vec<String>, slanders: bool) -> Self {
-        Self { coordinators, slanders, steps: Arc::default() }
+        Self { coordinators, forgery: Forgery::Zeros, slanders, steps: Arc::default() }
+    }
+
+    pub(crate) fn with(self, forgery: Forgery) -> Self {
+        Self { forgery, ..self }
     }
 }
 
@@ -58,7 +77,7 @@ impl Behaviour for FalseShares {
                 tokio::spawn(follow(
                     machine.duplicate(),
                     self.coordinators.clone(),
-                    task,
+                    (task, self.forgery),
                     Arc::clone(&self.steps),
                 ));
                 None
@@ -137,11 +156,28 @@ async fn attach(machine: &Machine, coordinators: &[String], job: &[u8], attempt:
     unreachable!("the cycle of coordinators does not end")
 }
 
+/// Adds an example to a share as a forger does.
+fn add(share: &mut Share, model: &mut Transformer, example: PlacedExample<'_>, forgery: Forgery) {
+    let example = match (forgery, example) {
+        (Forgery::Zeros, _) => return,
+        (Forgery::PickedSamples, PlacedExample::Objective(of, place, tokens)) => {
+            let draws =
+                [1, 2].map(|draw| ObjectiveExample { seed: sha256(&[&of.seed, &[draw]]), ..of });
+            let best = draws.into_iter().max_by_key(|draw| {
+                model.evaluate_objective(tokens, &[*draw], &mut Unthrottled).unwrap().tally.score_e6
+            });
+            PlacedExample::Objective(best.unwrap(), place, tokens)
+        }
+        _ => example,
+    };
+    share.add(model, example, &mut |_, _| {}, &mut Unthrottled).unwrap();
+}
+
 /// Follows a job from its first step until the aggregator ends the stream.
 async fn follow(
     machine: Machine,
     coordinators: Vec<String>,
-    task: v1::StepsTask,
+    (task, forgery): (v1::StepsTask, Forgery),
     seen: Steps,
 ) -> Option<()> {
     let wire = task.context?;
@@ -154,23 +190,31 @@ async fn follow(
     let data = machine.fetch(&wire.job, &spec.dataset).await?;
     let tokens = TokenDataset::parse(&data, spec.language()?).unwrap();
     let run = TrainingRun::new(&context, &tokens);
-    let mut model = Transformer::new(run.language, &[], None, &run.weights_seed(), 1).unwrap();
-    let lengths = |step: u32| -> Vec<u32> {
-        run.sampler().batch(step.into(), 0).iter().map(|example| example.tokens() as u32).collect()
-    };
+    let mut base = Vec::new();
+    for file in run.language.base.iter().flat_map(|base| &base.files) {
+        base.push(machine.fetch(&wire.job, &file.sha256).await?);
+    }
+    let base: Vec<&[u8]> = base.iter().map(Vec::as_slice).collect();
+    let mut model = Transformer::new(run.language, &base, None, &run.weights_seed(), 1).unwrap();
+    let mut first_model = model.fork(1);
+    let lengths = |step: u32| run.sampler().batch(step.into(), 0).work();
     let report = |model: &mut Transformer, round: u32, records: &[StepRecord]| {
         let StepCheckpoint { weights, optimiser } = StepCheckpoint::of(model);
         let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
         let evaluated =
             checkpoint::evaluate(&run, &mut model.fork(1), (&weights, &losses), &mut Unthrottled);
-        let work = contributions(records, |step, at| lengths(step)[at as usize].into());
+        let tally = records.iter().map(StepRecord::tally).sum();
+        let work = match run.language.options.objective.is_sft() {
+            true => contributions(records, |step, at| lengths(step)[at as usize].into()),
+            false => tallied_contributions(records, run.language.work_max()),
+        };
         Kind::CheckpointReached(Box::new(v1::CheckpointReached {
             job: wire.job.clone(),
             attempt: task.attempt,
             round,
             weights: sha256(&[&weights]).to_vec(),
             optimiser: sha256(&[&optimiser]).to_vec(),
-            reading: Some(evaluated.unwrap().unwrap().0.into()),
+            reading: Some(evaluated.unwrap().unwrap().0.with_steps(tally).into()),
             record: record_hash(records).to_vec(),
             contributions: work.iter().map(Into::into).collect(),
             endorses: true,
@@ -205,14 +249,23 @@ async fn follow(
                 }
                 if !examples.is_empty() {
                     examples.sort_unstable();
-                    let (data, sum) = (codec.encode(&total).0, codec.hash(&total));
                     let machine = machine_id(&machine.cluster_id, &machine.signer.public_key());
-                    let share = ShareRecord { machine, examples, loss: 0, sum, seal: [1; 32] };
+                    let (mut sums, batch) =
+                        (Share::new(total.len()), run.sampler().batch(step.into(), 0));
+                    sums.restart(digest_salt(&context.job, &machine, step));
+                    let used =
+                        if forgery == Forgery::OldAdapter { &mut first_model } else { &mut model };
+                    examples.iter().for_each(|at| add(&mut sums, used, batch.placed(*at), forgery));
+                    let data = codec.encode(sums.sums()).0;
+                    let (mut share, _) = sums.record(machine, codec.hash(sums.sums()));
+                    share.examples = examples;
+                    share.tally.score_e6 += i64::from(forgery == Forgery::InflatedReward) * 100_000;
                     send(Sent::Block(v1::GradientBlock { step, generation, index: 0, data }))?;
                     send(Sent::ShareEnd(v1::ShareEnd {
                         step,
                         generation,
                         share: Some((&share).into()),
+                        samples: Vec::new(),
                     }))?;
                 }
             }

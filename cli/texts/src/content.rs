@@ -99,7 +99,7 @@ fn begins_with_examples(text: &str) -> bool {
     let start = text.trim_start_matches(|c: char| c == '[' || c.is_whitespace());
     first_value(start).is_ok_and(|(first, length)| {
         let is_known = |fields: Fields<'_>| {
-            fields.has(LIST_KEYS) || fields.iter().any(|of| formats::is_prompt_key(&of.key))
+            fields.has(LIST_KEYS) || fields.iter().any(|of| formats::is_example_key(&of.key))
         };
         let rest_of_line = start[length..].lines().next().unwrap_or_default().trim();
         (rest_of_line.is_empty() || rest_of_line.starts_with([',', ']', '{']))

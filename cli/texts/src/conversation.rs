@@ -237,7 +237,7 @@ fn plain_messages(turns: &[ConversationTurn], tools: &[Json]) -> Vec<ChatMessage
 }
 
 /// Joins consecutive messages with the same role, because many templates demand alternating roles.
-fn merge_repeated_roles(mut messages: Vec<ChatMessage>) -> Vec<ChatMessage> {
+pub(crate) fn merge_repeated_roles(mut messages: Vec<ChatMessage>) -> Vec<ChatMessage> {
     messages.dedup_by(|next, previous| {
         let is_repeated = next.role == previous.role;
         if is_repeated {

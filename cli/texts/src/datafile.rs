@@ -5,6 +5,8 @@ use crate::{
     error::{Result, TextError},
     fields::Fields,
     formats::{self, SUPPORTED_FIELDS},
+    json::Json,
+    pairs,
     records::{self, Passage, TextRecord},
     report::{DataReport, excerpt, transcript},
 };
@@ -13,6 +15,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct DataFile {
     pub records: Vec<TextRecord>,
+    /// The rejected answer of each record, if the file was read as preference pairs.
+    pub rejected: Vec<Passage>,
     pub report: DataReport,
     /// The field names of the first skipped example, for the error message if all examples are
     /// skipped.
@@ -27,12 +31,17 @@ impl DataFile {
     /// anything to learn.
     pub fn of(content: &DataContent) -> Result<Self> {
         let mut file = Self::default();
-        let Self { records, report, first_left_out } = &mut file;
+        let Self { records, report, first_left_out, .. } = &mut file;
         if let DataContent::Text(text) = content {
             (*records, report.format) = (records::split_prose(text), TEXT);
         } else {
             content.for_each_example(None, report, &mut |example, position, report| {
-                match formats::passage(example, position, report).map_err(|of| of.at(position))? {
+                let passage = match pairs::has_only_pair(example) {
+                    true => pairs::read(example, position, report)
+                        .map(|pair| pair.map(|[chosen, _]| chosen)),
+                    false => formats::passage(example, position, report),
+                };
+                match passage.map_err(|error| error.at(position))? {
                     Some(passage) => records.push(TextRecord { position, passage }),
                     None if first_left_out.is_none() => {
                         *first_left_out = Fields::of(example).map(|of| of.names().to_string());
@@ -42,11 +51,43 @@ impl DataFile {
                 Ok(())
             })?;
         }
-        report.first_prompt = records.first().map(|record| match &record.passage {
-            Passage::Prose(text) | Passage::Text(text) => excerpt(text),
-            Passage::Chat(chat) => transcript(chat.prompt()),
-        });
-        file.finish()
+        file.finish(SUPPORTED_FIELDS)
+    }
+
+    /// Whether the first example of a file has a chosen and a rejected answer.
+    #[must_use]
+    pub fn has_pairs(content: &DataContent) -> bool {
+        let mut is_pair = false;
+        let first = &mut |example: &Json, _, _: &mut DataReport| {
+            is_pair = pairs::is_pair(example);
+            // The error ends the reading.
+            if example.is_blank() { Ok(()) } else { Err(TextError::new("")) }
+        };
+        content.for_each_example(None, &mut DataReport::default(), first).ok();
+        is_pair
+    }
+
+    /// Reads the preference pairs of a file. Each record holds the chosen answer.
+    ///
+    /// # Errors
+    /// Names the line or row that is malformed, and fails if the file has no usable pair.
+    pub fn of_pairs(content: &DataContent) -> Result<Self> {
+        let mut file = Self::default();
+        let Self { records, rejected, report, first_left_out } = &mut file;
+        content.for_each_example(None, report, &mut |example, position, report| {
+            match pairs::read(example, position, report).map_err(|error| error.at(position))? {
+                Some([passage, other]) => {
+                    records.push(TextRecord { position, passage });
+                    rejected.push(other);
+                }
+                None if first_left_out.is_none() => {
+                    *first_left_out = Fields::of(example).map(|of| of.names().to_string());
+                }
+                None => {}
+            }
+            Ok(())
+        })?;
+        file.finish("`chosen` and `rejected`, which are texts or chats, and usually `prompt`")
     }
 
     /// Reads a sequence of JSON values or a JSON list of them.
@@ -61,7 +102,11 @@ impl DataFile {
         Self::of(&DataContent::Table(matrixai_tables::plain_text(bytes).map_err(TextError::new)?))
     }
 
-    fn finish(self) -> Result<Self> {
+    fn finish(mut self, supported_fields: &str) -> Result<Self> {
+        self.report.first_prompt = self.records.first().map(|record| match &record.passage {
+            Passage::Prose(text) | Passage::Text(text) => excerpt(text),
+            Passage::Chat(chat) => transcript(chat.prompt()),
+        });
         match self.report.left_out.first().filter(|_| self.records.is_empty()) {
             Some((reason, tally)) => {
                 let fields = self.first_left_out.filter(|names| !names.is_empty());
@@ -70,7 +115,7 @@ impl DataFile {
                     .unwrap_or_default();
                 Err(TextError::new(format!(
                     "no example has anything to learn (left out {reason}: {tally}). An example \
-                     needs {SUPPORTED_FIELDS}{fields}"
+                     needs {supported_fields}{fields}"
                 )))
             }
             None => Ok(self),

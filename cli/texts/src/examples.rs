@@ -16,7 +16,7 @@ use matrixai_protocol::{Hash, philox::Draw, sha256};
 /// length.
 #[derive(Debug, Default)]
 pub struct Tokenized {
-    examples: Vec<(Vec<u32>, Vec<bool>)>,
+    pub(crate) examples: Vec<(Vec<u32>, Vec<bool>)>,
     /// The number of training examples that were truncated because they were too long.
     pub truncated: usize,
     /// The number of paragraphs that were split into several examples.
@@ -50,19 +50,8 @@ impl Tokenized {
     ) -> Result<Self> {
         let (mut all, mut template) = (Self::default(), None);
         for record in records {
-            let tokens = match (&record.passage, &mut template) {
-                (Passage::Prose(text) | Passage::Text(text), _) => tokenize_text(text, tokenizer),
-                (Passage::Chat(chat), Some(template)) => {
-                    all.tokenize_chat(chat, record.position, template, tokenizer)
-                }
-                (Passage::Chat(chat), unread) => all.tokenize_chat(
-                    chat,
-                    record.position,
-                    unread.insert(tokenizer.template()?),
-                    tokenizer,
-                ),
-            };
-            let (ids, mut loss_mask) = tokens.map_err(|error| error.at(record.position))?;
+            let (ids, mut loss_mask) =
+                all.tokenize((&record.passage, record.position), &mut template, tokenizer)?;
             let inputs = ids.len().saturating_sub(1);
             if inputs > sequence && matches!(record.passage, Passage::Prose(_)) {
                 all.split += 1;
@@ -80,6 +69,68 @@ impl Tokenized {
             }
         }
         Ok(all)
+    }
+
+    /// Tokenizes the chosen answers in `records` and the rejected ones as pairs, in which the prompt and
+    /// either answer have at most `sequence` input tokens.
+    ///
+    /// # Errors
+    /// Names the line on which the template or the tokenizer fails.
+    pub fn of_pairs(
+        (records, rejected): (&[TextRecord], &[Passage]),
+        tokenizer: &mut ModelTokenizer,
+        sequence: usize,
+    ) -> Result<Self> {
+        on_large_stack(|| {
+            let (mut all, mut template) = (Self::default(), None);
+            for (TextRecord { passage, position }, rejected) in records.iter().zip(rejected) {
+                let (mut chosen, chosen_mask) =
+                    all.tokenize((passage, *position), &mut template, tokenizer)?;
+                let (mut rejected, rejected_mask) =
+                    Self::default().tokenize((rejected, *position), &mut template, tokenizer)?;
+                if chosen.first() != rejected.first() {
+                    let start = tokenizer.encode_text("")?;
+                    [chosen, rejected] = [chosen, rejected].map(|ids| [&start[..], &ids].concat());
+                }
+                let is_truncated = chosen.len().max(rejected.len()) > sequence + 1;
+                [&mut chosen, &mut rejected].into_iter().for_each(|ids| ids.truncate(sequence + 1));
+                let common = chosen.iter().zip(&rejected).take_while(|(a, b)| a == b).count();
+                let answer_start = |mask: &[bool]| match passage {
+                    Passage::Chat(_) => mask.iter().take_while(|counts| !**counts).count(),
+                    Passage::Prose(_) | Passage::Text(_) => common,
+                };
+                let prompt =
+                    common.min(answer_start(&chosen_mask)).min(answer_start(&rejected_mask));
+                if chosen == rejected || !(1..chosen.len().min(rejected.len())).contains(&prompt) {
+                    all.left_out.add(*position);
+                    continue;
+                }
+                all.truncated += usize::from(is_truncated);
+                let first = (0..).zip(chosen).map(|(index, id)| (id, index >= prompt));
+                let second = (0..).zip(&rejected[prompt - 1..]).map(|(index, id)| (*id, index > 0));
+                all.examples.push(first.chain(second).unzip());
+            }
+            Ok(all)
+        })
+    }
+
+    /// Returns a passage's tokens and loss mask. The template is compiled when a chat first needs it.
+    fn tokenize(
+        &mut self,
+        (passage, position): (&Passage, ExamplePosition),
+        template: &mut Option<ChatTemplate>,
+        tokenizer: &mut ModelTokenizer,
+    ) -> Result<(Vec<u32>, Vec<bool>)> {
+        let tokens = match (passage, template) {
+            (Passage::Prose(text) | Passage::Text(text), _) => tokenize_text(text, tokenizer),
+            (Passage::Chat(chat), Some(template)) => {
+                self.tokenize_chat(chat, position, template, tokenizer)
+            }
+            (Passage::Chat(chat), unread) => {
+                self.tokenize_chat(chat, position, unread.insert(tokenizer.template()?), tokenizer)
+            }
+        };
+        tokens.map_err(|error| error.at(position))
     }
 
     /// Builds one batch from a text of `batch` · `sequence` + 1 token ids. Without `sequence`, as
@@ -137,16 +188,21 @@ impl Tokenized {
         seed: u64,
         source: Hash,
     ) -> Result<TokenDataset> {
+        let examples = (self.order(validation_size, seed).into_iter())
+            .map(|position| &self.examples[position])
+            .map(|(ids, loss_mask)| Example { ids, loss_mask });
+        TokenDataset::new(examples, validation_size, source).map_err(TextError::new)
+    }
+
+    /// Returns the position of each example of [`Tokenized::to_dataset`] among those of the file.
+    #[must_use]
+    pub fn order(&self, validation_size: usize, seed: u64) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.count()).collect();
         Draw::new(&sha256(&[b"MatrixAI/held-back/v1", &seed.to_le_bytes()]), 0).shuffle(&mut order);
         let (trained_on, rest) = order.split_at_mut(self.count().saturating_sub(validation_size));
         trained_on.sort_unstable();
         rest.sort_unstable();
-        let examples = order
-            .iter()
-            .map(|position| &self.examples[*position])
-            .map(|(ids, loss_mask)| Example { ids, loss_mask });
-        TokenDataset::new(examples, validation_size, source).map_err(TextError::new)
+        order
     }
 
     fn tokenize_chat(

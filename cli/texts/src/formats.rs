@@ -56,19 +56,30 @@ pub(crate) const COMPLETION_KEYS: &[&str] = &[
     "gpt",
     "bot",
 ];
+/// The fields that hold the better and the worse answer of a preference pair.
+pub(crate) const CHOSEN_KEYS: &[&str] =
+    &["chosen", "chosenresponse", "responsechosen", "textchosen", "preferred", "preferredoutput"];
+pub(crate) const REJECTED_KEYS: &[&str] = &[
+    "rejected",
+    "rejectedresponse",
+    "responserejected",
+    "textrejected",
+    "dispreferred",
+    "nonpreferredoutput",
+];
 pub(crate) const TEXT_KEYS: &[&str] = &["text"];
 /// The fields that identify a row, in order of preference.
 pub(crate) const ID_KEYS: &[&str] = &["customid", "id"];
 pub(crate) const SUPPORTED_FIELDS: &str =
     "`messages`, `conversations`, `prompt` and `completion`, `instruction` and `output`, or `text`";
 
-const EMPTY: &str = "without any content";
+pub(crate) const EMPTY: &str = "without any content";
 const NO_ANSWER: &str = "without an answer to learn";
-const NO_QUESTION: &str = "without a question";
+pub(crate) const NO_QUESTION: &str = "without a question";
 const NO_WEIGHT: &str = "with a weight of 0";
 
 /// An example, or the reason why it has nothing to train on.
-type Outcome = std::result::Result<Passage, &'static str>;
+pub(crate) type Outcome = std::result::Result<Passage, &'static str>;
 
 /// Whether a field with this normalised name can hold a prompt, a chat or a text.
 pub(crate) fn is_prompt_key(key: &str) -> bool {
@@ -77,10 +88,18 @@ pub(crate) fn is_prompt_key(key: &str) -> bool {
         .any(|keys| keys.contains(&key))
 }
 
+/// Whether this normalised name shows that a file or a table's row has examples. A pair may have its
+/// prompt within its answers.
+pub(crate) fn is_example_key(key: &str) -> bool {
+    is_prompt_key(key) || CHOSEN_KEYS.contains(&key)
+}
+
 /// Whether this normalised name has a meaning in an example.
 pub(crate) fn is_known_key(key: &str) -> bool {
     is_prompt_key(key)
-        || [SYSTEM_KEYS, HISTORY_KEYS, COMPLETION_KEYS, ID_KEYS].iter().any(|of| of.contains(&key))
+        || [SYSTEM_KEYS, HISTORY_KEYS, COMPLETION_KEYS, CHOSEN_KEYS, REJECTED_KEYS, ID_KEYS]
+            .iter()
+            .any(|of| of.contains(&key))
 }
 
 /// Returns the field that holds an example's list of messages.
@@ -258,7 +277,7 @@ fn question<'f, 'a>(
 
 /// Reads a prompt or a completion, which is a text for `role`, a single message or a list of
 /// messages.
-fn turns(
+pub(crate) fn turns(
     role: &'static str,
     field: &Field<'_>,
     report: &mut DataReport,
@@ -275,7 +294,11 @@ fn turns(
 }
 
 /// Ends the chat with its last answer, because later messages cannot affect the loss.
-fn finish(mut chat: Chat, position: ExamplePosition, report: &mut DataReport) -> Result<Outcome> {
+pub(crate) fn finish(
+    mut chat: Chat,
+    position: ExamplePosition,
+    report: &mut DataReport,
+) -> Result<Outcome> {
     let count = chat.messages.len();
     if count > MESSAGES_MAX {
         return Err(TextError::new(format!(

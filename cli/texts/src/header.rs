@@ -47,7 +47,7 @@ pub(crate) fn by_names(rows: &[TableRow], column: Option<&str>) -> Option<NamedH
         let keys: Vec<String> = row.filled().map(normalise_key).collect();
         let has_prompts = match column {
             Some(column) => row.filled().any(|cell| is_same_name(cell, column)),
-            None => keys.iter().any(|key| formats::is_prompt_key(key)),
+            None => keys.iter().any(|key| formats::is_example_key(key)),
         };
         let is_known = |key: &&String| {
             formats::is_known_key(key) || column.is_some_and(|column| is_same_name(key, column))

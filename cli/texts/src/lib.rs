@@ -22,6 +22,7 @@ mod header;
 mod jinja;
 mod json;
 mod messages;
+mod pairs;
 pub mod prompts;
 pub mod records;
 pub mod report;
@@ -30,6 +31,7 @@ pub mod scratch;
 pub mod stories;
 pub mod stream;
 pub mod surrogates;
+pub mod tasks;
 mod template;
 #[cfg(test)]
 mod tests;

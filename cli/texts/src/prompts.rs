@@ -140,7 +140,7 @@ fn request_prompt(line: &str) -> Option<String> {
 
 /// Returns a row's id and prompt. `has_column` is set once a row has had a known place for its
 /// prompt, after which an unknown field is no longer taken for one.
-fn read_row(
+pub(crate) fn read_row(
     example: &Json,
     selection: PromptSelection<'_>,
     has_column: &mut bool,

@@ -127,6 +127,11 @@ impl Names {
         }
     }
 
+    /// Removes the names that the other list has.
+    pub(crate) fn remove(&mut self, others: &Self) {
+        self.names.retain(|name| !others.names.contains(name));
+    }
+
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.names.is_empty()

@@ -8,6 +8,7 @@ mod families;
 mod formats;
 mod gguf;
 mod key_order;
+mod post_training;
 mod prompts;
 mod settings;
 mod templates;

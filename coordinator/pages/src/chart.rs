@@ -50,6 +50,7 @@ impl Series {
 pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
     let scale = Scale {
         unit: "round",
+        bottom: 0.0,
         top: 1.0,
         format: |share, decimals| format!("{:.decimals$} %", share * 100.0),
     };
@@ -66,9 +67,22 @@ pub(crate) fn loss(series: &[Series; 2], unit: &'static str) -> Html {
         series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
     curves(
         series,
-        &Scale { unit, top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) },
+        &Scale {
+            unit,
+            bottom: 0.0,
+            top,
+            format: |loss, decimals| format!("{loss:.*}", decimals + 2),
+        },
         None,
     )
+}
+
+/// Draws a reward or a margin by step. Both can be negative.
+pub(crate) fn score(series: &[Series; 2]) -> Html {
+    let values = || series.iter().flat_map(|one| &one.points).map(|(_, value)| *value);
+    let (bottom, top) = (values().fold(0.0, f64::min).floor(), values().fold(1.0, f64::max).ceil());
+    let format = |value: f64, decimals: usize| format!("{value:.*}", decimals + 2);
+    curves(series, &Scale { unit: "step", bottom, top, format }, None)
 }
 
 /// Draws the hourly price of each trade, oldest first. `trades` must be sorted newest first.
@@ -134,11 +148,12 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     )
 }
 
-/// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra
+/// A vertical axis from `bottom` to `top`, with a formatter that takes a value and a number of extra
 /// decimals.
 struct Scale {
     /// The unit of the horizontal axis.
     unit: &'static str,
+    bottom: f64,
     top: f64,
     format: fn(f64, usize) -> String,
 }
@@ -159,9 +174,11 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
                 / f64::from(span.max(1))
     };
     let y = |value: f64| {
-        MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (value / scale.top).clamp(0.0, 1.0))
+        let height = (value - scale.bottom) / (scale.top - scale.bottom);
+        MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - height.clamp(0.0, 1.0))
     };
-    let levels = [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * scale.top);
+    let levels =
+        [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| scale.bottom + share * (scale.top - scale.bottom));
     let grid: Html =
         levels.into_iter().map(|level| line(y(level), "axis", &(scale.format)(level, 0))).collect();
     let (mut drawn, mut legend, mut summary) = (Html::default(), Html::default(), Vec::new());

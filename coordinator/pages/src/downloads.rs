@@ -45,7 +45,7 @@ pub(crate) async fn result(context: &RequestContext) -> Result<HttpResponse> {
     let job = ask!(
         context.site,
         JobsClient.get_job,
-        v1::GetJobRequest { job: context.id("job").await? }
+        v1::GetJobRequest { job: context.id("job").await?, claim: None }
     )?;
     let name = file_name(&job);
     match context.site.agent.as_deref() {
@@ -117,7 +117,7 @@ pub(crate) async fn task_file(context: &RequestContext) -> Result<HttpResponse> 
 /// Handles `GET /api/jobs/ID/evidence`, which returns the genesis and each coordinator's signed
 /// record of a finished training job, for verification in the browser.
 pub(crate) async fn evidence(context: &RequestContext) -> Result<HttpResponse> {
-    let request = v1::GetJobRequest { job: context.id("job").await? };
+    let request = v1::GetJobRequest { job: context.id("job").await?, claim: None };
     let genesis = ask!(context.site, ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
     let signed = context.site.channels().into_iter().map(async |(_, channel)| {
         let mut jobs =

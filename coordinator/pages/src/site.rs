@@ -177,13 +177,18 @@ impl Site {
     }
 
     /// Returns the live progress of a step-synchronous job that is training. Returns `None` for any
-    /// other job, and if its aggregator does not answer promptly.
-    pub async fn training_progress(&self, job: &v1::Job) -> Option<v1::TrainingProgress> {
+    /// other job, and if its aggregator does not answer promptly. The samples of a private job need a
+    /// claim.
+    pub async fn training_progress(
+        &self,
+        job: &v1::Job,
+        claim: Option<v1::Envelope>,
+    ) -> Option<v1::TrainingProgress> {
         if job.steps.is_none() || job.state != "training" {
             return None;
         }
         let reply = self.read(|channel| {
-            let request = stale(v1::GetJobRequest { job: job.id.clone() });
+            let request = stale(v1::GetJobRequest { job: job.id.clone(), claim: claim.clone() });
             async move { JobsClient::new(channel).get_training_progress(request).await }
         });
         tokio::time::timeout(PROGRESS_TIMEOUT, reply).await.ok()?.ok().filter(|live| live.steps > 0)

@@ -65,7 +65,7 @@ pub(crate) fn is_unproven(job: &v1::Job) -> bool {
 /// # Errors
 /// Fails unless the job has a model that the visitor can use for this purpose.
 pub(crate) async fn job_for(context: &RequestContext, purpose: ModelUse) -> Result<v1::Job> {
-    let request = v1::GetJobRequest { job: context.id("job").await? };
+    let request = v1::GetJobRequest { job: context.id("job").await?, claim: None };
     let job = ask!(context.site, JobsClient.get_job, request)?;
     check(&job, can_read(context, &job), purpose)?;
     Ok(job)

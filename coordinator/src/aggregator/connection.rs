@@ -12,7 +12,7 @@ use futures::{StreamExt as _, stream::BoxStream};
 use matrixai_gradients::dealing::{Deal, ReadyReport};
 use matrixai_proto::v1::{
     AggregatorMessage, Attach, Attached, CompletedStep, ExampleDeal, ExampleStarted, GradientBlock,
-    MemberMessage, RestoreSteps, ShareEnd, StepReady, StepSignature,
+    MemberMessage, RestoreSteps, ShareEnd, StepReady, StepSignature, TrainingSample,
     aggregator_message::Kind as Outgoing, member_message::Kind as Incoming,
 };
 use matrixai_protocol::steps::{ShareRecord, StepRecord};
@@ -59,6 +59,7 @@ pub(super) enum Report {
         generation: u32,
         record: ShareRecord,
         sum: CodedGradient,
+        samples: Vec<TrainingSample>,
     },
     /// This many bytes of a restored total have arrived.
     Restoring(usize),
@@ -292,7 +293,7 @@ impl Reader {
             .take_if(|(of, _)| *of == generation)
             .ok_or_else(|| Status::invalid_argument("the share has no blocks"))?;
         let sum = sum.finish(workspace, record.examples.len(), &record.sum)?;
-        Ok(Some(Report::Share { generation, record, sum }))
+        Ok(Some(Report::Share { generation, record, sum, samples: end.samples }))
     }
 
     fn begin_restored(&mut self, mut record: CompletedStep) -> Result<(), Status> {

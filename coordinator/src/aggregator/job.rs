@@ -153,7 +153,11 @@ impl Epoch {
         reports: mpsc::Sender<(u64, Report)>,
     ) -> Self {
         let (tokens_max, mean_tokens, ops) = job.spec.language().map_or((1, 1, 1), |language| {
-            (language.sequence, language.mean_tokens.max(1), language.example_ops())
+            (
+                language.work_of(language.sequence),
+                language.mean_work().max(1),
+                language.example_ops(),
+            )
         });
         let (batch, ops_per_token) = (job.spec.batch, ops as f64 / f64::from(mean_tokens));
         let mut epoch = Self {
@@ -195,6 +199,11 @@ impl Epoch {
     fn limit(&self) -> u32 {
         let (spec, verified) = (&self.job.spec, self.job.verified);
         spec.steps_before(verified.saturating_add(UNVERIFIED_SEGMENTS_MAX)).min(spec.steps())
+    }
+
+    /// Whether the job's objective is DPO or GRPO.
+    fn has_tallies(&self) -> bool {
+        self.job.spec.language().is_some_and(|language| !language.options.objective.is_sft())
     }
 
     fn holds_lease(&self, machine: MachineId, attempt: u32) -> bool {
@@ -281,8 +290,17 @@ impl Epoch {
                 self.dealer.started(machine.0, it.generation, it.example, it.last, now_ms);
             }
             Report::Block(generation) => self.dealer.block_received(machine.0, generation, now_ms),
-            Report::Share { generation, record, sum } => {
-                if self.dealer.offer(machine.0, generation, &record.examples, now_ms) {
+            Report::Share { generation, record, sum, samples } => {
+                let examples = if self.has_tallies() { record.examples.len() as u64 } else { 0 };
+                if record.tally.examples != examples
+                    || examples == 0 && record.tally != Default::default()
+                {
+                    self.close(
+                        machine,
+                        Status::invalid_argument("the share's tally does not suit the job"),
+                    );
+                } else if self.dealer.offer(machine.0, generation, &record.examples, now_ms) {
+                    self.progress.record_samples(samples);
                     self.accept(record, sum);
                 }
             }
@@ -371,7 +389,8 @@ impl Epoch {
 
     /// Keeps an accepted share, and starts the summation if it is the step's last.
     fn accept(&mut self, record: ShareRecord, sum: CodedGradient) {
-        let tokens = self.dealer.tokens_of(&record.examples);
+        let dealt = self.dealer.tokens_of(&record.examples);
+        let tokens = if self.has_tallies() { record.tally.work.min(dealt) } else { dealt };
         self.progress.record_share(MachineId(record.machine), record.examples.len(), tokens);
         self.figures.tokens += tokens;
         self.figures.share_bytes += coded_bytes(&sum);
@@ -427,8 +446,9 @@ impl Epoch {
     /// Makes a completed step available to all streams, and moves the one before it to disk.
     fn publish(&mut self, summed: SummedStep) {
         let (step, loss) = (summed.record.step, summed.record.loss());
-        let total_bytes = coded_bytes(&summed.total);
-        self.progress.record_step(StepFigures { loss, total_bytes, ..self.figures });
+        let (total_bytes, tally) =
+            (coded_bytes(&summed.total), self.has_tallies().then(|| summed.record.tally()));
+        self.progress.record_step(StepFigures { loss, tally, total_bytes, ..self.figures });
         self.steps.send_modify(|steps| steps.push(summed));
         let previous = step.checked_sub(1).and_then(|step| self.steps.borrow().get(step));
         if let Some(previous) = previous {

@@ -1,8 +1,11 @@
 //! The figures of a job's latest steps, for `Jobs.GetTrainingProgress`. They rest on the members'
 //! unverified reports, and decide nothing.
 
-use matrixai_proto::v1::{MachineProgress, TrainingProgress};
-use matrixai_protocol::steps::LOSS_UNITS;
+use matrixai_proto::v1::{MachineProgress, TrainingProgress, TrainingSample};
+use matrixai_protocol::{
+    language::{ObjectiveTally, SAMPLE_BYTES_MAX},
+    steps::LOSS_UNITS,
+};
 use matrixai_state::ids::MachineId;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,12 +13,16 @@ use std::collections::{BTreeMap, VecDeque};
 const STEPS_KEPT: usize = 256;
 /// The number of steps over which the throughput is averaged. It spans two rounds of checks.
 const STEPS_AVERAGED: usize = 32;
+/// The number of the latest completions that are kept, and that one share may add.
+const SAMPLES_KEPT: usize = 4;
+const SAMPLES_PER_SHARE: usize = 2;
 
 /// The figures of one step. A step that was restored from a member has only its loss and total.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StepFigures {
     /// The mean loss, in [`LOSS_UNITS`] per nat.
     pub(super) loss: u64,
+    pub(super) tally: Option<ObjectiveTally>,
     pub(super) tokens: u64,
     pub(super) share_bytes: u64,
     pub(super) total_bytes: u64,
@@ -27,6 +34,7 @@ pub(super) struct ProgressLog {
     steps: VecDeque<StepFigures>,
     /// The accepted examples and tokens of each machine.
     work: BTreeMap<MachineId, (u64, u64)>,
+    samples: VecDeque<TrainingSample>,
 }
 
 impl ProgressLog {
@@ -40,6 +48,13 @@ impl ProgressLog {
     pub(super) fn record_share(&mut self, machine: MachineId, examples: usize, tokens: u64) {
         let work = self.work.entry(machine).or_default();
         *work = (work.0 + examples as u64, work.1 + tokens);
+    }
+
+    pub(super) fn record_samples(&mut self, samples: Vec<TrainingSample>) {
+        let is_short =
+            |of: &TrainingSample| of.prompt.len().max(of.completion.len()) <= SAMPLE_BYTES_MAX;
+        self.samples.extend(samples.into_iter().filter(is_short).take(SAMPLES_PER_SHARE));
+        self.samples.drain(..self.samples.len().saturating_sub(SAMPLES_KEPT));
     }
 
     /// Reports the progress. It lists the current members and every machine that has contributed,
@@ -72,6 +87,8 @@ impl ProgressLog {
             share_bytes: self.steps.iter().map(|step| step.share_bytes).collect(),
             total_bytes: self.steps.iter().map(|step| step.total_bytes).collect(),
             step_ms: self.steps.iter().map(|step| step.ms.ceil() as u32).collect(),
+            tallies: self.steps.iter().filter_map(|step| step.tally.map(Into::into)).collect(),
+            samples: self.samples.iter().cloned().collect(),
         }
     }
 }

@@ -189,13 +189,20 @@ impl FakeMember {
         let mut examples = examples.to_vec();
         examples.sort_unstable();
         let (loss, sum) = (examples.len() as u64 * LOSS_UNITS, BlockCodec::default().hash(values));
-        ShareRecord { machine: self.machine.0, examples, loss, sum, seal: [0; 32] }
+        ShareRecord {
+            machine: self.machine.0,
+            examples,
+            loss,
+            sum,
+            seal: [0; 32],
+            tally: Default::default(),
+        }
     }
 
     fn send_share(&self, deal: &ExampleDeal, blocks: Vec<GradientBlock>, record: &ShareRecord) {
         blocks.into_iter().rev().for_each(|block| self.send(Kind::Block(block)));
         let (step, generation, share) = (deal.step, deal.generation, Some(record.into()));
-        self.send(Kind::ShareEnd(ShareEnd { step, generation, share }));
+        self.send(Kind::ShareEnd(ShareEnd { step, generation, share, samples: Vec::new() }));
     }
 
     fn compute(&self, deal: &ExampleDeal, examples: &[u32]) {

@@ -4,7 +4,7 @@
 //! A stream may be idle for any time between messages. The server's default HTTP/2 window of 1 MiB
 //! allows 200 Mbit/s at a round-trip time of 40 ms.
 
-use super::{convert, forwarding, stopping::UntilShutdown};
+use super::{convert, forwarding, read_access, stopping::UntilShutdown};
 use crate::{
     aggregator::{Attachment, JobHandle},
     ingress,
@@ -153,7 +153,12 @@ pub(super) async fn progress(
     if job.aggregator == shared.node()? || forwarding::is_forwarded(&request) {
         let (steps_done, steps) = (job.spec.steps_before(job.verified), job.spec.steps());
         let verified = TrainingProgress { steps_done, steps, ..TrainingProgress::default() };
-        return Ok(shared.aggregator().progress(id).await.unwrap_or(verified));
+        let mut progress = shared.aggregator().progress(id).await.unwrap_or(verified);
+        // The figures are public, but the samples contain the job's prompts.
+        if read_access::check_job(&state, request.get_ref().claim.as_ref(), id).is_err() {
+            progress.samples.clear();
+        }
+        return Ok(progress);
     }
     let unreachable = || Status::unavailable("the job's aggregator does not answer at the moment");
     let mut client =

@@ -150,7 +150,7 @@ pub(super) async fn job(shared: Data<Shared>, site: Data<Site>, id: Path<String>
         Some(convert::AnyJob::by_id(&state, JobId(id_of(&id)?))?.to_wire(&state))
     });
     let live = match &job {
-        Some(job) => site.training_progress(job).await,
+        Some(job) => site.training_progress(job, None).await,
         None => None,
     };
     respond(&shared, |_| {

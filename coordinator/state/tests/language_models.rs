@@ -171,7 +171,11 @@ fn with_adapter(language: &mut LanguageSpec) {
 
 #[test]
 fn training_options_are_stored_and_cannot_be_ignored() {
-    let options = TrainingOptions { precision: Precision::Int8, recompute: true };
+    let options = TrainingOptions {
+        precision: Precision::Int8,
+        recompute: true,
+        objective: Default::default(),
+    };
     let in_rounds = changed(spec(1, 1, 0), |language| language.options = options);
     assert!(in_rounds.validate().unwrap_err().to_string().contains("int8 applies only to LoRA"));
     for spec in [in_rounds.clone(), in_rounds.step_synchronous(true, 16)] {
@@ -217,7 +221,7 @@ fn options_and_little_memory_keep_earlier_workers_out_of_the_job_and_its_replays
 fn recomputation_is_paid_for_and_int8_costs_less() {
     let ops = |precision, recompute| {
         let spec = changed(spec(1, 1, 0), with_adapter);
-        let options = TrainingOptions { precision, recompute };
+        let options = TrainingOptions { precision, recompute, objective: Default::default() };
         LanguageSpec { options, ..spec.language().unwrap().clone() }.example_ops() / 16
     };
     // The block has 10,240 weights, of which its last projection has 2,048, as does the head. The

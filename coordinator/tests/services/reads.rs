@@ -156,8 +156,11 @@ async fn missing_objects_and_invalid_requests_are_reported() {
             .await
             .unwrap_err()
             .code(),
-        jobs.get_job(GetJobRequest { job: nobody.clone() }).await.unwrap_err().code(),
-        jobs.watch_job(GetJobRequest { job: nobody.clone() }).await.unwrap_err().code(),
+        jobs.get_job(GetJobRequest { job: nobody.clone(), claim: None }).await.unwrap_err().code(),
+        jobs.watch_job(GetJobRequest { job: nobody.clone(), claim: None })
+            .await
+            .unwrap_err()
+            .code(),
         drilling.get_unit(GetUnitRequest { unit: nobody.clone() }).await.unwrap_err().code(),
     ];
     assert_eq!(codes, [Code::NotFound; 6]);
@@ -299,7 +302,7 @@ async fn a_job_is_watched_until_it_is_closed() {
 
     let mut jobs = JobsClient::new(cluster.channel(1));
     let mut watched =
-        jobs.watch_job(GetJobRequest { job: job.clone() }).await.unwrap().into_inner();
+        jobs.watch_job(GetJobRequest { job: job.clone(), claim: None }).await.unwrap().into_inner();
     let first = watched.message().await.unwrap().unwrap();
     assert_eq!((first.state.as_str(), first.owner.as_slice()), ("waiting", buyer_id.as_slice()));
     assert_eq!(first.escrow.as_ref().unwrap().held, (2 * MAI).to_string());

@@ -51,3 +51,11 @@ pub(super) fn reliability(of: Option<v1::Reliability>) -> Value {
     let share = (all > 0).then(|| completed as f64 / all as f64);
     json!({ "completed": completed, "failed": failed, "share": share })
 }
+
+/// Returns the number of steps that each virtual worker takes before the checkpoint after `round`
+/// rounds. The last segment of a step-synchronous job can be shorter than the others.
+pub fn steps_before(spec: &v1::TrainingSpec, round: u32) -> u32 {
+    let language = spec.language.as_ref().filter(|_| spec.step_sync.is_some());
+    let schedule = language.and_then(|language| language.schedule.as_ref());
+    round.saturating_mul(spec.steps_per_round).min(schedule.map_or(u32::MAX, |of| of.steps))
+}

@@ -3,10 +3,10 @@
 
 use super::{
     catalog::royalties,
-    common::{list, mai, ut},
+    common::{list, mai, steps_before, ut},
     inference::ModelJob,
 };
-use crate::{verified::VerifiedJob, workspace::Workspace};
+use crate::{objective::ObjectiveProgress, verified::VerifiedJob, workspace::Workspace};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
 
@@ -22,7 +22,13 @@ pub fn job(job: &v1::Job) -> Value {
             royalties(job),
             workspace(job),
         ]),
-        None => merge([common_fields(job), training(job), language(job), step_fields(job)]),
+        None => merge([
+            common_fields(job),
+            training(job),
+            language(job),
+            step_fields(job),
+            objective(job),
+        ]),
     }
 }
 
@@ -181,6 +187,12 @@ fn step_fields(job: &v1::Job) -> Value {
     })
 }
 
+/// Returns the field that only DPO and GRPO have.
+fn objective(job: &v1::Job) -> Value {
+    ObjectiveProgress::of(job, None)
+        .map_or(Value::Null, |progress| json!({ "objective": progress.json() }))
+}
+
 /// Returns the ledger's state of a step-synchronous job.
 fn step_state(state: &v1::StepState) -> Value {
     json!({
@@ -207,14 +219,6 @@ fn language(job: &v1::Job) -> Value {
         "checkpoints_ms": job.rounds.iter().map(|round| round.closed_ms).collect::<Vec<_>>(),
         "diverged_at_step": diverged_at_step(job),
     })
-}
-
-/// Returns the number of steps that each virtual worker takes before the checkpoint after `round`
-/// rounds. The last segment of a step-synchronous job can be shorter than the others.
-pub fn steps_before(spec: &v1::TrainingSpec, round: u32) -> u32 {
-    let language = spec.language.as_ref().filter(|_| spec.step_sync.is_some());
-    let schedule = language.and_then(|language| language.schedule.as_ref());
-    round.saturating_mul(spec.steps_per_round).min(schedule.map_or(u32::MAX, |of| of.steps))
 }
 
 /// Converts a loss in millionths to nats per token.

@@ -18,6 +18,7 @@ mod inference;
 mod job;
 mod machine;
 mod market;
+mod objective;
 mod pool;
 mod progress;
 mod receipt;
@@ -27,14 +28,13 @@ mod workspace;
 
 pub use account::account;
 pub use catalog::{CatalogListing, royalty_cost, royalty_text};
-pub use common::{age, list, mai, sorted, ut};
+pub use common::{age, list, mai, sorted, steps_before, ut};
 pub use disputes::{DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView};
 pub use inference::ModelJob;
-pub use job::{
-    accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, steps_before,
-};
+pub use job::{accuracy, array, diverged_at_step, fraction, job, loss, round, seconds};
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
+pub use objective::{ObjectiveFigures, ObjectiveKind, ObjectiveProgress, sample_line};
 pub use pool::{fee_percent, pool, pool_member, pool_workloads};
 pub use progress::{MemberProgress, ProgressSummary, training_progress};
 pub use receipt::signed_receipt_fields;

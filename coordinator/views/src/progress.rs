@@ -2,8 +2,9 @@
 //! combines the ledger's record with the aggregator's live figures, which are not verified.
 
 use super::{
-    common::list,
-    job::{loss, steps_before},
+    common::{list, steps_before},
+    job::loss,
+    objective::ObjectiveProgress,
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -26,6 +27,10 @@ pub struct ProgressSummary {
     pub training_loss: Option<f64>,
     /// The validation loss of the latest checkpoint.
     pub validation_loss: Option<f64>,
+    /// The figures of DPO or GRPO, which replace the losses.
+    pub objective: Option<ObjectiveProgress>,
+    /// The latest completions of GRPO, if the reader may see them.
+    pub samples: Vec<v1::TrainingSample>,
     /// The recent throughput of all machines together, while the job is training.
     pub tokens_per_s: Option<u64>,
     /// The estimated time until the last step, while the job is training.
@@ -60,8 +65,11 @@ impl ProgressSummary {
         let steps_done = live.map_or(steps_before(spec, job.rounds_done), |live| live.steps_done);
         let step_ms = step_ms(job, spec).filter(|_| is_training);
         let mean_tokens = spec.language.as_ref().map_or(0, |language| language.mean_tokens);
-        let step_tokens: f64 =
-            [spec.batch, spec.virtual_workers, mean_tokens].map(f64::from).iter().product();
+        let objective = ObjectiveProgress::of(job, live);
+        let total = objective.as_ref().map(ObjectiveProgress::total);
+        let mean_tokens =
+            total.map_or(mean_tokens.into(), |of| of.work as f64 / of.examples.max(1) as f64);
+        let step_tokens = f64::from(spec.batch) * f64::from(spec.virtual_workers) * mean_tokens;
         let known = |value: u64| Some(value).filter(|value| *value > 0);
         let steps_left = f64::from(steps.saturating_sub(steps_done));
         Some(Self {
@@ -72,6 +80,8 @@ impl ProgressSummary {
                 .and_then(recent_loss)
                 .or_else(|| reading.map(|reading| loss(reading.loss_e6))),
             validation_loss: reading.and_then(|reading| reading.held_back_loss_e6).map(loss),
+            objective,
+            samples: live.map(|live| live.samples.clone()).unwrap_or_default(),
             tokens_per_s: live
                 .and_then(|live| known(live.tokens_per_s))
                 .or_else(|| known((step_tokens * 1e3 / step_ms?) as u64)),
@@ -94,7 +104,7 @@ pub fn training_progress(live: &v1::TrainingProgress) -> Value {
             "tokens_per_s": machine.tokens_per_s,
         })
     };
-    json!({
+    let mut value = json!({
         "steps_done": live.steps_done,
         "steps": live.steps,
         "losses_e6": live.losses_e6,
@@ -104,7 +114,17 @@ pub fn training_progress(live: &v1::TrainingProgress) -> Value {
         "share_bytes": live.share_bytes,
         "total_bytes": live.total_bytes,
         "step_ms": live.step_ms,
-    })
+    });
+    if !live.tallies.is_empty() {
+        let score =
+            |of: &v1::ObjectiveTally| json!(of.score_e6 as f64 / 1e6 / of.examples.max(1) as f64);
+        value["scores"] = json!(list(&live.tallies, score));
+        value["samples"] = json!(list(&live.samples, |sample| {
+            let reward = sample.reward_e6.map(|reward| reward as f64 / 1e6);
+            json!({ "prompt": sample.prompt, "completion": sample.completion, "reward": reward })
+        }));
+    }
+    value
 }
 
 fn recent_loss(live: &v1::TrainingProgress) -> Option<f64> {

@@ -1,5 +1,5 @@
 //! Products with frozen weights in int8 (protocol.md §2.9), divided among threads. A token's result
-//! depends neither on the other tokens nor on the threads, and no copy of a matrix outlives a block.
+//! depends neither on the other tokens nor on the threads, and the products keep no copy of a matrix.
 
 use super::{
     floats::Floats,
@@ -10,7 +10,7 @@ use super::{
     projection::ProjectionScratch,
     stored::{
         activations::ActivationGroup,
-        format::GROUP,
+        format::{GROUP, WeightFormat},
         matrix::{RowPrefetcher, StoredMatrix},
         requantised::{BUNDLE_TOKENS, Int8Block, STRIP_OUTPUTS},
     },
@@ -91,6 +91,35 @@ impl PoolScope<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a matrix's rows in [`WeightFormat::Int8`], or `None` if they do not consist of whole groups.
+    /// Products with that copy have the same bits in int8, and are several times as fast for few tokens.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the computation.
+    pub fn requantise(&mut self, matrix: &StoredMatrix<'_>) -> Result<Option<Vec<u8>>, Stopped> {
+        let columns = matrix.columns();
+        let Some(row_bytes) = WeightFormat::Int8.row_bytes(columns) else { return Ok(None) };
+        let mut bytes = vec![0; matrix.rows() * row_bytes];
+        self.each(
+            bytes.chunks_mut(STRIP_OUTPUTS * row_bytes).enumerate(),
+            |thread, (strip, to)| {
+                let (mut values, mut groups) =
+                    (vec![0.0; columns], vec![ActivationGroup::default(); columns / GROUP]);
+                for (row, to) in (strip * STRIP_OUTPUTS..).zip(to.chunks_mut(row_bytes)) {
+                    thread.instructions.widen(matrix, row, 0, &mut values);
+                    thread.instructions.quantise(Matrix::new(&values, columns), &mut groups);
+                    to.as_chunks_mut()
+                        .0
+                        .iter_mut()
+                        .zip(&groups)
+                        .for_each(|(to, of)| *to = of.to_block());
+                }
+                thread.record_ops(OPS_PER_ACTIVATION * to.len())
+            },
+        )?;
+        Ok(Some(bytes))
     }
 
     /// Continues the sums in `out` with further terms, so that a product can be computed in parts.

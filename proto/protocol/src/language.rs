@@ -5,11 +5,13 @@
 mod decoder;
 mod features;
 mod memory;
+mod objective;
 mod options;
 mod origin;
 
 pub use decoder::*;
 pub use features::*;
+pub use objective::*;
 pub use options::*;
 pub use origin::*;
 
@@ -91,7 +93,8 @@ pub struct LanguageSpec {
     pub optimiser: AdamW,
     pub schedule: RateSchedule,
     /// The maximum number of input tokens in an example. `mean_tokens` is the mean over the
-    /// training set, rounded down. Machines check both values against the data.
+    /// training set, rounded down. Machines check both values against the data. In GRPO, `sequence`
+    /// limits the tokens of a prompt and of the completions that are trained on together.
     pub sequence: u32,
     pub mean_tokens: u32,
     /// The number of training examples, and also of validation examples, on which each checkpoint's
@@ -179,7 +182,7 @@ impl LanguageSpec {
         check("steps", schedule.steps, 1, u32::MAX)?;
         check("warmup_steps", schedule.warmup_steps, 0, schedule.steps)?;
         check("round_warmup_steps", schedule.round_warmup_steps, 0, schedule.steps)?;
-        check("sequence", self.sequence, 1, decoder.positions.min(SEQUENCE_MAX))?;
+        self.validate_objective()?;
         check("mean_tokens", self.mean_tokens, 1, self.sequence)?;
         check("watched", self.watched, 1, WATCHED_MAX)
     }
@@ -193,7 +196,13 @@ impl LanguageSpec {
         block * u64::from(lora.rank) * u64::from(self.decoder.layers)
     }
 
-    /// Returns the operations needed to train on an example of mean length (Kaplan et al., arXiv
+    /// Returns the operations needed to train on an example of mean length.
+    #[must_use]
+    pub fn example_ops(&self) -> u64 {
+        self.token_ops().saturating_mul(self.mean_work().into())
+    }
+
+    /// Returns the operations needed to train on one token of such an example (Kaplan et al., arXiv
     /// 2001.08361, table 1). Per weight and token, the forward pass takes 2, the input gradient 2,
     /// and the weight gradient another 2 unless the weight is frozen. Attention adds two products
     /// over half of all token pairs, counted three times.
@@ -201,8 +210,9 @@ impl LanguageSpec {
     /// Recomputation repeats the forward pass of each layer up to its last projection. An operation
     /// on 8-bit integers counts half, because it takes at most half as long on every supported CPU.
     #[must_use]
-    pub fn example_ops(&self) -> u64 {
-        let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens));
+    pub fn token_ops(&self) -> u64 {
+        let sampled = self.options.objective.groups().map_or(0, |settings| settings.max_tokens);
+        let (decoder, tokens) = (&self.decoder, u64::from(self.mean_tokens) + u64::from(sampled));
         let (layers, repeats) = (u64::from(decoder.layers), u64::from(self.options.recompute));
         let unrepeated = layers * u64::from(decoder.inner) + u64::from(decoder.vocabulary);
         let repeated = 2 * repeats * (decoder.multiplied() - unrepeated * u64::from(decoder.width));
@@ -215,7 +225,7 @@ impl LanguageSpec {
         };
         let attention =
             (6 + 2 * repeats) * layers * u64::from(decoder.heads * decoder.head_width) * tokens;
-        (weights + attention).saturating_mul(tokens)
+        weights + attention
     }
 
     /// Returns the total size in bytes of the files that a machine downloads before its first step.

@@ -1,6 +1,7 @@
 //! The measurements that machines report about a language model's segments and checkpoints, in
 //! addition to their hashes (§2.8).
 
+use crate::language::ObjectiveTally;
 use crate::philox::Draw;
 use crate::{Hash, sha256};
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ pub const STATIONS_MAX: u32 = TRACE_POINTS_MAX;
 
 /// The measurements of a checkpoint, on which all machines of a training job must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredReading", into = "StoredReading")]
 pub struct CheckpointReading {
     /// The SHA-256 hash of the excerpt artifact, which contains the weights that the six
     /// plausibility conditions examine.
@@ -31,16 +33,77 @@ pub struct CheckpointReading {
     /// The number of steps completed in the round before a weight became NaN or infinite. In that
     /// case the checkpoint repeats the previous one and ends the training.
     pub diverged_at: Option<u32>,
+    /// The further measurements of DPO and GRPO.
+    pub tallies: Option<CheckpointTallies>,
+}
+
+/// The sums over the examples that belong to a checkpoint of DPO or GRPO.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointTallies {
+    /// The examples of the steps since the previous checkpoint.
+    pub steps: ObjectiveTally,
+    /// The evaluated examples, which belong to the validation set if there is one.
+    pub evaluated: ObjectiveTally,
+}
+
+/// The stored form of a reading.
+#[derive(Serialize, Deserialize)]
+struct StoredReading {
+    excerpt: Hash,
+    loss_e6: u32,
+    held_back_loss_e6: Option<u32>,
+    rest: StoredRest,
+}
+
+/// The first two variants are encoded like the `Option` that formats 3 to 5 have in their place.
+#[derive(Serialize, Deserialize)]
+enum StoredRest {
+    Nothing,
+    Diverged(u32),
+    WithTallies(Option<u32>, CheckpointTallies),
+}
+
+impl From<CheckpointReading> for StoredReading {
+    fn from(reading: CheckpointReading) -> Self {
+        let CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies } =
+            reading;
+        let rest = match (diverged_at, tallies) {
+            (None, None) => StoredRest::Nothing,
+            (Some(steps), None) => StoredRest::Diverged(steps),
+            (_, Some(tallies)) => StoredRest::WithTallies(diverged_at, tallies),
+        };
+        Self { excerpt, loss_e6, held_back_loss_e6, rest }
+    }
+}
+
+impl From<StoredReading> for CheckpointReading {
+    fn from(StoredReading { excerpt, loss_e6, held_back_loss_e6, rest }: StoredReading) -> Self {
+        let (diverged_at, tallies) = match rest {
+            StoredRest::Nothing => (None, None),
+            StoredRest::Diverged(steps) => (Some(steps), None),
+            StoredRest::WithTallies(diverged_at, tallies) => (diverged_at, Some(tallies)),
+        };
+        Self { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies }
+    }
 }
 
 impl CheckpointReading {
+    /// Adds the tally of the steps before the checkpoint, if the training has tallies.
+    #[must_use]
+    pub fn with_steps(self, steps: ObjectiveTally) -> Self {
+        Self { tallies: self.tallies.map(|of| CheckpointTallies { steps, ..of }), ..self }
+    }
+
     /// Returns the hash that replaces the outer momentum's hash in a leaf of the checkpoint chain,
     /// so that the leaf also commits to these measurements.
     #[must_use]
     pub fn bound_to(&self, momentum: &Hash) -> Hash {
         let values = [Some(self.loss_e6), self.held_back_loss_e6, self.diverged_at];
         let values = values.map(|value| value.map_or(u64::MAX, u64::from).to_le_bytes());
-        sha256(&[b"MatrixAI/PoT/reading/v1", momentum, &self.excerpt, values.as_flattened()])
+        let tallies = self.tallies.iter().flat_map(|of| [of.steps, of.evaluated]);
+        let tallies: Vec<u8> = tallies.flat_map(|tally| sha256(&[&tally.to_bytes()])).collect();
+        let values = values.as_flattened();
+        sha256(&[b"MatrixAI/PoT/reading/v1", momentum, &self.excerpt, values, &tallies])
     }
 }
 
@@ -117,8 +180,15 @@ mod tests {
             loss_e6: 5,
             held_back_loss_e6: None,
             diverged_at: None,
+            tallies: None,
         };
+        let tally = ObjectiveTally { failures: 1, ..ObjectiveTally::default() };
+        let tallies = Some(CheckpointTallies { steps: tally, evaluated: tally });
+        let tallied = CheckpointReading { tallies, ..reading };
+        let without_steps = tallied.with_steps(ObjectiveTally::default());
+        assert_ne!(without_steps.bound_to(&[0; 32]), tallied.bound_to(&[0; 32]));
         for other in [
+            tallied,
             CheckpointReading { excerpt: [2; 32], ..reading },
             CheckpointReading { loss_e6: 4, ..reading },
             CheckpointReading { held_back_loss_e6: Some(0), ..reading },

@@ -226,6 +226,7 @@ impl TrainingSpec {
         if self.sync.is_step() {
             return self.validate_segments(language);
         }
+        require(language.options.objective.is_sft(), "DPO and GRPO are trained step by step")?;
         check("spot_checks", self.spot_checks, spot_checks(self.segments()).into(), SPOT_CHECKS_MAX)
     }
 
@@ -340,13 +341,17 @@ impl TrainingSpec {
 
     /// Returns the operations of one task, which is one virtual worker's round (§4.3). The count is
     /// the operations per example times the batch size and the steps. For an MLP, an example takes
-    /// 3 times the sum of 2 * inputs * outputs over the layers.
+    /// 3 times the sum of 2 * inputs * outputs over the layers. Reward programs count with all their fuel.
     #[must_use]
     pub fn task_ops(&self) -> u64 {
         let of_layer = |&(inputs, outputs): &(u32, u32)| 6 * u64::from(inputs) * u64::from(outputs);
         let example: u64 = match &self.model {
             Model::Perceptron(_) => self.layer_dims().iter().map(of_layer).sum(),
-            Model::Language(language) | Model::Conflicting(language, _) => language.example_ops(),
+            Model::Language(language) | Model::Conflicting(language, _) => {
+                let work =
+                    u64::from(language.mean_work()) + language.fuel_work(language.reward_fuel());
+                language.token_ops().saturating_mul(work)
+            }
         };
         example.saturating_mul(u64::from(self.batch) * u64::from(self.steps_per_round))
     }

@@ -1,13 +1,14 @@
 //! Conversions for a language model's training specification and its checkpoint measurements.
 
 use super::{BadMessage, bytes, optional};
-use crate::v1;
+use crate::v1::{self, training_options::Objective as WireObjective};
 use matrixai_protocol::{
     language::{
-        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Family, HubModel, LanguageSpec,
-        Lora, ModelFile, Precision, Projection, RateDecay, RateSchedule, TrainingOptions,
+        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Family, GroupSettings, HubModel,
+        LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally, Precision, Projection, RateDecay,
+        RateSchedule, TrainingOptions,
     },
-    reading::CheckpointReading,
+    reading::{CheckpointReading, CheckpointTallies},
 };
 
 /// The suffix of the family's name for a decoder with features. A release that ignored the features
@@ -90,11 +91,12 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
         )?;
         let (mut decoder, mut options) =
             (wire.decoder.unwrap_or_default(), TrainingOptions::default());
-        if let Some(v1::TrainingOptions { precision, recompute }) = wire.options {
+        if let Some(v1::TrainingOptions { precision, recompute, objective }) = wire.options {
             let precision = named("precision", &Precision::ALL, Precision::as_str, &precision)?;
             let family = decoder.family.strip_suffix(OPTIONS_SUFFIX);
             decoder.family = family.ok_or(BadMessage::Unknown("family"))?.to_owned();
-            options = TrainingOptions { precision, recompute };
+            let objective = objective.map_or(Objective::Sft, Into::into);
+            options = TrainingOptions { precision, recompute, objective };
         }
         Ok(Self {
             decoder: decoder.try_into()?,
@@ -129,6 +131,15 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
         let options = (!spec.options.is_default()).then(|| v1::TrainingOptions {
             precision: spec.options.precision.as_str().to_owned(),
             recompute: spec.options.recompute,
+            objective: match spec.options.objective {
+                Objective::Sft => None,
+                Objective::Dpo { beta_e12 } => {
+                    Some(WireObjective::Dpo(v1::DpoSettings { beta_e12 }))
+                }
+                Objective::Grpo(GroupSettings { group, max_tokens, fuel }) => {
+                    Some(WireObjective::Grpo(v1::GrpoSettings { group, max_tokens, fuel }))
+                }
+            },
         });
         let mut decoder = v1::Decoder::from(&spec.decoder);
         decoder.family.extend(options.is_some().then_some(OPTIONS_SUFFIX));
@@ -158,6 +169,47 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
             papers: spec.papers.map(Vec::from).unwrap_or_default(),
             options,
         }
+    }
+}
+
+impl From<WireObjective> for Objective {
+    fn from(wire: WireObjective) -> Self {
+        match wire {
+            WireObjective::Dpo(v1::DpoSettings { beta_e12 }) => Self::Dpo { beta_e12 },
+            WireObjective::Grpo(v1::GrpoSettings { group, max_tokens, fuel }) => {
+                Self::Grpo(GroupSettings { group, max_tokens, fuel })
+            }
+        }
+    }
+}
+
+impl From<v1::ObjectiveTally> for ObjectiveTally {
+    fn from(wire: v1::ObjectiveTally) -> Self {
+        let v1::ObjectiveTally {
+            examples,
+            work,
+            completions,
+            completion_tokens,
+            score_e6,
+            separated,
+            failures,
+        } = wire;
+        Self { examples, work, completions, completion_tokens, score_e6, separated, failures }
+    }
+}
+
+impl From<ObjectiveTally> for v1::ObjectiveTally {
+    fn from(tally: ObjectiveTally) -> Self {
+        let ObjectiveTally {
+            examples,
+            work,
+            completions,
+            completion_tokens,
+            score_e6,
+            separated,
+            failures,
+        } = tally;
+        Self { examples, work, completions, completion_tokens, score_e6, separated, failures }
     }
 }
 
@@ -318,14 +370,30 @@ impl TryFrom<v1::CheckpointReading> for CheckpointReading {
     type Error = BadMessage;
 
     fn try_from(wire: v1::CheckpointReading) -> Result<Self, BadMessage> {
-        let v1::CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at } = wire;
-        Ok(Self { excerpt: bytes("excerpt", &excerpt)?, loss_e6, held_back_loss_e6, diverged_at })
+        let v1::CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies } =
+            wire;
+        let tallies = tallies.map(|of| CheckpointTallies {
+            steps: of.steps.unwrap_or_default().into(),
+            evaluated: of.evaluated.unwrap_or_default().into(),
+        });
+        Ok(Self {
+            excerpt: bytes("excerpt", &excerpt)?,
+            loss_e6,
+            held_back_loss_e6,
+            diverged_at,
+            tallies,
+        })
     }
 }
 
 impl From<CheckpointReading> for v1::CheckpointReading {
     fn from(reading: CheckpointReading) -> Self {
-        let CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at } = reading;
-        Self { excerpt: excerpt.to_vec(), loss_e6, held_back_loss_e6, diverged_at }
+        let CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies } =
+            reading;
+        let tallies = tallies.map(|of| v1::CheckpointTallies {
+            steps: Some(of.steps.into()),
+            evaluated: Some(of.evaluated.into()),
+        });
+        Self { excerpt: excerpt.to_vec(), loss_e6, held_back_loss_e6, diverged_at, tallies }
     }
 }

@@ -17,6 +17,7 @@ impl TryFrom<v1::StepShare> for ShareRecord {
             loss: wire.loss,
             sum: bytes("sum", &wire.sum)?,
             seal: bytes("seal", &wire.seal)?,
+            tally: wire.tally.unwrap_or_default().into(),
         })
     }
 }
@@ -29,6 +30,7 @@ impl From<&ShareRecord> for v1::StepShare {
             loss: share.loss,
             sum: share.sum.to_vec(),
             seal: share.seal.to_vec(),
+            tally: (share.tally != Default::default()).then(|| share.tally.into()),
         }
     }
 }

@@ -1,12 +1,13 @@
 """Fixtures: one shared cluster, run by the binary in `MATRIXAI_BIN`. The system needs this minor version of Python."""
 
+import json
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from live import Live
+from live import COLOURS, Live, until
 
 import matrixai
 
@@ -33,3 +34,27 @@ def environment(live: Live, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
     monkeypatch.setenv("MATRIXAI_CLUSTER", live.address)
     monkeypatch.setenv("MATRIXAI_KEY", str(live.key("owner")))
     monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(scope="session")
+def model(live: Live) -> Path:
+    """A chat model that has learnt the answers in `COLOURS`."""
+    chats = [json.dumps({"prompt": prompt, "completion": answer}) for prompt, answer in COLOURS.items()]
+    (live.home / "chats.jsonl").write_text("\n".join(chats))
+    size = ["--layers=2", "--width=32", "--vocabulary=257", "--sequence=96", "--steps=200", "--batch=2"]
+    live.run("buyer", "train", "--here", "--threads=1", "--data=chats.jsonl", "--out=colours", *size)
+    return live.home / "colours"
+
+
+@pytest.fixture(scope="module")
+def buyer(live: Live) -> Iterator[matrixai.Cluster]:
+    """An account without machines, on a market with the offers of two owners."""
+    live.measure()
+    offers = {
+        account: live.run(account, "offer", "make", machine, "--price=0.6")["id"]
+        for account, machine in live.machines.items()
+    }
+    yield live.cluster("buyer")
+    until("the rentals have ended", lambda: live.run("buyer", "order", "list") == {"orders": [], "agreements": []})
+    for account, offer in offers.items():
+        live.run(account, "offer", "withdraw", offer)

@@ -13,6 +13,7 @@ import matrixai
 
 # This deadline only ends hung tests. It is not a performance requirement.
 DEADLINE_S = 120
+COLOURS = {"sky": "blue", "grass": "green"}
 
 
 def until(what: str, holds: Callable[[], object]) -> None:

@@ -10,36 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from live import DEADLINE_S, Live, until
+from live import COLOURS, DEADLINE_S, Live, until
 
 import matrixai
 from matrixai import Cluster
-
-COLOURS = {"sky": "blue", "grass": "green"}
-
-
-@pytest.fixture(scope="module")
-def model(live: Live) -> Path:
-    """A chat model that has learnt the answers in `COLOURS`."""
-    chats = [json.dumps({"prompt": prompt, "completion": answer}) for prompt, answer in COLOURS.items()]
-    (live.home / "chats.jsonl").write_text("\n".join(chats))
-    size = ["--layers=2", "--width=32", "--vocabulary=257", "--sequence=96", "--steps=200", "--batch=2"]
-    live.run("buyer", "train", "--here", "--threads=1", "--data=chats.jsonl", "--out=colours", *size)
-    return live.home / "colours"
-
-
-@pytest.fixture(scope="module")
-def buyer(live: Live) -> Iterator[Cluster]:
-    """An account without machines, on a market with the offers of two owners."""
-    live.measure()
-    offers = {
-        account: live.run(account, "offer", "make", machine, "--price=0.6")["id"]
-        for account, machine in live.machines.items()
-    }
-    yield live.cluster("buyer")
-    until("the rentals have ended", lambda: live.run("buyer", "order", "list") == {"orders": [], "agreements": []})
-    for account, offer in offers.items():
-        live.run(account, "offer", "withdraw", offer)
 
 
 def texts(batch: matrixai.Batch) -> list[str | None]:

@@ -11,7 +11,7 @@ use matrixai_kernels::{
 use matrixai_language::{
     steps::{checkpoint::StepCheckpoint, share::Share},
     tokens::Example,
-    transformer::Transformer,
+    transformer::{ExamplePlace, Transformer},
 };
 use matrixai_model::{ModelLoadError, WeightFile, gguf};
 use matrixai_protocol::{
@@ -234,9 +234,10 @@ impl Trial {
         let (mut hasher, mut share) = (Sha256::new(), Share::new(model.parameters()));
         hasher.update(&model.step(&batch, RATE, &mut Unthrottled)?.loss.to_le_bytes());
         for step in 0..2 {
-            share.restart(step, [3; 32]);
+            share.restart([3; 32]);
             for position in 0..batch.len() as u32 {
-                share.add_deferred(model, (&batch, position), &mut Unthrottled)?;
+                let example = (batch[position as usize], ExamplePlace::new(step, &batch, position));
+                share.add_deferred(model, example.into(), &mut Unthrottled)?;
             }
             share.collect(model)?;
             share.sums().iter().for_each(|sum| hasher.update(&sum.to_le_bytes()));

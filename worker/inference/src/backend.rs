@@ -147,6 +147,9 @@ pub(crate) trait Backend: Debug + Send + Sized {
     /// is first written.
     fn new_kv_pages(&self, shape: KvShape, pages: usize) -> Self::KvPages;
 
+    /// Copies the keys and values of one page to another.
+    fn copy_page(&mut self, cache: &mut Self::KvPages, from: usize, to: usize);
+
     /// Copies rows of `columns` values from the host.
     fn write(&mut self, values: &[f32], columns: usize, out: &mut Self::Buffer);
 

@@ -1,4 +1,4 @@
-//! The CPU back end. Weight matrices stay in their memory-mapped files.
+//! The CPU back end. Weight matrices stay in their memory-mapped files, apart from the copies in int8.
 
 use crate::{
     backend::{
@@ -12,12 +12,12 @@ use matrixai_kernels::{
     Stopped,
     exact::{
         Activation, Factor, Floats, InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope,
-        Product, ProjectionScratch, StoredMatrix,
+        Product, ProjectionScratch, StoredMatrix, WeightFormat,
     },
 };
 use matrixai_model::{rope::RopeTable, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 /// The cost per element in matrix product operations, from which the thread pool decides whether a
 /// row operation is worth dividing. `LIGHT` applies to additions, and `HEAVY` to non-linear
@@ -31,6 +31,8 @@ const NORM_TASK_ELEMENTS: usize = 1 << 14;
 #[derive(Debug, Default)]
 pub(crate) struct CpuBackend {
     precision: Precision,
+    /// In int8, the quantised copies of floating-point matrices by their names, where one is possible.
+    requantised: BTreeMap<String, Option<Vec<u8>>>,
     projection: ProjectionScratch,
     /// The products A · x and B · A · x of a LoRA adapter.
     lora: [CpuBuffer; 2],
@@ -94,6 +96,10 @@ impl Backend for CpuBackend {
 
     fn new_kv_pages(&self, shape: KvShape, _: usize) -> CpuKvPages {
         CpuKvPages::new(shape)
+    }
+
+    fn copy_page(&mut self, cache: &mut CpuKvPages, from: usize, to: usize) {
+        cache.copy_page(from, to);
     }
 
     fn write(&mut self, values: &[f32], columns: usize, out: &mut CpuBuffer) {
@@ -177,7 +183,19 @@ impl Backend for CpuBackend {
                 false => (Factor::StoredTransposed, StoredMatrix::rows),
             };
             let out = out.reshape(x.rows(), matrices.iter().map(outputs).sum());
-            let factors: Vec<_> = matrices.into_iter().map(factor).collect();
+            for tensor in weights.matrices.iter().filter(|of| !of.format.is_quantised()) {
+                if !weights.is_input_major && !self.requantised.contains_key(&tensor.name) {
+                    self.requantised
+                        .insert(tensor.name.clone(), scope.requantise(&tensor.matrix())?);
+                }
+            }
+            let fastest = weights.matrices.iter().zip(matrices).map(|(tensor, matrix)| {
+                let copy = self.requantised.get(&tensor.name).and_then(Option::as_deref);
+                copy.map_or(matrix, |copy| {
+                    StoredMatrix::new(WeightFormat::Int8, copy, matrix.columns())
+                })
+            });
+            let factors: Vec<_> = fastest.map(factor).collect();
             scope.multiply_int8(x, &factors, out, &mut self.projection)?;
         } else if weights.is_input_major {
             let mut out = out.reshape(x.rows(), matrices.iter().map(|one| one.columns()).sum());

@@ -152,6 +152,12 @@ impl CpuKvPages {
         scope.each(tasks.into_iter(), |thread, task| task.attention.forward(thread, task.out))
     }
 
+    pub(crate) fn copy_page(&mut self, from: usize, to: usize) {
+        self.allocate(to);
+        let [from, to] = self.pages.get_disjoint_mut([from, to]).expect("the pages differ");
+        to.copy_from_slice(from);
+    }
+
     fn allocate(&mut self, page: usize) {
         if self.pages.len() <= page {
             self.pages.resize_with(page + 1, Floats::default);

@@ -168,6 +168,17 @@ impl Backend for CudaBackend {
         CudaKvPages { shape, pages }
     }
 
+    fn copy_page(
+        &mut self,
+        CudaKvPages { shape, pages }: &mut CudaKvPages,
+        from: usize,
+        to: usize,
+    ) {
+        let layers = |page: usize| page * shape.layers..(page + 1) * shape.layers;
+        let all = pages.matrix(layer_floats(*shape));
+        self.on.copy(all.row_range(layers(from)), all.row_range(layers(to)));
+    }
+
     fn write(&mut self, values: &[f32], columns: usize, out: &mut CudaBuffer) {
         out.columns = columns;
         self.on.upload(values, &mut out.values);

@@ -128,6 +128,21 @@ impl<B: Backend> Network<B> {
         Ok(())
     }
 
+    pub(crate) fn remove_adapters(&mut self) {
+        for sublayer in &mut self.sublayers {
+            sublayer.input.adapters.clear();
+            sublayer.output.adapters.clear();
+        }
+    }
+
+    pub(crate) fn reserve_pages(&mut self, pages: usize) {
+        self.cache = self.backend.new_kv_pages(self.kv_shape, pages);
+    }
+
+    pub(crate) fn copy_page(&mut self, from: usize, to: usize) {
+        self.backend.copy_page(&mut self.cache, from, to);
+    }
+
     pub(crate) fn set_precision(&mut self, precision: Precision) {
         self.backend.set_precision(precision);
     }
@@ -163,7 +178,7 @@ impl<B: Backend> Network<B> {
         let is_whole = self.embedding.is_some() && self.head.is_some();
         let useful = context.saturating_mul(limits.batch_sequences * if is_whole { 1 } else { 16 });
         let pages = pages.min(room).min(useful).max(context);
-        self.cache = self.backend.new_kv_pages(self.kv_shape, pages);
+        self.reserve_pages(pages);
         self.confirm().map(|()| pages)
     }
 

@@ -112,6 +112,26 @@ impl Model {
         Ok(AdapterId(self.adapters - 1))
     }
 
+    /// Removes all adapters, whose ids then become invalid.
+    pub fn remove_adapters(&mut self) {
+        with_network!(&mut self.network, |network| network.remove_adapters());
+        self.adapters = 0;
+    }
+
+    /// Replaces the KV cache with an empty one of this many pages, for a caller that runs
+    /// [`Model::forward`] without an engine. A GPU reports a lack of memory in [`Model::confirm`].
+    pub fn reserve_pages(&mut self, pages: usize) {
+        with_network!(&mut self.network, |network| network.reserve_pages(pages));
+    }
+
+    /// Copies a page of the KV cache, so that two sequences can continue the tokens in it differently.
+    ///
+    /// # Panics
+    /// Panics if the pages are the same or do not exist.
+    pub fn copy_page(&mut self, from: usize, to: usize) {
+        with_network!(&mut self.network, |network| network.copy_page(from, to));
+    }
+
     #[must_use]
     pub const fn decoder(&self) -> &Decoder {
         &self.decoder
@@ -156,7 +176,8 @@ impl Model {
 
     /// Runs the loaded layers on a batch, and appends its tokens to the KV cache. `input` is `None`
     /// if the range starts with the first layer, and otherwise holds the hidden states of the
-    /// preceding range for the same batch. On a GPU, the model must belong to an engine.
+    /// preceding range for the same batch. On a GPU, an engine or [`Model::reserve_pages`] must have
+    /// allocated the pages.
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the pass or the device fails. After a cancellation,

@@ -15,7 +15,10 @@ use crate::{
 };
 use checkpoint::StepCheckpoint;
 use matrixai_kernels::{Stopped, Throttle};
-use matrixai_protocol::steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS};
+use matrixai_protocol::{
+    language::ObjectiveTally,
+    steps::{EXAMPLE_LOSS_MAX, LOSS_UNITS},
+};
 
 /// Takes whole steps on one machine.
 #[derive(Debug)]
@@ -25,13 +28,21 @@ pub struct LocalTrainer<'a> {
     sums: Vec<i32>,
     /// The losses of the steps since the start of the last segment, in [`LOSS_UNITS`].
     losses: Vec<u64>,
+    /// The tallies of the same steps.
+    tallies: Vec<ObjectiveTally>,
 }
 
 impl<'a> LocalTrainer<'a> {
     #[must_use]
     pub fn new(training_run: TrainingRun<'a>) -> Self {
         let sums = vec![0; training_run.language.trainable_parameters() as usize];
-        Self { training_run, sampler: training_run.sampler(), sums, losses: Vec::new() }
+        Self {
+            training_run,
+            sampler: training_run.sampler(),
+            sums,
+            losses: Vec::new(),
+            tallies: Vec::new(),
+        }
     }
 
     /// Takes a step, counted from 0. The model must have taken exactly the steps before it. The
@@ -47,7 +58,10 @@ impl<'a> LocalTrainer<'a> {
     ) -> Result<StepOutcome, Stopped> {
         let batch = self.sampler.batch(step.into(), 0);
         let rate = self.training_run.rate(0, step);
-        let (units, finite) = model.integer_step((&batch, step), rate, &mut self.sums, throttle)?;
+        let batch: Vec<_> =
+            (0..batch.len() as u32).map(|position| batch.placed(position)).collect();
+        let (units, tally, finite) = model.integer_step(&batch, rate, &mut self.sums, throttle)?;
+        self.tallies.push(tally);
         self.losses.push(units);
         Ok(StepOutcome { loss: nats(units), finite })
     }
@@ -64,6 +78,7 @@ impl<'a> LocalTrainer<'a> {
         throttle: &mut dyn Throttle,
     ) -> Result<StepCheckpoint, Stopped> {
         self.losses.clear();
+        self.tallies.clear();
         for step in self.training_run.spec.steps_of(round) {
             self.step(model, step, throttle)?;
         }
@@ -74,6 +89,12 @@ impl<'a> LocalTrainer<'a> {
     #[must_use]
     pub fn losses(&self) -> &[u64] {
         &self.losses
+    }
+
+    /// Returns the tally of each of the same steps.
+    #[must_use]
+    pub fn tallies(&self) -> &[ObjectiveTally] {
+        &self.tallies
     }
 }
 

@@ -3,21 +3,33 @@
 //! The dataset is a safetensors file with the tensors `ids` (u32) and `mask` (u8) of all examples
 //! concatenated, `ends` (u32, the end offset of each example), `validation_len` (one u32, the
 //! number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the
-//! original data file).
+//! original data file). The dataset of GRPO has further tensors, which [`RewardData`] describes.
 
-use matrixai_protocol::{Hash, language::LanguageSpec};
+mod rewards;
+
+pub use rewards::{PromptRecord, RewardData, TOKEN_BYTES_MAX};
+
+use crate::tree::TokenTree;
+use matrixai_protocol::{
+    Hash,
+    language::{LanguageSpec, Objective},
+};
 use safetensors::{Dtype, SafeTensors, tensor::TensorView};
 
 /// One sequence of n + 1 token ids, of which the first n are the input. If `loss_mask[i]` is true,
 /// the prediction of `ids[i]` from the preceding tokens contributes to the loss. `loss_mask[0]` is
 /// false, and at least one other entry is true.
+///
+/// A pair of DPO consists of the prompt, the chosen answer, the prompt's last token again and the
+/// rejected answer. A prompt of GRPO is followed by one placeholder. Only those answers and that
+/// placeholder are unmasked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Example<'a> {
     pub ids: &'a [u32],
     pub loss_mask: &'a [bool],
 }
 
-impl Example<'_> {
+impl<'a> Example<'a> {
     /// Returns the number of input tokens.
     #[must_use]
     pub const fn tokens(&self) -> usize {
@@ -28,6 +40,24 @@ impl Example<'_> {
     #[must_use]
     pub fn loss_tokens(&self) -> usize {
         self.loss_mask.iter().skip(1).filter(|&&counts| counts).count()
+    }
+
+    /// Returns the tokens before the first unmasked one.
+    #[must_use]
+    pub fn prompt(&self) -> &'a [u32] {
+        &self.ids[..self.loss_mask.iter().take_while(|counts| !**counts).count()]
+    }
+
+    /// Returns the prompt with the chosen and the rejected answer, if the example has the form of a pair.
+    #[must_use]
+    pub fn pair(&self) -> Option<TokenTree<'a>> {
+        let mut rest = self.ids;
+        let runs = self.loss_mask.chunk_by(bool::eq).map(|run| rest.split_off(..run.len()));
+        let [prompt, chosen, repeated, rejected] = runs.collect::<Option<Vec<_>>>()?[..] else {
+            return None;
+        };
+        let is_valid = !self.loss_mask[0] && repeated == &prompt[prompt.len() - 1..];
+        is_valid.then(|| TokenTree { prompt, answers: vec![chosen, rejected] })
     }
 }
 
@@ -44,6 +74,8 @@ pub enum TokenDatasetError {
     Empty,
     #[error("examples have {found} tokens on average, but the job's spec says {ordered}")]
     Mean { found: u32, ordered: u32 },
+    #[error(transparent)]
+    Reward(#[from] matrixai_rewards::RewardError),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +85,7 @@ pub struct TokenDataset {
     ends: Vec<u32>,
     validation_len: usize,
     source: Hash,
+    reward_data: Option<RewardData>,
 }
 
 impl TokenDataset {
@@ -72,6 +105,7 @@ impl TokenDataset {
             ends: Vec::new(),
             validation_len: validation,
             source,
+            reward_data: None,
         };
         for example in examples {
             if example.ids.len() != example.loss_mask.len() {
@@ -85,13 +119,29 @@ impl TokenDataset {
         set.checked()
     }
 
+    /// Adds what the rewards of GRPO need.
+    ///
+    /// # Errors
+    /// Fails unless there is one record for each example.
+    pub fn with_reward_data(self, data: RewardData) -> Result<Self, TokenDatasetError> {
+        if data.records() != self.ends.len() {
+            return Err(TokenDatasetError::Tensor("record_ends"));
+        }
+        Ok(Self { reward_data: Some(data), ..self })
+    }
+
+    #[must_use]
+    pub const fn reward_data(&self) -> Option<&RewardData> {
+        self.reward_data.as_ref()
+    }
+
     /// Parses a job's dataset artifact and checks it against the spec.
     ///
     /// # Errors
     /// Fails if the file is malformed, and in the same cases as [`TokenDataset::new`] and
     /// [`TokenDataset::check_against`].
     pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenDatasetError> {
-        // The header names five tensors. The library accepts 100 MB, and parsing that would take
+        // The header names a few tensors. The library accepts 100 MB, and parsing that would take
         // gigabytes.
         const HEADER_BYTES_MAX: u64 = 1 << 20;
         if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX)
@@ -124,8 +174,15 @@ impl TokenDataset {
             source: tensor("source", Dtype::U8)?
                 .try_into()
                 .map_err(|_| TokenDatasetError::Tensor("source"))?,
+            reward_data: None,
         }
         .checked()?;
+        let set = match spec.options.objective {
+            Objective::Grpo(_) => {
+                set.with_reward_data(RewardData::parse(&|name| tensor(name, Dtype::U8), &words)?)?
+            }
+            Objective::Sft | Objective::Dpo { .. } => set,
+        };
         set.check_against(spec)?;
         Ok(set)
     }
@@ -143,8 +200,37 @@ impl TokenDataset {
         self.reject_if("has a token id outside the vocabulary", |example| {
             example.ids.iter().any(|&id| id >= vocabulary)
         })?;
+        self.check_objective(spec)?;
         let (found, ordered) = (self.mean_tokens(), spec.mean_tokens);
         if found == ordered { Ok(()) } else { Err(TokenDatasetError::Mean { found, ordered }) }
+    }
+
+    fn check_objective(&self, spec: &LanguageSpec) -> Result<(), TokenDatasetError> {
+        const TOO_LONG: &str = "has no room for its answer in the model's context";
+        let positions = spec.decoder.positions as usize;
+        match spec.options.objective {
+            Objective::Sft => Ok(()),
+            Objective::Dpo { .. } => {
+                self.reject_if("is not a pair of answers", |example| example.pair().is_none())?;
+                self.reject_if(TOO_LONG, |example| {
+                    let fits = |tree: TokenTree<'_>| {
+                        tree.branches().iter().all(|of| tree.prefix() + of <= positions)
+                    };
+                    !example.pair().is_some_and(fits)
+                })
+            }
+            Objective::Grpo(settings) => {
+                let data = self.reward_data.as_ref().ok_or(TokenDatasetError::Tensor("rewards"))?;
+                data.check_against(spec)?;
+                self.reject_if("is not a prompt", |example| {
+                    example.prompt().len() != example.tokens()
+                })?;
+                let rows_max = positions.min(spec.sequence as usize);
+                self.reject_if(TOO_LONG, |example| {
+                    example.tokens() - 1 + settings.max_tokens as usize > rows_max
+                })
+            }
+        }
     }
 
     /// Serialises the dataset as a safetensors artifact.
@@ -157,7 +243,7 @@ impl TokenDataset {
                 words.iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<u8>>(),
             )
         };
-        let tensors = [
+        let mut tensors = vec![
             ("ids", words(&self.ids)),
             ("ends", words(&self.ends)),
             ("held_back", words(&[self.validation_len as u32])),
@@ -171,6 +257,11 @@ impl TokenDataset {
             ),
             ("source", (Dtype::U8, self.source.len(), self.source.to_vec())),
         ];
+        if let Some(data) = &self.reward_data {
+            let (bytes, lists) = data.tensors();
+            tensors.extend(bytes.map(|(name, bytes)| (name, (Dtype::U8, bytes.len(), bytes))));
+            tensors.extend(lists.map(|(name, list)| (name, words(list))));
+        }
         let views = tensors.iter().map(|(name, (dtype, length, bytes))| {
             (
                 *name,
@@ -178,7 +269,7 @@ impl TokenDataset {
                     .expect("the length is that of the bytes"),
             )
         });
-        safetensors::serialize(views, None).expect("five tensors make a small header")
+        safetensors::serialize(views, None).expect("a few tensors make a small header")
     }
 
     /// Returns the number of training examples, which come first.

@@ -24,11 +24,14 @@ mod gpu;
 mod initialisation;
 mod layers;
 mod micro_batch;
+mod objective_state;
+mod objectives;
 mod optimiser;
 mod pass;
 #[cfg(test)]
 mod reference;
 mod rounding;
+mod sampler;
 mod sharing;
 pub mod stage;
 mod store;
@@ -44,8 +47,9 @@ pub use matrixai_model::{
     ModelLoadError, WeightFile,
     plan::{Initialiser, TensorInfo},
 };
+pub use objective_state::{SamplingReport, ScoredSample};
 pub use optimiser::BadCheckpoint;
-pub use rounding::{ExampleOutcome, ExamplePlace};
+pub use rounding::{ExampleOutcome, ExamplePlace, PlacedExample};
 pub use sharing::ActivationTurns;
 
 use crate::tokens::Example;
@@ -62,6 +66,7 @@ use matrixai_protocol::{
     Hash,
     language::{Decoder, LanguageSpec},
 };
+use objective_state::ObjectiveState;
 use optimiser::Optimiser;
 use pass::{Activations, Pass, mean_loss};
 use rounding::{Rounder, TensorLevel};
@@ -84,7 +89,7 @@ pub struct StepOutcome {
 /// Methods that take token ids panic if an id is outside the vocabulary or a sequence exceeds
 /// GPT-2's learned positions: see [`crate::tokens::TokenDataset::check_against`].
 ///
-/// On a GPU, `Stopped` may also mean that the device has failed. Nothing that such a model has
+/// On a GPU and in GRPO, `Stopped` may also mean that the model has failed. Nothing that such a model has
 /// computed may be signed or saved until [`Transformer::confirm`] has succeeded.
 #[derive(Debug)]
 pub struct Transformer {
@@ -102,6 +107,7 @@ pub struct Transformer {
     gpu: Option<Box<GpuModel>>,
     /// The activations that the model shares with another, in place of its own.
     turns: Option<ActivationTurns>,
+    objective: Option<Box<ObjectiveState>>,
 }
 
 impl Transformer {
@@ -181,7 +187,8 @@ impl Transformer {
             seed,
             &mut thread_pool.scope(&mut Unthrottled),
         )?;
-        Ok(Self::assemble(spec, plan, store, thread_pool))
+        let objective = ObjectiveState::new(spec, base, &store)?;
+        Ok(Self { objective, ..Self::assemble(spec, plan, store, thread_pool) })
     }
 
     /// Loads only a model's LoRA adapter and its optimiser. The result can apply a step's total,
@@ -224,6 +231,7 @@ impl Transformer {
             tokens_max: spec.sequence as usize,
             gpu: None,
             turns: None,
+            objective: None,
         }
     }
 
@@ -245,6 +253,11 @@ impl Transformer {
         if let Some(gpu) = &mut model.gpu {
             gpu.reserve(&model.plan, &model.store);
         }
+        if let Some(state) = &mut model.objective {
+            (state.device, state.sampler) = (device.clone(), None);
+            // The state records any failure.
+            state.load_sampler().ok();
+        }
         model.confirm().map(|()| model)
     }
 
@@ -253,7 +266,14 @@ impl Transformer {
             device.gpu().map(|gpu| GpuModel::new(gpu, &self.plan, &self.store, self.tokens_max));
         self.gpu = model.map(Box::new);
         self.upload_weights();
+        self.upload_reference();
         self
+    }
+
+    fn upload_reference(&mut self) {
+        if let Some((gpu, state)) = self.gpu.as_mut().zip(self.objective.as_ref()) {
+            gpu.set_reference(&state.reference);
+        }
     }
 
     /// Hands the store's trainable parameters over to the GPU, if there is one.
@@ -275,19 +295,20 @@ impl Transformer {
         }
     }
 
-    /// Checks that the model's GPU has not failed, and repeats its known-answer tests. On the CPU
-    /// this does nothing.
+    /// Checks that the model's GPU or sampler has not failed, and repeats a GPU's known-answer tests.
     ///
     /// # Errors
     /// Returns the device's failure. The model is then unusable.
     pub fn confirm(&self) -> Result<(), DeviceError> {
-        self.gpu.as_deref().map_or(Ok(()), GpuModel::confirm)
+        self.gpu.as_deref().map_or(Ok(()), GpuModel::confirm)?;
+        self.device_failure().cloned().map_or(Ok(()), Err)
     }
 
-    /// Returns the failure that has made the model's GPU stop.
+    /// Returns the failure that has made the model's GPU or sampler stop.
     #[must_use]
     pub fn device_failure(&self) -> Option<&DeviceError> {
-        self.gpu.as_ref()?.failure()
+        let of_gpu = self.gpu.as_ref().and_then(|gpu| gpu.failure());
+        of_gpu.or_else(|| self.objective.as_ref()?.failure.as_ref())
     }
 
     #[must_use]
@@ -494,7 +515,10 @@ pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<
 /// Validates a spec for training in pipeline stages, and returns its plan.
 fn lora_plan(spec: &LanguageSpec) -> Result<Plan, ModelLoadError> {
     spec.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
-    spec.lora.as_ref().map(|_| Plan::of_training(spec)).ok_or_else(|| {
-        ModelLoadError::Spec("only LoRA adapters can be trained in pipeline stages".into())
+    let is_supported = spec.lora.is_some() && spec.options.objective.is_sft();
+    is_supported.then(|| Plan::of_training(spec)).ok_or_else(|| {
+        let reason =
+            "only LoRA adapters can be trained in pipeline stages, and not with DPO or GRPO";
+        ModelLoadError::Spec(reason.into())
     })
 }

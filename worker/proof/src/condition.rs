@@ -21,7 +21,8 @@ pub enum ConditionVerdict {
     Failed,
     /// There are too few checkpoints, weights or rows for the statistics to be meaningful.
     TooFew,
-    /// The condition concerns randomly initialised weights, but training started from a base model.
+    /// The condition concerns randomly initialised weights, but training started from a base model. Or it
+    /// concerns the descent of a fixed loss, which GRPO does not have.
     NotApplicable,
 }
 

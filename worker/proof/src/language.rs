@@ -15,7 +15,7 @@ use matrixai_language::{
     rounds::{excerpt::Excerpt, run::TrainingRun},
     transformer::{Initialiser, TensorInfo, initial_weights},
 };
-use matrixai_protocol::{Hash, reading::CheckpointReading};
+use matrixai_protocol::{Hash, language::REWARD_MAX, reading::CheckpointReading};
 
 /// The minimum number of checkpoints for condition V5, which tests that the distance to the final
 /// weights falls.
@@ -35,7 +35,7 @@ pub fn conditions(
     training_run: &TrainingRun<'_>,
     checkpoints: &[(CheckpointReading, Excerpt)],
 ) -> Vec<Condition> {
-    let (checkpoints, curves) = (without_diverged(checkpoints), curves(checkpoints));
+    let (checkpoints, curves) = (without_diverged(checkpoints), curves(training_run, checkpoints));
     let loss = match curves.loss[..] {
         [first, .., last] => Some(Below(first).on("last loss", last)),
         _ => None,
@@ -57,6 +57,12 @@ pub fn conditions(
     let progress = Condition::from_statistics(Progress, [loss]);
     let approach = Condition::from_statistics(Approach, [curves.approach()])
         .require_sample(checkpoints.len() >= CHECKPOINTS_MIN);
+    // The reward of a few sampled completions is noisy, and a policy's updates follow its own samples
+    // instead of descending a fixed loss. Honest runs fail both tests, which therefore prove nothing.
+    let [progress, approach] = match training_run.language.options.objective.groups() {
+        Some(_) => [Progress, Approach].map(Condition::not_applicable),
+        None => [progress, approach],
+    };
     vec![
         progress,
         continuity(training_run, checkpoints, &curves),
@@ -68,17 +74,28 @@ pub fn conditions(
 }
 
 /// Returns the losses, and the step sizes and distances of the parameters in the excerpts.
-pub(crate) fn curves(checkpoints: &[(CheckpointReading, Excerpt)]) -> Curves {
+pub(crate) fn curves(
+    training_run: &TrainingRun<'_>,
+    checkpoints: &[(CheckpointReading, Excerpt)],
+) -> Curves {
     let checkpoints = without_diverged(checkpoints);
     let points: Vec<&[f32]> =
         checkpoints.iter().map(|(_, excerpt)| excerpt.numbers.as_slice()).collect();
     let validation = checkpoints.iter().map(|(reading, _)| reading.held_back_loss_e6.map(fraction));
-    Curves {
+    let mut curves = Curves {
         rounds: (0..checkpoints.len() as u32).collect(),
         loss: checkpoints.iter().map(|(reading, _)| fraction(reading.loss_e6)).collect(),
         validation_loss: validation.collect::<Option<_>>().unwrap_or_default(),
         ..Curves::through(&points)
+    };
+    if training_run.language.options.objective.groups().is_some() {
+        let rewards = |losses: &[f64]| {
+            losses.iter().map(|loss| ((f64::from(REWARD_MAX) - loss) * 1e6).round() / 1e6).collect()
+        };
+        (curves.reward, curves.validation_reward) =
+            (rewards(&curves.loss), rewards(&curves.validation_loss));
     }
+    curves
 }
 
 /// Drops the checkpoint after a divergence, which by definition equals its predecessor.
@@ -115,6 +132,10 @@ fn continuity(
         (0..).zip(&relative_steps).map(|(round, step)| step / shortness(round)).collect();
     let roots: Vec<Hash> = checkpoints.iter().map(|(_, excerpt)| excerpt.root).collect();
     let longest = AtMost(1.0).on_worst("step / bound", relative_steps.iter().copied());
+    if training_run.language.options.objective.groups().is_some() {
+        // The weights stand still for as long as all completions of each group get the same reward.
+        return Condition::from_statistics(Continuity, [longest]);
+    }
     Condition::from_statistics(
         Continuity,
         [longest, trajectory::jump(&speeds, JUMP_MAX), trajectory::repeats(&roots)],

@@ -28,6 +28,9 @@ pub struct Curves {
     /// rows.
     pub loss: Vec<f64>,
     pub validation_loss: Vec<f64>,
+    /// In GRPO, the mean rewards that correspond to the two losses.
+    pub reward: Vec<f64>,
+    pub validation_reward: Vec<f64>,
     /// The Euclidean distance between the weights of consecutive checkpoints.
     pub steps: Vec<f64>,
     /// The Euclidean distance from each checkpoint's weights to those of the last checkpoint.

@@ -9,6 +9,7 @@ mod decoder;
 mod encoder;
 mod generation;
 mod language;
+mod objective;
 mod optimiser;
 mod pass;
 mod perceptron;

@@ -4,6 +4,7 @@
 mod answers;
 mod large;
 mod models;
+mod objectives;
 mod trainings;
 
 use crate::{
@@ -100,7 +101,7 @@ fn losers(findings: &[DisputeFinding]) -> [bool; 2] {
 }
 
 fn all_work() -> Vec<Work> {
-    trainings::all().into_iter().chain(answers::all()).collect()
+    trainings::all().into_iter().chain(answers::all()).chain(objectives::all()).collect()
 }
 
 #[test]

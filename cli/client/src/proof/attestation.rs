@@ -73,7 +73,7 @@ impl SignedRecord {
     /// # Errors
     /// Fails if the job is not closed, or the cluster is unreachable.
     pub async fn collect(client: &Client, job: &[u8], kind: RecordKind) -> Result<Self> {
-        let request = v1::GetJobRequest { job: job.to_vec() };
+        let request = v1::GetJobRequest { job: job.to_vec(), claim: None };
         let genesis =
             ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?
                 .genesis;

@@ -41,14 +41,12 @@ impl<'a> Plot<'a> {
 
     fn labelled(curves: &'a Curves, title: &'static str, unit: &'static str) -> Self {
         let rounds = &curves.rounds[..];
+        let (title, values, validation) = match curves.reward.is_empty() {
+            true => (title, &curves.loss, &curves.validation_loss),
+            false => ("Reward", &curves.reward, &curves.validation_reward),
+        };
         Self([
-            Panel {
-                title,
-                unit,
-                rounds,
-                values: &curves.loss,
-                validation: &curves.validation_loss,
-            },
+            Panel { title, unit, rounds, values, validation },
             Panel {
                 title: "Step size",
                 unit,
@@ -151,7 +149,7 @@ impl Panel<'_> {
             {
                 let (x, y) = (
                     PLOT_WIDTH * f64::from(round) / f64::from(last),
-                    PLOT_HEIGHT * (1.0 - value / top),
+                    PLOT_HEIGHT * (1.0 - value.max(0.0) / top),
                 );
                 points += &format!("{x:.1},{y:.1} ");
                 svg += &format!("<circle cx='{x:.1}' cy='{y:.1}' r='2' fill='{colour}'/>");

@@ -57,6 +57,8 @@ pub struct InputReader {
     pub(super) resolver: AmbiguityResolver,
     pub(crate) listed: Option<Arc<ListedModel>>,
     pub(super) leaves_public_weights: bool,
+    pub(super) downloads_for_trial: bool,
+    pub(super) allows_native_rewards: bool,
     pub(super) template_time: Option<NaiveDateTime>,
 }
 
@@ -71,6 +73,8 @@ impl InputReader {
             resolver: |_, _| Ok(None),
             listed: None,
             leaves_public_weights: false,
+            downloads_for_trial: false,
+            allows_native_rewards: false,
             template_time: None,
         }
     }
@@ -86,6 +90,19 @@ impl InputReader {
     #[must_use]
     pub fn without_public_weights(self) -> Self {
         Self { leaves_public_weights: true, ..self }
+    }
+
+    /// Makes GRPO download a small public model after all, so that its rewards can be tried on samples.
+    #[must_use]
+    pub fn with_weights_for_trial(self) -> Self {
+        Self { downloads_for_trial: true, ..self }
+    }
+
+    /// Lets a reward be a command, which then runs on this machine with the caller's rights. Such a job
+    /// cannot be submitted.
+    #[must_use]
+    pub fn with_native_rewards(self) -> Self {
+        Self { allows_native_rewards: true, ..self }
     }
 
     /// Sets the local time that chat templates see in a training's examples, instead of the present.

@@ -12,6 +12,7 @@ mod job_file;
 mod loading;
 mod local_output;
 mod metadata;
+mod objective;
 mod options;
 mod planning;
 mod preparation;
@@ -20,12 +21,17 @@ mod proposal;
 mod rental;
 mod requirements;
 mod resumption;
+mod reward_command;
+mod reward_syntax;
+mod reward_trial;
+mod rewards;
 mod rounds;
 mod selection;
 pub(crate) mod source;
 mod steps;
 mod submission;
 mod summary;
+mod tokenization;
 mod work;
 
 pub use choice::PredictedTimes;
@@ -36,7 +42,9 @@ pub use metadata::{
     ModelMetadata, STAGES_MANIFEST, local_output_directory, metadata_file_names, output_directory,
     staged_output_directory,
 };
-pub use options::{DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod};
+pub use options::{
+    DecaySchedule, LanguageOptions, ObjectiveChoice, Precision, SyncMode, TuningMethod,
+};
 pub use preparation::LanguageJob;
 pub use pretrained::Pretrained;
 pub(crate) use pretrained::report_unapplied;

@@ -6,7 +6,7 @@ use matrixai_client::{
     format::{self, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::{MemberProgress, ProgressSummary};
+use matrixai_views::{MemberProgress, ObjectiveProgress, ProgressSummary, sample_line};
 
 /// The maximum number of machines that are listed while a training job runs.
 pub(super) const MACHINES_SHOWN: usize = 12;
@@ -30,14 +30,26 @@ pub(super) fn round_position(job: &v1::Job) -> String {
 /// Returns the losses, the throughput and the time remaining, as far as they are known.
 pub(super) fn figures(summary: &ProgressSummary) -> Vec<String> {
     let validation = summary.validation_loss.map(|loss| format!(" (validation {loss:.3})"));
+    let loss = summary
+        .training_loss
+        .map(|loss| format!("loss {loss:.3}{}", validation.unwrap_or_default()));
+    let quality = summary
+        .objective
+        .as_ref()
+        .map_or_else(|| loss.into_iter().collect(), ObjectiveProgress::figures);
     let figures = [
-        summary
-            .training_loss
-            .map(|loss| format!("loss {loss:.3}{}", validation.unwrap_or_default())),
         summary.tokens_per_s.map(|speed| format!("{speed} tokens/s")),
         summary.remaining_ms.map(|ms| format!("{} to go", format_approx(ms.div_ceil(1_000)))),
     ];
-    figures.into_iter().flatten().collect()
+    quality.into_iter().chain(figures.into_iter().flatten()).collect()
+}
+
+/// Returns one line for each of GRPO's latest samples.
+pub(super) fn sample_lines(summary: &ProgressSummary) -> Vec<String> {
+    let line = |of: &v1::TrainingSample| {
+        format!("  {}", sample_line(&of.prompt, &of.completion, of.reward_e6))
+    };
+    summary.samples.iter().map(line).collect()
 }
 
 /// Returns one line for each machine.

@@ -6,6 +6,7 @@ mod cost;
 mod curves;
 mod inference;
 mod language;
+mod objective;
 mod steps;
 mod stop;
 mod training;
@@ -35,7 +36,7 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
     let mut job = ask!(
         context.site,
         JobsClient.get_job,
-        v1::GetJobRequest { job: context.id("job").await? }
+        v1::GetJobRequest { job: context.id("job").await?, claim: None }
     )?;
     Submitted::mark_commands(context, std::slice::from_mut(&mut job)).await;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
@@ -64,8 +65,10 @@ pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
             let usage = (can_read && has_model).then(|| {
                 usage::usage_card(&job, &downloads::file_name(&job), context.site.agent.is_some())
             });
-            let (live, usage) =
-                (context.site.training_progress(&job).await, usage.unwrap_or_default());
+            let (live, usage) = (
+                context.site.training_progress(&job, context.claim(&job.id)).await,
+                usage.unwrap_or_default(),
+            );
             (training::content(&job, live.as_ref(), evaluation.as_ref(), usage), has_model)
         }
     };

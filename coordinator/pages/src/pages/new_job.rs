@@ -132,7 +132,7 @@ async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
     let job = ask!(
         context.site,
         JobsClient.get_job,
-        v1::GetJobRequest { job: context.query.id("again")? }
+        v1::GetJobRequest { job: context.query.id("again")?, claim: None }
     )?;
     let unreadable = || {
         PageError::bad_request(

@@ -198,7 +198,7 @@ async fn subject(
             let job = optional(ask!(
                 context.site,
                 JobsClient.get_job,
-                v1::GetJobRequest { job: id.to_vec() }
+                v1::GetJobRequest { job: id.to_vec(), claim: None }
             ))?
             .unwrap_or_default();
             let link = html(
@@ -230,7 +230,7 @@ async fn subject(
             let job = optional(ask!(
                 context.site,
                 JobsClient.get_job,
-                v1::GetJobRequest { job: order.to_vec() }
+                v1::GetJobRequest { job: order.to_vec(), claim: None }
             ))?;
             let job = job.map(|job| {
                 html(

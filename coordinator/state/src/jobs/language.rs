@@ -61,7 +61,8 @@ pub(crate) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Opti
         return Some(format!("Training diverged at step {step}."));
     }
     let stalled = patience > 0 && round.saturating_sub(best_round(state, row.id)?) >= patience;
-    stalled.then(|| format!("The validation loss has not improved for {patience} rounds."))
+    let measure = row.spec.language()?.options.objective.groups().map_or("loss", |_| "reward");
+    stalled.then(|| format!("The validation {measure} has not improved for {patience} rounds."))
 }
 
 /// Returns the round of the first checkpoint with the lowest validation loss.

@@ -37,7 +37,7 @@ fn saturate(value: u128) -> u64 {
 /// Returns the number of operations that training on this many input tokens takes.
 pub(super) fn operations(spec: &TrainingSpec, tokens: u64) -> u128 {
     spec.language().map_or(0, |language| {
-        scale(tokens.into(), language.example_ops().into(), language.mean_tokens.into())
+        scale(tokens.into(), language.example_ops().into(), language.mean_work().into())
     })
 }
 
@@ -154,9 +154,11 @@ fn projected_pay(
 
 /// Credits the members of a job that has been paid with computing power and election weight for
 /// their tokens. A seeded job earns neither, because its gradients could be stored and sent again.
+/// Nor does a job with reward programs, whose author could skip the fuel that they burn.
 pub(super) fn credit(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, steps)) = state.step_rows(job) else { return };
-    if row.spec.sync != (Synchronisation::Step { seeded: false }) {
+    let has_programs = row.spec.language().is_some_and(|language| language.reward_fuel() > 0);
+    if row.spec.sync != (Synchronisation::Step { seeded: false }) || has_programs {
         return;
     }
     let (segment_credit, segment_ops) = (row.spec.credit_micro_ut(), row.spec.task_ops());

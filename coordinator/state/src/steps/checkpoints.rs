@@ -23,6 +23,7 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::{
+    language::{LanguageSpec, REWARD_MAX},
     steps::{UNVERIFIED_SEGMENTS_MAX, record_hash},
     training::{leaf, optstate_hash},
 };
@@ -85,12 +86,12 @@ pub(super) fn record(
 /// segment before a checkpoint.
 fn are_possible(row: &JobRow, round: u32, contributions: &[SegmentWork]) -> bool {
     let steps = round.checked_sub(1).map_or(0, |segment| row.spec.steps_of(segment).len() as u64);
-    let sequence = row.spec.language().map_or(0, |language| u64::from(language.sequence));
+    let work_max = row.spec.language().map_or(0, LanguageSpec::work_max);
     let examples = contributions.iter().map(|work| u64::from(work.examples));
     let is_possible = |work: &SegmentWork| {
         row.member(work.machine).is_some()
             && work.examples > 0
-            && work.tokens <= u64::from(work.examples).saturating_mul(sequence)
+            && work.tokens <= u64::from(work.examples).saturating_mul(work_max)
     };
     contributions.is_sorted_by(|left, right| left.machine < right.machine)
         && contributions.iter().all(is_possible)
@@ -330,13 +331,18 @@ fn append(state: &mut State, ctx: &mut Context, job: JobId, round: u32, result: 
     let Some((row, steps)) = state.step_rows_mut(job) else { return };
     (row.round, steps.progress_ms) = (round, ctx.now_ms);
     steps.participants.iter_mut().for_each(|participant| participant.lost_aggregator = false);
-    let loss_e6 = result.reading.loss_e6;
+    let loss_e6 = i64::from(result.reading.loss_e6);
+    let (name, value_e6) = match row.spec.language().and_then(|of| of.options.objective.groups()) {
+        Some(_) => ("reward", i64::from(REWARD_MAX) * 1_000_000 - loss_e6),
+        None => ("loss", loss_e6),
+    };
     let text = format!(
-        "Job {job} has completed {} of {} steps: the loss is {}.{:06}.",
+        "Job {job} has completed {} of {} steps: the {name} is {}{}.{:06}.",
         row.spec.steps_before(round),
         row.spec.steps(),
-        loss_e6 / 1_000_000,
-        loss_e6 % 1_000_000
+        if value_e6 < 0 { "-" } else { "" },
+        value_e6.abs() / 1_000_000,
+        value_e6.abs() % 1_000_000
     );
     ctx.event("job.round", job, text);
     let agreed = AgreedCheckpoint {

@@ -42,6 +42,7 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         loss_e6: loss_e6(round) - u32::from(behaviour.lie_count),
         held_back_loss_e6: Some(round.abs_diff(2)),
         diverged_at: (behaviour.diverges && round == 2).then_some(7),
+        tallies: None,
     };
     match (&assignment.task, &mut report) {
         (Task::Train { context, .. }, Kind::TaskDone(done))

@@ -95,7 +95,17 @@ pub fn expected_weights(steps: u32) -> Hash {
 fn true_share(machine: [u8; 20], step: u32, examples: Vec<u32>) -> (ShareRecord, Hash) {
     let sum = sha256(&[&step.to_le_bytes(), format!("{examples:?}").as_bytes()]);
     let trace = steps::trace(&steps::digest_salt(&[0; 20], &machine, step), [&sum]);
-    (ShareRecord { machine, examples, loss: 1, sum, seal: steps::seal(&trace) }, trace)
+    (
+        ShareRecord {
+            machine,
+            examples,
+            loss: 1,
+            sum,
+            seal: steps::seal(&trace),
+            tally: Default::default(),
+        },
+        trace,
+    )
 }
 
 /// Returns a network of equal machines whose workers support step-synchronous training. The first
@@ -346,6 +356,7 @@ impl StepCluster {
             loss_e6: 1_000_000 / (round + 1),
             held_back_loss_e6: Some(round.abs_diff(2)),
             diverged_at: (self.diverges_at == Some(round)).then_some(7),
+            tallies: None,
         };
         let contributions = steps::contributions(records, |_, _| SEQUENCE.into());
         Box::new(v1::CheckpointReached {

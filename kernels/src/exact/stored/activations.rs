@@ -48,6 +48,14 @@ impl ActivationGroup {
         Self::of_codes(codes, scale, [sum(&codes[..GROUP / 2]), sum(&codes[GROUP / 2..])])
     }
 
+    /// Returns the group as a block of weights in [`super::format::WeightFormat::Int8`].
+    pub(crate) fn to_block(self) -> [u8; 4 + GROUP] {
+        let mut block = [0; 4 + GROUP];
+        block[..4].copy_from_slice(&self.scale.to_le_bytes());
+        block[4..].copy_from_slice(&self.codes.map(i8::cast_unsigned));
+        block
+    }
+
     /// Adds the dot product with a group of weights that are quantised in the same way to `sum`.
     pub(super) fn add_dot(&self, weights: &Self, sum: f32) -> f32 {
         let pairs = self.codes.iter().zip(weights.codes);

@@ -33,8 +33,8 @@ type Kernel = unsafe fn(&[u8], KernelInput<'_>, &mut MatrixMut<'_>);
 
 /// The kernels of one kind of CPU.
 struct Kernels {
-    /// The products with weights in each of [`WeightFormat::ALL`].
-    stored: [Kernel; WeightFormat::ALL.len()],
+    /// The products with weights in each of [`WeightFormat::ALL`], and then in [`WeightFormat::Int8`].
+    stored: [Kernel; WeightFormat::ALL.len() + 1],
     int8: unsafe fn(Int8Block<'_>),
 }
 
@@ -53,7 +53,7 @@ macro_rules! kernels_for {
         ) {
             run::<$words, FORMAT>(weights, input, out);
         }
-        const STORED: [Kernel; WeightFormat::ALL.len()] = [
+        const STORED: [Kernel; WeightFormat::ALL.len() + 1] = [
             kernel::<0>,
             kernel::<1>,
             kernel::<2>,
@@ -65,9 +65,14 @@ macro_rules! kernels_for {
             kernel::<8>,
             kernel::<9>,
             kernel::<10>,
+            kernel::<11>,
         ];
         &Kernels { stored: STORED, int8 }
     }};
+}
+
+const fn format_at(index: usize) -> WeightFormat {
+    if index < WeightFormat::ALL.len() { WeightFormat::ALL[index] } else { WeightFormat::Int8 }
 }
 
 #[inline(always)]
@@ -76,8 +81,8 @@ fn run<W: Words, const FORMAT: usize>(
     input: KernelInput<'_>,
     out: &mut MatrixMut<'_>,
 ) {
-    let format = const { WeightFormat::ALL[FORMAT] };
-    if const { WeightFormat::ALL[FORMAT].is_quantised() } {
+    let format = const { format_at(FORMAT) };
+    if const { format_at(FORMAT).is_quantised() } {
         let KernelInput::Quantised(activations) = input else {
             unreachable!("the input is quantised")
         };

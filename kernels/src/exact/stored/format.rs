@@ -18,6 +18,9 @@ pub enum WeightFormat {
     Q4K,
     Q5K,
     Q6K,
+    /// Groups that are quantised like activations, each with a scale in f32. No file has this format,
+    /// which only [`crate::exact::PoolScope::requantise`] writes.
+    Int8,
 }
 
 /// A group of quantised weights. Weight i is `scale · codes[i] + offset`, with the scale and offset
@@ -29,6 +32,7 @@ pub(super) struct WeightGroup {
 }
 
 impl WeightFormat {
+    /// The formats of files.
     pub const ALL: [Self; 11] = [
         Self::F32,
         Self::F16,
@@ -58,12 +62,19 @@ impl WeightFormat {
             Self::Q4K => (256, 144),
             Self::Q5K => (256, 176),
             Self::Q6K => (256, 210),
+            Self::Int8 => (32, 36),
         }
     }
 
     #[must_use]
     pub const fn is_quantised(self) -> bool {
         self.block().0 > 1
+    }
+
+    /// Whether the codes are signed bytes, and the groups have no offset.
+    #[inline(always)]
+    pub(super) const fn is_signed(self) -> bool {
+        matches!(self, Self::Q8_0 | Self::Int8)
     }
 
     /// Returns the size in bytes of a row of weights, or `None` if the row does not consist of
@@ -84,11 +95,19 @@ impl WeightFormat {
             (&row[index * GROUP / weights * bytes..][..bytes], index % (weights / GROUP));
         let mut codes = [0; GROUP];
         let (scale, offset) = match self {
-            Self::Q8_0 => {
+            Self::Q8_0 | Self::Int8 => {
                 for i in 0..GROUP {
-                    codes[i] = block[2 + i].cast_signed();
+                    codes[i] = block[bytes - GROUP + i].cast_signed();
                 }
-                (half_at(block, 0), 0.0)
+                let is_half = self == Self::Q8_0;
+                (
+                    if is_half {
+                        half_at(block, 0)
+                    } else {
+                        f32::from_le_bytes(block.as_chunks().0[0])
+                    },
+                    0.0,
+                )
             }
             Self::Q4_0 | Self::Q4_1 | Self::Q5_0 | Self::Q5_1 => {
                 for i in 0..GROUP / 2 {

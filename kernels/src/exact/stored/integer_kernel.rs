@@ -214,7 +214,7 @@ impl<W: Words, const TOKENS: usize> Tile<'_, W, TOKENS> {
     /// Multiplies register `j` of the codes, and completes the sums that end with it.
     #[inline(always)]
     fn add_register(&mut self, format: WeightFormat, j: usize) {
-        let (run, is_signed) = (run_registers(format), format == WeightFormat::Q8_0);
+        let (run, is_signed) = (run_registers(format), format.is_signed());
         let terms = if is_signed { run } else { W::partial_sum_terms(code_bits(format)).min(run) };
         each_token!(t in TOKENS => self.add_products(is_signed, j, t));
         if (j + 1).is_multiple_of(terms) {
@@ -243,7 +243,7 @@ impl<W: Words, const TOKENS: usize> Tile<'_, W, TOKENS> {
         let (Self { group, x, partial, dots, sums }, run) = (self, run_registers(format));
         for r in 0..TILE_REGISTERS {
             let sum = replace(&mut partial[t][r], W::splat(0));
-            let sum = if format == WeightFormat::Q8_0 { sum } else { sum.finish_partial_sum() };
+            let sum = if format.is_signed() { sum } else { sum.finish_partial_sum() };
             dots[t][r] = dots[t][r].add_integers(sum);
             if (j + 1).is_multiple_of(run) {
                 let dots = replace(&mut dots[t][r], W::splat(0));
@@ -266,7 +266,7 @@ impl<W: Words> GroupSink<W> for TokenSums<'_, W> {
     #[inline(always)]
     fn take(&mut self, format: WeightFormat, group: Unpacked<W>) {
         let Some(x) = self.activations.next() else { unreachable!("every group has activations") };
-        if format == WeightFormat::Q8_0 {
+        if format.is_signed() {
             self.sums = add_run(format, (&group, x, 0), W::dot_signed(&group.codes, x), self.sums);
             return;
         }
@@ -297,7 +297,7 @@ impl<W: Words> GroupSink<W> for TileWriter<'_, W> {
     #[inline(always)]
     fn take(&mut self, format: WeightFormat, mut group: Unpacked<W>) {
         let Some(to) = self.groups.next() else { unreachable!("a block has at most eight groups") };
-        if format == WeightFormat::Q8_0 {
+        if format.is_signed() {
             to[self.register].1 = W::prepare_signed(&mut group.codes);
         }
         to[self.register].0 = group;
@@ -314,7 +314,7 @@ fn add_run<W: Words>(
 ) -> W {
     let sums = group.scales[part].mul(W::splat_float(x.scale)).mul_add(dots.to_floats(), sums);
     match format {
-        WeightFormat::Q8_0 => sums,
+        _ if format.is_signed() => sums,
         WeightFormat::Q6K => group.offsets[part].mul_add(W::splat_float(x.half_totals[part]), sums),
         _ => group.offsets[part].mul_add(W::splat_float(x.total), sums),
     }

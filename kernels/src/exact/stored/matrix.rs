@@ -178,6 +178,7 @@ vectorised! {
             Q4K => dequantise::<V>(Q4K, row, first, to),
             Q5K => dequantise::<V>(Q5K, row, first, to),
             Q6K => dequantise::<V>(Q6K, row, first, to),
+            WeightFormat::Int8 => unreachable!("requantised weights are never widened"),
         }
     }
 }

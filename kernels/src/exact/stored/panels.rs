@@ -50,6 +50,7 @@ vectorised! {
             (Q4K, _) => pack_groups::<V>(Q4K, matrix, part, to),
             (Q5K, _) => pack_groups::<V>(Q5K, matrix, part, to),
             (Q6K, _) => pack_groups::<V>(Q6K, matrix, part, to),
+            (WeightFormat::Int8, _) => unreachable!("requantised weights are never widened"),
         }
     }
 }

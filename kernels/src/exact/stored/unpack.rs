@@ -14,7 +14,7 @@ const NIBBLES: u32 = 0x0f0f_0f0f;
 pub(super) struct Unpacked<W> {
     pub(super) codes: [W; 8],
     pub(super) scales: [W; 2],
-    /// The offsets, which are arbitrary for Q8_0.
+    /// The offsets, which are arbitrary for signed codes.
     pub(super) offsets: [W; 2],
 }
 
@@ -50,6 +50,11 @@ pub(super) unsafe fn block<W: Words>(
                 sink.prefetch(at, 34);
                 let scale = at.load::<W>(0)[0].halves_to_floats()[0];
                 sink.take(format, Unpacked::uniform(at.load_group(2), scale, scale));
+            }
+            WeightFormat::Int8 => {
+                sink.prefetch(at, 36);
+                let scale = at.load::<W>(0)[0];
+                sink.take(format, Unpacked::uniform(at.load_group(4), scale, scale));
             }
             Q4_0 | Q4_1 | Q5_0 | Q5_1 => small_block(sink, format, at),
             Q4K | Q5K => k_block(sink, format, at),

@@ -23,6 +23,9 @@ pub enum DeviceError {
     /// The text names the computation.
     #[error("the GPU gives a wrong result for {0}")]
     WrongAnswer(String),
+    /// A failure of this machine that is not the GPU's, such as a lack of memory for a reward program.
+    #[error("{0}")]
+    Host(String),
 }
 
 impl From<DriverError> for DeviceError {

@@ -1,10 +1,12 @@
 //! The estimates of the memory that a language model's training needs, all in bytes. The ledger
 //! applies them to machines, so they are part of the rules.
 
-use super::{Decoder, LanguageSpec};
+use super::{Decoder, GroupSettings, LanguageSpec, Objective, Precision};
 
 /// The number of tokens in a micro-batch, unless one example has more.
 const MICRO_BATCH_TOKENS: u64 = 512;
+/// The number of tokens in a page of a KV cache.
+const PAGE_TOKENS: u32 = 64;
 
 impl LanguageSpec {
     /// Estimates the memory of a training in rounds. It covers the weight files, ten copies of the
@@ -12,7 +14,42 @@ impl LanguageSpec {
     /// the activations of one micro-batch.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.start_bytes() + 4 * 10 * self.trainable_parameters() + self.activation_bytes()
+        self.start_bytes()
+            + 4 * 10 * self.trainable_parameters()
+            + self.activation_bytes()
+            + self.objective_bytes()
+    }
+
+    /// Estimates the further memory of one model: DPO's reference weights, or the adapter, KV cache,
+    /// logits, activations and quantised weights of GRPO's sampler.
+    fn objective_bytes(&self) -> u64 {
+        let Decoder { vocabulary, layers, key_heads, head_width, .. } = self.decoder;
+        4 * match self.options.objective {
+            Objective::Sft => 0,
+            Objective::Dpo { .. } => self.trainable_parameters(),
+            Objective::Grpo(settings) => {
+                let cached = u64::from(self.sampling_pages(settings) * PAGE_TOKENS);
+                // Files with more than 12 bits for each weight are not quantised, so the sampler makes a copy
+                // with 9 words for 32 weights.
+                let weights = self.decoder.parameters();
+                let copies = self.options.precision == Precision::Int8
+                    && 2 * self.start_bytes() > 3 * weights;
+                self.trainable_parameters()
+                    + u64::from(copies) * (9 * weights).div_ceil(32)
+                    + cached * 2 * u64::from(layers) * u64::from(key_heads * head_width)
+                    + u64::from(settings.group) * u64::from(vocabulary)
+                    + MICRO_BATCH_TOKENS * self.layer_activations()
+            }
+        }
+    }
+
+    /// Returns the number of pages in the sampler's KV cache. The completions of a group share the
+    /// whole pages of their prompt.
+    #[must_use]
+    pub const fn sampling_pages(&self, settings: GroupSettings) -> u32 {
+        let GroupSettings { group, max_tokens, .. } = settings;
+        (self.sequence + 1 - max_tokens) / PAGE_TOKENS
+            + group * (max_tokens.div_ceil(PAGE_TOKENS) + 1)
     }
 
     /// Returns [`LanguageSpec::memory_bytes`], which no longer differs from a local training's.
@@ -26,7 +63,7 @@ impl LanguageSpec {
     /// frozen weights, and can take turns with one set of activations.
     #[must_use]
     pub fn step_memory_bytes(&self) -> u64 {
-        self.memory_bytes() + 4 * 3 * self.trainable_parameters()
+        self.memory_bytes() + 4 * 3 * self.trainable_parameters() + self.objective_bytes()
     }
 
     /// Estimates the memory that a worker before rules version 6 needs. Its second model has

@@ -1,5 +1,6 @@
 //! The choices of how a language model's training is computed (§2.9).
 
+use super::Objective;
 use serde::{Deserialize, Serialize};
 
 /// The arithmetic of the matrix products with frozen weights.
@@ -20,6 +21,9 @@ pub struct TrainingOptions {
     /// Whether the forward pass keeps only each layer's input, from which the backward pass
     /// recomputes the layer's activations (Chen et al., arXiv 1604.06174). No result depends on it.
     pub recompute: bool,
+    /// The encoding of a [`crate::spec::TrainingSpec`] stores the objective beside this struct.
+    #[serde(skip)]
+    pub objective: Objective,
 }
 
 impl Precision {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Model, PerceptronSpec, TrainingSpec};
 use crate::{
     Hash,
-    language::{LanguageSpec, TrainingOptions},
+    language::{LanguageSpec, Objective, TrainingOptions},
     steps::Synchronisation,
 };
 
@@ -55,10 +55,21 @@ enum StoredModel {
         seeded: Option<bool>,
         options: TrainingOptions,
     },
+    WithObjective {
+        language: Box<LanguageSpec>,
+        seeded: Option<bool>,
+        options: TrainingOptions,
+        objective: Objective,
+    },
 }
 
 impl From<StoredSpec> for TrainingSpec {
     fn from(stored: StoredSpec) -> Self {
+        let with_options = |mut language: Box<LanguageSpec>, seeded: Option<bool>, options| {
+            language.options = options;
+            let sync = seeded.map(|seeded| Synchronisation::Step { seeded });
+            (Vec::new(), Some(language), sync.unwrap_or(Synchronisation::Rounds))
+        };
         let (hidden, language, sync) = match stored.model {
             StoredModel::Perceptron { hidden } => (hidden, None, Synchronisation::Rounds),
             StoredModel::Language(language) => {
@@ -67,10 +78,11 @@ impl From<StoredSpec> for TrainingSpec {
             StoredModel::StepSynchronous { language, seeded } => {
                 (Vec::new(), Some(language), Synchronisation::Step { seeded })
             }
-            StoredModel::WithOptions { mut language, seeded, options } => {
-                language.options = options;
-                let sync = seeded.map(|seeded| Synchronisation::Step { seeded });
-                (Vec::new(), Some(language), sync.unwrap_or(Synchronisation::Rounds))
+            StoredModel::WithOptions { language, seeded, options } => {
+                with_options(language, seeded, options)
+            }
+            StoredModel::WithObjective { language, seeded, options, objective } => {
+                with_options(language, seeded, TrainingOptions { objective, ..options })
             }
         };
         let perceptron = PerceptronSpec {
@@ -113,6 +125,9 @@ impl From<TrainingSpec> for StoredSpec {
                     Synchronisation::Step { seeded } => Some(seeded),
                 };
                 match (seeded, language.options) {
+                    (_, options @ TrainingOptions { objective, .. }) if !objective.is_sft() => {
+                        StoredModel::WithObjective { language, seeded, options, objective }
+                    }
                     (_, options) if !options.is_default() => {
                         StoredModel::WithOptions { language, seeded, options }
                     }

@@ -10,6 +10,7 @@ use super::{EXAMPLE_LOSS_MAX, SHARES_PER_STEP_MAX};
 use crate::{
     Hash, Sha256,
     inclusion::{self, MerkleTree},
+    language::ObjectiveTally,
     sha256,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,8 @@ pub struct ShareRecord {
     pub sum: Hash,
     /// The [`seal`] of the share's [`trace`].
     pub seal: Hash,
+    /// The work and the results of the examples in DPO and GRPO.
+    pub tally: ObjectiveTally,
 }
 
 /// The shares from which a step's total was summed.
@@ -93,6 +96,11 @@ impl ShareRecord {
         self.examples.iter().for_each(|example| hasher.update(&example.to_le_bytes()));
         hasher.update(&self.loss.to_le_bytes());
         hasher.update(&self.sum);
+        if self.tally != ObjectiveTally::default() {
+            // No share has this many examples, so a tally cannot be taken for the next share.
+            hasher.update(&u32::MAX.to_le_bytes());
+            hasher.update(&self.tally.to_bytes());
+        }
     }
 }
 
@@ -114,6 +122,12 @@ impl StepRecord {
     #[must_use]
     pub fn loss(&self) -> u64 {
         self.shares.iter().map(|share| share.loss).sum()
+    }
+
+    /// Returns the sum of the shares' tallies.
+    #[must_use]
+    pub fn tally(&self) -> ObjectiveTally {
+        self.shares.iter().map(|share| share.tally).sum()
     }
 
     /// Returns the shares that a machine contributed.
@@ -171,12 +185,28 @@ pub fn contributions(
     records: &[StepRecord],
     mut tokens: impl FnMut(u32, u32) -> u64,
 ) -> Vec<Contribution> {
+    contributions_by(records, |step, share| share.examples.iter().map(|at| tokens(step, *at)).sum())
+}
+
+/// Works like [`contributions`] for DPO and GRPO, whose shares state their work. An example counts with
+/// at most `work_max` tokens, so that a false share cannot make the other members' reports invalid.
+#[must_use]
+pub fn tallied_contributions(records: &[StepRecord], work_max: u64) -> Vec<Contribution> {
+    contributions_by(records, |_, share| {
+        share.tally.work.min(work_max * share.examples.len() as u64)
+    })
+}
+
+fn contributions_by(
+    records: &[StepRecord],
+    mut tokens: impl FnMut(u32, &ShareRecord) -> u64,
+) -> Vec<Contribution> {
     let mut work: BTreeMap<[u8; 20], (u32, u64)> = BTreeMap::new();
     for record in records {
         for share in &record.shares {
             let (examples, total) = work.entry(share.machine).or_default();
             *examples += share.examples.len() as u32;
-            *total += share.examples.iter().map(|at| tokens(record.step, *at)).sum::<u64>();
+            *total += tokens(record.step, share);
         }
     }
     let contribution = |(machine, (examples, tokens))| Contribution {
@@ -232,7 +262,8 @@ mod tests {
 
     fn share(machine: u8, examples: &[u32]) -> ShareRecord {
         let (machine, examples) = ([machine; 20], examples.to_vec());
-        ShareRecord { machine, examples, loss: 5, sum: [3; 32], seal: seal(&TRACE) }
+        let tally = ObjectiveTally::default();
+        ShareRecord { machine, examples, loss: 5, sum: [3; 32], seal: seal(&TRACE), tally }
     }
 
     fn step(step: u32, shares: Vec<ShareRecord>) -> StepRecord {
@@ -271,6 +302,14 @@ mod tests {
     }
 
     #[test]
+    fn the_work_that_a_share_states_is_limited() {
+        let mut records = records();
+        (records[0].shares[1].tally.work, records[1].shares[0].tally.work) = (17, u64::MAX);
+        let work = tallied_contributions(&records, 10);
+        assert_eq!([work[0].tokens, work[1].tokens], [17, 30]);
+    }
+
+    #[test]
     fn only_a_recomputation_of_the_committed_shares_opens_a_commitment() {
         let records = records();
         let commitment = contributions(&records, |_, _| 1)[0].commitment;
@@ -284,6 +323,7 @@ mod tests {
         assert!((0..3).all(|index| opens(index, |_| {})));
         assert!(!opens(2, |(share, _)| share.sum[0] ^= 1));
         assert!(!opens(2, |(share, _)| share.loss += 1));
+        assert!(!opens(2, |(share, _)| share.tally.work += 1));
         // A verifier that copies the public record knows the seal, but not the trace.
         assert!(!opens(2, |(share, trace)| *trace = share.seal));
         assert!(!opening(&records, 0, &PROVER, &[]).opens(&commitment, 10, &(10..13)));

@@ -26,6 +26,7 @@ from ._options import Duration, JobOptions, Money
 from ._pools import Pool, PoolMember, Pools
 from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
+from ._training import Evaluation, Examples, TrainedModel, TrainingOptions
 
 __all__ = [
     "Agreement",
@@ -35,6 +36,8 @@ __all__ = [
     "Catalog",
     "Cluster",
     "Duration",
+    "Evaluation",
+    "Examples",
     "InferenceOptions",
     "InferencePlan",
     "InputSummary",
@@ -59,6 +62,8 @@ __all__ = [
     "Status",
     "Task",
     "Timeout",
+    "TrainedModel",
+    "TrainingOptions",
     "Unreachable",
     "UnsafeResult",
     "UsageError",

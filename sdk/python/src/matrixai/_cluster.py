@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _batch, _infer_options, _map, _options, _program
+from . import _batch, _infer_options, _map, _options, _program, _training
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
@@ -20,6 +20,7 @@ from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
 from ._pools import Pools
 from ._rent import Rent, rented
+from ._training import Examples, TrainedModel, TrainingOptions
 
 if TYPE_CHECKING:
     # `typing.Unpack` needs Python 3.11. Type checkers always provide `typing_extensions`.
@@ -195,6 +196,34 @@ class Cluster:
         """
         call = _map.Call(function, list(items), chunk_size, python, trust_results, return_exceptions)
         return _map.run(self, call, timeout, options)
+
+    def train(
+        self,
+        model: FilePath,
+        data: Examples,
+        out: FilePath,
+        *,
+        timeout: float | None = None,
+        **options: Unpack[TrainingOptions],
+    ) -> TrainedModel:
+        """Fine-tunes a language model on answers, on preference pairs or on rewards, and saves it in a directory.
+
+        One of the options `budget` and `here` is required. After a timeout or Ctrl-C, a job keeps running, and
+        `matrixai proof make OUT --job JOB` collects it. Repeating a call with `here` resumes that training.
+
+        Args:
+            model: The directory of a model, a GGUF file, or a Hugging Face model name.
+            data: The path of a file for `matrixai train --data`, or its rows as dictionaries.
+            out: The directory for the result, which is created if it does not exist.
+            timeout: The maximum time to wait, in seconds.
+            options: See `TrainingOptions`.
+
+        Raises:
+            UsageError: An argument is invalid.
+            Refused: No machine can train the model, the budget is too low, or the training has failed or diverged.
+            Timeout: The training did not finish within `timeout`.
+        """
+        return _training.run(self._program, model, data, Path(os.path.abspath(out)), timeout, options)
 
     def infer(
         self,

@@ -61,14 +61,14 @@ class InferenceOptions(MachineOptions, total=False):
     """The sampling temperature for prompts. The default is 0, which always takes the most probable token."""
 
 
-def arguments(options: Mapping[str, Any], allowed: type[MachineOptions]) -> list[str]:
-    """Returns the options for `infer`, each as `--name=value`, so that no value is mistaken for an option."""
+def arguments(options: Mapping[str, Any], allowed: type) -> list[str]:
+    """Returns the options that a `TypedDict` allows, each as `--name=value`, so that no value is mistaken for an option."""
     args = []
     for name, value in options.items():
         if name not in allowed.__annotations__:
             raise UsageError(f"there is no option {name!r}: matrixai.{allowed.__name__} lists them")
         flag = "--" + name.replace("_", "-")
-        if name in ("here", "own_machines"):
+        if allowed.__annotations__[name] is bool:
             args += [flag] if value else []
         elif value is not None:
             args.append(f"{flag}={money(value) if name == 'budget' else value}")

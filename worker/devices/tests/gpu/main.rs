@@ -4,5 +4,6 @@
 
 mod agreement;
 mod faults;
+mod objectives;
 mod support;
 mod traffic;

@@ -3,7 +3,7 @@
 use crate::support::{driver, mock_gpu};
 use matrixai_devices::{ComputeDevice, trials::Trial};
 use matrixai_kernels::{Unthrottled, gpu::MockDriver};
-use matrixai_language::{steps::share::Share, tokens::Example};
+use matrixai_language::{steps::share::Share, tokens::Example, transformer::ExamplePlace};
 
 /// Returns the bytes uploaded, the bytes downloaded, the allocations and the synchronisations of
 /// some work, which must end with a synchronisation.
@@ -42,7 +42,13 @@ fn a_step_moves_only_tokens_losses_and_the_gradient_that_is_sent() {
 
             let mut share = Share::new(model.parameters());
             let kept = measure(&driver, || {
-                share.add_deferred(&mut model, (&batch, 0), &mut Unthrottled).unwrap()
+                share
+                    .add_deferred(
+                        &mut model,
+                        (batch[0], ExamplePlace::new(0, &batch, 0)).into(),
+                        &mut Unthrottled,
+                    )
+                    .unwrap()
             });
             assert_eq!(
                 kept,

@@ -6,9 +6,14 @@ use super::{
     excerpt::Excerpt,
     run::TrainingRun,
 };
-use crate::{tokens::Example, transformer::Transformer};
+use crate::{objective::ObjectiveEvaluation, tokens::Example, transformer::Transformer};
 use matrixai_kernels::{Stopped, Throttle};
-use matrixai_protocol::{reading::CheckpointReading, sha256};
+use matrixai_protocol::{
+    Hash,
+    language::ObjectiveTally,
+    reading::{CheckpointReading, CheckpointTallies},
+    sha256,
+};
 use matrixai_training::{reduce::outer_step, weights::Weights};
 
 /// A language model's trainable parameters between two training rounds, and the outer optimiser's
@@ -98,15 +103,42 @@ pub fn evaluate_with_loss(
 ) -> Result<(CheckpointReading, Vec<u8>), Stopped> {
     let excerpt = Excerpt::encode(training_run, weights, throttle)?;
     model.restart(weights);
+    if !training_run.language.options.objective.is_sft() {
+        let (tokens, examples) = (training_run.tokens, training_run.objective_eval_examples());
+        let evaluation =
+            (model.evaluate_objective(tokens, &examples, throttle)?, tokens.validation_len() > 0);
+        return Ok((
+            objective_reading(sha256(&[&excerpt]), evaluation, (loss_e6, diverged_at)),
+            excerpt,
+        ));
+    }
     let mut millionths = |examples: &[Example<'_>]| model.loss(examples, throttle).map(loss_e6_of);
     let [training, validation] = training_run.eval_examples();
     let loss_e6 = loss_e6.map_or_else(|| millionths(&training), Ok)?;
     let held_back_loss_e6 =
         (!validation.is_empty()).then(|| millionths(&validation)).transpose()?;
+    let hash = sha256(&[&excerpt]);
     Ok((
-        CheckpointReading { excerpt: sha256(&[&excerpt]), loss_e6, held_back_loss_e6, diverged_at },
+        CheckpointReading { excerpt: hash, loss_e6, held_back_loss_e6, diverged_at, tallies: None },
         excerpt,
     ))
+}
+
+/// Returns the reading of a checkpoint of DPO or GRPO, without the tally of its steps. The evaluation
+/// also stands for the training loss unless that is given, because sampling a second set would be costly.
+#[must_use]
+pub fn objective_reading(
+    excerpt: Hash,
+    (ObjectiveEvaluation { loss, tally }, is_validation): (ObjectiveEvaluation, bool),
+    (loss_e6, diverged_at): (Option<u32>, Option<u32>),
+) -> CheckpointReading {
+    CheckpointReading {
+        excerpt,
+        loss_e6: loss_e6.unwrap_or_else(|| loss_e6_of(loss)),
+        held_back_loss_e6: is_validation.then(|| loss_e6_of(loss)),
+        diverged_at,
+        tallies: Some(CheckpointTallies { steps: ObjectiveTally::default(), evaluated: tally }),
+    }
 }
 
 /// Converts a loss in nats to millionths of a nat. NaN becomes the largest number.

@@ -2,7 +2,11 @@
 //! the random choices derived from the beacon.
 
 use super::{merkle::LEAF_VALUES, schedule};
-use crate::tokens::{Example, TokenDataset};
+use crate::{
+    objective::ObjectiveExample,
+    tokens::{Example, TokenDataset},
+    transformer::{ExamplePlace, PlacedExample},
+};
 use matrixai_protocol::{
     Hash,
     language::LanguageSpec,
@@ -13,7 +17,7 @@ use matrixai_protocol::{
     training::{SIGMA_INIT, sigma},
 };
 use matrixai_training::Context;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 /// The number of chunks of each checkpoint that are sampled for the proof's six statistical
 /// conditions.
@@ -36,6 +40,16 @@ pub struct BatchSampler<'a> {
     training_run: TrainingRun<'a>,
     epoch: Option<u64>,
     order: Vec<u32>,
+}
+
+/// The examples of one step.
+#[derive(Debug, Clone)]
+pub struct ExampleBatch<'a> {
+    training_run: TrainingRun<'a>,
+    step: u64,
+    /// The index of each example in the dataset.
+    indices: Vec<u32>,
+    examples: Vec<Example<'a>>,
 }
 
 impl<'a> TrainingRun<'a> {
@@ -73,7 +87,7 @@ impl<'a> TrainingRun<'a> {
         self,
         round: u32,
         virtual_worker: u32,
-    ) -> impl Iterator<Item = Vec<Example<'a>>> {
+    ) -> impl Iterator<Item = ExampleBatch<'a>> {
         let mut sampler = self.sampler();
         (self.steps_before(round)..self.steps_before(round + 1))
             .map(move |step| sampler.batch(step, virtual_worker))
@@ -89,10 +103,32 @@ impl<'a> TrainingRun<'a> {
     /// losses are evaluated.
     #[must_use]
     pub fn eval_examples(&self) -> [Vec<Example<'a>>; 2] {
+        self.eval_indices()
+            .map(|set| set.into_iter().map(|index| self.tokens.example(index)).collect())
+    }
+
+    /// Returns the examples on which each checkpoint of DPO or GRPO is evaluated. They are the sample of
+    /// the validation set, or of the training set if there is none.
+    #[must_use]
+    pub fn objective_eval_examples(&self) -> Vec<ObjectiveExample<'a>> {
+        let [training, validation] = self.eval_indices();
+        let indices = if validation.is_empty() { training } else { validation };
+        indices.into_iter().map(|index| self.evaluated_example(index)).collect()
+    }
+
+    /// Returns the example at an index of the dataset for an evaluation. Its seed is the same at every
+    /// checkpoint, so that the luck of the draws does not hide a change of the model.
+    #[must_use]
+    pub fn evaluated_example(&self, index: usize) -> ObjectiveExample<'a> {
+        let seed = self.seed_of(b"evaluation", index as u64);
+        ObjectiveExample { example: self.tokens.example(index), index, seed }
+    }
+
+    fn eval_indices(&self) -> [Vec<usize>; 2] {
         let drawn = |among: Range<usize>| {
             let indices =
                 self.sample_indices(b"watched", among.len(), self.language.watched as usize);
-            indices.into_iter().map(|index| self.tokens.example(among.start + index)).collect()
+            indices.into_iter().map(|index| among.start + index).collect()
         };
         let training_len = self.tokens.training_len();
         [drawn(0..training_len), drawn(training_len..training_len + self.tokens.validation_len())]
@@ -135,7 +171,7 @@ impl<'a> BatchSampler<'a> {
     /// Returns a virtual worker's batch for a step of the job, counted from 0. The examples form a
     /// sequence of independently shuffled epochs, from which the virtual workers take their batches
     /// in turn at each step. Within a batch, the examples are in dataset order.
-    pub fn batch(&mut self, step: u64, virtual_worker: u32) -> Vec<Example<'a>> {
+    pub fn batch(&mut self, step: u64, virtual_worker: u32) -> ExampleBatch<'a> {
         let TrainingRun { spec, tokens, .. } = self.training_run;
         let (count, batch) = (tokens.training_len() as u64, u64::from(spec.batch));
         let first = (step * u64::from(spec.virtual_workers) + u64::from(virtual_worker)) * batch;
@@ -148,6 +184,61 @@ impl<'a> BatchSampler<'a> {
             indices.push(self.order[(taken % count) as usize]);
         }
         indices.sort_unstable();
-        indices.into_iter().map(|index| tokens.example(index as usize)).collect()
+        let examples = indices.iter().map(|index| tokens.example(*index as usize)).collect();
+        ExampleBatch { training_run: self.training_run, step, indices, examples }
+    }
+}
+
+impl<'a> ExampleBatch<'a> {
+    /// Returns the example at a position for DPO or GRPO. Its seed depends only on the job, the step and
+    /// the position, so no machine can choose among samples.
+    ///
+    /// # Panics
+    /// Panics if the position is outside the batch.
+    #[must_use]
+    pub fn objective_example(&self, position: u32) -> ObjectiveExample<'a> {
+        let seed = self.training_run.seed_of(b"rollout", self.step << 32 | u64::from(position));
+        let (example, index) = (self.examples[position as usize], self.indices[position as usize]);
+        ObjectiveExample { example, index: index as usize, seed }
+    }
+
+    /// Returns the example at a position of a step-synchronous batch.
+    ///
+    /// # Panics
+    /// Panics if the position is outside the batch.
+    #[must_use]
+    pub fn placed(&self, position: u32) -> PlacedExample<'a> {
+        let place = ExamplePlace::new(self.step as u32, self, position);
+        let TrainingRun { language, tokens, .. } = self.training_run;
+        if language.options.objective.is_sft() {
+            PlacedExample::Sequence(self.examples[position as usize], place)
+        } else {
+            PlacedExample::Objective(self.objective_example(position), place, tokens)
+        }
+    }
+
+    /// Returns the most work that each example takes, in training tokens.
+    #[must_use]
+    pub fn work(&self) -> Vec<u32> {
+        self.iter()
+            .map(|example| self.training_run.language.work_of(example.tokens() as u32))
+            .collect()
+    }
+}
+
+impl<'a> Deref for ExampleBatch<'a> {
+    type Target = [Example<'a>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.examples
+    }
+}
+
+impl<'a> IntoIterator for ExampleBatch<'a> {
+    type Item = Example<'a>;
+    type IntoIter = std::vec::IntoIter<Example<'a>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.examples.into_iter()
     }
 }

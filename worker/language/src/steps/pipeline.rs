@@ -224,7 +224,7 @@ impl<'a> PipelineTrainer<'a> {
         self.total.fill(0);
         self.batch.clear();
         if self.step < self.training_run.spec.steps() {
-            self.batch = self.sampler.batch(self.step.into(), 0);
+            self.batch = self.sampler.batch(self.step.into(), 0).to_vec();
         }
         let (first, layers) = (ExamplePlace::new(self.step, &self.batch, 0), self.layer_count());
         let empty = |position| Received {

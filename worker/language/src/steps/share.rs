@@ -1,9 +1,6 @@
 //! A share, which is the sum of the integer gradients of some of a step's examples.
 
-use crate::{
-    tokens::Example,
-    transformer::{ExampleOutcome, ExamplePlace, Transformer},
-};
+use crate::transformer::{ExampleOutcome, PlacedExample, Transformer};
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_protocol::{
     Hash,
@@ -15,7 +12,6 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct Share {
     sums: Vec<i32>,
-    step: u32,
     salt: Hash,
     /// The outcome of each example, by its position in the batch.
     examples: BTreeMap<u32, ExampleOutcome>,
@@ -25,35 +21,32 @@ impl Share {
     /// Creates an empty share for a model with this many trainable parameters.
     #[must_use]
     pub fn new(parameters: usize) -> Self {
-        Self { sums: vec![0; parameters], step: 0, salt: [0; 32], examples: BTreeMap::new() }
+        Self { sums: vec![0; parameters], salt: [0; 32], examples: BTreeMap::new() }
     }
 
-    /// Empties the share for a step, and sets the salt of its digests
+    /// Empties the share for another step, and sets the salt of its digests
     /// ([`matrixai_protocol::steps::digest_salt`]).
-    pub fn restart(&mut self, step: u32, salt: Hash) {
+    pub fn restart(&mut self, salt: Hash) {
         self.sums.fill(0);
-        (self.step, self.salt) = (step, salt);
+        self.salt = salt;
         self.examples.clear();
     }
 
-    /// Adds the example at a position of the batch. `on_block` is as in
+    /// Adds an example of the step. `on_block` is as in
     /// [`Transformer::add_example`].
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation. The share must then be restarted.
-    ///
-    /// # Panics
-    /// Panics if the position is outside the batch.
     pub fn add(
         &mut self,
         model: &mut Transformer,
-        (batch, position): (&[Example<'_>], u32),
+        example: PlacedExample<'_>,
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let example = self.prepare(model, batch, position);
+        self.prepare(model);
         let outcome = model.add_example(example, &self.salt, &mut self.sums, on_block, throttle)?;
-        self.examples.insert(position, outcome);
+        self.examples.insert(example.place().position, outcome);
         Ok(())
     }
 
@@ -65,12 +58,12 @@ impl Share {
     pub fn add_deferred(
         &mut self,
         model: &mut Transformer,
-        (batch, position): (&[Example<'_>], u32),
+        example: PlacedExample<'_>,
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let example = self.prepare(model, batch, position);
+        self.prepare(model);
         let outcome = model.defer_example(example, &self.salt, &mut self.sums, throttle)?;
-        self.examples.insert(position, outcome);
+        self.examples.insert(example.place().position, outcome);
         Ok(())
     }
 
@@ -82,17 +75,11 @@ impl Share {
         model.collect_sums(&mut self.sums)
     }
 
-    fn prepare<'a>(
-        &self,
-        model: &mut Transformer,
-        batch: &[Example<'a>],
-        position: u32,
-    ) -> (Example<'a>, ExamplePlace) {
+    fn prepare(&self, model: &mut Transformer) {
         if self.is_empty() {
             // A GPU may still hold the gradients of a share that was abandoned.
             model.discard_sums();
         }
-        (batch[position as usize], ExamplePlace::new(self.step, batch, position))
     }
 
     #[must_use]
@@ -122,6 +109,10 @@ impl Share {
     pub fn record(&self, machine: [u8; 20], sum: Hash) -> (ShareRecord, Hash) {
         let trace = trace(&self.salt, self.examples.values().map(|outcome| &outcome.digest));
         let examples = self.examples.keys().copied().collect();
-        (ShareRecord { machine, examples, loss: self.loss(), sum, seal: seal(&trace) }, trace)
+        let tally = self.examples.values().map(|outcome| outcome.tally).sum();
+        (
+            ShareRecord { machine, examples, loss: self.loss(), sum, seal: seal(&trace), tally },
+            trace,
+        )
     }
 }

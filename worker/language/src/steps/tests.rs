@@ -54,13 +54,13 @@ fn any_division_of_the_steps_gives_the_same_weights() {
     for step in 0..context.spec.steps() {
         let batch = run.sampler().batch(step.into(), 0);
         let mut shares: Vec<Share> = (0..=rng.below(5)).map(|_| Share::new(parameters)).collect();
-        shares.iter_mut().for_each(|share| share.restart(step, [0; 32]));
+        shares.iter_mut().for_each(|share| share.restart([0; 32]));
         let mut order: Vec<u32> = (0..8).collect();
         rng.shuffle(&mut order);
         for example in order {
             let machine = rng.below(shares.len() as u64) as usize;
             shares[machine]
-                .add(&mut model, (&batch, example), &mut |_, _| {}, &mut Unthrottled)
+                .add(&mut model, batch.placed(example), &mut |_, _| {}, &mut Unthrottled)
                 .unwrap();
         }
         let sum = |at: usize| shares.iter().map(|share| share.sums()[at]).sum();

@@ -1,7 +1,10 @@
 //! Multi-head attention over a micro-batch, with RoPE and with each head's blocks of queries
 //! distributed over threads. Each input row holds the queries, keys and values of one token.
 
-use super::{costs::LIGHT, micro_batch::MicroBatch};
+use super::{
+    costs::LIGHT,
+    micro_batch::{MicroBatch, ROWS_MAX},
+};
 use matrixai_kernels::{
     Stopped,
     exact::{
@@ -31,6 +34,14 @@ pub(super) struct Attention {
 struct LayerKind {
     window: usize,
     rope: Option<RopeTable>,
+}
+
+/// A sequence's queries, and the keys and values that they see: those of any shared prefix, and its own.
+#[derive(Clone, Copy)]
+struct Path<'a> {
+    queries: Matrix<'a>,
+    prefix: Matrix<'a>,
+    own: Matrix<'a>,
 }
 
 /// The KV cache of one sequence.
@@ -92,18 +103,20 @@ impl Attention {
         });
         let mut tasks = Vec::new();
         for rows in &micro_batch.sequences {
-            let (queries, own) = self.split(qkv, rows.clone());
-            for block in query_blocks(rows.len()) {
-                let (inputs, mut out) =
-                    ((queries, kv_cache.unwrap_or(own)), out.take_rows(block.len()));
+            let (past, (queries, own)) = (micro_batch.past(rows), self.split(qkv, rows.clone()));
+            let path =
+                Path { queries, prefix: self.split(qkv, 0..past).1, own: kv_cache.unwrap_or(own) };
+            for block in query_blocks(past, rows.len()) {
+                let mut out = out.take_rows(block.len());
                 for head in 0..self.heads {
-                    let inputs = self.inputs(layer, inputs, (head, block.clone()));
-                    tasks.push((inputs, out.take_columns(self.head_dim)));
+                    tasks.push((path, (head, block.clone()), out.take_columns(self.head_dim)));
                 }
             }
         }
         // The later blocks take longest, so they start first.
-        scope.each(tasks.into_iter().rev(), |thread, (head, out)| head.forward(thread, out))
+        scope.each(tasks.into_iter().rev(), |thread, (path, part, out)| {
+            self.inputs(layer, path, part, &mut Default::default()).forward(thread, out)
+        })
     }
 
     /// Runs the backward pass and writes the gradient of `qkv` before RoPE. `g` is the gradient of
@@ -112,42 +125,87 @@ impl Attention {
         &mut self,
         scope: &mut PoolScope<'_>,
         (layer, micro_batch): (usize, &MicroBatch),
-        [qkv, out, g]: [&[f32]; 3],
+        saved: [&[f32]; 3],
         to: &mut [f32],
     ) -> Result<(), Stopped> {
+        let (prefix, kv_width) = (micro_batch.prefix, 2 * self.kv_heads * self.head_dim);
+        let mut keys_and_values = MatrixMut::new(to, self.row_width());
+        let mut queries = keys_and_values.take_columns(self.heads * self.head_dim);
+        let (plain, branches) = micro_batch.sequences.split_at(if prefix > 0 {
+            1
+        } else {
+            micro_batch.sequences.len()
+        });
+        let mut gradients = Vec::new();
+        let mut rest = keys_and_values.part(0..micro_batch.rows(), 0..kv_width);
+        for rows in plain {
+            gradients.push((rows, [queries.take_rows(rows.len()), rest.take_rows(rows.len())]));
+        }
+        self.sequences_backward(scope, layer, saved, gradients)?;
+        // Each branch has gradients of the prefix's keys and values. Only a few are held at a time,
+        // and they are added to the prefix's own in order.
+        for branches in branches.chunks(micro_batch.rows().max(ROWS_MAX) / prefix.max(1)) {
+            let zeros = |rows: &Range<usize>| Floats::zeros((prefix + rows.len()) * kv_width);
+            let mut paths: Vec<Floats> = branches.iter().map(zeros).collect();
+            let gradients = branches.iter().zip(&mut paths).map(|(rows, path)| {
+                (rows, [queries.take_rows(rows.len()), MatrixMut::new(path, kv_width)])
+            });
+            self.sequences_backward(scope, layer, saved, gradients.collect())?;
+            for (rows, path) in branches.iter().zip(&paths) {
+                let (shared, own) = path.split_at(prefix * kv_width);
+                for (row, terms) in shared.chunks(kv_width).enumerate() {
+                    scope.instructions().add(keys_and_values.row(row), terms);
+                }
+                for (row, own) in rows.clone().zip(own.chunks(kv_width)) {
+                    keys_and_values.row(row).copy_from_slice(own);
+                }
+            }
+        }
+        self.apply_rope(scope, (layer, micro_batch), to, -1.0)
+    }
+
+    /// Writes the gradient of each sequence's queries, and that of the keys and values that it sees,
+    /// which start with those of any prefix.
+    fn sequences_backward(
+        &self,
+        scope: &mut PoolScope<'_>,
+        layer: usize,
+        [qkv, out, g]: [&[f32]; 3],
+        gradients: Vec<(&Range<usize>, [MatrixMut<'_>; 2])>,
+    ) -> Result<(), Stopped> {
         let (width, shared) = (self.head_dim, self.heads / self.kv_heads);
-        let mut rest = MatrixMut::new(to, self.row_width());
         let (mut sums, mut tasks) = (Vec::new(), Vec::new());
-        for rows in &micro_batch.sequences {
-            let mut values = rest.take_rows(rows.len());
-            let mut queries = values.take_columns(self.heads * width);
+        for (rows, [mut queries, mut values]) in gradients {
+            let past = values.rows() - rows.len();
             let mut keys = values.take_columns(self.kv_heads * width);
             for head in 0..self.heads {
                 if head % shared == 0 {
                     let to = [keys.take_columns(width), values.take_columns(width)];
                     sums.push(Mutex::new(OrderedSums::new(to)));
                 }
-                let (mut queries, blocks) = (queries.take_columns(width), query_blocks(rows.len()));
+                let (mut queries, blocks) =
+                    (queries.take_columns(width), query_blocks(past, rows.len()));
                 for (turn, block) in (head % shared * blocks.len()..).zip(blocks) {
                     let (to, sum) = (queries.take_rows(block.len()), sums.len() - 1);
-                    tasks.push(((rows, head, block), (sum, turn), to));
+                    tasks.push(((rows, past, head, block), (sum, turn), to));
                 }
             }
         }
-        scope.each(tasks.into_iter(), |thread, ((rows, head, block), (sum, turn), queries)| {
+        scope.each(tasks.into_iter(), |thread, ((rows, past, head, block), (sum, turn), to)| {
             let [out, g] = [out, g].map(|all| {
                 let own = rows.start + block.start..rows.start + block.end;
                 Matrix::new(all, self.heads * width).part(own, self.columns(head))
             });
-            let mut terms = [block.end * width; 2].map(Floats::zeros);
+            let mut terms = [(past + block.end) * width; 2].map(Floats::zeros);
             let [keys, values] = terms.each_mut().map(|all| MatrixMut::new(all, width));
-            let inputs = self.inputs(layer, self.split(qkv, rows.clone()), (head, block));
-            inputs.backward(thread, out, g, HeadGradients { queries, keys, values })?;
+            let ((queries, own), joined) = (self.split(qkv, rows.clone()), &mut Default::default());
+            let path = Path { queries, prefix: self.split(qkv, 0..past).1, own };
+            let inputs = self.inputs(layer, path, (head, block), joined);
+            inputs.backward(thread, out, g, HeadGradients { queries: to, keys, values })?;
             let mut sums = sums[sum].lock().unwrap_or_else(PoisonError::into_inner);
             sums.add(thread.instructions, turn, terms);
             Ok(())
-        })?;
-        self.apply_rope(scope, (layer, micro_batch), to, -1.0)
+        })
     }
 
     fn apply_rope(
@@ -174,19 +232,32 @@ impl Attention {
         (all.part(rows.clone(), 0..queries), all.part(rows, queries..all.columns()))
     }
 
-    /// Returns the inputs of one head for a block of the queries, and the keys up to its end.
+    /// Returns the inputs of one head for a block of the queries, and the keys up to its end. With a
+    /// prefix, the keys and the values are copied to `joined`.
     fn inputs<'a>(
         &self,
         layer: usize,
-        (queries, keys_and_values): (Matrix<'a>, Matrix<'a>),
+        Path { queries, prefix, own }: Path<'a>,
         (head, block): (usize, Range<usize>),
+        joined: &'a mut [Vec<f32>; 2],
     ) -> AttentionHead<'a> {
         let kv_head = head / (self.heads / self.kv_heads);
-        let seen = 0..keys_and_values.rows() - queries.rows() + block.end;
+        let (seen, [keys, values]) = (own.rows() - queries.rows() + block.end, joined.each_mut());
+        let [keys, values] =
+            [(kv_head, keys), (self.kv_heads + kv_head, values)].map(|(of, joined)| {
+                if prefix.rows() == 0 {
+                    return own.part(0..seen, self.columns(of));
+                }
+                joined.reserve_exact((prefix.rows() + seen) * self.head_dim);
+                for (part, rows) in [(prefix, prefix.rows()), (own, seen)] {
+                    (0..rows).for_each(|row| joined.extend(&part.row(row)[self.columns(of)]));
+                }
+                Matrix::new(joined, self.head_dim)
+            });
         AttentionHead {
             queries: queries.part(block, self.columns(head)),
-            keys: keys_and_values.part(seen.clone(), self.columns(kv_head)),
-            values: keys_and_values.part(seen, self.columns(self.kv_heads + kv_head)),
+            keys,
+            values,
             window: self.kinds[self.layer_kinds[layer]].window,
             scale: self.score_scale,
         }
@@ -230,7 +301,11 @@ impl<'a> OrderedSums<'a> {
     }
 }
 
-/// Divides a sequence's queries into the blocks in which sums over them are accumulated.
-fn query_blocks(rows: usize) -> impl ExactSizeIterator<Item = Range<usize>> {
-    (0..rows).step_by(BLOCK).map(move |start| start..rows.min(start + BLOCK))
+/// Divides the queries of a sequence that starts at position `past` into the blocks in which sums over
+/// them are accumulated. A block ends at the same positions as it would without a shared prefix.
+fn query_blocks(past: usize, rows: usize) -> impl ExactSizeIterator<Item = Range<usize>> {
+    let skipped = past % BLOCK;
+    let block =
+        move |start: usize| start.saturating_sub(skipped)..rows.min(start + BLOCK - skipped);
+    (0..skipped + rows).step_by(BLOCK).map(block)
 }

@@ -120,6 +120,10 @@ impl Layers for CpuLayers<'_> {
         }
     }
 
+    fn scale_gradients(&mut self, factor: f32) {
+        self.scope.instructions().scale(self.gradients, factor);
+    }
+
     fn project(
         &mut self,
         layers: &[Linear],
@@ -299,19 +303,17 @@ impl Layers for CpuLayers<'_> {
         &mut self,
         targets: &[(usize, u32)],
         (logits, Columns { pitch, range }): (&mut Floats, Columns),
-        share: Option<f32>,
+        shares: Option<&[f32]>,
         losses: &mut [f32],
     ) -> Result<(), Stopped> {
         let matrices = [MatrixMut::new(logits, pitch), MatrixMut::new(losses, 1)];
         self.scope.rows(matrices, HEAVY, &|simd, row, [logits, loss]| {
             let target = targets[row].1 as usize;
             let wanted = logits[..range.end][target];
-            let (top, total) = simd.softmax(logits, range.end, 1.0);
-            // `detlog` works on the bit pattern and would turn a NaN into a number.
-            loss[0] = if total.is_nan() { total } else { detlog(total) + top - wanted };
-            if let Some(share) = share {
+            loss[0] = token_loss(simd.softmax(logits, range.end, 1.0), wanted);
+            if let Some(shares) = shares {
                 logits[target] -= 1.0;
-                simd.scale(logits, share);
+                simd.scale(logits, shares[row]);
             }
         })
     }
@@ -368,6 +370,12 @@ impl CpuLayers<'_> {
             },
         )
     }
+}
+
+/// Returns the loss of the token with the logit `wanted`, from the maximum and the total of a softmax.
+pub(super) fn token_loss((top, total): (f32, f32), wanted: f32) -> f32 {
+    // `detlog` works on the bit pattern and would turn a NaN into a number.
+    if total.is_nan() { total } else { detlog(total) + top - wanted }
 }
 
 /// Returns the factors by which a norm multiplies its normalised input.

@@ -9,7 +9,7 @@ use super::{
     rounding::TensorLevel,
     store::{ParameterStore, Slot},
 };
-use crate::tokens::Example;
+use crate::{tokens::Example, tree::TokenTree};
 use layers::{Frozen, GpuLayers, GpuScratch, GpuTensors};
 use matrixai_kernels::{
     Stopped, Throttle, Unthrottled,
@@ -26,6 +26,8 @@ pub(super) struct GpuModel {
     /// The frozen tensors by id, which forked models share.
     frozen: Arc<[Frozen]>,
     parameters: DeviceParameters,
+    /// The weights of DPO's reference model.
+    reference: DeviceArray,
     scratch: GpuScratch,
     activations: Activations<DeviceArray>,
     /// The maximum number of tokens in a sequence.
@@ -92,6 +94,7 @@ impl GpuModel {
             gpu,
             on,
             frozen,
+            reference: DeviceArray::default(),
             scratch,
             activations: Activations::default(),
             tokens_max,
@@ -107,9 +110,18 @@ impl GpuModel {
         let (ids, loss_mask) = (vec![0; self.tokens_max + 1], vec![true; self.tokens_max + 1]);
         let short = Example { ids: &ids[..2], loss_mask: &loss_mask[..2] };
         self.on.set_rehearsing(true);
-        for batch in [vec![short; ROWS_MAX], vec![Example { ids: &ids, loss_mask: &loss_mask }]] {
-            // The stream records any failure.
-            self.pass((plan, store), &mut Unthrottled).loss(&batch, true).ok();
+        // The stream records any failure.
+        if plan.options.objective.is_sft() {
+            for batch in [vec![short; ROWS_MAX], vec![Example { ids: &ids, loss_mask: &loss_mask }]]
+            {
+                self.pass((plan, store), &mut Unthrottled).loss(&batch, true).ok();
+            }
+        } else {
+            let longest = self.tokens_max.min(plan.decoder.positions as usize);
+            let (prompt, answers) = (&ids[..longest.min(2)], &ids[..self.tokens_max.max(2) - 1]);
+            let tree = TokenTree { prompt, answers: answers.chunks(longest.max(2) - 1).collect() };
+            let shares = vec![1.0; tree.answers.len()];
+            self.pass((plan, store), &mut Unthrottled).tree_losses(&tree, Some(&shares)).ok();
         }
         self.on.set_rehearsing(false);
     }
@@ -172,6 +184,15 @@ impl GpuModel {
         );
         self.on.upload(weights, &mut self.parameters.weights);
         self.weights.take();
+    }
+
+    pub(super) fn set_reference(&mut self, weights: &[f32]) {
+        self.on.upload(weights, &mut self.reference);
+    }
+
+    /// Exchanges the weights with the reference's. A second call must follow before any update.
+    pub(super) fn swap_reference(&mut self) {
+        std::mem::swap(&mut self.parameters.weights, &mut self.reference);
     }
 
     pub(super) fn set_optimiser(&mut self, moments: [&[f32]; 2], levels: &[TensorLevel]) {

@@ -62,6 +62,9 @@ pub(super) trait Layers {
     /// Completes the token embedding's gradient after a batch's last backward pass.
     fn end_batch(&mut self);
 
+    /// Multiplies the accumulated gradients of all trainable parameters.
+    fn scale_gradients(&mut self, factor: f32);
+
     /// Writes x · W + b for each of the layers to consecutive columns of `y`, in the plan's precision.
     fn project(
         &mut self,
@@ -166,13 +169,13 @@ pub(super) trait Layers {
     /// operations.
     fn gather(&mut self, targets: &[(usize, u32)], x: &Self::Buffer, to: &mut Self::Buffer);
 
-    /// Writes the loss of each row. If `share` is given, the logits are replaced with the gradient
-    /// of `share` times their loss. The pitch must be a multiple of 16.
+    /// Writes the loss of each row. If `shares` are given, each row's logits are replaced with the
+    /// gradient of its share times its loss. The pitch must be a multiple of 16.
     fn cross_entropy(
         &mut self,
         targets: &[(usize, u32)],
         logits: (&mut Self::Buffer, Columns),
-        share: Option<f32>,
+        shares: Option<&[f32]>,
         losses: &mut [f32],
     ) -> Result<(), Stopped>;
 

@@ -7,7 +7,7 @@ use super::{
     layers::{Columns, Layers, Normalised},
     micro_batch::{MicroBatch, ROWS_MAX},
 };
-use crate::tokens::Example;
+use crate::{tokens::Example, tree::TokenTree};
 use matrixai_kernels::Stopped;
 use matrixai_model::plan::{Plan, Sublayer};
 use std::ops::Range;
@@ -93,7 +93,7 @@ impl<L: Layers> Pass<'_, L> {
         let mut total = 0.0;
         for micro_batch in MicroBatch::split(examples) {
             self.forward(&micro_batch, with_gradients)?;
-            let losses = self.head(&micro_batch, share)?;
+            let losses = self.head(&micro_batch, micro_batch.shares(share).as_deref())?;
             for rows in &micro_batch.sequences {
                 let own = &losses
                     [micro_batch.targets_before(rows.start)..micro_batch.targets_before(rows.end)];
@@ -109,6 +109,24 @@ impl<L: Layers> Pass<'_, L> {
         }
         on_stage(self.plan.sublayers.len(), &mut self.layers)?;
         Ok(total)
+    }
+
+    /// Returns the loss of each token of a tree's answers. If each answer's share is given, it also
+    /// accumulates the gradients of the answers' losses times their shares.
+    pub(super) fn tree_losses(
+        &mut self,
+        tree: &TokenTree<'_>,
+        shares: Option<&[f32]>,
+    ) -> Result<Vec<f32>, Stopped> {
+        let micro_batch = MicroBatch::of_tree(tree);
+        self.forward(&micro_batch, shares.is_some())?;
+        let losses = self.head(&micro_batch, shares.map(|of| tree.per_token(of)).as_deref())?;
+        if shares.is_some() {
+            self.backward(&micro_batch, &mut |_, _| Ok(()))?;
+            self.layers.embed_backward(&micro_batch, &mut self.buffers.residual);
+            self.layers.end_batch();
+        }
+        Ok(losses)
     }
 
     /// Returns the logits after tokens that start at `position`. The layers must have a KV cache of
@@ -223,10 +241,14 @@ impl<L: Layers> Pass<'_, L> {
         self.layers.norm(&self.plan.norm, &self.buffers.residual, y, normalised)
     }
 
-    /// Applies the output layer and returns the loss of each unmasked row. If `share`, each row's
-    /// weight in the mean, is given, it also leaves the gradient of the final norm's output in
+    /// Applies the output layer and returns the loss of each unmasked row. If `shares`, the rows'
+    /// weights in the total, are given, it also leaves the gradient of the final norm's output in
     /// `side`. Masked rows would add only zeros and are skipped.
-    fn head(&mut self, micro_batch: &MicroBatch, share: Option<f32>) -> Result<Vec<f32>, Stopped> {
+    fn head(
+        &mut self,
+        micro_batch: &MicroBatch,
+        shares: Option<&[f32]>,
+    ) -> Result<Vec<f32>, Stopped> {
         let mut losses = vec![0.0; micro_batch.targets.len()];
         let mut ends: Vec<usize> =
             micro_batch.ends.iter().map(|&end| micro_batch.targets_before(end)).collect();
@@ -242,7 +264,7 @@ impl<L: Layers> Pass<'_, L> {
             self.head_rows(
                 &micro_batch.targets[done..][..rows],
                 &ends,
-                share,
+                shares.map(|shares| &shares[done..][..rows]),
                 &mut losses[done..][..rows],
             )?;
             done += rows;
@@ -253,14 +275,14 @@ impl<L: Layers> Pass<'_, L> {
         &mut self,
         targets: &[(usize, u32)],
         ends: &[usize],
-        share: Option<f32>,
+        shares: Option<&[f32]>,
         losses: &mut [f32],
     ) -> Result<(), Stopped> {
         // Softmax needs rows padded to whole SIMD vectors.
         let columns = self.head_logits(targets, self.plan.head.outputs.next_multiple_of(16))?;
         let Self { plan: Plan { head, .. }, layers, buffers } = self;
-        layers.cross_entropy(targets, (&mut buffers.logits, columns.clone()), share, losses)?;
-        if share.is_some() {
+        layers.cross_entropy(targets, (&mut buffers.logits, columns.clone()), shares, losses)?;
+        if shares.is_some() {
             let (saved, g) =
                 ((&buffers.loss_rows, &L::Buffer::default()), (&buffers.logits, columns));
             layers.linear_backward(head, saved, g, ends, (&mut buffers.mixed, false))?;

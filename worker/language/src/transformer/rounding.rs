@@ -3,7 +3,10 @@
 //! divided. `reference/rounding.rs` defines the results.
 
 use super::{costs::HEAVY, store::ParameterStore};
-use crate::tokens::Example;
+use crate::{
+    objective::{ObjectiveExample, ObjectiveOutcome},
+    tokens::{Example, TokenDataset},
+};
 use matrixai_kernels::{
     Stopped,
     exact::{GradientScale, PIECE, PoolScope, Rounding},
@@ -12,7 +15,9 @@ use matrixai_kernels::{
 use matrixai_model::plan::{Plan, TensorInfo};
 use matrixai_protocol::{
     Hash, Sha256,
+    language::ObjectiveTally,
     philox::mix64,
+    sha256,
     steps::{BLOCK_VALUES, EXAMPLE_LOSS_MAX, LOSS_UNITS, gradient_limit},
 };
 use std::{
@@ -53,6 +58,44 @@ pub struct ExampleOutcome {
     pub loss: u64,
     /// The salted digest of the unrounded gradient.
     pub digest: Hash,
+    pub tally: ObjectiveTally,
+}
+
+/// An example with everything else on which its integer gradient depends.
+#[derive(Debug, Clone, Copy)]
+pub enum PlacedExample<'a> {
+    Sequence(Example<'a>, ExamplePlace),
+    /// An example of DPO or GRPO, with its dataset.
+    Objective(ObjectiveExample<'a>, ExamplePlace, &'a TokenDataset),
+}
+
+impl PlacedExample<'_> {
+    #[must_use]
+    pub const fn place(&self) -> ExamplePlace {
+        let (Self::Sequence(_, place) | Self::Objective(_, place, _)) = *self;
+        place
+    }
+}
+
+impl<'a> From<(Example<'a>, ExamplePlace)> for PlacedExample<'a> {
+    fn from((example, place): (Example<'a>, ExamplePlace)) -> Self {
+        Self::Sequence(example, place)
+    }
+}
+
+impl ExampleOutcome {
+    /// Returns the outcome of an example of DPO or GRPO in a batch of `examples`, from the digest of its
+    /// gradient.
+    #[must_use]
+    pub fn of_objective(outcome: &ObjectiveOutcome, examples: u32, digest: &Hash) -> Self {
+        let (loss, tally) = (loss_units(outcome.loss / f64::from(examples)), outcome.tally);
+        Self { loss, digest: sha256(&[digest, &outcome.witness]), tally }
+    }
+}
+
+fn loss_units(loss: f64) -> u64 {
+    // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
+    (loss * LOSS_UNITS as f64).min(EXAMPLE_LOSS_MAX as f64).round() as u64
 }
 
 impl ExamplePlace {
@@ -79,9 +122,7 @@ impl ExamplePlace {
     /// Converts the sum of the example's token losses in nats to [`ExampleOutcome::loss`].
     #[must_use]
     pub fn loss_units(&self, loss: f64) -> u64 {
-        let units = loss / self.loss_tokens as f64 * LOSS_UNITS as f64;
-        // `min` ignores a NaN, so a loss that is not a number counts as the largest one.
-        units.min(EXAMPLE_LOSS_MAX as f64).round() as u64
+        loss_units(loss / self.loss_tokens as f64)
     }
 }
 

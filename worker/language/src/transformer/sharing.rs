@@ -1,7 +1,7 @@
 //! One set of activations for two models that take turns, so that a member of a step-synchronous
 //! job can check other members in little more memory than it needs to train.
 
-use super::{cpu::CpuScratch, pass::Activations};
+use super::{cpu::CpuScratch, pass::Activations, sampler::Sampler};
 use matrixai_kernels::{exact::Floats, gpu::exact::DeviceArray};
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
@@ -14,9 +14,11 @@ pub(super) struct Workspace {
     pub(super) activations: Activations<Floats>,
     pub(super) scratch: CpuScratch,
     pub(super) on_gpu: Activations<DeviceArray>,
+    pub(super) sampler: Option<Sampler>,
 }
 
-/// One model's access to shared activations. A turn lasts for the passes of one example.
+/// One model's access to shared activations. A turn lasts for the passes of one example, or for
+/// the sampling of one group.
 #[derive(Debug, Clone, Default)]
 pub struct ActivationTurns {
     workspace: Arc<Mutex<Workspace>>,

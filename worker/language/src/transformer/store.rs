@@ -189,6 +189,16 @@ impl ParameterStore {
         self.trained = Floats::zeros(self.trained.len());
     }
 
+    /// Exchanges the trainable parameters with an array of the same length.
+    pub(super) const fn swap_trained(&mut self, others: &mut Floats) {
+        std::mem::swap(&mut self.trained, others);
+    }
+
+    /// Whether any frozen matrix is stored in a quantised format.
+    pub(super) fn is_quantised(&self) -> bool {
+        self.slots.iter().any(|slot| matches!(slot, Slot::Stored(of) if of.format.block().0 > 1))
+    }
+
     pub(super) fn trained(&self) -> &[f32] {
         &self.trained
     }

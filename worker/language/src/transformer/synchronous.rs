@@ -7,17 +7,38 @@ use super::{
     layers::Layers,
     optimiser::{BadCheckpoint, Optimiser},
     pass::{Activations, OnStage, Pass},
-    rounding::{ExampleOutcome, ExamplePlace, TensorLevel, combined_digest},
+    rounding::{ExampleOutcome, ExamplePlace, PlacedExample, TensorLevel, combined_digest},
 };
-use crate::tokens::Example;
+use crate::{objective::ObjectiveOutcome, tokens::Example};
 use matrixai_kernels::{
     Stopped, Throttle,
     exact::{InstructionSet, ThreadPool},
 };
-use matrixai_protocol::{Hash, steps::BLOCK_VALUES};
+use matrixai_protocol::{Hash, language::ObjectiveTally, steps::BLOCK_VALUES};
 
 /// A function that gets the index and the sums of each completed block.
 type OnBlock<'a> = dyn FnMut(usize, &[i32]) + 'a;
+
+/// The result of an example's passes, before the digest of its gradient is known.
+enum Computed {
+    /// The loss in units.
+    Sequence(u64),
+    /// An outcome, and the number of examples in the batch.
+    Objective(ObjectiveOutcome, u32),
+}
+
+impl Computed {
+    fn outcome(self, digest: Hash) -> ExampleOutcome {
+        match self {
+            Self::Sequence(loss) => {
+                ExampleOutcome { loss, digest, tally: ObjectiveTally::default() }
+            }
+            Self::Objective(outcome, examples) => {
+                ExampleOutcome::of_objective(&outcome, examples, &digest)
+            }
+        }
+    }
+}
 
 /// A forward and a backward pass whose gradient is rounded to integers, on any device.
 pub(super) trait GradientWork {
@@ -42,6 +63,20 @@ impl GradientWork for (Example<'_>, ExamplePlace) {
         let (example, place) = self;
         let loss = pass.loss_sum(&[example], Some(1.0 / place.loss_tokens as f32), on_stage)?;
         Ok(place.loss_units(loss))
+    }
+}
+
+/// The end of an example of DPO or GRPO, whose gradient has been accumulated apart from its factor.
+impl GradientWork for &ObjectiveOutcome {
+    type Output = ();
+
+    fn run<L: Layers>(
+        self,
+        pass: &mut Pass<'_, L>,
+        on_stage: &mut OnStage<'_, L>,
+    ) -> Result<(), Stopped> {
+        self.factor.into_iter().for_each(|factor| pass.layers.scale_gradients(factor));
+        (0..=pass.plan.sublayers.len()).try_for_each(|stage| on_stage(stage, &mut pass.layers))
     }
 }
 
@@ -71,8 +106,10 @@ impl Transformer {
             tokens_max: self.tokens_max,
             gpu,
             turns: None,
+            objective: self.objective.as_ref().map(|state| state.fork()),
         };
         fork.upload_weights();
+        fork.upload_reference();
         fork
     }
 
@@ -86,36 +123,34 @@ impl Transformer {
     ///
     /// # Panics
     /// Panics if `sums` has the wrong length.
-    pub fn add_example(
+    pub fn add_example<'a>(
         &mut self,
-        example: (Example<'_>, ExamplePlace),
+        example: impl Into<PlacedExample<'a>>,
         salt: &Hash,
         sums: &mut [i32],
         on_block: &mut dyn FnMut(usize, &[i32]),
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
-        let (loss, digests) =
-            self.round(example, (&example.1, salt), (sums, on_block), throttle)?;
+        let (computed, digests) = self.compute(example.into(), salt, (sums, on_block), throttle)?;
         let digest = self.digest(digests)?;
         if self.gpu.is_some() {
             self.collect_sums(sums)?;
             sums.chunks(BLOCK_VALUES).enumerate().for_each(|(index, block)| on_block(index, block));
         }
-        Ok(ExampleOutcome { loss, digest })
+        Ok(computed.outcome(digest))
     }
 
     /// Works like [`Transformer::add_example`], but a GPU keeps the gradient until the next call of
     /// that method or of [`Transformer::collect_sums`].
     pub(crate) fn defer_example(
         &mut self,
-        example: (Example<'_>, ExamplePlace),
+        example: PlacedExample<'_>,
         salt: &Hash,
         sums: &mut [i32],
         throttle: &mut dyn Throttle,
     ) -> Result<ExampleOutcome, Stopped> {
-        let (loss, digests) =
-            self.round(example, (&example.1, salt), (sums, &mut |_, _| {}), throttle)?;
-        Ok(ExampleOutcome { loss, digest: self.digest(digests)? })
+        let (computed, digests) = self.compute(example, salt, (sums, &mut |_, _| {}), throttle)?;
+        Ok(computed.outcome(self.digest(digests)?))
     }
 
     /// Adds the gradients that a GPU has kept to `sums`.
@@ -128,36 +163,71 @@ impl Transformer {
         self.gpu.iter_mut().for_each(|gpu| gpu.discard_sums());
     }
 
-    /// Takes a whole step, and returns its loss in units and whether the weights are still finite.
+    /// Takes a whole step, and returns its loss in units, its tally and whether the weights are still finite.
     /// The CPU adds the gradients in `sums`, and a GPU in its own memory.
     pub(crate) fn integer_step(
         &mut self,
-        (batch, step): (&[Example<'_>], u32),
+        batch: &[PlacedExample<'_>],
         rate: f32,
         sums: &mut [i32],
         throttle: &mut dyn Throttle,
-    ) -> Result<(u64, bool), Stopped> {
+    ) -> Result<(u64, ObjectiveTally, bool), Stopped> {
         match &mut self.gpu {
             Some(gpu) => gpu.discard_sums(),
             None => sums.fill(0),
         }
-        let (mut units, examples) = (0, batch.len() as u32);
-        for (position, &example) in (0..).zip(batch) {
-            let place = ExamplePlace::new(step, batch, position);
-            units += self
-                .round((example, place), (&place, &[0; 32]), (sums, &mut |_, _| {}), throttle)?
-                .0;
+        let (mut units, mut tally, examples) = (0, ObjectiveTally::default(), batch.len() as u32);
+        for &example in batch {
+            let (computed, _) =
+                self.compute(example, &[0; 32], (sums, &mut |_, _| {}), throttle)?;
+            let outcome = computed.outcome([0; 32]);
+            (units, tally) = (units + outcome.loss, tally.plus(outcome.tally));
         }
         let finite = match &mut self.gpu {
             Some(gpu) => gpu.update(self.optimiser.advance(rate), Some(examples))?,
             None => self.apply_total((sums, examples), rate, throttle)?,
         };
-        Ok((units, finite))
+        Ok((units, tally, finite))
+    }
+
+    /// Computes an example's gradient, and rounds it as [`Transformer::round`] does.
+    fn compute(
+        &mut self,
+        example: PlacedExample<'_>,
+        salt: &Hash,
+        sums: (&mut [i32], &mut OnBlock<'_>),
+        throttle: &mut dyn Throttle,
+    ) -> Result<(Computed, Vec<u32>), Stopped> {
+        match example {
+            PlacedExample::Sequence(example, place) => {
+                let (loss, digests) =
+                    self.round((example, place), (&place, salt), sums, throttle)?;
+                Ok((Computed::Sequence(loss), digests))
+            }
+            PlacedExample::Objective(example, place, tokens) => {
+                self.begin();
+                let outcome = self.train_objective(tokens, (&example, place.examples), throttle)?;
+                let ((), digests) = self.round_begun(&outcome, (&place, salt), sums, throttle)?;
+                Ok((Computed::Objective(outcome, place.examples), digests))
+            }
+        }
     }
 
     /// Runs `work` and rounds its gradient. The CPU adds it to `sums`, and also returns the tensors'
     /// digests. A GPU keeps both.
     pub(super) fn round<W: GradientWork>(
+        &mut self,
+        work: W,
+        place: (&ExamplePlace, &Hash),
+        sums: (&mut [i32], &mut OnBlock<'_>),
+        throttle: &mut dyn Throttle,
+    ) -> Result<(W::Output, Vec<u32>), Stopped> {
+        self.begin();
+        self.round_begun(work, place, sums, throttle)
+    }
+
+    /// Works like [`Transformer::round`], but keeps the gradient that has been accumulated so far.
+    fn round_begun<W: GradientWork>(
         &mut self,
         work: W,
         (place, salt): (&ExamplePlace, &Hash),
@@ -166,7 +236,6 @@ impl Transformer {
     ) -> Result<(W::Output, Vec<u32>), Stopped> {
         assert_eq!(sums.len(), self.parameters(), "there is one sum per trainable parameter");
         let dither = self.rounder.dither(place, salt);
-        self.begin();
         self.in_turn(throttle, |model, throttle| {
             if let Some(gpu) = &mut model.gpu {
                 let pass = &mut gpu.pass((&model.plan, &model.store), throttle);

@@ -7,4 +7,5 @@ mod operators;
 mod rounding;
 pub(crate) mod support;
 mod training;
+mod trees;
 mod weights;

@@ -48,6 +48,9 @@ impl Transformer {
     fn exchange(&mut self, workspace: &mut Workspace) {
         swap(&mut self.activations, &mut workspace.activations);
         swap(&mut self.scratch, &mut workspace.scratch);
+        if let Some(state) = &mut self.objective {
+            swap(&mut state.sampler, &mut workspace.sampler);
+        }
         if let Some(gpu) = &mut self.gpu {
             gpu.exchange_activations(&mut workspace.on_gpu);
         }

@@ -8,6 +8,7 @@ pub mod optimiser;
 
 pub use super::{
     rounding::combined_digest,
+    sampler::draw_token,
     store::widened,
     witness::{Witness, canonical, row_bits},
 };
@@ -68,18 +69,17 @@ impl<'a> PartialModel<'a> {
 
     /// Runs a sublayer on the residual stream `x`, and returns the stream after it and the
     /// sublayer's part of a [`Witness`]. With `g`, the gradient of the stream after the sublayer, it
-    /// returns the gradient of `x` instead.
+    /// returns the gradient of `x` instead. `branches` is as in [`crate::tree::positions`].
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the computation, as do all other methods.
     pub fn sublayer<'s>(
         &'s mut self,
         scope: PoolScope<'s>,
-        index: usize,
+        (index, branches): (usize, &[usize]),
         (x, g): (&[f32], Option<&[f32]>),
     ) -> Result<(Vec<f32>, Vec<u64>), Stopped> {
-        let mut micro_batch = MicroBatch::default();
-        micro_batch.push(&vec![0; x.len() / self.plan.width()], 0);
+        let micro_batch = MicroBatch::branched(&vec![0; x.len() / self.plan.width()], branches);
         let (plan, buffers) = (self.plan, &mut Activations::default());
         let mut pass = Pass { plan, layers: self.layers(scope), buffers };
         pass.set_residual(x);
@@ -152,18 +152,18 @@ impl<'a> PartialModel<'a> {
     }
 
     /// Returns the loss of each target. `logits` has rows of `pitch` values, which must be a
-    /// multiple of 16, and is replaced by the gradient of `share` times the loss if that is given.
+    /// multiple of 16, and is replaced by the gradient of the losses times any `shares`.
     pub fn cross_entropy<'s>(
         &'s mut self,
         scope: PoolScope<'s>,
         (logits, pitch): (&mut Floats, usize),
         targets: &[(usize, u32)],
-        share: Option<f32>,
+        shares: Option<&[f32]>,
     ) -> Result<Vec<f32>, Stopped> {
         let columns = Columns { pitch, range: 0..self.plan.head.outputs };
         let mut losses = vec![0.0; targets.len()];
         let mut layers = self.layers(scope);
-        layers.cross_entropy(targets, (logits, columns), share, &mut losses).map(|()| losses)
+        layers.cross_entropy(targets, (logits, columns), shares, &mut losses).map(|()| losses)
     }
 
     /// Merges a linear layer's adapter into the layer's weights.

@@ -105,6 +105,7 @@ fn push_block(bytes: &mut Vec<u8>, format: WeightFormat, mean: f32, shift: u32, 
         WeightFormat::Q4K => (0, vec![power(8), power(5)]),
         WeightFormat::Q5K => (0, vec![power(9), power(5)]),
         WeightFormat::Q6K => (208, vec![power(11)]),
+        WeightFormat::Int8 => panic!("no file has this format"),
     };
     bytes.extend((2 * scales.len()..format.block().1).map(|_| code()));
     let at = start + scales_at;

@@ -53,6 +53,7 @@ pub(super) const fn type_code(format: WeightFormat) -> u32 {
         WeightFormat::Q5K => 13,
         WeightFormat::Q6K => 14,
         WeightFormat::Bf16 => 30,
+        WeightFormat::Int8 => panic!("no file has this format"),
     }
 }
 

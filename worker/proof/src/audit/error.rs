@@ -10,6 +10,10 @@ pub enum ProofError {
     Altered(String),
     #[error("the base model does not match the job's spec: {0}")]
     BaseModel(String),
+    #[error(
+        "this computer could not finish the recomputation, which says nothing about the proof: {0}"
+    )]
+    Host(String),
     #[error("leaf {0} of the checkpoint chain does not match its checkpoint")]
     Leaf(usize),
     #[error("the checkpoint chain's Merkle root does not match its leaves")]

@@ -3,11 +3,11 @@
 use super::{
     auditor::ProofAuditor,
     error::ProofError,
-    steps::StepReplayer,
+    steps::{StepReplayer, failure_of},
     transcript::{EvidenceReader, Transcript},
 };
 use crate::{condition::Condition, language, trajectory::Curves};
-use matrixai_kernels::Unthrottled;
+use matrixai_kernels::{Stopped, Unthrottled};
 use matrixai_language::{
     rounds::{
         checkpoint::{self, DeltaSum, LanguageCheckpoint},
@@ -140,7 +140,13 @@ impl<'a> LanguageAuditor<'a> {
             (loss_e6, diverged_at),
             &mut Unthrottled,
         );
-        self.transcript.check_reading(round, &recomputed.expect(UNTHROTTLED).0)
+        let recomputed = recomputed.map_err(|Stopped| failure_of(&self.model))?.0;
+        // The same holds for the tally of the steps.
+        let steps = self.transcript.readings[round as usize].tallies.filter(|_| round > 0);
+        self.transcript.check_reading(
+            round,
+            &recomputed.with_steps(steps.map(|of| of.steps).unwrap_or_default()),
+        )
     }
 
     fn step_replayer(&mut self) -> StepReplayer<'_> {
@@ -194,7 +200,7 @@ impl ProofAuditor for LanguageAuditor<'_> {
         let mut conditions =
             vec![Condition::start(&self.first.hash(), &self.transcript.checkpoints[0].weights)];
         conditions.extend(language::conditions(&self.training_run(), &checkpoints));
-        Ok((conditions, language::curves(&checkpoints)))
+        Ok((conditions, language::curves(&self.training_run(), &checkpoints)))
     }
 
     fn check_metrics(&mut self) -> Result<(), ProofError> {
@@ -246,11 +252,8 @@ pub(super) fn curves(
     evidence: &EvidenceReader<'_>,
 ) -> Result<Curves, ProofError> {
     let tokens = tokens(transcript, evidence)?;
-    Ok(language::curves(&excerpts(
-        transcript,
-        evidence,
-        &TrainingRun::new(&transcript.context, &tokens),
-    )?))
+    let training_run = TrainingRun::new(&transcript.context, &tokens);
+    Ok(language::curves(&training_run, &excerpts(transcript, evidence, &training_run)?))
 }
 
 fn tokens(

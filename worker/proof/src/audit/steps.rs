@@ -8,7 +8,7 @@ use super::{
     error::ProofError,
     transcript::{EvidenceReader, Transcript},
 };
-use matrixai_kernels::Unthrottled;
+use matrixai_kernels::{Stopped, Unthrottled};
 use matrixai_language::{
     rounds::run::TrainingRun,
     steps::{
@@ -19,7 +19,10 @@ use matrixai_language::{
 };
 use matrixai_protocol::sha256;
 
-const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
+/// Returns the reason why an unthrottled computation has stopped, which says nothing about the proof.
+pub(super) fn failure_of(model: &Transformer) -> ProofError {
+    ProofError::Host(model.device_failure().map(ToString::to_string).unwrap_or_default())
+}
 
 /// Recomputes segments, and compares their checkpoints with a transcript.
 pub(super) struct StepReplayer<'a> {
@@ -70,24 +73,28 @@ impl StepReplayer<'_> {
             .restore(self.model)
             .map_err(|error| self.transcript.optimiser(round).unusable(error))?;
         let mut trainer = LocalTrainer::new(training_run);
-        let end = trainer.segment(self.model, round, &mut Unthrottled).expect(UNTHROTTLED);
+        let end = trainer
+            .segment(self.model, round, &mut Unthrottled)
+            .map_err(|Stopped| failure_of(self.model))?;
         let segment = (end.weights.as_slice(), trainer.losses());
         let evaluated = evaluate(&training_run, self.model, segment, &mut Unthrottled);
-        let (checkpoint, (reading, _)) = match evaluated.expect(UNTHROTTLED) {
-            Some(evaluated) => (end, evaluated),
-            None => {
-                let previous = (next, start.weights.as_slice());
-                let evaluated = evaluate_after_divergence(
-                    &training_run,
-                    self.model,
-                    previous,
-                    &mut Unthrottled,
-                );
-                (start, evaluated.expect(UNTHROTTLED))
-            }
-        };
+        let (checkpoint, (reading, _)) =
+            match evaluated.map_err(|Stopped| failure_of(self.model))? {
+                Some(evaluated) => (end, evaluated),
+                None => {
+                    let previous = (next, start.weights.as_slice());
+                    let evaluated = evaluate_after_divergence(
+                        &training_run,
+                        self.model,
+                        previous,
+                        &mut Unthrottled,
+                    );
+                    (start, evaluated.map_err(|Stopped| failure_of(self.model))?)
+                }
+            };
         self.compare(next, &checkpoint)?;
-        self.transcript.check_reading(next, &reading)?;
+        self.transcript
+            .check_reading(next, &reading.with_steps(trainer.tallies().iter().copied().sum()))?;
         Ok(checkpoint)
     }
 

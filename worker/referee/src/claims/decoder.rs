@@ -10,9 +10,12 @@ use crate::{
     value::{Bytes, Value, canonical_bytes, encoded, exact_bytes, floats, joined_floats, ranges},
 };
 use matrixai_kernels::exact::{Floats, InstructionSet};
-use matrixai_language::transformer::{
-    stage::NO_TARGET,
-    units::{BAND_ROWS, PartialModel},
+use matrixai_language::{
+    transformer::{
+        stage::NO_TARGET,
+        units::{BAND_ROWS, PartialModel},
+    },
+    tree,
 };
 use matrixai_model::{
     plan::{Plan, TensorId},
@@ -33,10 +36,13 @@ pub(super) const EMBEDDED: TensorId = TensorId::MAX;
 type ModelFn<'a> =
     dyn Fn(&mut Host<'_>, &mut PartialModel<'_>, &[Bytes]) -> Computed<Vec<Vec<u8>>> + 'a;
 
+#[derive(Clone)]
 pub(super) struct Decoder<'a> {
     pub(super) plan: &'a Plan,
     pub(super) tensors: Tensors,
     pub(super) limits: RefereeLimits,
+    /// The lengths of the branches with which the rows end, if they form a `TokenTree`.
+    pub(super) branches: Vec<usize>,
 }
 
 /// The results of a forward pass.
@@ -47,7 +53,17 @@ pub(super) struct Forward {
     pub(super) witness: Vec<Value>,
 }
 
-impl Decoder<'_> {
+impl<'a> Decoder<'a> {
+    pub(super) const fn new(plan: &'a Plan, tensors: Tensors, limits: RefereeLimits) -> Self {
+        Self { plan, tensors, limits, branches: Vec::new() }
+    }
+
+    /// Pairs a sublayer with the branches, which matter only to attention. Other sublayers get single
+    /// bands.
+    fn sublayer(&self, index: usize) -> (usize, &[usize]) {
+        (index, if self.plan.sublayers[index].is_attention { &self.branches } else { &[] })
+    }
+
     pub(super) fn value(&self, (id, tile): Tile) -> Computed<Value> {
         self.tensors.get(&id).and_then(|tensor| tensor.tiles.get(tile)).cloned().or_failed()
     }
@@ -160,12 +176,13 @@ impl Decoder<'_> {
                 self.stored(&learned, &bytes[by_tile.len()..]),
             );
             let (mut x, mut addend) = (vec![0.0; ids.len() * width], vec![0.0; width]);
-            for (position, found) in by_tile.values().flatten().zip(found.chunks(width)) {
-                let row = &mut x[position * width..][..width];
+            let positions = tree::positions(ids.len(), &self.branches);
+            for (index, found) in by_tile.values().flatten().zip(found.chunks(width)) {
+                let row = &mut x[index * width..][..width];
                 row.copy_from_slice(found);
                 plan.embedding_scale().into_iter().for_each(|scale| simd.scale(row, scale));
                 for (_, stored) in &learned {
-                    simd.widen(&stored.matrix(), *position, 0, &mut addend);
+                    simd.widen(&stored.matrix(), positions[*index], 0, &mut addend);
                     simd.add(row, &addend);
                 }
             }
@@ -191,8 +208,11 @@ impl Decoder<'_> {
                     model,
                     (x, self.ops(index, x)),
                     &|host, model, x| {
-                        let (y, sums) =
-                            model.sublayer(host.scope(), index, (&joined_floats(x), None))?;
+                        let (y, sums) = model.sublayer(
+                            host.scope(),
+                            self.sublayer(index),
+                            (&joined_floats(x), None),
+                        )?;
                         Ok([
                             self.bands(&y, canonical_bytes),
                             vec![encoded(&sums, u64::to_le_bytes)],
@@ -230,7 +250,7 @@ impl Decoder<'_> {
                         let (x, g) = bytes.split_at(bytes.len() / 2);
                         let (dx, _) = model.sublayer(
                             host.scope(),
-                            index,
+                            self.sublayer(index),
                             (&joined_floats(x), Some(&joined_floats(g))),
                         )?;
                         Ok(self.bands(&dx, canonical_bytes))
@@ -242,13 +262,13 @@ impl Decoder<'_> {
         Ok(g)
     }
 
-    /// Returns the loss of each target. With `share`, it also returns the gradient of `x` for that
-    /// multiple of their sum.
+    /// Returns the loss of each target. With `shares`, which has an entry for each row, it also returns
+    /// the gradient of `x` for the sum of the losses times their shares.
     pub(super) fn loss(
         &self,
         t: &mut Tracer<'_>,
         (x, targets): (&[Value], &[u32]),
-        share: Option<f32>,
+        shares: Option<&[f32]>,
         gradients: &mut Gradients,
     ) -> Computed<(Vec<f32>, Bands)> {
         let (norm, mut losses, mut dx) =
@@ -258,24 +278,12 @@ impl Decoder<'_> {
             let (targets, first) = (counted.collect::<Vec<_>>(), band * BAND_ROWS);
             let mut g = Value::zeros(4 * targets.len() * self.plan.width());
             if !targets.is_empty() {
-                let (name, model) = (
-                    format_args!("the final norm from token {first}"),
-                    (&norm[..], &mut Gradients::new()),
-                );
-                let [rows] = exactly(self.unit(
-                    t,
-                    name,
-                    model,
-                    (std::slice::from_ref(x), 0),
-                    &|host, model, x| {
-                        Ok(vec![canonical_bytes(&model.final_norm(
-                            host.scope(),
-                            &floats(&x[0]),
-                            &targets,
-                        )?)])
-                    },
-                )?)?;
-                let mut logits = self.cross_entropy(t, (&rows, first), &targets, share)?;
+                let rows = self.final_norm(t, (x, first), &targets)?;
+                let of_targets =
+                    |all: &[f32]| Vec::from_iter(targets.iter().map(|(row, _)| all[first + row]));
+                let shares = shares.map(of_targets);
+                let mut logits =
+                    self.cross_entropy(t, (&rows, first), &targets, shares.as_deref())?;
                 losses.extend(floats(t.read(&logits.pop().or_failed()?)?));
                 for (tile, logits) in logits.into_iter().enumerate() {
                     let name = format_args!(
@@ -302,7 +310,7 @@ impl Decoder<'_> {
                     )?)?;
                 }
             }
-            if share.is_some() {
+            if shares.is_some() {
                 let name = format_args!("the backward pass of the final norm from token {first}");
                 dx.extend(self.unit(
                     t,
@@ -323,14 +331,30 @@ impl Decoder<'_> {
         Ok((losses, dx))
     }
 
-    /// Returns the gradient of each tile's logits if `share` is given, followed by the losses.
-    fn cross_entropy(
+    /// Returns the normalised rows of a band, which starts at row `first`, that have these targets.
+    pub(super) fn final_norm(
+        &self,
+        t: &mut Tracer<'_>,
+        (x, first): (&Value, usize),
+        targets: &[(usize, u32)],
+    ) -> Computed<Value> {
+        let (name, norm) = (
+            format_args!("the final norm from token {first}"),
+            whole(tensors::of_final_norm(self.plan)),
+        );
+        let (model, inputs) = ((&norm[..], &mut Gradients::new()), (std::slice::from_ref(x), 0));
+        let outputs = self.unit(t, name, model, inputs, &|host, model, x| {
+            Ok(vec![canonical_bytes(&model.final_norm(host.scope(), &floats(&x[0]), targets)?)])
+        })?;
+        exactly(outputs).map(|[rows]| rows)
+    }
+
+    /// Returns the logits of normalised rows in tiles, and the columns of each tile.
+    pub(super) fn logits(
         &self,
         t: &mut Tracer<'_>,
         (rows, first): (&Value, usize),
-        targets: &[(usize, u32)],
-        share: Option<f32>,
-    ) -> Computed<Vec<Value>> {
+    ) -> Computed<(Vec<Value>, Vec<Range<usize>>)> {
         let (head, mut logits) = (self.plan.head, Vec::new());
         let tiles = ranges(head.outputs, tile_rows(self.plan, self.limits));
         for (tile, columns) in tiles.iter().enumerate() {
@@ -350,20 +374,33 @@ impl Decoder<'_> {
                 },
             )?);
         }
+        Ok((logits, tiles))
+    }
+
+    /// Returns the gradient of each tile's logits if `shares` are given, followed by the losses.
+    fn cross_entropy(
+        &self,
+        t: &mut Tracer<'_>,
+        (rows, first): (&Value, usize),
+        targets: &[(usize, u32)],
+        shares: Option<&[f32]>,
+    ) -> Computed<Vec<Value>> {
+        let (head, (logits, tiles)) = (self.plan.head, self.logits(t, (rows, first))?);
         let name = format_args!("the loss from token {first}");
         self.unit(t, name, (&[], &mut Gradients::new()), (&logits, 0), &|host, model, bytes| {
             // Softmax needs rows that are padded to whole SIMD vectors.
             let pitch = head.outputs.next_multiple_of(16);
             let mut logits = Floats::zeros(targets.len() * pitch);
             interleave(bytes, &tiles, (&mut logits, pitch));
-            let losses = model.cross_entropy(host.scope(), (&mut logits, pitch), targets, share)?;
+            let losses =
+                model.cross_entropy(host.scope(), (&mut logits, pitch), targets, shares)?;
             let tile = |columns: &Range<usize>| {
                 logits
                     .chunks(pitch)
                     .flat_map(|row| canonical_bytes(&row[columns.clone()]))
                     .collect()
             };
-            let gradients = tiles.iter().filter(|_| share.is_some()).map(tile);
+            let gradients = tiles.iter().filter(|_| shares.is_some()).map(tile);
             Ok(gradients.chain([canonical_bytes(&losses)]).collect())
         })
     }
@@ -382,10 +419,8 @@ impl Decoder<'_> {
         let tokens = by_tile
             .iter()
             .map(|(tile, positions)| ((EMBEDDED, *tile), positions.iter().map(row_of).collect()));
-        let learned = self
-            .plan
-            .positions
-            .map(|id| ((id, 0), (0..ids.len()).map(|row| (row, row)).collect::<Vec<_>>()));
+        let positions = || tree::positions(ids.len(), &self.branches).into_iter().enumerate();
+        let learned = self.plan.positions.map(|id| ((id, 0), positions().collect::<Vec<_>>()));
         for (tile, rows) in tokens.chain(learned) {
             let Some(sum) = gradients.get_mut(&tile) else { continue };
             let inputs: Vec<&Value> = g.iter().chain([&*sum]).collect();

@@ -41,7 +41,7 @@ pub(super) fn compute(
     let plan = &Plan::new(shape, model.adapter.as_ref().map(|(lora, _)| lora));
     let has_rules = request.rules.is_some() && question.is_last();
     let texts = has_rules.then(|| t.open(&model.texts.sha256)).transpose()?.into_iter().collect();
-    let decoder = Decoder { plan, tensors: Default::default(), limits: *limits };
+    let decoder = Decoder::new(plan, Default::default(), *limits);
     let mut generation = Generation { question, decoder, texts };
     let is_valid = fits(request, draft, model.context)
         && plain().check(model.context, shape.vocabulary).is_ok();

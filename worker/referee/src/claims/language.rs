@@ -7,7 +7,7 @@ use super::{
     tensors::{self, ModelFile, Tensors},
 };
 use crate::{
-    host::{Host, RefereeLimits},
+    host::{Host, RefereeLimits, host_failure},
     trace::{Computed, OrFailed as _, Tracer, exactly},
     value::{Bytes, Value, encoded, exact_bytes, floats, numbers},
 };
@@ -16,6 +16,7 @@ use matrixai_language::{
     steps::pipeline::Sequence,
     tokens::{Example, TokenDataset},
     transformer::{
+        Transformer,
         stage::NO_TARGET,
         units::{initial_values, widened},
     },
@@ -23,7 +24,7 @@ use matrixai_language::{
 use matrixai_model::plan::Plan;
 use matrixai_protocol::{Hash, language::LanguageSpec, reading::CheckpointReading};
 use matrixai_training::Context;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 pub(super) struct Language<'a> {
     pub(super) context: &'a Context,
@@ -100,9 +101,32 @@ impl<'a> Language<'a> {
         host.loaded(|_| TokenDataset::parse(dataset.bytes(), self.spec).or_failed())
     }
 
+    /// Returns the inputs from which [`Language::transformer`] loads the model.
+    pub(super) fn files(&self) -> impl Iterator<Item = &Value> {
+        self.adapter.iter().chain(&self.base)
+    }
+
+    /// Returns the model of an undisputed training on the player's device, given the contents of
+    /// [`Language::files`].
+    pub(super) fn transformer(
+        &self,
+        host: &mut Host<'_>,
+        files: &[Bytes],
+    ) -> Computed<Arc<Mutex<Transformer>>> {
+        host.loaded(|machine| {
+            let ((adapter, base), seed) =
+                (files.split_at(self.adapter.iter().len()), self.schedule().weights_seed());
+            let loaded =
+                Transformer::from_files(self.spec, base, adapter.first(), &seed, machine.threads);
+            Ok(Mutex::new(
+                loaded.map_err(host_failure)?.on_device(&machine.device).map_err(host_failure)?,
+            ))
+        })
+    }
+
     pub(super) fn decoder(&self, weights: &[Value]) -> Decoder<'_> {
         let tensors = self.layout.with_weights(&self.plan, self.frozen.clone(), weights);
-        Decoder { plan: &self.plan, tensors, limits: self.limits }
+        Decoder::new(&self.plan, tensors, self.limits)
     }
 
     pub(super) fn initial_weights(&self, t: &mut Tracer<'_>) -> Computed<Value> {
@@ -161,15 +185,28 @@ impl<'a> Language<'a> {
         share: Option<f32>,
         gradients: &mut Gradients,
     ) -> Computed<f64> {
+        let shares = share.map(|share| vec![share; example.targets.len()]);
+        Ok(sequence_loss(&self.losses(t, (decoder, example), shares.as_deref(), gradients)?))
+    }
+
+    /// Returns the loss of each target. With a share for each row, it also accumulates the gradients of
+    /// the losses times their shares.
+    pub(super) fn losses(
+        &self,
+        t: &mut Tracer<'_>,
+        (decoder, example): (&Decoder<'_>, &Sequence),
+        shares: Option<&[f32]>,
+        gradients: &mut Gradients,
+    ) -> Computed<Vec<f32>> {
         let (layers, x) = (0..self.plan.sublayers.len() / 2, decoder.embed(t, &example.tokens)?);
         let pass = decoder.forward(t, &layers, x)?;
         let output = pass.streams.last().or_failed()?;
-        let (losses, g) = decoder.loss(t, (output, &example.targets), share, gradients)?;
-        if share.is_some() {
+        let (losses, g) = decoder.loss(t, (output, &example.targets), shares, gradients)?;
+        if shares.is_some() {
             let g = decoder.backward(t, (&layers, &pass), g, gradients)?;
             decoder.embed_backward(t, (&example.tokens, &g), gradients)?;
         }
-        Ok(sequence_loss(&losses))
+        Ok(losses)
     }
 
     /// Returns the Merkle leaves of an array (`matrixai_language::rounds::merkle`), concatenated.
@@ -191,13 +228,8 @@ impl<'a> Language<'a> {
         t.join("the Merkle leaves", &leaves)
     }
 
-    /// Evaluates a checkpoint like `matrixai_language::rounds::checkpoint::evaluate_with_loss`.
-    pub(super) fn evaluate(
-        &self,
-        t: &mut Tracer<'_>,
-        weights: &Value,
-        (loss_e6, diverged_at): (Option<u32>, Option<u32>),
-    ) -> Computed<CheckpointReading> {
+    /// Returns the hash of a checkpoint's excerpt.
+    pub(super) fn excerpt(&self, t: &mut Tracer<'_>, weights: &Value) -> Computed<Hash> {
         let leaves = self.leaves(t, weights)?;
         let proof = t.map(format_args!("the proof of the excerpt"), &[&leaves], &|bytes| {
             Ok(Excerpt::proof(&self.schedule(), hashes(&bytes[0])))
@@ -206,14 +238,25 @@ impl<'a> Language<'a> {
             self.schedule().excerpt_ranges().into_iter().map(|of| 4 * of.start..4 * of.end);
         let parts =
             [t.cut("the weights", weights, &sampled.collect::<Vec<_>>())?, vec![proof]].concat();
-        let excerpt = t.join("the excerpt", &parts)?.hash();
+        Ok(t.join("the excerpt", &parts)?.hash())
+    }
+
+    /// Evaluates a checkpoint of supervised training like
+    /// `matrixai_language::rounds::checkpoint::evaluate_with_loss`.
+    pub(super) fn evaluate(
+        &self,
+        t: &mut Tracer<'_>,
+        weights: &Value,
+        (loss_e6, diverged_at): (Option<u32>, Option<u32>),
+    ) -> Computed<CheckpointReading> {
+        let excerpt = self.excerpt(t, weights)?;
         let decoder = self.decoder(&self.layout.split(t, "the weights", weights)?);
         let loss_e6 = match loss_e6 {
             Some(loss_e6) => loss_e6,
             None => self.mean_loss_e6(t, &decoder, 0)?.or_failed()?,
         };
         let held_back_loss_e6 = self.mean_loss_e6(t, &decoder, 1)?;
-        Ok(CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at })
+        Ok(CheckpointReading { excerpt, loss_e6, held_back_loss_e6, diverged_at, tallies: None })
     }
 
     /// Returns the loss on the sample of the training set (0) or the validation set (1), if it has one.

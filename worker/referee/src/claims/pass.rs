@@ -59,7 +59,7 @@ pub(super) fn compute(
                         layout.split(t, "the moments", second)?,
                     );
                     let (decoder, moments) = (
-                        Decoder { plan, tensors, limits: question.limits },
+                        Decoder::new(plan, tensors, question.limits),
                         Moments::of_stage(levels, second),
                     );
                     (stage, sums) =
@@ -155,9 +155,11 @@ impl Stage<'_> {
         if is_backward && gradient.len() > 0 {
             output = t.chunks("the incoming gradient", gradient, band_bytes)?;
         } else if !matches!(call, Call::Forward(_)) {
-            let share = is_backward.then(|| 1.0 / place.loss_tokens as f32);
+            let shares =
+                is_backward.then(|| vec![1.0 / place.loss_tokens as f32; batch.targets.len()]);
             let losses;
-            (losses, output) = decoder.loss(t, (&output, &batch.targets), share, &mut gradients)?;
+            (losses, output) =
+                decoder.loss(t, (&output, &batch.targets), shares.as_deref(), &mut gradients)?;
             witness.add_rows(losses.chunks(1).map(row_bits));
             loss = sequence_loss(&losses);
         }

@@ -73,7 +73,7 @@ impl Question<'_> {
         let plan = &Plan::new(&plan.decoder, Some(&merged.0));
         let tensors =
             base.clone().into_iter().chain(self.adapter_tensors(t, plan, merged)?).collect();
-        let decoder = Decoder { plan, tensors, limits: self.limits };
+        let decoder = Decoder::new(plan, tensors, self.limits);
         for linear in plan.linears().filter(|linear| used.contains(&linear.weight)) {
             let Some(adapter) = linear.adapter else { continue };
             let tiles = whole(vec![linear.weight, adapter.a, adapter.b]);

@@ -13,7 +13,6 @@ use crate::{
 use matrixai_language::{
     rounds::{delta, run::TrainingRun},
     steps::checkpoint::StepCheckpoint,
-    transformer::Transformer,
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -24,7 +23,7 @@ use matrixai_protocol::{
     training::{merkle_root, trace_leaf},
 };
 use matrixai_training::{reduce, weights::Weights};
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 
 /// A function that adds a chunk of a delta to a sum.
 type AddDelta<'a> = dyn Fn(&[u8], &mut [f32]) -> Computed<()> + 'a;
@@ -86,9 +85,8 @@ impl InnerStep<'_> {
     /// Returns the outputs of `Layout::update`.
     fn take(&self, t: &mut Tracer<'_>) -> Computed<[Value; 3]> {
         let model = self.model;
-        let files = model.adapter.iter().chain(&model.base);
         let inputs: Vec<Value> =
-            self.state.iter().chain([&model.dataset]).chain(files).cloned().collect();
+            self.state.iter().chain([&model.dataset]).chain(model.files()).cloned().collect();
         let shortcut =
             Unit { inputs: &inputs, ops: 0, run: &|host, bytes| self.at_once(host, bytes) };
         exactly(t.step(
@@ -110,7 +108,7 @@ impl InnerStep<'_> {
     fn by_example(&self, t: &mut Tracer<'_>) -> Computed<Vec<Value>> {
         let (model, layout) = (self.model, &self.model.layout);
         let batch = model.examples(t, "the batch", &|run| {
-            run.sampler().batch(self.number(), self.claim.virtual_worker)
+            run.sampler().batch(self.number(), self.claim.virtual_worker).to_vec()
         })?;
         let weights = layout.split(t, "the weights", &self.state[0])?;
         let (decoder, share) = (model.decoder(&weights), 1.0 / loss_tokens(&batch) as f32);
@@ -138,15 +136,7 @@ impl InnerStep<'_> {
     /// Takes the step with the code and on the device of an undisputed training.
     fn at_once(&self, host: &mut Host<'_>, bytes: &[Bytes]) -> Computed<Vec<Vec<u8>>> {
         let (model, tokens) = (self.model, self.model.tokens(host, &bytes[2])?);
-        let transformer = host.loaded(|machine| {
-            let (adapter, base) = bytes[3..].split_at(model.adapter.iter().len());
-            let seed = model.schedule().weights_seed();
-            let loaded =
-                Transformer::from_files(model.spec, base, adapter.first(), &seed, machine.threads);
-            Ok(Mutex::new(
-                loaded.map_err(host_failure)?.on_device(&machine.device).map_err(host_failure)?,
-            ))
-        })?;
+        let transformer = model.transformer(host, &bytes[3..])?;
         let transformer = &mut *transformer.lock().unwrap_or_else(PoisonError::into_inner);
         transformer.restore(bytes[0].bytes(), bytes[1].bytes()).or_failed()?;
         let batch = TrainingRun::new(model.context, &tokens)

@@ -1,6 +1,9 @@
 //! The claims about step-synchronous training: a member's shares, and a checkpoint.
 
-use super::language::{Language, hashes, loss_tokens};
+use super::{
+    language::{Language, hashes, loss_tokens},
+    objective::{self, Policy},
+};
 use crate::{
     host::{Input, Inputs},
     trace::{Computed, OrFailed as _, Tracer, exactly, require},
@@ -10,22 +13,25 @@ use matrixai_gradients::{BLOCK_VALUES, BlockCodec, block_count, from_hashed_byte
 use matrixai_language::{
     rounds::run::TrainingRun,
     steps::checkpoint::recent_loss_e6,
-    transformer::{ExamplePlace, units::optimiser::scale_total},
+    transformer::{ExampleOutcome, ExamplePlace, units::optimiser::scale_total},
 };
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::{
     Hash,
+    language::ObjectiveTally,
     reading::CheckpointReading,
     sha256,
     steps::{
         ShareRecord, StepRecord, checked_steps, contributions, digest_salt, partial_fingerprint,
-        record_hash, seal, trace,
+        record_hash, seal, tallied_contributions, trace,
     },
 };
 use prost::Message as _;
 
 /// The weights and the optimiser's state.
 type Checkpoint = [Value; 2];
+/// A function that adds an example's integer gradient to the chunks of a sum.
+type AddExample<'a> = dyn Fn(&mut Tracer<'_>, &mut Vec<Value>) -> Computed<ExampleOutcome> + 'a;
 
 pub(super) fn shares(
     t: &mut Tracer<'_>,
@@ -45,8 +51,8 @@ pub(super) fn shares(
             let name = format_args!("share {index} of step {}", step + 1);
             let [sums, facts] =
                 exactly(t.group(name, &|t| share(t, model, &state, (step, claimed)))?)?;
-            let expected = [&claimed.loss.to_le_bytes()[..], &claimed.sum, &claimed.seal].concat();
-            if facts.hash() != sha256(&[&expected]) {
+            let (loss, tally) = (claimed.loss.to_le_bytes(), claimed.tally.to_bytes());
+            if facts.hash() != sha256(&[&loss, &claimed.sum, &claimed.seal, &tally]) {
                 return Ok(false);
             }
             if !claim.fingerprints.is_empty() {
@@ -98,12 +104,16 @@ pub(super) fn checkpoint(
         let index = (step - first) as usize * model.context.spec.batch as usize + position as usize;
         tokens.get(index).copied().unwrap_or(0).into()
     };
-    let worked: Vec<v1::SegmentContribution> =
-        contributions(&records, tokens).iter().map(Into::into).collect();
+    let worked = match model.spec.options.objective.is_sft() {
+        true => contributions(&records, tokens),
+        false => tallied_contributions(&records, model.spec.work_max()),
+    };
+    let worked: Vec<v1::SegmentContribution> = worked.iter().map(Into::into).collect();
     // This follows `matrixai_language::steps::checkpoint::evaluate`.
     let losses: Vec<u64> = records.iter().map(StepRecord::loss).collect();
     let loss_e6 = recent_loss_e6(&losses).filter(|_| has_validation);
-    let evaluated = is_finite.then(|| model.evaluate(t, &state[0], (loss_e6, None))).transpose()?;
+    let evaluated =
+        is_finite.then(|| objective::evaluate(t, model, &state[0], (loss_e6, None))).transpose()?;
     let is_sound = |of: &CheckpointReading| {
         of.loss_e6 < u32::MAX && loss_e6.and(of.held_back_loss_e6) != Some(u32::MAX)
     };
@@ -111,14 +121,16 @@ pub(super) fn checkpoint(
         Some(reading) => reading,
         None => {
             state = before;
-            model.evaluate(
+            objective::evaluate(
                 t,
+                model,
                 &state[0],
                 (None, claim.recorded.as_ref().map(|_| records.len() as u32)),
             )?
         }
     };
     let after = claim.after.as_ref().or_failed()?;
+    let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
     Ok(after.weights == state[0].hash()
         && after.optimiser == state[1].hash()
         && claim.reading == Some(reading.into())
@@ -264,7 +276,8 @@ fn apply(
     Ok(([weights, optimiser], finite.hash() == sha256(&[&[1]])))
 }
 
-/// Recomputes a share. Returns its integer sums, and its loss, the hash of its sums and its seal.
+/// Recomputes a share. Returns its integer sums, and its loss, the hash of its sums, its seal and its
+/// tally.
 fn share(
     t: &mut Tracer<'_>,
     model: &Language<'_>,
@@ -272,31 +285,54 @@ fn share(
     (step, claimed): (u32, &ShareRecord),
 ) -> Computed<Vec<Value>> {
     let (layout, salt) = (&model.layout, digest_salt(&model.context.job, &claimed.machine, step));
-    let batch = model.examples(t, "the batch", &|run| run.sampler().batch(step.into(), 0))?;
-    let (decoder, moments) =
-        (model.decoder(&layout.split(t, "the weights", &state[0])?), layout.moments(t, &state[1])?);
-    let (mut sums, mut loss, mut digests) = (layout.zeros(), 0u64, Vec::new());
-    for &position in &claimed.examples {
-        let place = ExamplePlace {
-            step,
-            position,
-            examples: batch.len() as u32,
-            loss_tokens: loss_tokens(&batch),
-        };
-        let example = (&decoder, batch.get(position as usize).or_failed()?);
+    let examples = model.context.spec.batch;
+    let (mut sums, mut outcomes) = (layout.zeros(), Vec::new());
+    let mut add = |t: &mut Tracer<'_>, position: u32, example: &AddExample<'_>| {
         sums = t.group(format_args!("example {position}"), &|t| {
-            let (mut sums, mut gradients) = (sums.clone(), layout.no_gradients(&model.plan));
-            let loss =
-                model.pass(t, example, Some(1.0 / place.loss_tokens as f32), &mut gradients)?;
-            let gradients = layout.complete(t, &model.plan, &gradients)?;
-            let digest = layout.round(t, (&gradients, &moments), (&place, &salt, 0), &mut sums)?;
-            sums.push([&place.loss_units(loss).to_le_bytes()[..], &digest].concat().into());
+            let mut sums = sums.clone();
+            let ExampleOutcome { loss, digest, tally } = example(t, &mut sums)?;
+            sums.push([&loss.to_le_bytes()[..], &digest, &tally.to_bytes()].concat().into());
             Ok(sums)
         })?;
         let outcome = t.read(&sums.pop().or_failed()?)?;
-        let (units, digest) = outcome.bytes().split_first_chunk().or_failed()?;
-        loss = loss.saturating_add(u64::from_le_bytes(*units));
-        digests.push(Hash::try_from(digest).or_failed()?);
+        let (loss, rest) = outcome.bytes().split_first_chunk().or_failed()?;
+        let (&digest, tally) = rest.split_first_chunk().or_failed()?;
+        let tally = ObjectiveTally::from_bytes(tally).or_failed()?;
+        outcomes.push(ExampleOutcome { loss: u64::from_le_bytes(*loss), digest, tally });
+        Computed::Ok(())
+    };
+    if model.spec.options.objective.is_sft() {
+        let batch =
+            model.examples(t, "the batch", &|run| run.sampler().batch(step.into(), 0).to_vec())?;
+        let decoder = model.decoder(&layout.split(t, "the weights", &state[0])?);
+        let moments = layout.moments(t, &state[1])?;
+        for &position in &claimed.examples {
+            let place = ExamplePlace { step, position, examples, loss_tokens: loss_tokens(&batch) };
+            let example = (&decoder, batch.get(position as usize).or_failed()?);
+            add(t, position, &|t, sums| {
+                let mut gradients = layout.no_gradients(&model.plan);
+                let loss =
+                    model.pass(t, example, Some(1.0 / place.loss_tokens as f32), &mut gradients)?;
+                let gradients = layout.complete(t, &model.plan, &gradients)?;
+                let digest = layout.round(t, (&gradients, &moments), (&place, &salt, 0), sums)?;
+                Ok(ExampleOutcome {
+                    loss: place.loss_units(loss),
+                    digest,
+                    tally: ObjectiveTally::default(),
+                })
+            })?;
+        }
+    } else {
+        let (policy, moments) = (Policy::new(t, model, &state[0])?, layout.moments(t, &state[1])?);
+        for &position in &claimed.examples {
+            // Rounding does not depend on the number of tokens.
+            let place = ExamplePlace { step, position, examples, loss_tokens: 0 };
+            add(t, position, &|t, sums| {
+                let (outcome, gradients) = objective::train(t, &policy, &place)?;
+                let digest = layout.round(t, (&gradients, &moments), (&place, &salt, 0), sums)?;
+                Ok(ExampleOutcome::of_objective(&outcome, examples, &digest))
+            })?;
+        }
     }
     let (sums, mut blocks) = (t.join("the share", &sums)?, Vec::new());
     for (index, chunk) in t.chunks("the share", &sums, 4 * chunk_values(model))?.iter().enumerate()
@@ -312,8 +348,11 @@ fn share(
             })?;
         blocks.extend(hashes(&t.read(&listed)?));
     }
+    let loss = outcomes.iter().fold(0u64, |sum, outcome| sum.saturating_add(outcome.loss));
+    let tally: ObjectiveTally = outcomes.iter().map(|outcome| outcome.tally).sum();
+    let seal = seal(&trace(&salt, outcomes.iter().map(|outcome| &outcome.digest)));
     let facts =
-        [&loss.to_le_bytes()[..], &gradient_hash(&blocks), &seal(&trace(&salt, &digests))].concat();
+        [&loss.to_le_bytes()[..], &gradient_hash(&blocks), &seal, &tally.to_bytes()].concat();
     Ok(vec![sums, facts.into()])
 }
 

@@ -55,7 +55,11 @@ impl Model {
 
     /// Makes the model train in int8, with recomputation.
     pub(super) fn with_options(self) -> Self {
-        let options = TrainingOptions { precision: Precision::Int8, recompute: true };
+        let options = TrainingOptions {
+            precision: Precision::Int8,
+            recompute: true,
+            objective: Default::default(),
+        };
         Self { name: format!("{} in int8", self.name), options, ..self }
     }
 

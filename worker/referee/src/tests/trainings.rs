@@ -15,13 +15,16 @@ use matrixai_language::{
     },
     steps::{self, checkpoint::StepCheckpoint, share::Share},
     tokens::{Example, TokenDataset},
-    transformer::Transformer,
+    transformer::{PlacedExample, Transformer},
 };
 use matrixai_proto::v1::{self, dispute_case::Claim};
 use matrixai_protocol::{
     language::{E12, LanguageSpec, Lora},
     spec::{self, PerceptronSpec, TrainingSpec},
-    steps::{StepRecord, checked_steps, contributions, digest_salt, fingerprint, record_hash},
+    steps::{
+        StepRecord, checked_steps, contributions, digest_salt, fingerprint, record_hash,
+        tallied_contributions,
+    },
 };
 use matrixai_training::{
     Context, dataset::Dataset, model::correct, reduce, segment::run_segment, throttle::unthrottled,
@@ -180,11 +183,11 @@ fn perceptron() -> Vec<Work> {
 }
 
 /// A language model's job, one of whose examples has `long` tokens of which the last ones count.
-struct Job {
-    context: Context,
-    tokens: TokenDataset,
-    model: Transformer,
-    files: Files,
+pub(super) struct Job {
+    pub(super) context: Context,
+    pub(super) tokens: TokenDataset,
+    pub(super) model: Transformer,
+    pub(super) files: Files,
 }
 
 fn job(
@@ -301,7 +304,18 @@ fn in_steps(model: &Model, lora: Option<Lora>, long: usize) -> Vec<Work> {
 }
 
 /// Returns checkpoint 0, and then a member's shares and the next checkpoint for each of two segments.
-fn step_claims(name: &str, Job { context, tokens, mut model, mut files }: Job) -> Vec<Work> {
+pub(super) fn step_claims(name: &str, job: Job) -> Vec<Work> {
+    claims_with_prover(name, job, &|share, model, example| {
+        share.add(model, example, &mut |_, _| {}, &mut Unthrottled).unwrap();
+    })
+}
+
+/// A function that adds an example to a share.
+pub(super) type Prover<'a> = dyn Fn(&mut Share, &mut Transformer, PlacedExample<'_>) + 'a;
+
+/// Works like [`step_claims`], with a function that computes the examples of both members.
+pub(super) fn claims_with_prover(name: &str, job: Job, prover: &Prover<'_>) -> Vec<Work> {
+    let Job { context, tokens, mut model, mut files } = job;
     let (run, mut codec, mut all) =
         (TrainingRun::new(&context, &tokens), BlockCodec::default(), Vec::new());
     let (mut evaluator, mut sampler, rho, mut start) =
@@ -315,10 +329,8 @@ fn step_claims(name: &str, Job { context, tokens, mut model, mut files }: Job) -
             let is_checked = checked_steps(&rho, context.spec.steps_of(round - 1)).contains(&step);
             for (machine, examples) in [([1; 20], &[0, 2][..]), ([2; 20], &[1])] {
                 let mut share = Share::new(model.parameters());
-                share.restart(step, digest_salt(&context.job, &machine, step));
-                examples.iter().for_each(|at| {
-                    share.add(&mut model, (&batch, *at), &mut |_, _| {}, &mut Unthrottled).unwrap()
-                });
+                share.restart(digest_salt(&context.job, &machine, step));
+                examples.iter().for_each(|at| prover(&mut share, &mut model, batch.placed(*at)));
                 total.iter_mut().zip(share.sums()).for_each(|(total, sum)| *total += sum);
                 if is_checked && machine == [1; 20] {
                     fingerprints[0] = fingerprint(&rho, step, share.sums(), share.loss());
@@ -365,9 +377,13 @@ fn step_claims(name: &str, Job { context, tokens, mut model, mut files }: Job) -
             .unwrap()
         });
         let after = hashes(&mut files, saved.weights.clone(), saved.optimiser.clone());
-        let worked = contributions(&records, |step, at| {
-            sampler.batch(step.into(), 0)[at as usize].tokens() as u64
-        });
+        let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
+        let worked = match run.language.options.objective.is_sft() {
+            true => contributions(&records, |step, at| {
+                sampler.batch(step.into(), 0)[at as usize].tokens() as u64
+            }),
+            false => tallied_contributions(&records, run.language.work_max()),
+        };
         let shares = v1::SharesClaim {
             recorded: recorded.clone(),
             prover: vec![1; 20],

@@ -186,7 +186,7 @@ pub(in crate::run) async fn ledger_job(
             JobsClient::new(coordinator.channel.clone()).max_decoding_message_size(JOB_BYTES_MAX);
         match tokio::time::timeout(
             CALL_TIMEOUT,
-            client.get_job(v1::GetJobRequest { job: job.to_vec() }),
+            client.get_job(v1::GetJobRequest { job: job.to_vec(), claim: None }),
         )
         .await
         {

@@ -1,6 +1,10 @@
 //! Reads the training data of a language model.
 
-use super::options::{EXAMPLE_DATA, LanguageOptions};
+use super::{
+    objective,
+    options::{EXAMPLE_DATA, LanguageOptions, ObjectiveChoice},
+    rewards,
+};
 use crate::{
     Error, Result, text,
     training::{
@@ -9,9 +13,15 @@ use crate::{
     },
 };
 use matrixai_protocol::{Hash, sha256};
+use matrixai_rewards::Rewards;
 use matrixai_tables::TEXT_BYTES_MAX;
 use matrixai_texts::{
-    content::DataContent, datafile::DataFile, records::TextRecord, report::DataReport, stories,
+    content::DataContent,
+    datafile::DataFile,
+    records::{Passage, TextRecord},
+    report::DataReport,
+    stories,
+    tasks::{PromptTask, TaskFile},
 };
 use std::{fmt, path::Path};
 
@@ -21,6 +31,10 @@ const STANDARD_INPUT: &str = "-";
 #[derive(Debug)]
 pub(super) enum CorpusContent {
     Records(Vec<TextRecord>),
+    /// The chosen answers of DPO, and the rejected ones.
+    Pairs(Vec<TextRecord>, Vec<Passage>),
+    /// The prompts of GRPO, and its rewards.
+    Tasks(Vec<PromptTask>, Rewards),
     /// The training data as token ids, read from the `--tokens` file.
     Ids(String),
 }
@@ -69,13 +83,48 @@ impl Corpus {
         }
         let hint =
             if is_table { "; to predict a column of a table, name it with --label" } else { "" };
-        let DataFile { records, report, .. } =
-            DataFile::of(&content).map_err(|error| usage_error(format!("{error}{hint}")))?;
-        Ok(Self { title: title + origin, hash, content: CorpusContent::Records(records), report })
+        let detected = || DataFile::has_pairs(&content).then_some(ObjectiveChoice::Dpo);
+        let (content, report) = match objective::requested(options).or_else(detected) {
+            Some(ObjectiveChoice::Grpo) => {
+                let rewards = rewards::load(&options.reward, reader)?;
+                let file = TaskFile::of(&content, &rewards)
+                    .map_err(|error| usage_error(error.to_string()))?;
+                (CorpusContent::Tasks(file.tasks, rewards), file.report)
+            }
+            Some(ObjectiveChoice::Dpo) => {
+                let file =
+                    DataFile::of_pairs(&content).map_err(|error| usage_error(error.to_string()))?;
+                (CorpusContent::Pairs(file.records, file.rejected), file.report)
+            }
+            Some(ObjectiveChoice::Sft) | None => {
+                let mut file = DataFile::of(&content)
+                    .map_err(|error| usage_error(format!("{error}{hint}")))?;
+                if DataFile::has_pairs(&content) {
+                    file.report.note("The rejected answers are not trained on, because the objective is not DPO.");
+                }
+                (CorpusContent::Records(file.records), file.report)
+            }
+        };
+        Ok(Self { title: title + origin, hash, content, report })
+    }
+
+    /// Returns the objective for which the data was read.
+    pub(super) const fn objective(&self) -> ObjectiveChoice {
+        match self.content {
+            CorpusContent::Records(_) | CorpusContent::Ids(_) => ObjectiveChoice::Sft,
+            CorpusContent::Pairs(..) => ObjectiveChoice::Dpo,
+            CorpusContent::Tasks(..) => ObjectiveChoice::Grpo,
+        }
     }
 
     pub(super) fn has_chats(&self) -> bool {
-        matches!(&self.content, CorpusContent::Records(records) if records.iter().any(TextRecord::is_chat))
+        match &self.content {
+            CorpusContent::Records(records) | CorpusContent::Pairs(records, _) => {
+                records.iter().any(TextRecord::is_chat)
+            }
+            CorpusContent::Tasks(..) => true,
+            CorpusContent::Ids(_) => false,
+        }
     }
 
     pub(super) fn usage_error(&self, what: impl fmt::Display) -> Error {

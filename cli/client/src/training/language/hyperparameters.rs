@@ -1,7 +1,9 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option
 //! names, and supplies defaults for the rest.
 
-use super::options::{DecaySchedule, LanguageOptions, Precision, SyncMode, TuningMethod};
+use super::options::{
+    DecaySchedule, LanguageOptions, ObjectiveChoice, Precision, SyncMode, TuningMethod,
+};
 use crate::{Error, Result};
 use matrixai_protocol::{
     language::{
@@ -16,6 +18,8 @@ const STEPS_MAX: u32 = 10_000_000;
 const DEFAULT_BATCH: u32 = 4;
 /// The default batch of step-synchronous training, which is large enough to divide among machines.
 const DEFAULT_STEP_BATCH: u32 = 16;
+/// The default number of prompts in a step of GRPO, each of which has a group of completions.
+const DEFAULT_PROMPTS: u32 = 8;
 const DEFAULT_RANK: u32 = 16;
 const DEFAULT_ALPHA: f64 = 32.0;
 const VALIDATION_FRACTION: f64 = 0.05;
@@ -110,7 +114,7 @@ pub(super) fn check(options: &LanguageOptions) -> Result<()> {
         .map_or(Ok(()), |(_, reason)| Err(Error::usage(reason)))
 }
 
-fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
+pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Result<()> {
     if (min..=max).contains(&value) {
         Ok(())
     } else {
@@ -127,7 +131,11 @@ pub(super) fn batch(options: &LanguageOptions) -> u32 {
 /// so its default must be the same in both modes.
 fn micro_batch(options: &LanguageOptions) -> u32 {
     let is_divided = options.sync == Some(SyncMode::Step) && options.tokens.is_none();
-    options.batch.unwrap_or(if is_divided { DEFAULT_STEP_BATCH } else { DEFAULT_BATCH })
+    options.batch.unwrap_or(match options.objective {
+        Some(ObjectiveChoice::Grpo) => DEFAULT_PROMPTS,
+        _ if is_divided => DEFAULT_STEP_BATCH,
+        _ => DEFAULT_BATCH,
+    })
 }
 
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
@@ -137,7 +145,8 @@ pub(super) fn sequence(options: &LanguageOptions, base: Option<&Decoder>) -> Res
             "--sequence is {sequence}, but the model's context length is {max} tokens"
         ))),
         (requested, positions) => {
-            Ok(requested.unwrap_or(positions.map_or(128, |max| max.min(512))))
+            let usual = if options.is_supervised() { 512 } else { 1024 };
+            Ok(requested.unwrap_or(positions.map_or(128, |max| max.min(usual))))
         }
     }
 }
@@ -219,6 +228,8 @@ pub(super) fn schedule(
         _ if !options.has_base_model() => {
             (RATE_BY_WIDTH / f64::from(decoder.width.max(64)), 2000.0, 10.0)
         }
+        Some(TuningMethod::Full) if !options.is_supervised() => (1e-6, 200.0, 3.0),
+        _ if !options.is_supervised() => (2e-5, 200.0, 3.0),
         Some(TuningMethod::Full) => (5e-5, 200.0, 3.0),
         _ => (2e-4, 200.0, 3.0),
     };
@@ -252,6 +263,6 @@ pub(super) fn schedule(
     })
 }
 
-fn e12(number: f64) -> u64 {
+pub(super) fn e12(number: f64) -> u64 {
     (number * E12 as f64).round() as u64
 }

@@ -34,7 +34,7 @@ pub struct LanguageFile {
 impl LanguageFile {
     /// Parses the text of the job file at `path`, and resolves its paths against the file's
     /// directory. Returns `None` if the text is another kind of job file or is not TOML. A file
-    /// without the key `sync` trains in rounds.
+    /// without the key `sync` trains in rounds, unless its objective is DPO or GRPO.
     ///
     /// # Errors
     /// Fails on unknown keys and on values of the wrong type.
@@ -44,6 +44,7 @@ impl LanguageFile {
         }
         let mut file: Self = toml::from_str(text)
             .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
+        file.language.is_sync_default = file.language.sync.is_none();
         file.language.sync.get_or_insert(SyncMode::Rounds);
         let directory = path.parent().unwrap_or(Path::new(""));
         Ok(Some(Self { language: file.language.relative_to(directory, reader), ..file }))

@@ -1,8 +1,9 @@
 //! The options of training a language model, which are also the `[language]` section of a job file.
 
+use super::reward_syntax;
 use crate::training::InputReader;
 pub use matrixai_protocol::language::Precision;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
 
 /// The prefix of the names of built-in example datasets.
@@ -41,6 +42,18 @@ pub enum SyncMode {
     Rounds,
 }
 
+/// The quantity that a training optimises.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ObjectiveChoice {
+    /// The model learns to predict the given texts or answers.
+    Sft,
+    /// The model learns to prefer the chosen answer of each pair to the rejected one.
+    Dpo,
+    /// The model samples completions of each prompt, and learns from their rewards.
+    Grpo,
+}
+
 /// The data, model and hyperparameters of training a language model. Only `data` is required.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -50,7 +63,8 @@ pub struct LanguageOptions {
     pub data: Option<PathBuf>,
     /// A file with one fixed batch of token ids, one per line, which replaces `data`.
     pub tokens: Option<PathBuf>,
-    /// The maximum sequence length in tokens. The default is 512, or 128 without a base model.
+    /// The maximum sequence length in tokens. The default is 512, 1,024 in DPO and GRPO, and 128
+    /// without a base model. In GRPO it limits the prompt.
     pub sequence: Option<u32>,
     /// The fraction of the examples that forms the validation set. The default is 0.05.
     #[serde(
@@ -88,6 +102,23 @@ pub struct LanguageOptions {
     /// no result. By default it does if the memory requires it.
     pub recompute: Option<bool>,
 
+    /// The objective. The default is GRPO with a reward, DPO for a base model and data with chosen and
+    /// rejected answers, and otherwise supervised training.
+    pub objective: Option<ObjectiveChoice>,
+    /// DPO's β. A larger one keeps the model closer to its start. The default is 0.1.
+    pub beta: Option<f64>,
+    /// The rewards of GRPO, each with an optional weight, such as `number` or `0.2:length`.
+    #[serde(alias = "rewards", deserialize_with = "one_or_more")]
+    pub reward: Vec<String>,
+    /// The number of completions that GRPO samples for each prompt. The default is 8.
+    pub group: Option<u32>,
+    /// The maximum number of tokens in a completion. The default is 128.
+    #[serde(alias = "max-tokens")]
+    pub max_tokens: Option<u32>,
+    /// The fuel that the reward programs may use for one prompt. The default is 1,000,000,000.
+    #[serde(alias = "reward-fuel")]
+    pub reward_fuel: Option<u64>,
+
     /// The number of transformer layers of a new model. The default is 3 to 6, depending on the
     /// amount of text.
     pub layers: Option<u32>,
@@ -104,6 +135,9 @@ pub struct LanguageOptions {
     /// How the machines combine their work. Without it, the planner chooses, except that a job file
     /// or an option that applies only to rounds selects rounds.
     pub sync: Option<SyncMode>,
+    /// Whether `sync` is only a job file's default, which DPO and GRPO replace.
+    #[serde(skip)]
+    pub is_sync_default: bool,
     /// The batch size in examples. The default is 16 in step-synchronous training, and otherwise 4.
     pub batch: Option<u32>,
     /// The number of batches per optimiser step (gradient accumulation).
@@ -114,7 +148,7 @@ pub struct LanguageOptions {
     /// The number of passes over the examples, as an alternative to `steps`.
     pub epochs: Option<f64>,
     /// The peak learning rate. The default is 2e-4 for LoRA, 5e-5 for full fine-tuning, and 0.384 /
-    /// width for a new model.
+    /// width for a new model. DPO and GRPO have 2e-5 for LoRA and 1e-6 otherwise.
     #[serde(alias = "learning-rate")]
     pub learning_rate: Option<f64>,
     /// The learning rate schedule. The default is cosine decay.
@@ -141,6 +175,11 @@ impl LanguageOptions {
         self.model.is_some() || self.adapter.is_some()
     }
 
+    /// Whether the objective is neither DPO nor GRPO, as far as the options name it.
+    pub(super) fn is_supervised(&self) -> bool {
+        self.objective.is_none_or(|objective| objective == ObjectiveChoice::Sft)
+    }
+
     /// Resolves the paths relative to a job file's directory. A model that is not a directory there
     /// is left as a Hugging Face name.
     pub(super) fn relative_to(self, directory: &Path, reader: &InputReader) -> Self {
@@ -162,7 +201,25 @@ impl LanguageOptions {
             data: self.data.map(resolve),
             tokens: self.tokens.map(resolve),
             adapter: self.adapter.map(resolve),
+            reward: self
+                .reward
+                .iter()
+                .map(|text| reward_syntax::relative_to(text, directory))
+                .collect(),
             ..self
         }
     }
+}
+
+fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "a reward or a list of rewards")]
+    enum Texts {
+        One(String),
+        Several(Vec<String>),
+    }
+    Ok(match Texts::deserialize(from)? {
+        Texts::One(text) => vec![text],
+        Texts::Several(texts) => texts,
+    })
 }

@@ -118,13 +118,17 @@ impl LanguageJob {
     /// Refuses options that a cluster with this rules version does not know.
     ///
     /// # Errors
-    /// Fails for int8 and for recomputation before rules version 6.
+    /// Fails for int8, recomputation, DPO and GRPO before rules version 6.
     pub fn check_options(&self, rules_version: u32) -> Result<()> {
         if rules_version >= OPTIONS_RULES_VERSION || self.language().options.is_default() {
             return Ok(());
         }
+        let subject = match self.language().options.objective.is_sft() {
+            true => "--precision int8 and --recompute",
+            false => "DPO and GRPO",
+        };
         Err(Error::refused(format!(
-            "--precision int8 and --recompute need rules version {OPTIONS_RULES_VERSION}, but the \
+            "{subject} need rules version {OPTIONS_RULES_VERSION}, but the \
              cluster runs version {rules_version}"
         ))
         .with_hint(": omit them, or ask the operator to upgrade the cluster"))

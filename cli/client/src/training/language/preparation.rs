@@ -2,26 +2,28 @@
 //! writes no output and spends no money.
 
 use super::{
-    corpus::{Corpus, CorpusContent},
+    corpus::Corpus,
     hyperparameters,
     metadata::ModelMetadata,
-    options::{LanguageOptions, SyncMode},
+    objective,
+    options::{LanguageOptions, Precision, SyncMode},
     pretrained::{InitialWeightFiles, Pretrained},
+    reward_trial,
     steps::SEGMENT_STEPS,
     summary,
+    tokenization::TokenizedCorpus,
 };
 use crate::{Error, Result, training::InputReader};
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::{
-    language::{LanguageSpec, TrainingOptions},
+    language::{LanguageSpec, SEQUENCE_MAX, TrainingOptions},
     spec::{Model, TrainingSpec},
 };
 use matrixai_texts::{
-    PLAIN_TEMPLATE, config,
-    examples::Tokenized,
+    config,
     report::InputSummary,
     scratch::{self, ModelSizeOptions},
-    tokenizer::{CONFIG, ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER},
+    tokenizer::{CONFIG, TOKENIZER},
 };
 use std::path::PathBuf;
 
@@ -29,6 +31,8 @@ use std::path::PathBuf;
 /// examples.
 const EVAL_TOKENS: u32 = 2048;
 const EVAL_EXAMPLES: [u32; 2] = [8, 64];
+/// The number of examples in an evaluation of DPO or GRPO, which yields one noisy number per example.
+const OBJECTIVE_EVAL_EXAMPLES: u32 = 256;
 
 /// A language model's training job whose data is tokenized and whose initial weights are known.
 #[derive(Debug)]
@@ -58,15 +62,6 @@ pub struct LanguageJob {
     pub(super) metadata: ModelMetadata,
 }
 
-/// A corpus tokenized for one model.
-struct TokenizedCorpus {
-    examples: Tokenized,
-    /// The tokenizer files, together with the other metadata files of a base model.
-    texts: ModelTextFiles,
-    vocabulary: u32,
-    notes: Vec<String>,
-}
-
 impl LanguageJob {
     /// Reads the data, downloads the base model and tokenizes the examples. This call blocks until
     /// all of that is done.
@@ -88,7 +83,13 @@ impl LanguageJob {
         admit: &dyn Fn(&LanguageSpec) -> Result<()>,
     ) -> Result<Self> {
         hyperparameters::check(options)?;
+        // Options that contradict each other are reported before the data is read.
+        let given = options;
+        objective::requested(given)
+            .map(|objective| objective::resolve(given, objective))
+            .transpose()?;
         let corpus = Corpus::read(options, reader)?;
+        let options = &objective::resolve(options, corpus.objective())?;
         let open = || {
             Pretrained::open(
                 options.model.as_deref(),
@@ -97,16 +98,29 @@ impl LanguageJob {
                 reader,
             )
         };
-        let model = options.has_base_model().then(open).transpose()?;
+        let mut model = options.has_base_model().then(open).transpose()?;
+        let base = model.as_ref().map(|model| &model.decoder);
+        let (objective, mut sequence) =
+            (objective::settings(options, base)?, hyperparameters::sequence(options, base)?);
+        let mut precision = options.precision.unwrap_or_default();
+        if let Some((model, settings)) = model.as_mut().zip(objective.groups()) {
+            sequence =
+                sequence.min(model.decoder.positions.min(SEQUENCE_MAX) + 1 - settings.max_tokens);
+            model.leaves_public_weights &=
+                !(reader.downloads_for_trial && reward_trial::can_sample(&model.decoder, settings));
+            if model.is_gguf() {
+                if options.precision == Some(Precision::F32) {
+                    return Err(Error::usage(
+                        "GRPO on a GGUF file needs --precision int8, in which sampling and training agree",
+                    ));
+                }
+                precision = Precision::Int8;
+            }
+        }
         let model = model.as_ref();
-        let sequence = hyperparameters::sequence(options, model.map(|model| &model.decoder))?;
-        let TokenizedCorpus { examples, mut texts, vocabulary, notes } =
-            TokenizedCorpus::of(&corpus, model, options, sequence)?;
+        let TokenizedCorpus { examples, tokens, mut texts, vocabulary, notes } =
+            TokenizedCorpus::of(&corpus, model, options, (objective, sequence))?;
         let (seed, longest) = (options.seed.unwrap_or(0), examples.longest() as u32);
-        let validation_size = hyperparameters::validation_size(options, examples.count())?;
-        let tokens = examples
-            .to_dataset(validation_size, seed, corpus.hash)
-            .map_err(|fault| corpus.usage_error(fault))?;
 
         let (decoder, lora) = match model {
             Some(Pretrained { decoder, adapter, .. }) => (
@@ -128,14 +142,15 @@ impl LanguageJob {
                 (decoder, None)
             }
         };
+        let decoder_positions = decoder.positions;
         let mut language = LanguageSpec {
             schedule: hyperparameters::schedule(options, &decoder, tokens.training_len())?,
             decoder,
             base: None,
             lora: None,
             optimiser: hyperparameters::optimiser(options),
-            sequence: longest,
-            mean_tokens: tokens.mean_tokens(),
+            sequence: longest.min(decoder_positions),
+            mean_tokens: tokens.mean_tokens().min(decoder_positions),
             watched: (EVAL_TOKENS / tokens.mean_tokens()).clamp(EVAL_EXAMPLES[0], EVAL_EXAMPLES[1]),
             patience: options.patience.unwrap_or(0),
             papers: None,
@@ -145,10 +160,18 @@ impl LanguageJob {
         // those are known.
         language.validate().map_err(|error| Error::usage(error.to_string()))?;
         language.lora = lora;
-        language.options = TrainingOptions {
-            precision: options.precision.unwrap_or_default(),
-            recompute: options.recompute.unwrap_or(false),
-        };
+        language.options =
+            TrainingOptions { precision, recompute: options.recompute.unwrap_or(false), objective };
+        if !objective.is_sft() {
+            // The answers of one example have the same positions, so it can exceed the model's context.
+            (language.sequence, language.mean_tokens) =
+                (objective::sequence(objective, longest), tokens.mean_tokens());
+            language.watched = if tokens.validation_len() > 0 {
+                OBJECTIVE_EVAL_EXAMPLES
+            } else {
+                EVAL_EXAMPLES[1]
+            };
+        }
         admit(&language)?;
         let initial_weights =
             model.map(|model| model.fetch_into(&mut language)).transpose()?.unwrap_or_default();
@@ -156,6 +179,7 @@ impl LanguageJob {
         let private = language.base.as_ref().is_some_and(|base| base.hub.is_none());
         let batch = hyperparameters::batch(options);
         let mut summary = summary::model_lines(model, &language);
+        summary.extend(summary::objective_lines(objective, given));
         summary.extend(summary::option_lines(&language, options));
         summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
         summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
@@ -172,7 +196,7 @@ impl LanguageJob {
                 (spec, step_spec.map_err(|error| error.message().to_owned()))
             }
         };
-        Ok(Self {
+        let mut job = Self {
             name: options.job_name()?,
             public: false,
             uploads: initial_weights
@@ -192,7 +216,10 @@ impl LanguageJob {
             initial_weights,
             summary,
             input: corpus.report.summary(),
-        })
+        };
+        let trial = job.try_rewards()?;
+        job.summary.extend(trial);
+        Ok(job)
     }
 
     /// Returns the specification for one machine. It is step-synchronous if the options asked for
@@ -269,92 +296,6 @@ fn step_spec(
     let (model, batch) = (Model::Language(Box::new(language)), hyperparameters::batch(&options));
     let spec = TrainingSpec { model, batch, ..spec.clone() };
     Ok(spec.step_synchronous(options.seed.is_some(), SEGMENT_STEPS))
-}
-
-impl TokenizedCorpus {
-    /// Tokenizes a corpus. The result has at least one example and no token id outside the
-    /// vocabulary.
-    fn of(
-        corpus: &Corpus,
-        model: Option<&Pretrained>,
-        options: &LanguageOptions,
-        sequence: u32,
-    ) -> Result<Self> {
-        let usage_error = |error| corpus.usage_error(error);
-        let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
-        let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
-        let mut notes = Vec::new();
-        let examples = match &corpus.content {
-            CorpusContent::Ids(text) => {
-                let (batch, sequence) = (
-                    hyperparameters::batch(options) as usize,
-                    options.sequence.map(|tokens| tokens as usize),
-                );
-                let (examples, spare) =
-                    Tokenized::of_ids(text, batch, sequence).map_err(usage_error)?;
-                notes.extend(
-                    (spare > 0)
-                        .then(|| format!("token ids beyond the first batch are ignored: {spare}")),
-                );
-                notes.extend(
-                    options
-                        .data
-                        .is_some()
-                        .then(|| "--data is ignored because --tokens is given".to_owned()),
-                );
-                examples
-            }
-            CorpusContent::Records(records) => {
-                let mut tokenizer = match model {
-                    Some(model) => model.tokenizer()?,
-                    None => {
-                        let (files, size) =
-                            scratch::tokenizer(records, options.vocabulary).map_err(usage_error)?;
-                        (texts, vocabulary) = (files, Some(size));
-                        ModelTokenizer::new(&texts).map_err(usage_error)?
-                    }
-                };
-                match (corpus.has_chats(), tokenizer.has_template()) {
-                    (true, false) => {
-                        texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
-                        notes.push(
-                            "the model has no chat template, so a plain one is added".to_owned(),
-                        );
-                    }
-                    (false, true) => notes.push(
-                        "the data is plain text rather than chats: use `generate --raw` with the \
-                         trained model"
-                            .to_owned(),
-                    ),
-                    _ => {}
-                }
-                if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
-                    notes.push(format!(
-                        "the chat template sees the date {} in every example",
-                        time.date()
-                    ));
-                }
-                if model.is_some() {
-                    tokenizer.save_eos_ids(&mut texts);
-                }
-                Tokenized::of_records(records, &mut tokenizer, sequence as usize)
-                    .map_err(usage_error)?
-            }
-        };
-        let highest = examples.highest_id();
-        let vocabulary = vocabulary.unwrap_or(highest.saturating_add(1).max(2));
-        match examples.count() {
-            0 if corpus.has_chats() => Err(corpus.usage_error(format!(
-                "no answer begins within {sequence} tokens: raise --sequence"
-            ))),
-            0 => Err(corpus.usage_error("the file has no text")),
-            _ if highest >= vocabulary => Err(corpus.usage_error(format!(
-                "the data has the token id {highest}, but the model's vocabulary size is \
-                 {vocabulary}"
-            ))),
-            _ => Ok(Self { examples, texts, vocabulary, notes }),
-        }
-    }
 }
 
 #[cfg(test)]

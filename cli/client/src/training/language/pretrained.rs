@@ -58,7 +58,7 @@ pub struct Pretrained {
     pub(super) dropout: bool,
     pub(crate) texts: ModelTextFiles,
     /// Whether a training leaves the weights of a public model on the Hub.
-    leaves_public_weights: bool,
+    pub(super) leaves_public_weights: bool,
     template_time: Option<NaiveDateTime>,
 }
 
@@ -182,6 +182,11 @@ impl Pretrained {
             settings.extend(unapplied::of_gguf(&metadata));
         }
         report_unapplied(&settings, reader);
+    }
+
+    /// Whether the base model is a GGUF file, whose weights are usually quantised.
+    pub(super) const fn is_gguf(&self) -> bool {
+        matches!(self.base, ModelSource::Gguf(..))
     }
 
     /// Returns the model's architecture.

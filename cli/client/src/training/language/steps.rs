@@ -40,6 +40,8 @@ const CHECK_OVER_STEP: f64 = 1.3;
 const EVALUATION_SHARE: f64 = 0.02;
 /// The bounds of the number of examples in an evaluation.
 const EVAL_EXAMPLES: (u32, u32) = (4, 256);
+/// The least number in DPO and GRPO, where an example yields only one noisy number.
+const OBJECTIVE_EVAL_EXAMPLES_MIN: u32 = 32;
 /// The approximate number of examples in the batches on which a step is simulated.
 const SAMPLED_EXAMPLES: usize = 256;
 
@@ -126,8 +128,14 @@ impl<'a> StepPlanner<'a> {
         let seeded = self.spec.sync == Synchronisation::Step { seeded: true };
         let spec = self.spec.clone().step_synchronous(seeded, segment_steps);
         let examples = f64::from(spec.steps_per_round) * f64::from(spec.batch);
-        let watched = EVALUATION_SHARE * examples / (FORWARD_SHARE * f64::from(members));
-        let watched = (watched as u32).clamp(EVAL_EXAMPLES.0, EVAL_EXAMPLES.1);
+        let (relative_cost, least) = match self.language().options.objective.is_sft() {
+            true => (FORWARD_SHARE, EVAL_EXAMPLES.0),
+            false => {
+                (self.work.evaluation / self.work.lone_example(1.0), OBJECTIVE_EVAL_EXAMPLES_MIN)
+            }
+        };
+        let watched = EVALUATION_SHARE * examples / (relative_cost * f64::from(members));
+        let watched = (watched as u32).clamp(least, EVAL_EXAMPLES.1);
         let language = LanguageSpec { watched, ..self.language().clone() };
         TrainingSpec { model: Model::Language(Box::new(language)), ..spec }
     }

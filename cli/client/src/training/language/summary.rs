@@ -1,9 +1,17 @@
 //! Formats the summary that describes a training job before it starts.
 
-use super::{corpus::Corpus, options::LanguageOptions, pretrained::Pretrained, work};
+use super::{
+    corpus::Corpus,
+    objective,
+    options::{LanguageOptions, ObjectiveChoice},
+    pretrained::Pretrained,
+    work,
+};
 use crate::format::count;
 use matrixai_language::tokens::TokenDataset;
-use matrixai_protocol::language::{E12, LanguageSpec, Precision, RateDecay, RateSchedule};
+use matrixai_protocol::language::{
+    E12, GroupSettings, LanguageSpec, Objective, Precision, RateDecay, RateSchedule,
+};
 use matrixai_texts::{adapter, examples::Tokenized};
 
 pub(super) fn line(label: &str, text: &str) -> String {
@@ -56,6 +64,39 @@ pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -
     lines
 }
 
+/// Describes DPO or GRPO. `options` are those that the user gave.
+pub(super) fn objective_lines(objective: Objective, options: &LanguageOptions) -> Vec<String> {
+    match objective {
+        Objective::Sft => Vec::new(),
+        Objective::Dpo { beta_e12 } => {
+            let beta = beta_e12 as f64 / E12 as f64;
+            let reason = "chosen because the data has chosen and rejected answers (--objective sft trains on the chosen ones)";
+            let lines = [line(
+                "Objective",
+                &format!("DPO with beta {beta}, relative to the model at the start"),
+            )];
+            lines
+                .into_iter()
+                .chain(objective::requested(options).is_none().then(|| line("", reason)))
+                .collect()
+        }
+        Objective::Grpo(GroupSettings { group, max_tokens, fuel }) => {
+            let fuel =
+                (fuel > 0).then(|| format!("; at most {} fuel per prompt", with_separators(fuel)));
+            let rewards = options.reward.join(", ").replace(char::is_control, " ");
+            vec![
+                line(
+                    "Objective",
+                    &format!(
+                        "GRPO with {group} completions per prompt, of at most {max_tokens} tokens"
+                    ),
+                ),
+                line("Rewards", &(rewards + &fuel.unwrap_or_default())),
+            ]
+        }
+    }
+}
+
 /// Describes the options of the computation, and names the faster one unless the user has chosen.
 pub(super) fn option_lines(language: &LanguageSpec, options: &LanguageOptions) -> Vec<String> {
     let precision = match (language.options.precision, options.precision) {
@@ -87,7 +128,7 @@ pub(super) fn data_lines(
     sequence: u32,
 ) -> Vec<String> {
     let answers = match work::loss_tokens(tokens) {
-        all if all == tokens.tokens() => String::new(),
+        all if all == tokens.tokens() || tokens.reward_data().is_some() => String::new(),
         some => format!(" ({} in answers)", with_separators(some)),
     };
     let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(with_separators);
@@ -113,7 +154,17 @@ pub(super) fn data_lines(
     for (tally, description) in left_out.chain([
         (
             &examples.left_out,
-            format!("skipped, because no target token is within the first {sequence} tokens"),
+            match corpus.objective() {
+                ObjectiveChoice::Sft => format!(
+                    "skipped, because no target token is within the first {sequence} tokens"
+                ),
+                ObjectiveChoice::Dpo => format!(
+                    "skipped, because the answers do not differ within the first {sequence} tokens"
+                ),
+                ObjectiveChoice::Grpo => format!(
+                    "skipped, because the prompt has more than {sequence} tokens (--sequence)"
+                ),
+            },
         ),
         (&report.with_empty_message, "with an empty message, which stays in the chat".to_owned()),
         (&report.shortened, "with messages after the last answer, which are not used".to_owned()),

@@ -12,7 +12,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
-    language::LanguageSpec,
+    language::{LanguageSpec, OPS_PER_FUEL},
     reading::stride,
 };
 use matrixai_texts::scratch::{self, ModelSizeOptions};
@@ -66,6 +66,8 @@ const TIMINGS: usize = 8;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TrainingCost {
     example: f64,
+    /// The cost of evaluating an example.
+    pub(super) evaluation: f64,
     /// The cost of the part of a step that does not depend on the batch, mainly the optimiser
     /// update.
     update: f64,
@@ -88,12 +90,22 @@ impl TrainingCost {
         } else {
             (6.0, 0.0)
         };
+        let work = f64::from(language.mean_work());
+        let counted_share = language.options.objective.groups().map_or(counted_share, |settings| {
+            2.0 * f64::from(settings.group * settings.max_tokens) / work
+        });
         let skipped = (1.0 - counted_share) * ops_per_weight * vocabulary * width;
         let between_products = f64::from(decoder.layers) * (LAYER_OPS + WIDTH_OPS * width)
             + counted_share * LOGIT_OPS * vocabulary;
+        let example = language.example_ops() as f64 + work * (between_products - skipped);
+        let evaluated_share = match language.options.objective.is_sft() {
+            true => FORWARD_SHARE,
+            false => f64::from(language.evaluation_work()) / work,
+        };
         Self {
-            example: language.example_ops() as f64
-                + f64::from(language.mean_tokens) * (between_products - skipped),
+            // Reward programs count with all their fuel, so that the job's funds suffice.
+            example: example + (language.reward_fuel() * OPS_PER_FUEL) as f64,
+            evaluation: evaluated_share * example,
             update: TRAINED_OPS * trained + FROZEN_OPS * frozen,
             trace_hash: HASH_OPS * trained,
             trained,
@@ -126,7 +138,7 @@ impl TrainingCost {
     /// Returns the cost of creating a checkpoint and evaluating its training and validation loss on
     /// `eval_examples` examples each.
     pub(super) fn checkpoint(&self, eval_examples: u32) -> f64 {
-        2.0 * f64::from(eval_examples) * FORWARD_SHARE * self.example + 2.0 * self.trace_hash
+        2.0 * f64::from(eval_examples) * self.evaluation + 2.0 * self.trace_hash
     }
 }
 

@@ -1,7 +1,7 @@
 //! The page of a training job: its metrics, the payment to each machine and, in a collapsed
 //! section, the proof of training.
 
-use super::{curves, language, steps};
+use super::{curves, language, objective, steps};
 use crate::{
     chart,
     components::{
@@ -14,7 +14,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_protocol::money;
-use matrixai_views::{ProgressSummary, steps_before};
+use matrixai_views::{ObjectiveKind, ProgressSummary, steps_before};
 
 /// The maximum number of replayed segments, and of recent rounds, that are listed.
 const ROWS: usize = 40;
@@ -32,6 +32,9 @@ pub(super) fn content(
     let is_regression = matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
     let (metric_name, metric, caption) =
         match (&summary, job.accuracy.filter(|measured| measured.total > 0)) {
+            (Some(ProgressSummary { objective: Some(progress), .. }), _) => {
+                objective::headline(progress)
+            }
             (Some(summary), _) => {
                 ("Language model", language::losses(job, summary), language::validation_loss(job))
             }
@@ -121,7 +124,12 @@ pub(super) fn content(
         if job.closed_ms == 0 { bar } else { Html::default() },
         stat_cards(&figures),
         usage,
-        curves::cards(job, live, evaluation),
+        match &summary {
+            Some(ProgressSummary { objective: Some(progress), samples, .. }) => {
+                objective::cards(progress, samples)
+            }
+            _ => curves::cards(job, live, evaluation),
+        },
         activity.map(|summary| language::activity(job, summary)).unwrap_or_default(),
         card("shares", "Who was paid what, and why", &shares(job)),
         collapsible("checked", "Verification", &checked),
@@ -279,7 +287,10 @@ fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
     let [rate, momentum, decay] =
         [spec.learning_rate_e6, spec.momentum_e6, spec.weight_decay_e6].map(e6);
     let (layers, inner_steps) = match &spec.language {
-        Some(model) => (language::architecture(model), language::inner_steps(model)),
+        Some(model) => (
+            language::architecture(model) + &objective::settings(model),
+            language::inner_steps(model),
+        ),
         None => (
             layers.join(" → "),
             format!("learning rate {rate}, momentum {momentum}, weight decay {decay}"),
@@ -347,7 +358,7 @@ fn rounds(job: &v1::Job) -> Html {
                 &[
                     &if is_step { steps_before(&spec, round.round) } else { round.round },
                     &match round.reading {
-                        Some(_) => language::loss(round),
+                        Some(_) => objective::score(round).unwrap_or_else(|| language::loss(round)),
                         None => {
                             units::percent(round.watch_correct.into(), round.watch_total.into())
                         }
@@ -360,6 +371,7 @@ fn rounds(job: &v1::Job) -> Html {
         })
         .collect();
     let metric_name = if spec.language.is_some() { "Loss" } else { "Training accuracy (sample)" };
+    let metric_name = ObjectiveKind::of(job).map_or(metric_name, objective::title);
     let (unit, name, empty) = match is_step {
         true => ("Step", "One checkpoint per segment", "There is no checkpoint yet."),
         false => ("Round", "One checkpoint per round", "No round has finished yet."),

@@ -71,6 +71,7 @@ fn records(world: &World, job: JobId, segment: Option<u32>) -> Vec<StepRecord> {
         loss: 1,
         sum: named_hash("sum"),
         seal: steps::seal(&TRACE),
+        tally: Default::default(),
     });
     let record = |step| StepRecord { step, shares: Vec::from_iter(share.clone()), total: [1; 32] };
     row.spec.steps_of(segment).map(record).collect()
@@ -100,6 +101,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 loss_e6: 1_000_000,
                 held_back_loss_e6: None,
                 diverged_at: None,
+                tallies: None,
             };
             Kind::CheckpointReached(Box::new(v1::CheckpointReached {
                 job,

@@ -64,6 +64,18 @@ fn every_instruction_set_multiplies_as_the_definition_does() {
                 let found = [(x, Factor::StoredTransposed(matrix)), (g, Factor::Stored(matrix))]
                     .map(|(x, factor)| bits(&multiply(pool, x, &[factor])));
                 assert!(found == expected, "{matrix:?}, {tokens} tokens, {instructions:?}");
+                if !format.is_quantised() {
+                    let copy = pool.scope(&mut crate::Unthrottled).requantise(&matrix).unwrap();
+                    assert_eq!(copy.is_some(), columns != odd);
+                    if let Some(copy) = copy {
+                        let copy = StoredMatrix::new(WeightFormat::Int8, &copy, columns);
+                        let found = bits(&multiply(pool, x, &[Factor::StoredTransposed(copy)]));
+                        assert!(
+                            found == expected[0],
+                            "{copy:?}, {tokens} tokens, {instructions:?}"
+                        );
+                    }
+                }
             }
         }
     }

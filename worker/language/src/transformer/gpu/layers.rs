@@ -1,18 +1,20 @@
 //! The layers of a model on a GPU. Each operation is a few kernel launches, and only token ids go to
 //! the device and only losses come back.
 
+mod attention;
+
 use crate::transformer::{
     layers::{Columns, Layers, Normalised},
     micro_batch::MicroBatch,
     store::{ParameterStore, Slot},
 };
+use attention::PathScratch;
 use matrixai_kernels::{
     Stopped, Throttle,
     exact::{Activation, BLOCK},
     gpu::exact::{
-        AttentionScratch, BatchSequence, DeviceArray, DeviceAttention, DeviceBatch, DeviceMatrix,
-        DeviceNorm, DeviceParameters, DeviceProduct, DeviceWeights, GpuStream, ProductOutput,
-        WeightsView,
+        AttentionScratch, BatchSequence, DeviceArray, DeviceBatch, DeviceMatrix, DeviceNorm,
+        DeviceParameters, DeviceProduct, DeviceWeights, GpuStream, ProductOutput, WeightsView,
     },
 };
 use matrixai_model::plan::{Linear, Norm, Plan, TensorId};
@@ -39,6 +41,7 @@ pub(super) struct GpuScratch {
     row_bits: DeviceArray<u32>,
     quantised: DeviceArray<u32>,
     attention: AttentionScratch,
+    path: PathScratch,
     /// One layer's gradient of its input, and the gradient of a LoRA adapter's inner activations.
     gradients: [DeviceArray; 2],
     /// The token embedding's gradient, which is all +0 between batches.
@@ -188,26 +191,6 @@ impl GpuLayers<'_> {
         }
     }
 
-    fn attention<'b>(
-        &'b mut self,
-        block: usize,
-        qkv: &'b DeviceArray,
-    ) -> (DeviceAttention<'b>, &'b mut AttentionScratch) {
-        let (plan, GpuScratch { batch, attention, kinds, .. }) =
-            (self.tensors.plan, &mut *self.scratch);
-        let layer = DeviceAttention {
-            batch,
-            qkv: qkv.matrix(qkv.len() / batch.rows()),
-            cache: None,
-            key_heads: plan.decoder.key_heads as usize,
-            width: plan.decoder.head_width as usize,
-            window: kinds[plan.decoder.layer_kind(block)].0,
-            is_causal: true,
-            scale: plan.score_scale(),
-        };
-        (layer, attention)
-    }
-
     /// Views a buffer whose rows are as wide as the model.
     fn rows<'b>(&self, buffer: &'b DeviceArray) -> DeviceMatrix<'b> {
         buffer.matrix(self.tensors.plan.width())
@@ -267,7 +250,7 @@ impl Layers for GpuLayers<'_> {
         );
         let sequences = micro_batch.sequences.iter().map(|rows| BatchSequence {
             tokens: &micro_batch.ids[rows.clone()],
-            position: 0,
+            position: micro_batch.past(rows),
             pages: &[],
         });
         self.on.load_batch(sequences, &mut self.scratch.batch);
@@ -301,6 +284,14 @@ impl Layers for GpuLayers<'_> {
         if let Some(gradient) = self.tensors.gradient(self.tensors.plan.embedding) {
             self.on.add(self.rows(&self.scratch.embedded), gradient);
             self.on.fill(&self.scratch.embedded, 0);
+        }
+    }
+
+    fn scale_gradients(&mut self, factor: f32) {
+        for gradient in
+            self.tensors.store.layout_ids.iter().filter_map(|id| self.tensors.gradient(*id))
+        {
+            self.on.scale(gradient, factor, gradient);
         }
     }
 
@@ -427,8 +418,7 @@ impl Layers for GpuLayers<'_> {
         out: &mut DeviceArray,
     ) -> Result<(), Stopped> {
         self.rope(block, qkv, 1.0);
-        let (on, (layer, scratch)) = (self.on, self.attention(block, qkv));
-        on.attend(&layer, scratch, out.matrix(out.len() / micro_batch.rows()));
+        self.attend_rotated((block, micro_batch), [qkv, out]);
         Ok(())
     }
 
@@ -438,14 +428,8 @@ impl Layers for GpuLayers<'_> {
         [qkv, out, g]: [&DeviceArray; 3],
         to: &mut DeviceArray,
     ) -> Result<(), Stopped> {
-        let (on, (layer, scratch)) = (self.on, self.attention(block, qkv));
-        let saved = [out, g].map(|all| all.matrix(all.len() / micro_batch.rows()));
-        on.attend_backward(
-            &layer,
-            scratch,
-            saved,
-            on.shaped(to, layer.qkv.rows(), layer.qkv.columns()),
-        );
+        self.on.fit(to, qkv.len());
+        self.attend_rotated_backward((block, micro_batch), [qkv, out, g, to]);
         self.rope(block, to, -1.0);
         Ok(())
     }
@@ -486,12 +470,18 @@ impl Layers for GpuLayers<'_> {
         &mut self,
         targets: &[(usize, u32)],
         (logits, columns): (&mut DeviceArray, Columns),
-        share: Option<f32>,
+        shares: Option<&[f32]>,
         losses: &mut [f32],
     ) -> Result<(), Stopped> {
         self.on.fit(&mut self.scratch.losses, targets.len());
         let ([_, ids], computed) = (self.scratch.targets(), self.scratch.losses.matrix(1));
-        self.on.cross_entropy(part(logits, columns), ids, share.unwrap_or(1.0), computed);
+        let (logits, ones, mut first) = (part(logits, columns), vec![1.0; targets.len()], 0);
+        for run in shares.unwrap_or(&ones).chunk_by(|a, b| a.to_bits() == b.to_bits()) {
+            let rows = first..first + run.len();
+            let [logits, computed] = [logits, computed].map(|all| all.row_range(rows.clone()));
+            self.on.cross_entropy(logits, ids.row_range(rows), run[0], computed);
+            first += run.len();
+        }
         self.on.download([computed.to(losses)])
     }
 

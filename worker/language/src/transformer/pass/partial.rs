@@ -63,7 +63,7 @@ impl<L: Layers> Pass<'_, L> {
         witness: &mut Witness,
     ) -> Result<f64, Stopped> {
         self.final_norm()?;
-        let losses = self.head(micro_batch, share)?;
+        let losses = self.head(micro_batch, micro_batch.shares(share).as_deref())?;
         witness.add_rows(losses.chunks(1).map(row_bits));
         if share.is_some() {
             self.final_norm_backward(micro_batch)?;

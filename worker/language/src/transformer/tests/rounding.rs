@@ -56,6 +56,7 @@ fn reference_outcome(spec: &LanguageSpec, batch: &[Example<'_>]) -> Outcome {
             outcomes.push(ExampleOutcome {
                 loss: (loss * LOSS_UNITS as f64).round() as u64,
                 digest: sha256(&[&digests.collect::<Vec<u8>>()]),
+                tally: Default::default(),
             });
         }
         let gradient = scales.gradient(&total);

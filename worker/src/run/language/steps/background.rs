@@ -21,7 +21,7 @@ use matrixai_protocol::{
     language::LanguageSpec,
     steps::{
         ShareRecord, StepRecord, checked_steps, contributions, digest_salt, fingerprint, opening,
-        record_hash,
+        record_hash, tallied_contributions,
     },
 };
 use std::{collections::BTreeMap, convert::Infallible};
@@ -68,10 +68,9 @@ impl Throttle for WhileIdle<'_, '_> {
     }
 }
 
-/// Returns the cost of evaluating a checkpoint, in training tokens. An evaluation takes a forward
-/// pass, which costs about half as much as training, over one sample of examples.
+/// Returns the cost of evaluating a checkpoint on one sample of examples, in training tokens.
 pub(super) fn evaluation_tokens(language: &LanguageSpec) -> u64 {
-    (u64::from(language.watched) * u64::from(language.mean_tokens)).div_ceil(2)
+    u64::from(language.watched) * u64::from(language.evaluation_work())
 }
 
 /// Runs until the board is closed or an error occurs.
@@ -156,13 +155,18 @@ impl Background<'_> {
                     )?
                 }
             };
+        let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
         let mut batch = (None, Vec::new());
-        let contributions = contributions(&records, |step, position| {
+        let tokens = |step: u32, position: u32| {
             if batch.0 != Some(step) {
-                batch = (Some(step), self.sampler.batch(step.into(), 0));
+                batch = (Some(step), self.sampler.batch(step.into(), 0).work());
             }
-            batch.1[position as usize].tokens() as u64
-        });
+            batch.1[position as usize].into()
+        };
+        let contributions = match run.language.options.objective.is_sft() {
+            true => contributions(&records, tokens),
+            false => tallied_contributions(&records, run.language.work_max()),
+        };
         let mut state = board.lock();
         let endorses = records.iter().all(|record| {
             let sent = state.sent.get(&record.step).map_or(&[][..], Vec::as_slice);
@@ -201,7 +205,7 @@ impl Background<'_> {
             .flat_map(|record| record.shares_of(&task.prover))
             .map(|share| share.examples.len())
             .sum();
-        board.lock().background_tokens = examples as u64 * u64::from(self.run.language.mean_tokens);
+        board.lock().background_tokens = examples as u64 * u64::from(self.run.language.mean_work());
 
         let start = board.files.read_checkpoint(task.round, &self.checkpoints[&task.round])?;
         start.restore(self.model).map_err(Failure::internal)?;
@@ -251,11 +255,11 @@ impl Background<'_> {
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
         let batch = self.sampler.batch(step.into(), 0);
-        share.restart(step, digest_salt(&self.board.context.job, &claimed.machine, step));
+        share.restart(digest_salt(&self.board.context.job, &claimed.machine, step));
         for &example in &claimed.examples {
-            share.add_deferred(self.model, (&batch, example), throttle)?;
+            share.add_deferred(self.model, batch.placed(example), throttle)?;
             let left = &mut self.board.lock().background_tokens;
-            *left = left.saturating_sub(self.run.language.mean_tokens.into());
+            *left = left.saturating_sub(self.run.language.mean_work().into());
         }
         share.collect(self.model)
     }

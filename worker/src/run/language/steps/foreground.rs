@@ -6,14 +6,14 @@ use crate::{run::failure::Failure, throttle::Pacer};
 use matrixai_gradients::{BLOCK_VALUES, BlockCodec, block_count, gradient_hash};
 use matrixai_kernels::{Stopped, Throttle};
 use matrixai_language::{
-    rounds::run::{BatchSampler, TrainingRun},
+    rounds::run::{BatchSampler, ExampleBatch, TrainingRun},
     steps::{self, checkpoint::StepCheckpoint, share::Share},
-    tokens::Example,
-    transformer::Transformer,
+    transformer::{ScoredSample, Transformer},
 };
 use matrixai_proto::v1::{self, member_message::Kind};
 use matrixai_protocol::{
     Hash,
+    language::SAMPLE_BYTES_MAX,
     steps::{StepRecord, UNVERIFIED_SEGMENTS_MAX, checked_steps, digest_salt},
 };
 use std::{collections::BTreeSet, convert::Infallible};
@@ -56,7 +56,7 @@ struct Foreground<'a> {
     run: TrainingRun<'a>,
     sampler: BatchSampler<'a>,
     /// The examples of the current step and of the next one.
-    batches: [Vec<Example<'a>>; 2],
+    batches: [ExampleBatch<'a>; 2],
     position: Position,
     share: Share,
     codec: BlockCodec,
@@ -216,10 +216,7 @@ impl Foreground<'_> {
     }
 
     fn announce(&self, connection: u64) {
-        let [tokens, next_tokens] = self
-            .batches
-            .each_ref()
-            .map(|batch| batch.iter().map(|example| example.tokens() as u32).collect::<Vec<_>>());
+        let [tokens, next_tokens] = self.batches.each_ref().map(ExampleBatch::work);
         let (step, state) = (self.position.step, self.board.lock());
         let ready = v1::StepReady {
             step,
@@ -242,7 +239,7 @@ impl Foreground<'_> {
         });
         let language = self.run.language;
         state.background_tokens
-            + checked_examples.sum::<usize>() as u64 * u64::from(language.mean_tokens)
+            + checked_examples.sum::<usize>() as u64 * u64::from(language.mean_work())
             + state.unevaluated.len() as u64 * super::background::evaluation_tokens(language)
     }
 
@@ -263,7 +260,7 @@ impl Foreground<'_> {
             Kind::Started(v1::ExampleStarted { step, generation, example, last }),
         );
         if !std::mem::replace(&mut position.has_unsent, true) {
-            share.restart(step, digest_salt(&board.context.job, &board.machine, step));
+            share.restart(digest_salt(&board.context.job, &board.machine, step));
         }
         let mut hashes = vec![[0; 32]; block_count(share.sums().len())];
         let mut on_block = |index: usize, sums: &[i32]| {
@@ -273,11 +270,11 @@ impl Foreground<'_> {
         // A GPU's share is sent afterwards, once the GPU has been confirmed to be sound.
         let sends_now = last && !model.is_on_gpu();
         let added = match sends_now {
-            true => share.add(model, (batch, example), &mut on_block, throttle),
-            false => share.add_deferred(model, (batch, example), throttle),
+            true => share.add(model, batch.placed(example), &mut on_block, throttle),
+            false => share.add_deferred(model, batch.placed(example), throttle),
         };
         match added {
-            Ok(()) if sends_now => self.end_share(turn, &hashes),
+            Ok(()) if sends_now => self.end_share(turn, &hashes, model),
             Ok(()) => {}
             Err(Stopped) if model.device_failure().is_some() => return Err(Stopped),
             // Either the turn has ended, which discards the share, or the lease has.
@@ -295,18 +292,33 @@ impl Foreground<'_> {
         let blocks = self.share.sums().chunks(BLOCK_VALUES).enumerate();
         let send = |(index, sums)| send_block(self.board, turn, &mut self.codec, index, sums);
         let hashes: Vec<Hash> = blocks.map(send).collect();
-        self.end_share(turn, &hashes);
+        self.end_share(turn, &hashes, model);
         Ok(())
     }
 
-    fn end_share(&mut self, Turn { step, connection, generation }: Turn, blocks: &[Hash]) {
+    fn end_share(
+        &mut self,
+        Turn { step, connection, generation }: Turn,
+        blocks: &[Hash],
+        model: &Transformer,
+    ) {
         let (share, _) = self.share.record(self.board.machine, gradient_hash(blocks));
-        let end = v1::ShareEnd { step, generation, share: Some((&share).into()) };
+        let samples =
+            model.sampling_report().iter().flat_map(|of| &of.samples).map(wire_sample).collect();
+        let end = v1::ShareEnd { step, generation, share: Some((&share).into()), samples };
         let mut state = self.board.lock();
         state.sent.entry(step).or_default().push(share);
         state.send(connection, Kind::ShareEnd(end));
         self.position.has_unsent = false;
     }
+}
+
+fn wire_sample(
+    ScoredSample { prompt, completion, reward_e6 }: &ScoredSample,
+) -> v1::TrainingSample {
+    let [prompt, completion] = [prompt, completion]
+        .map(|text| text[..text.floor_char_boundary(SAMPLE_BYTES_MAX)].to_owned());
+    v1::TrainingSample { prompt, completion, reward_e6: *reward_e6 }
 }
 
 /// Encodes and sends one block of a share, and returns its hash.

@@ -1,0 +1,66 @@
+//! The form of a `--reward` option, which is `[WEIGHT:]NAME[:ARGUMENT]` or `[WEIGHT:]FILE`.
+
+use std::path::Path;
+
+/// The parts of an option, before any file is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RewardSource<'a> {
+    Exact,
+    Number,
+    Json,
+    Regex(&'a str),
+    Schema(&'a str),
+    Length(&'a str),
+    Module(&'a str),
+    Script(&'a str),
+    Command(&'a str),
+}
+
+/// Returns an option's weight, and its source unless that is unknown.
+pub(super) fn parse(text: &str) -> (f64, Option<RewardSource<'_>>) {
+    let weighted =
+        text.split_once(':').and_then(|(weight, rest)| Some((weight.parse().ok()?, rest)));
+    let (weight, rest) = weighted.unwrap_or((1.0, text));
+    let source = match rest.split_once(':').map_or((rest, None), |(name, rest)| (name, Some(rest)))
+    {
+        ("exact", None) => RewardSource::Exact,
+        ("number", None) => RewardSource::Number,
+        ("json", None) => RewardSource::Json,
+        ("regex", Some(pattern)) => RewardSource::Regex(pattern),
+        ("schema", Some(path)) => RewardSource::Schema(path),
+        ("length", tokens) => RewardSource::Length(tokens.unwrap_or("0")),
+        ("command", Some(command)) => RewardSource::Command(command),
+        _ if rest.ends_with(".wasm") => RewardSource::Module(rest),
+        _ if rest.ends_with(".py") => RewardSource::Script(rest),
+        _ => return (weight, None),
+    };
+    (weight, Some(source))
+}
+
+/// Resolves the path in a job file's reward against that file's directory.
+pub(super) fn relative_to(text: &str, directory: &Path) -> String {
+    match parse(text).1 {
+        Some(
+            RewardSource::Schema(path) | RewardSource::Module(path) | RewardSource::Script(path),
+        ) => {
+            format!("{}{}", &text[..text.len() - path.len()], directory.join(path).display())
+        }
+        _ => text.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_weight_is_a_number_before_the_first_colon() {
+        assert_eq!(parse("regex:1:2"), (1.0, Some(RewardSource::Regex("1:2"))));
+        assert_eq!(parse("-0.5:regex:a.py"), (-0.5, Some(RewardSource::Regex("a.py"))));
+        assert_eq!(parse("2:length"), (2.0, Some(RewardSource::Length("0"))));
+        assert_eq!(parse("exact:1").1, None);
+        let resolved = ["2:schema:a.json", "r.wasm", "regex:a.wasm"]
+            .map(|of| relative_to(of, Path::new("jobs")));
+        assert_eq!(resolved, ["2:schema:jobs/a.json", "jobs/r.wasm", "regex:a.wasm"]);
+    }
+}

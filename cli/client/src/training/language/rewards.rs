@@ -1,0 +1,70 @@
+//! Reads and compiles the rewards that the options name.
+
+use super::{
+    reward_command,
+    reward_syntax::{self, RewardSource},
+};
+use crate::{Error, Result, text, training::InputReader};
+use matrixai_rewards::{ONE_E6, RewardError, RewardRule, Rewards, WeightedReward};
+
+/// The maximum size of a reward's schema or module.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Compiles the values of `--reward`.
+pub(super) fn load(options: &[String], reader: &InputReader) -> Result<Rewards> {
+    let weighted = |option: &String| {
+        let (weight, source) = reward_syntax::parse(option);
+        let rule = rule(source, reader)
+            .map_err(|error| error.context(format_args!("--reward {option}")))?;
+        Ok(WeightedReward { weight_e6: (weight * ONE_E6 as f64).round() as i64, rule })
+    };
+    let runner = reward_command::runner(reader.resolve("."));
+    Rewards::new(options.iter().map(weighted).collect::<Result<_>>()?, Some(&runner)).map_err(
+        |error| {
+            Error::usage(match error {
+                RewardError::Invalid { index, reason } => {
+                    format!("--reward {}: {reason}", options[index])
+                }
+                other => other.to_string(),
+            })
+        },
+    )
+}
+
+fn rule(source: Option<RewardSource<'_>>, reader: &InputReader) -> Result<RewardRule> {
+    let Some(source) = source else {
+        return Err(Error::usage(
+            "a reward is exact, number, json, length, length:TOKENS, regex:PATTERN, schema:FILE or \
+             FILE.wasm, or with --here also FILE.py or command:COMMAND",
+        ));
+    };
+    Ok(match source {
+        RewardSource::Exact => RewardRule::Exact,
+        RewardSource::Number => RewardRule::Number,
+        RewardSource::Json => RewardRule::Json,
+        RewardSource::Regex(pattern) => RewardRule::Regex(pattern.to_owned()),
+        RewardSource::Schema(path) => {
+            RewardRule::Schema(text::read(&reader.resolve(path), FILE_BYTES_MAX)?)
+        }
+        RewardSource::Length(tokens) => RewardRule::Length(
+            tokens
+                .parse()
+                .map_err(|_| Error::usage("the length must be a whole number of tokens"))?,
+        ),
+        RewardSource::Module(path) => {
+            RewardRule::Module(text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?)
+        }
+        RewardSource::Script(_) | RewardSource::Command(_) if !reader.allows_native_rewards => {
+            return Err(Error::usage(
+                "other machines cannot verify a native command: train with --here, or compile the \
+                 reward to WebAssembly",
+            ));
+        }
+        RewardSource::Script(path) => {
+            text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?;
+            let path = shlex::try_quote(path).map_err(|error| Error::usage(error.to_string()))?;
+            RewardRule::Command(format!("python3 {path}"))
+        }
+        RewardSource::Command(command) => RewardRule::Command(command.to_owned()),
+    })
+}

@@ -1,0 +1,176 @@
+"""The options, the data and the result of `matrixai train`."""
+
+import json
+import os
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Any, Literal, TypeAlias, TypedDict
+
+from . import _infer_options
+from ._answers import InputSummary, Verification, input_of, verification_of
+from ._errors import UsageError
+from ._job import Job
+from ._options import FilePath, Money
+from ._program import Program
+
+Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]]
+"""The path of a data file, or its rows, such as a list of dictionaries or a data set of the `datasets` library."""
+
+# The program refuses a larger file. The limit is checked here too, so that an endless iterator cannot fill the disk.
+_DATA_BYTES_MAX = 256 << 20
+# The time that an interrupted local training gets to save its weights.
+_GRACE_S = 60.0
+
+
+class TrainingOptions(TypedDict, total=False):
+    """Keyword arguments of `train`. Each matches the `matrixai train` option of that name."""
+
+    budget: Money
+    """Rents machines, without asking, and spends at most this, including fees."""
+    here: bool
+    """Trains on this computer, which needs no cluster and no account."""
+    threads: int
+    device: str
+    machines: int
+    where: str
+    verifiers: str
+    name: str
+    public: bool
+
+    objective: Literal["sft", "dpo", "grpo"]
+    """By default, "grpo" with a reward, "dpo" if the data has chosen and rejected answers, and otherwise "sft"."""
+    beta: float
+    reward: FilePath | Sequence[FilePath]
+    """One or several rewards, such as "number", "0.2:length" or the path of a WASI program."""
+    group: int
+    max_tokens: int
+    reward_fuel: int
+
+    revision: str
+    method: Literal["lora", "full"]
+    rank: int
+    alpha: float
+    targets: Sequence[str]
+    adapter: FilePath
+    merge: bool
+    precision: Literal["f32", "int8"]
+    recompute: bool
+
+    sequence: int
+    validation_fraction: float
+    seed: int
+    sync: Literal["step", "rounds"]
+    batch: int
+    steps: int
+    epochs: float
+    learning_rate: float
+    schedule: str
+    warmup: int
+    weight_decay: float
+    clip: float
+    patience: int
+
+
+@dataclass(frozen=True)
+class Evaluation:
+    """The figures of a DPO or GRPO training after some steps. Those of the other objective are None."""
+
+    step: int
+    examples: int
+    length: float
+    """The mean number of tokens in a completion or an answer."""
+    reward: float | None = None
+    margin: float | None = None
+    ranked_correctly: float | None = None
+    """The fraction of the pairs whose margin is positive."""
+
+
+@dataclass(frozen=True)
+class TrainedModel:
+    """The result of `Cluster.train`."""
+
+    directory: Path
+    """The directory of the adapter or the model, which `Cluster.infer`, peft and transformers accept."""
+    job: Job | None
+    """The job, or None after a training with `here`."""
+    cost: Decimal
+    """The MAI that the job has cost, including fees."""
+    evaluations: tuple[Evaluation, ...]
+    """The evaluations of DPO or GRPO, from before the first step to after the last one."""
+    failed_groups: int
+    """The number of GRPO's groups that were skipped because a reward failed."""
+    input: InputSummary | None
+    details: Mapping[str, Any] = field(repr=False)
+    """The whole result, as `matrixai train --output json` prints it."""
+    _program: Program = field(repr=False, compare=False)
+
+    def verify(self, *, all: bool = False, cluster_id: str | None = None) -> Verification:
+        """Checks the job's proof without a cluster, and replays the last segment on this computer, or `all` of them.
+
+        Raises:
+            Refused: The proof does not hold ("unproven").
+            UsageError: The training ran with `here`, so it has no proof.
+        """
+        if self.job is None:
+            raise UsageError("a training with here=True has no proof")
+        args = (["--all"] if all else []) + ([] if cluster_id is None else [f"--cluster-id={cluster_id}"])
+        return verification_of(self._program.ask("proof", "verify", *args, str(self.directory)))
+
+
+def run(
+    program: Program, model: FilePath, data: Examples, out: Path, timeout: float | None, options: TrainingOptions
+) -> TrainedModel:
+    """Runs `matrixai train` until the model is saved."""
+    plain: dict[str, Any] = dict(options)
+    rewards, targets = plain.pop("reward", None) or [], plain.get("targets")
+    if targets is not None and not isinstance(targets, str):
+        plain["targets"] = ",".join(targets)
+    args = _infer_options.arguments(plain, TrainingOptions)
+    args += [f"--reward={reward}" for reward in ([rewards] if isinstance(rewards, str | os.PathLike) else rewards)]
+    if not options.get("here"):
+        if options.get("budget") is None:
+            raise UsageError("a training needs machines: pass budget or here=True")
+        args.append("--yes")
+    with _data_file(data) as path:
+        command = ["train", f"--model={os.fspath(model)}", f"--data={path}", f"--out={out}", *args]
+        value = program.ask(*command, timeout_s=timeout, remarks=True, grace_s=_GRACE_S)
+    objective, escrow = value.get("objective", {}), value.get("escrow", {})
+    known = Evaluation.__annotations__
+    return TrainedModel(
+        out,
+        job=Job(value["job"], program) if "job" in value else None,
+        cost=Decimal(escrow.get("paid", 0)) + Decimal(escrow.get("fees", 0)),
+        evaluations=tuple(
+            Evaluation(**{name: figure for name, figure in entry.items() if name in known})
+            for entry in objective.get("evaluations", ())
+        ),
+        failed_groups=objective.get("failed_groups", 0),
+        input=input_of(value),
+        details=value,
+        _program=program,
+    )
+
+
+@contextmanager
+def _data_file(data: Examples) -> Iterator[str]:
+    """Yields the path of a data file. Rows are written to a private temporary directory."""
+    if isinstance(data, str | os.PathLike):
+        yield os.path.abspath(data)
+        return
+    with tempfile.TemporaryDirectory() as directory:
+        path, size = Path(directory, "examples.jsonl"), 0
+        with path.open("wb") as file:
+            for number, row in enumerate(data, 1):
+                if not isinstance(row, Mapping):
+                    raise UsageError(f"row {number} must be a dictionary, not {type(row).__name__}")
+                try:
+                    size += file.write(json.dumps(dict(row), ensure_ascii=False, allow_nan=False).encode() + b"\n")
+                except (TypeError, ValueError) as error:
+                    raise UsageError(f"row {number} cannot be written as JSON: {error}") from None
+                if size > _DATA_BYTES_MAX:
+                    raise UsageError(f"the rows take more than {_DATA_BYTES_MAX >> 20} MiB")
+        yield str(path)
