@@ -115,6 +115,8 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
     up, down = (statistics.mean(progress[sizes][SETTLED_STEP:]) for sizes in ("share_bytes", "total_bytes"))
     parameters = trained_parameters(home / "model")
     verification = sum(float(share["paid_verification"]) for share in receipt["shares"])
+    # The machines' speeds count the most tokens that their examples can have, which in GRPO are more than the billed ones.
+    dealt = receipt["steps"]["tokens"] if "objective" not in receipt else sum(machine["tokens"] for machine in progress["machines"])
     figures = {
         "seconds": round(seconds, 1),
         "planned_s": plan["expected_s"],
@@ -123,8 +125,8 @@ def on_cluster(binary: str, case: str, options: list[str], home: pathlib.Path) -
         "step_s": [round(one, 1) for one in step_s[:64]],
         "after_last_step_s": round(seconds - sum(step_s), 1),
         "machine_tokens_per_s": [round(speed, 1) for speed in speeds],
-        "speed_used": round(receipt["steps"]["tokens"] / sum(speeds) / seconds, 3),
-        "speedup_over_fastest": round(receipt["steps"]["tokens"] / max(speeds) / seconds, 2),
+        "speed_used": round(dealt / sum(speeds) / seconds, 3),
+        "speedup_over_fastest": round(dealt / max(speeds) / seconds, 2),
         "examples": [share["tasks"] for share in receipt["shares"]],
         "bits_up": round(8 * up / len(limits) / parameters, 2),
         "bits_down": round(8 * down / parameters, 2),

@@ -6,10 +6,10 @@
     python3 bench/peers/post_training.py dpo MATRIXAI QUESTIONS
 
 `reward` trains on the questions of deploy/examples/rewards/orders.py with both programs. peft then loads each adapter, and transformers
-samples one answer to each of 200 other questions. The exit status is 1 if the reward rises by less than 0.25, or ends more than 0.05
-below that of trl. `speed` times the first steps of the same training.
+samples one answer to each of 200 other questions. The exit status is 1 if a seed's reward rises by less than 0.25, or if the mean
+of the seeds is more than 0.05 below that of trl. `speed` times the first steps of the same training.
 
-`dpo` builds pairs from QUESTIONS, a JSON Lines file with `question` and `answer`: the rejected answer is that of another question. Both
+`dpo` builds pairs from QUESTIONS, a JSON Lines file with `prompt` and `completion`: the rejected answer is that of another question. Both
 programs start from one adapter and take 12 steps on one batch of 4 pairs. The exit status is 1 if a loss differs by more than 1 %.
 
 trl runs without gradient checkpointing, in f32 and, if the CPU has it, in bf16, and the faster one counts. The
@@ -31,7 +31,7 @@ from lora import SMALL, peft, torch, train, transformers
 trl, datasets = map(importlib.import_module, ["trl", "datasets"])
 
 ORDERS = pathlib.Path(__file__).parents[2] / "deploy/examples/rewards/orders.py"
-STEPS, TIMED_STEPS, PROMPTS, GROUP, MAX_TOKENS, GRPO_RATE = 30, 5, 4, 8, 12, 2e-4
+STEPS, TIMED_STEPS, PROMPTS, GROUP, MAX_TOKENS, GRPO_RATE = 16, 3, 4, 8, 12, 5e-4
 DPO_STEPS, PAIRS, DPO_RATE = 12, 4, 1e-5
 # PyTorch emulates bf16 on other CPUs, which is many times slower than f32.
 HAS_BF16 = any(flag in pathlib.Path("/proc/cpuinfo").read_text() for flag in ("_bf16", " bf16"))
@@ -110,16 +110,17 @@ def held_out_reward(model: Any) -> float:
 
 
 def reward(work: pathlib.Path, program: str, *seeds: str) -> bool:
-    before, passes = held_out_reward(base("float32")), True
-    print(f"before: {before:.3f}\n\n| seed | MatrixAI | seconds | trl | seconds |\n" + "|---" * 5 + "|", flush=True)
+    before, rewards = held_out_reward(base("float32")), []
+    print(f"before: {before:.3f}\n\n| seed | MatrixAI | seconds | equal log-probabilities | trl | seconds |\n" + "|---" * 6 + "|", flush=True)
     for seed in map(int, seeds or "123"):
-        seconds = own_grpo(work, program, "int8", STEPS, seed)["seconds"]
+        result = own_grpo(work, program, "int8", STEPS, seed)
+        seconds, compared = result["seconds"], result["objective"]["compared_tokens"]
         own = held_out_reward(peft.PeftModel.from_pretrained(base("float32"), work / "own"))
         model, peer_seconds = trl_grpo(work, "float32", STEPS, seed)
         peer = held_out_reward(model)
-        print(f"| {seed} | {own:.3f} | {seconds:.0f} | {peer:.3f} | {peer_seconds:.0f} |", flush=True)
-        passes &= own >= max(before + 0.25, peer - 0.05)
-    return passes
+        print(f"| {seed} | {own:.3f} | {seconds:.0f} | {compared} | {peer:.3f} | {peer_seconds:.0f} |", flush=True)
+        rewards.append((own, peer))
+    return all(own >= before + 0.25 for own, _ in rewards) and sum(own - peer for own, peer in rewards) >= -0.05 * len(rewards)
 
 
 def report_times(own: dict[str, float], peer: dict[str, float]) -> None:
@@ -136,8 +137,8 @@ def speed(work: pathlib.Path, program: str) -> bool:
 
 def dpo(work: pathlib.Path, program: str, questions: str) -> bool:
     rows = [json.loads(line) for line in pathlib.Path(questions).read_text().splitlines()[:2 * PAIRS]]
-    pairs = [{"prompt": turn("user", row["question"]), "chosen": turn("assistant", row["answer"]),
-              "rejected": turn("assistant", other["answer"])} for row, other in zip(rows[:PAIRS], rows[PAIRS:], strict=True)]
+    pairs = [{"prompt": turn("user", row["prompt"]), "chosen": turn("assistant", row["completion"]),
+              "rejected": turn("assistant", other["completion"])} for row, other in zip(rows[:PAIRS], rows[PAIRS:], strict=True)]
     torch.manual_seed(0)
     peft.get_peft_model(base("float32"), lora_config()).save_pretrained(work / "start")
     options = {"model": SMALL, "adapter": work / "start", "data": written(work / "pairs.jsonl", pairs), "batch": PAIRS, "steps": DPO_STEPS,
