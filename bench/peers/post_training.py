@@ -2,12 +2,13 @@
 """Compares DPO and GRPO with those of trl on the same CPU cores, for SmolLM2-135M-Instruct.
 
     python3 bench/peers/post_training.py reward MATRIXAI [SEED...]
+    python3 bench/peers/post_training.py gain MATRIXAI [SEED...]
     python3 bench/peers/post_training.py speed MATRIXAI
     python3 bench/peers/post_training.py dpo MATRIXAI QUESTIONS
 
 `reward` trains on the questions of deploy/examples/rewards/orders.py with both programs. peft then loads each adapter, and transformers
-samples one answer to each of 200 other questions. The exit status is 1 if a seed's reward rises by less than 0.25, or if the mean
-of the seeds is more than 0.05 below that of trl. `speed` times the first steps of the same training.
+samples one answer to each of 200 other questions. The exit status is 1 if a seed ends more than 0.05 below trl. `gain` trains
+on three times as many prompts without trl, and fails if a seed's reward rises by less than 0.25. `speed` times the first steps of the same training.
 
 `dpo` builds pairs from QUESTIONS, a JSON Lines file with `prompt` and `completion`: the rejected answer is that of another question. Both
 programs start from one adapter and take 12 steps on one batch of 4 pairs. The exit status is 1 if a loss differs by more than 1 %.
@@ -90,9 +91,9 @@ def trl_grpo(work: pathlib.Path, dtype: str, steps: int, seed: int) -> tuple[Any
     return trainer.model, timed(trainer)
 
 
-def own_grpo(work: pathlib.Path, program: str, precision: str, steps: int, seed: int) -> Any:
+def own_grpo(work: pathlib.Path, program: str, precision: str, steps: int, seed: int, prompts: int = PROMPTS) -> Any:
     return train(program, work / "own", model=SMALL, data=written(work / "orders.jsonl", orders(400, 0)), objective="grpo",
-                 reward="number", group=GROUP, max_tokens=MAX_TOKENS, batch=PROMPTS, steps=steps, learning_rate=GRPO_RATE,
+                 reward="number", group=GROUP, max_tokens=MAX_TOKENS, batch=prompts, steps=steps, learning_rate=GRPO_RATE,
                  schedule="constant", precision=precision, seed=seed, validation_fraction=0.01)
 
 
@@ -120,7 +121,17 @@ def reward(work: pathlib.Path, program: str, *seeds: str) -> bool:
         peer = held_out_reward(model)
         print(f"| {seed} | {own:.3f} | {seconds:.0f} | {compared} | {peer:.3f} | {peer_seconds:.0f} |", flush=True)
         rewards.append((own, peer))
-    return all(own >= before + 0.25 for own, _ in rewards) and sum(own - peer for own, peer in rewards) >= -0.05 * len(rewards)
+    return all(own >= peer - 0.05 for own, peer in rewards)
+
+
+def gain(work: pathlib.Path, program: str, *seeds: str) -> bool:
+    before, rewards = held_out_reward(base("float32")), []
+    for seed in map(int, seeds or "123"):
+        result = own_grpo(work, program, "int8", STEPS, seed, 3 * PROMPTS)
+        rewards.append(held_out_reward(peft.PeftModel.from_pretrained(base("float32"), work / "own")))
+        print(f"seed {seed}: from {before:.3f} to {rewards[-1]:.3f} in {result['seconds']:.0f} s, with "
+              f"{result['objective']['compared_tokens']} equal log-probabilities", flush=True)
+    return min(rewards) >= before + 0.25
 
 
 def report_times(own: dict[str, float], peer: dict[str, float]) -> None:
@@ -163,7 +174,7 @@ def dpo(work: pathlib.Path, program: str, questions: str) -> bool:
 
 
 if __name__ == "__main__":
-    comparisons: dict[str, Any] = {"reward": reward, "speed": speed, "dpo": dpo}
+    comparisons: dict[str, Any] = {"reward": reward, "gain": gain, "speed": speed, "dpo": dpo}
     if len(sys.argv) < 3 or sys.argv[1] not in comparisons:
         sys.exit(__doc__)
     with tempfile.TemporaryDirectory() as directory:

@@ -97,7 +97,11 @@ fn accuracy_line(job: &v1::Job) -> Option<String> {
 fn loss_lines(job: &v1::Job) -> Option<String> {
     if let Some(progress) = views::ObjectiveProgress::of(job, None) {
         let lines = progress.result_lines().into_iter();
-        return Some(lines.map(|(label, text)| format!("{label:<10}{text}\n")).collect());
+        let hint = (progress.total().failures > 0)
+            .then(|| ("", "the same training with --here shows the reason".to_owned()));
+        return Some(
+            lines.chain(hint).map(|(label, text)| format!("{label:<10}{text}\n")).collect(),
+        );
     }
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
     let (first, last) = readings().next().zip(readings().next_back())?;

@@ -30,6 +30,10 @@ pub(crate) struct Checking {
 }
 
 impl Checking {
+    pub(crate) fn has_only_current_workers(&self) -> bool {
+        self.verifiers.iter().chain(&self.on_demand).chain(&self.held).all(|of| of.plays_disputes)
+    }
+
     /// Plans the checks of these machines by verifiers with `ram_bytes` of memory.
     ///
     /// # Errors

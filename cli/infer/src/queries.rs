@@ -1,10 +1,13 @@
 //! Keeps a batch's `--where` and `--verifiers` in its directory, so that a command which continues
-//! the batch without them does not send its prompts to other machines.
+//! the batch without them does not send its prompts to other machines. The queries also exclude the
+//! workers that are too old for a request.
 
-use crate::{batch::Batch, journal::replace, market::MarketTerms};
+use crate::{batch::Batch, journal::replace, market::MarketTerms, plan::Plan};
+use matrixai_answers::convert::needs_current_worker;
 use matrixai_client::{Error, Result, market::VerifierQuery, text};
 use std::path::Path;
 
+const CURRENT_WORKER: &str = "disputes == \"yes\"";
 const QUERIES: &str = "queries.json";
 const QUERIES_BYTES_MAX: u64 = 64 << 10;
 
@@ -28,6 +31,27 @@ impl MarketTerms {
             self.verifiers.explicit().or(saved.explicit()),
         );
         Ok(Self { query: verifiers.placement().map(str::to_owned), verifiers, ..self })
+    }
+
+    /// Admits only current workers if older ones would answer one of the batch's requests differently.
+    pub fn admit_requests(&mut self, batch: &Batch) {
+        if batch.sequences().any(needs_current_worker) {
+            self.require(CURRENT_WORKER);
+        }
+    }
+
+    /// Admits only current workers if a server's plan can do without older ones.
+    pub fn keep_current_workers(&mut self, plan: &Plan) {
+        if plan.checking.has_only_current_workers()
+            && plan.placement.machines.iter().all(|of| of.plays_disputes)
+        {
+            self.require(CURRENT_WORKER);
+        }
+    }
+
+    /// Whether all machines that these terms admit can answer every request.
+    pub(crate) fn has_only_current_workers(&self) -> bool {
+        self.worker_condition == CURRENT_WORKER
     }
 
     /// Saves the user's queries with a batch, unless there are none.

@@ -1,6 +1,6 @@
 //! Connects a router to the OpenAI server, and keeps the receipts of its recent responses.
 
-use crate::router::Router;
+use crate::{market::MarketTerms, router::Router};
 use chrono::{Local, NaiveDateTime};
 use matrixai_answers::{ModelShape, PinnedModel, hashes::result_hash};
 use matrixai_client::{Error, Result, inference::InferenceSource};
@@ -23,6 +23,7 @@ const RECEIPTS_MAX: usize = 20_000;
 pub struct ServedRouter {
     router: Router,
     key: Hash,
+    has_only_current_workers: bool,
     receipts: Mutex<RecentReceipts>,
 }
 
@@ -57,8 +58,9 @@ impl RecentReceipts {
 
 impl ServedRouter {
     #[must_use]
-    pub fn new(router: Router, model: &PinnedModel) -> Self {
-        Self { router, key: model.key, receipts: Mutex::default() }
+    pub fn new(router: Router, model: &PinnedModel, terms: &MarketTerms) -> Self {
+        let has_only_current_workers = terms.has_only_current_workers();
+        Self { router, key: model.key, has_only_current_workers, receipts: Mutex::default() }
     }
 }
 
@@ -74,6 +76,10 @@ impl RemoteModel for ServedRouter {
             let stages: Value = stages.iter().map(|stage| describe(&key, stage)).collect();
             receipt.get_or_init(|| json!({ "stages": stages }));
         })
+    }
+
+    fn may_have_older_workers(&self) -> bool {
+        !self.has_only_current_workers
     }
 
     fn receipt(&self, nonce: &str) -> Option<Value> {

@@ -13,6 +13,8 @@ pub enum ServerError {
     KeyRequired,
     #[error("the API key must consist of visible ASCII characters, and must not be empty")]
     InvalidKey,
+    #[error("every website may use a server that allows all origins, so it needs an API key")]
+    KeyRequiredForOrigins,
     #[error("two models have the name {0}")]
     DuplicateModel(String),
     #[error("cannot start the server: {0}")]
@@ -54,6 +56,16 @@ impl ApiError {
         Self::of_param("context_length_exceeded", param, message)
     }
 
+    /// Replaces the name of a parameter with the one that it has in another API.
+    pub(crate) fn renamed(self, from: &str, to: &str) -> Self {
+        let message = self.message.replace(&format!("`{from}`"), &format!("`{to}`"));
+        Self {
+            message,
+            param: self.param.map(|param| if param == from { to.to_owned() } else { param }),
+            ..self
+        }
+    }
+
     pub(crate) fn internal(cause: impl Display) -> Self {
         Self::new(500, "server_error", format!("The request failed: {}.", excerpt(cause)))
     }
@@ -76,6 +88,26 @@ impl ApiError {
         };
         let Self { message, param, code, .. } = self;
         json!({ "error": { "message": message, "type": kind, "param": param, "code": code } })
+    }
+
+    /// Returns the same in the shape of Anthropic's API, with this server's code as a further field.
+    pub(crate) fn to_anthropic_json(&self) -> Value {
+        let kind = match self.status {
+            401 => "authentication_error",
+            403 => "permission_error",
+            404 => "not_found_error",
+            413 => "request_too_large",
+            429 => "rate_limit_error",
+            500.. => "api_error",
+            _ => "invalid_request_error",
+        };
+        let Self { message, param, code, .. } = self;
+        let mut error = json!({ "type": kind, "message": message, "param": param, "code": code });
+        if param.as_deref() == Some("thread") {
+            // With this detail, Anthropic's tool runner sends the whole conversation instead.
+            error["details"] = json!({ "error_code": "thread_unsupported_request" });
+        }
+        json!({ "type": "error", "error": error })
     }
 }
 

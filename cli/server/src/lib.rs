@@ -1,13 +1,15 @@
-//! The OpenAI-compatible HTTP API over the inference engine. `docs/reference/openai-api.md`
+//! OpenAI's and Anthropic's HTTP APIs over the inference engine. `docs/reference/openai-api.md`
 //! describes its behaviour.
 //!
 //! A request passes through these modules:
 //!
-//! 1. `request` parses and validates the body, without knowing the model.
+//! 1. `request` parses and validates the body, without knowing the model. The Responses API and the
+//!    Messages API become the same request as a chat completion.
 //! 2. `generation::frontend` renders the chat template, tokenizes, and compiles the grammar.
 //! 3. `generation::driver` runs the engine on the model's own thread, where `generation::choice`
 //!    turns its tokens into text and tool calls.
-//! 4. `generation::response` writes the chunks of a stream, or the whole response.
+//! 4. `generation::response` writes the chunks of a stream, or the whole response. Those two APIs
+//!    have writers of their own.
 //!
 //! `embedding` does the same for encoders. Only `http` knows actix-web, the clock and the source of
 //! random numbers, so the other modules can answer requests that arrive in any other way.
@@ -26,6 +28,7 @@ mod limits;
 pub mod offline;
 mod remote;
 mod request;
+mod response_store;
 mod settings;
 #[cfg(test)]
 mod tests;

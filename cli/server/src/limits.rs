@@ -31,6 +31,13 @@ pub(crate) const TOOL_NAME_BYTES_MAX: usize = 64;
 pub(crate) const SCHEMA_BYTES_MAX: usize = 128 << 10;
 /// The maximum nesting depth of lists and objects in a JSON schema.
 pub(crate) const SCHEMA_DEPTH_MAX: usize = 30;
+/// The maximum size of `chat_template_kwargs`, without white space.
+pub(crate) const TEMPLATE_VARIABLES_BYTES_MAX: usize = 64 << 10;
+/// The limits on stored responses, beyond which the oldest ones are forgotten. The size of each
+/// includes its whole conversation.
+pub(crate) const RESPONSES_MAX: usize = 10_000;
+pub(crate) const RESPONSES_BYTES_MAX: usize = 256 << 20;
+pub(crate) const RESPONSE_LIFETIME_SECONDS: i64 = 24 * 3600;
 pub(crate) const EMBEDDING_INPUTS_MAX: usize = 2048;
 /// The number of chunks by which the client of a stream may fall behind before its request is
 /// cancelled.

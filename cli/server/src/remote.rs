@@ -6,7 +6,7 @@ use crate::{
     generation::choice::{ChoiceDecoder, ChoiceDelta},
 };
 use futures::future::try_join_all;
-use matrixai_answers::convert::append;
+use matrixai_answers::convert::{append, needs_current_worker};
 use matrixai_proto::v1;
 use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::Value;
@@ -21,6 +21,11 @@ pub trait RemoteModel: Send + Sync {
         request: v1::InferenceRequest,
     ) -> mpsc::UnboundedReceiver<RemoteEvent>;
 
+    /// Whether a machine may have a worker that lacks the newer fields of a request.
+    fn may_have_older_workers(&self) -> bool {
+        false
+    }
+
     /// Returns the signed receipts of a recent response's sequences.
     fn receipt(&self, nonce: &str) -> Option<Value>;
 }
@@ -34,6 +39,19 @@ pub enum RemoteEvent {
     Done(u32),
     /// The sequence will get no answer, for this reason.
     Failed(String),
+}
+
+/// Refuses a sequence that the model's machines might answer differently than it asks.
+pub(crate) fn check_supported(
+    model: &dyn RemoteModel,
+    request: &v1::InferenceRequest,
+) -> ApiResult<()> {
+    if model.may_have_older_workers() && needs_current_worker(request) {
+        let message = "This model's machines may have older workers, which lack `min_p`, `repetition_penalty`, and \
+                       schemas or stop sequences after reasoning. Start the server with --where 'disputes == \"yes\"'.";
+        return Err(ApiError::of_param("unsupported_model", "model", message));
+    }
+    Ok(())
 }
 
 /// Generates the choices of a request, and sends their deltas until one fails or the receiver is
@@ -75,7 +93,7 @@ pub(crate) async fn generate(
     };
     tokio::select! {
         // Sending fails only if the client has left.
-        ended = all => drop(ended.map_err(|error| deltas.try_send(Err(error)))),
+        ended = all => drop(ended.map_err(|error| deltas.try_send(Err(error)).ok())),
         // The sequences are dropped even while they wait, so that no machine computes an answer
         // for a client that has left, or that has sent its request again.
         () = deltas.closed() => {}

@@ -63,6 +63,8 @@ pub struct ServerSettings {
     pub queue_max: usize,
     /// Further host names that clients may send in the `Host` header, with any port.
     pub allowed_hosts: Vec<String>,
+    /// Further values of the `Origin` header, whose pages may use the server. `*` allows all of them.
+    pub allowed_origins: Vec<String>,
     /// The maximum number of sequences that batches have running or waiting, over all models.
     pub batch_sequences_max: usize,
     /// The storage for files and batches.
@@ -83,6 +85,7 @@ impl fmt::Debug for ServerSettings {
         f.debug_struct("ServerSettings")
             .field("queue_max", &self.queue_max)
             .field("allowed_hosts", &self.allowed_hosts)
+            .field("allowed_origins", &self.allowed_origins)
             .field("batch_sequences_max", &self.batch_sequences_max)
             .finish_non_exhaustive()
     }

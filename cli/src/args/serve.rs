@@ -45,6 +45,10 @@ pub(crate) struct ServeArgs {
     /// May be repeated.
     #[arg(long = "allow-host", value_name = "HOST", value_parser = NonEmptyStringValueParser::new(), help_heading = NETWORK)]
     pub(crate) allowed_hosts: Vec<String>,
+    /// Let the pages of this origin use the server from a browser, such as https://chat.example.com or
+    /// app://obsidian.md. May be repeated. With an API key, * allows every origin.
+    #[arg(long = "allow-origin", value_name = "ORIGIN", value_parser = origin, help_heading = NETWORK)]
+    pub(crate) allowed_origins: Vec<String>,
     /// Maximum number of tokens in a prompt and its answer together; by default the model's context
     /// length, up to 8192 on other machines, and with --here up to 32768 and to what the KV cache
     /// holds.
@@ -97,6 +101,23 @@ fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
         return Err("expected a directory, or a name and a directory as in support=./lora".into());
     }
     Ok(AdapterArg { name: name.map(str::to_owned), directory: directory.into() })
+}
+
+/// Reads an origin in the form in which browsers send it.
+fn origin(text: &str) -> Result<String, String> {
+    let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let default_port = [("http://", ":80"), ("https://", ":443")]
+        .into_iter()
+        .find(|(scheme, _)| text.starts_with(scheme));
+    let text = default_port.and_then(|(_, port)| text.strip_suffix(port)).unwrap_or(&text);
+    let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '*', ' ', '?', '#', ',']);
+    if text == "*"
+        || text.split_once("://").is_some_and(|(scheme, host)| !scheme.is_empty() && is_host(host))
+    {
+        return Ok(text.to_owned());
+    }
+    Err("an origin is a scheme and a host with an optional port, as in http://localhost:3000"
+        .to_owned())
 }
 
 #[cfg(test)]

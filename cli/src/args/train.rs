@@ -246,6 +246,10 @@ pub(crate) struct GenerateArgs {
     /// Continue the prompt as plain text, without applying the chat template.
     #[arg(long, conflicts_with = "system")]
     pub(crate) raw: bool,
+    /// How much a reasoning model thinks before it answers; most models distinguish only none from the
+    /// others [default: the model's own].
+    #[arg(long, value_name = "LEVEL", value_parser = ["none", "minimal", "low", "medium", "high", "xhigh", "max"], conflicts_with = "raw")]
+    pub(crate) reasoning_effort: Option<String>,
     /// Maximum number of tokens to generate; with --chat, for each answer.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u32).range(1..=1 << 16))]
     pub(crate) max_tokens: u32,

@@ -11,10 +11,11 @@ use crate::{
 };
 use matrixai_client::{Error, Result, text};
 use matrixai_inference::Sampling;
-use serde_json::json;
+use matrixai_texts::TemplateSettings;
+use serde_json::{Map, json};
 use std::{
     io::{self, BufRead as _, IsTerminal as _, Read as _},
-    iter,
+    iter, mem,
     ops::ControlFlow,
     path::Path,
     sync::mpsc,
@@ -31,8 +32,13 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
     let seed =
         args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
     let sampling = generator::sampling(args.temperature, args.top_p, seed)?;
-    let open =
-        || Generator::open(&args.model, args.revision.as_deref(), (args.device, args.threads));
+    let open = || {
+        let mut generator =
+            Generator::open(&args.model, args.revision.as_deref(), (args.device, args.threads))?;
+        generator.template = TemplateSettings::new(Map::new(), args.reasoning_effort.as_deref())
+            .map_err(|error| Error::usage(error.to_string()))?;
+        Ok::<_, Error>(generator)
+    };
     if args.chat {
         return chat(&mut open()?, args, &sampling, format);
     }
@@ -112,26 +118,43 @@ fn answer(
     tokens_max: u32,
     format: Format,
 ) -> Result<String> {
-    let started = Instant::now();
+    let (started, mut is_reasoning) = (Instant::now(), false);
     let generation = generator.generate(prompt, sampling, tokens_max, &mut |text| {
-        show(format, text);
+        // The reasoning goes to standard error, so that a pipe gets only the answer.
+        if format == Format::Table && !text.reasoning.is_empty() {
+            let label = if mem::replace(&mut is_reasoning, true) { "" } else { "Reasoning: " };
+            output::prompt(&format!("{label}{}", printable(&text.reasoning)));
+        }
+        if !text.answer.is_empty() && mem::take(&mut is_reasoning) {
+            output::prompt("\n\n");
+        }
+        show(format, &text.answer);
         ControlFlow::Continue(())
     });
     show(format, "\n");
     let generation = generation?;
     match format {
-        Format::Json => output::json(&json!({
-            "text": generation.text,
-            "finish": if generation.reached_eos { "end" } else { "length" },
-            "prompt_ids": prompt.ids,
-            "ids": generation.ids,
-            "seed": sampling.seed,
-            "tokens_per_s": generation.ids.len() as f64 / started.elapsed().as_secs_f64(),
-        })),
+        Format::Json => {
+            let mut value = json!({
+                "text": generation.text.answer,
+                "finish": if generation.reached_eos { "end" } else { "length" },
+                "prompt_ids": prompt.ids,
+                "ids": generation.ids,
+                "seed": sampling.seed,
+                "tokens_per_s": generation.ids.len() as f64 / started.elapsed().as_secs_f64(),
+            });
+            if !generation.text.reasoning.is_empty() {
+                value["reasoning_content"] = json!(generation.text.reasoning);
+            }
+            output::json(&value);
+        }
         Format::Table if generation.reached_eos => {}
+        Format::Table if is_reasoning => output::note(&format!(
+            "\nThere is no answer, because --max-tokens {tokens_max} has cut off the reasoning."
+        )),
         Format::Table => output::hint(&format!("(cut off by --max-tokens {tokens_max})")),
     }
-    Ok(generation.text)
+    Ok(generation.text.answer)
 }
 
 /// Prints a piece of text at once, unless the output is JSON.

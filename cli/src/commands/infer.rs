@@ -34,6 +34,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         let model = args.model.as_ref().unwrap_or(&batch.settings().source);
         reader = reader_for(context, &mut terms, Some(model)).await?;
     }
+    terms.admit_requests(&batch);
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} answers, {eta} left");
     let bar = ProgressBar::no_length()
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))

@@ -54,6 +54,7 @@ pub(super) fn serve(
         api_key: args.api_key.clone(),
         queue_max: args.queue.into(),
         allowed_hosts: args.allowed_hosts.clone(),
+        allowed_origins: args.allowed_origins.clone(),
         // Batches leave one sequence free, so that an interactive request can start at once.
         batch_sequences_max: (usize::from(args.batch) * replicas - 1).max(1),
         batch_store: batch_store.clone(),

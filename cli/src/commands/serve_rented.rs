@@ -94,6 +94,7 @@ async fn start(
         pinned.divide(&source)?;
     }
     let plan = Plan::of(&buyer, &terms, &pinned.model, Workload::default()).await?;
+    terms.keep_current_workers(&plan);
     let listed = terms.listing.as_ref().filter(|_| is_reference(&args.model));
     let name = args.name.clone().or_else(|| listed.map(|listing| listing.terms.name.clone()));
     let name = name.unwrap_or_else(|| default_name(Path::new(&args.model)));
@@ -112,7 +113,7 @@ async fn start(
     let router = Router::start((&buyer, &terms, &plan), &pinned, settings).await?;
     let fingerprint =
         files_hash(&pinned.model, serde_json::from_slice(source.texts()).unwrap_or_default());
-    let model = Arc::new(ServedRouter::new(router.clone(), &pinned.model));
+    let model = Arc::new(ServedRouter::new(router.clone(), &pinned.model, &terms));
     let models = vec![ServedModel::Remote { name: name.clone(), frontend, model, fingerprint }];
     Ok(Some((
         buyer,

@@ -14,6 +14,8 @@ use matrixai_inference::{
 use matrixai_kernels::Unthrottled;
 use matrixai_protocol::language::{Decoder, SEQUENCE_MAX};
 use matrixai_texts::{
+    TemplateSettings,
+    reasoning::{ReasoningPhase, ReasoningSplitter, SplitText},
     records::{ChatMessage, SYSTEM, USER},
     stream::TextStream,
     tokenizer::ModelTokenizer,
@@ -28,6 +30,7 @@ pub(crate) struct Generator {
     engine: InferenceEngine,
     adapter: Option<AdapterId>,
     tokenizer: ModelTokenizer,
+    pub(crate) template: TemplateSettings,
     decoder: Decoder,
     /// The model's context length in tokens.
     context: usize,
@@ -39,12 +42,13 @@ pub(crate) struct Prompt {
     pub(crate) ids: Vec<u32>,
     /// Whether the prompt uses the chat template. Otherwise the model continues it as plain text.
     pub(crate) is_chat: bool,
+    phase: ReasoningPhase,
 }
 
 #[derive(Default)]
 pub(crate) struct Generation {
     /// The generated text. Neither `text` nor `ids` includes the prompt or the EOS token.
-    pub(crate) text: String,
+    pub(crate) text: SplitText,
     pub(crate) ids: Vec<u32>,
     /// Whether the model produced an end-of-sequence (EOS) token.
     pub(crate) reached_eos: bool,
@@ -77,7 +81,11 @@ pub(crate) fn generate_sample(directory: &Path, prompt: &str) -> Result<String> 
         SAMPLE_TOKENS_MAX,
         &mut |_| ControlFlow::Continue(()),
     )?;
-    Ok(if encoded.is_chat { generation.text } else { format!("{prompt}{}", generation.text) })
+    Ok(if encoded.is_chat {
+        generation.text.answer
+    } else {
+        format!("{prompt}{}", generation.text.answer)
+    })
 }
 
 impl Generator {
@@ -113,7 +121,15 @@ impl Generator {
             let engine = InferenceEngine::new(model, resources::thread_pool(threads), limits);
             Ok((engine.map_err(usage_error)?, adapter))
         })?;
-        Ok(Self { engine, adapter, tokenizer, decoder, context, checked_kv_cache_bytes: 0 })
+        Ok(Self {
+            engine,
+            adapter,
+            tokenizer,
+            template: TemplateSettings::default(),
+            decoder,
+            context,
+            checked_kv_cache_bytes: 0,
+        })
     }
 
     /// Returns the model's context length in tokens.
@@ -137,7 +153,11 @@ impl Generator {
         } else if system.is_some() {
             return Err(Error::usage("--system needs a prompt, and a model with a chat template"));
         } else {
-            Prompt { ids: self.tokenizer.encode_text(text).map_err(usage_error)?, is_chat }
+            Prompt {
+                ids: self.tokenizer.encode_text(text).map_err(usage_error)?,
+                is_chat,
+                phase: ReasoningPhase::Answer,
+            }
         };
         self.check(&prompt).map(|()| prompt)
     }
@@ -145,7 +165,8 @@ impl Generator {
     /// Tokenizes a chat for the model to answer. The result may be too long, which [`Self::check`]
     /// reports.
     pub(crate) fn encode_chat(&mut self, chat: &[ChatMessage]) -> Result<Prompt> {
-        Ok(Prompt { ids: self.tokenizer.encode_chat(chat).map_err(usage_error)?, is_chat: true })
+        let (ids, phase) = self.tokenizer.encode_chat(chat, &self.template).map_err(usage_error)?;
+        Ok(Prompt { ids, is_chat: true, phase })
     }
 
     /// Fails unless the model can take the prompt.
@@ -172,16 +193,18 @@ impl Generator {
         prompt: &Prompt,
         sampling: &Sampling,
         tokens_max: u32,
-        on_text: &mut dyn FnMut(&str) -> ControlFlow<()>,
+        on_text: &mut dyn FnMut(&SplitText) -> ControlFlow<()>,
     ) -> Result<Generation> {
         self.check_kv_cache_fits(prompt.ids.len() + tokens_max as usize)?;
         let (mut ids, mut stream) = (prompt.ids.clone(), TextStream::new(&prompt.ids));
-        let (mut text, mut reached_eos) = (String::new(), false);
-        let mut emit = |new: &str| {
-            let new =
-                if prompt.is_chat && text.is_empty() { new.trim_start_matches(' ') } else { new };
-            text.push_str(new);
-            on_text(new)
+        let (mut text, mut reached_eos) = (SplitText::default(), false);
+        let mut splitter = ReasoningSplitter::new(prompt.phase);
+        let mut emit = |mut new: SplitText| {
+            if prompt.is_chat && text.answer.is_empty() {
+                new.answer = new.answer.trim_start_matches(' ').to_owned();
+            }
+            text.append(&new);
+            on_text(&new)
         };
         // The model sees the tokens from `start` on.
         let (mut start, mut generated, mut is_stopped) = (0, 0, false);
@@ -200,14 +223,18 @@ impl Generator {
                 if !reached_eos {
                     ids.push(id);
                     generated += 1;
-                    is_stopped = emit(&stream.push(tokenizer, id).map_err(usage_error)?).is_break();
+                    let new = stream.push(tokenizer, id).map_err(usage_error)?
+                        + splitter.tag(tokenizer.skipped_text(id));
+                    is_stopped = emit(splitter.push(&new)).is_break();
                 }
                 Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
             // If the generation goes on, the context is full, and its later half is kept.
             start = ids.len().saturating_sub(self.context.div_ceil(2));
         }
-        let _ = emit(&stream.finish(&self.tokenizer).map_err(usage_error)?);
+        let mut rest = splitter.push(&stream.finish(&self.tokenizer).map_err(usage_error)?);
+        rest.append(&splitter.finish());
+        let _ = emit(rest);
         Ok(Generation { text, ids: ids.split_off(prompt.ids.len()), reached_eos })
     }
 

@@ -119,6 +119,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
         }
         .map_err(|error| device_error(&error))
     })?;
+    check_disk(directory, training_run.language, &options)?;
     let mut checkpoints = Checkpoints::new(CheckpointFile::new(directory, &context.spec, time));
     let start = checkpoints.resume(&mut model, training_run)?;
     let trainer = training_run.spec.sync.is_step().then(|| LocalTrainer::new(training_run));
@@ -137,6 +138,31 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     }
     outcome.value["memory_bytes"] = json!(memory_bytes(training_run.language, &options));
     Ok(outcome)
+}
+
+/// Refuses to begin if the directory's file system has no room for the trained weights.
+fn check_disk(directory: &Path, language: &LanguageSpec, options: &LanguageOptions) -> Result<()> {
+    let needed = 4 * if options.merge {
+        language.decoder.parameters()
+    } else {
+        language.trainable_parameters()
+    };
+    let disk = directory
+        .ancestors()
+        .chain([Path::new(".")])
+        .find_map(|path| rustix::fs::statvfs(path).ok());
+    // Some file systems report no size at all.
+    match disk
+        .filter(|disk| disk.f_blocks > 0)
+        .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    {
+        Some(free) if free < needed => {
+            let reason = format!("the result needs {needed} bytes, and only {free} are free");
+            Err(Error::local(&format!("write {}", directory.display()), reason)
+                .with_hint(": free some space, or change --out"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the context of a training that is not a job of the ledger.

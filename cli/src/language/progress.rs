@@ -12,7 +12,10 @@ use matrixai_language::{
 };
 use matrixai_protocol::language::{Objective, ObjectiveTally};
 use matrixai_views::{ObjectiveKind, ObjectiveProgress, sample_line};
-use std::time::{Duration, Instant};
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
 
 /// The number of progress lines that a training job prints. With early stopping, the validation
 /// loss is evaluated for each line.
@@ -22,6 +25,8 @@ const COUNTED_STEPS_MAX: u64 = 100_000;
 
 /// The least ratio of the time of the steps to that of the optional evaluations of DPO and GRPO.
 const EVALUATION_FACTOR: u32 = 10;
+/// The number of consecutive groups with a failed reward at which a training is interrupted.
+const FAILED_GROUPS_MAX: u64 = 32;
 
 /// The place where a training's steps are computed.
 pub(super) trait StepSource {
@@ -112,6 +117,7 @@ impl TrainingProgress {
             return steps;
         }
         let (mut evaluation_time, mut evaluated_at) = (started.elapsed(), steps.time);
+        let (mut has_failed, mut failed_in_a_row) = (false, 0);
         for step in first..=total_steps {
             let batch = sampler.batch((step - 1).into(), 0);
             let started = Instant::now();
@@ -166,7 +172,25 @@ impl TrainingProgress {
                 (Some(_), Some(best)) if (step - best.step) / stage >= patience => break,
                 _ => {}
             }
-            steps.interrupted = interrupt.is_requested() && step < total_steps;
+            let reason = source
+                .model()
+                .sampling_report()
+                .and_then(|of| of.failure.as_deref())
+                .map(output::one_line);
+            if let Some(reason) = reason.as_ref().filter(|_| !mem::replace(&mut has_failed, true)) {
+                progress_bar.suspend(|| output::note(&format!("Warning: {reason}")));
+            }
+            failed_in_a_row =
+                if tally.failures == tally.examples { failed_in_a_row + tally.failures } else { 0 };
+            if failed_in_a_row >= FAILED_GROUPS_MAX && step < total_steps {
+                let text = format!(
+                    "the rewards failed for the last {failed_in_a_row} groups: {}",
+                    reason.unwrap_or_default()
+                );
+                steps.failure = Some(Error::refused(text));
+            }
+            steps.interrupted =
+                (interrupt.is_requested() || steps.failure.is_some()) && step < total_steps;
             if step < total_steps {
                 progress_bar.suspend(|| source.between_steps(&steps));
             }

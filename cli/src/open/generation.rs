@@ -59,8 +59,11 @@ impl ModelCache {
         let sampling = sampling(request.temperature, request.top_p, request.seed)?;
         let generation =
             generator.generate(&prompt, &sampling, request.tokens_max, &mut |text| {
-                if !text.is_empty() {
-                    report(AnswerEvent::Text(text.to_owned()));
+                if !text.reasoning.is_empty() {
+                    report(AnswerEvent::Reasoning(text.reasoning.clone()));
+                }
+                if !text.answer.is_empty() {
+                    report(AnswerEvent::Text(text.answer.clone()));
                 }
                 if events.is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;

@@ -8,8 +8,10 @@ use crate::{
     answers,
     error::Result,
     json::{Json, Style},
+    reasoning::ReasoningPhase,
     records::{ASSISTANT, ChatMessage, SYSTEM, TOOL, USER},
     template::{ChatTemplate, on_large_stack},
+    template_settings::TemplateSettings,
     tokenizer::ModelTokenizer,
     tool_calls::{CallFormat, ToolCall},
     version::FrontendVersion,
@@ -29,6 +31,8 @@ pub struct ConversationTurn {
     /// The role of the author: [`SYSTEM`], [`USER`], [`ASSISTANT`] or [`TOOL`].
     pub role: &'static str,
     pub content: String,
+    /// The reasoning that preceded an assistant's content. The template decides whether to print it.
+    pub reasoning: String,
     /// The name of the author.
     pub name: Option<String>,
     /// The calls that an assistant made, each with its id.
@@ -43,6 +47,8 @@ pub struct RenderedPrompt {
     pub text: String,
     /// The format in which the prompt asks for tool calls.
     pub call_format: CallFormat,
+    /// The phase in which the model begins its output.
+    pub phase: ReasoningPhase,
 }
 
 /// A model's chat template, with what is known about its support for tools.
@@ -50,10 +56,25 @@ pub struct RenderedPrompt {
 pub struct ConversationRenderer {
     template: ChatTemplate,
     version: FrontendVersion,
+    reasons: bool,
     /// The format in which the template prints calls, if it prints them in a known one.
     call_format: Option<CallFormat>,
     /// The same for a conversation with tools, for which the model may have another template.
     tool_call_format: Option<CallFormat>,
+}
+
+impl ConversationTurn {
+    #[must_use]
+    pub const fn new(role: &'static str, content: String) -> Self {
+        Self {
+            role,
+            content,
+            reasoning: String::new(),
+            name: None,
+            calls: Vec::new(),
+            call_id: None,
+        }
+    }
 }
 
 impl ConversationRenderer {
@@ -83,7 +104,7 @@ impl ConversationRenderer {
         } else {
             call_format
         };
-        Ok(Self { template, version, call_format, tool_call_format })
+        Ok(Self { template, version, reasons: tokenizer.reasons(), call_format, tool_call_format })
     }
 
     /// Renders the prompt for the next answer. `tools` are definitions in the format of the OpenAI
@@ -92,7 +113,28 @@ impl ConversationRenderer {
     /// # Errors
     /// Fails if the template rejects even the rewritten conversation, or if a tool's definition is
     /// nested too deeply.
-    pub fn render(&self, turns: &[ConversationTurn], tools: &[Value]) -> Result<RenderedPrompt> {
+    pub fn render(
+        &self,
+        turns: &[ConversationTurn],
+        tools: &[Value],
+        settings: &TemplateSettings,
+    ) -> Result<RenderedPrompt> {
+        let renderer =
+            Self { template: self.template.with_variables(&settings.variables), ..*self };
+        let mut turns = turns.to_vec();
+        if self.version >= FrontendVersion::V2 {
+            sort_results(&mut turns);
+        }
+        let (mut text, call_format) = renderer.render_text(&turns, tools)?;
+        let phase = settings.begin_answer(self.reasons, &mut text);
+        Ok(RenderedPrompt { text, call_format, phase })
+    }
+
+    fn render_text(
+        &self,
+        turns: &[ConversationTurn],
+        tools: &[Value],
+    ) -> Result<(String, CallFormat)> {
         on_large_stack(|| {
             let parsed = parse_tools(tools)?;
             let uses_tools = !tools.is_empty() || turns.iter().any(|turn| turn.role == TOOL);
@@ -105,7 +147,7 @@ impl ConversationRenderer {
                 }
                 if let Some(text) = text {
                     let call_format = format.unwrap_or(CallFormat::FALLBACK);
-                    return Ok(RenderedPrompt { text, call_format });
+                    return Ok((text, call_format));
                 }
             }
             let mut messages = plain_messages(turns, &parsed);
@@ -115,7 +157,7 @@ impl ConversationRenderer {
                 system.for_each(|one| one.role = USER);
                 self.render_completely(&merge_repeated_roles(messages), &[])
             })?;
-            Ok(RenderedPrompt { text, call_format: CallFormat::FALLBACK })
+            Ok((text, CallFormat::FALLBACK))
         })
     }
 
@@ -144,6 +186,19 @@ impl ConversationRenderer {
     }
 }
 
+/// Puts the results that follow a turn into the order of its calls. Most templates print no ids, so a model
+/// matches them by position.
+fn sort_results(turns: &mut [ConversationTurn]) {
+    for run in turns.chunk_by_mut(|_, next| next.role == TOOL) {
+        if let [turn, results @ ..] = run {
+            let position = |id: &String| turn.calls.iter().position(|(call_id, _)| call_id == id);
+            results.sort_by_key(|result| {
+                result.call_id.as_ref().and_then(position).unwrap_or(usize::MAX)
+            });
+        }
+    }
+}
+
 /// Converts the turns into the messages that `transformers` documents for chat templates.
 fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
     // The calls are renumbered, so that an answer does not depend on their random ids.
@@ -158,8 +213,11 @@ fn native_messages(turns: &[ConversationTurn]) -> Vec<ChatMessage> {
         }
         let answered = turn.call_id.as_ref().and_then(|id| known.get(id));
         let name = turn.name.as_ref().or(answered.map(|(_, name)| *name));
-        message.tool_reference.extend(name.map(|name| ("name", name.clone())));
-        message.tool_reference.extend(answered.map(|(n, _)| ("tool_call_id", call_number(*n))));
+        message.further_fields.extend(name.map(|name| ("name", name.clone())));
+        message.further_fields.extend(answered.map(|(n, _)| ("tool_call_id", call_number(*n))));
+        if !turn.reasoning.is_empty() {
+            message.further_fields.push(("reasoning_content", turn.reasoning.clone()));
+        }
         messages.push(message);
     }
     messages

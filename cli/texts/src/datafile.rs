@@ -54,17 +54,19 @@ impl DataFile {
         file.finish(SUPPORTED_FIELDS)
     }
 
-    /// Whether the first example of a file has a chosen and a rejected answer.
+    /// Whether most of the first examples of a file have a chosen and a rejected answer.
     #[must_use]
     pub fn has_pairs(content: &DataContent) -> bool {
-        let mut is_pair = false;
+        const EXAMINED: usize = 100;
+        let (mut examples, mut pairs) = (0, 0);
         let first = &mut |example: &Json, _, _: &mut DataReport| {
-            is_pair = pairs::is_pair(example);
+            examples += usize::from(!example.is_blank());
+            pairs += usize::from(pairs::is_pair(example));
             // The error ends the reading.
-            if example.is_blank() { Ok(()) } else { Err(TextError::new("")) }
+            if examples < EXAMINED { Ok(()) } else { Err(TextError::new("")) }
         };
         content.for_each_example(None, &mut DataReport::default(), first).ok();
-        is_pair
+        2 * pairs > examples
     }
 
     /// Reads the preference pairs of a file. Each record holds the chosen answer.

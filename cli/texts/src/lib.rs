@@ -24,6 +24,7 @@ mod json;
 mod messages;
 mod pairs;
 pub mod prompts;
+pub mod reasoning;
 pub mod records;
 pub mod report;
 mod rows;
@@ -33,6 +34,7 @@ pub mod stream;
 pub mod surrogates;
 pub mod tasks;
 mod template;
+mod template_settings;
 #[cfg(test)]
 mod tests;
 pub mod tokenizer;
@@ -43,4 +45,5 @@ mod vocabulary;
 
 pub use error::{ExamplePosition, TextError};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};
+pub use template_settings::TemplateSettings;
 pub use version::FrontendVersion;

@@ -162,7 +162,7 @@ fn message(
     }
     for (key, name) in [("name", "name"), ("toolcallid", "tool_call_id")] {
         if let Some(field) = fields.first_non_blank(&[key]).filter(|_| message.role == TOOL) {
-            message.tool_reference.push((name, text(name, field.take(), report)?));
+            message.further_fields.push((name, text(name, field.take(), report)?));
         }
     }
     Ok(message)

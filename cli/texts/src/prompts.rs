@@ -287,7 +287,7 @@ impl Chat {
             if message.role == TOOL {
                 value["tool_call_id"] = json!(unanswered.pop_front().unwrap_or_default());
             }
-            message.tool_reference.iter().for_each(|(name, text)| value[*name] = json!(text));
+            message.further_fields.iter().for_each(|(name, text)| value[*name] = json!(text));
             value
         };
         self.messages.iter().map(convert).collect()

@@ -17,8 +17,8 @@ pub struct ChatMessage {
     pub(crate) masked: bool,
     /// The tool calls of an answer, in the format that `transformers` documents for chat templates.
     pub(crate) tool_calls: Vec<Json>,
-    /// The `name` and `tool_call_id` of a tool's result.
-    pub(crate) tool_reference: Vec<(&'static str, String)>,
+    /// The `name` and `tool_call_id` of a tool's result, or the `reasoning_content` of an answer.
+    pub(crate) further_fields: Vec<(&'static str, String)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl ChatMessage {
             content: content.to_owned(),
             masked: false,
             tool_calls: Vec::new(),
-            tool_reference: Vec::new(),
+            further_fields: Vec::new(),
         }
     }
 

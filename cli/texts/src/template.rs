@@ -33,7 +33,7 @@ thread_local! {
     static HAS_LARGE_STACK: Cell<bool> = const { Cell::new(false) };
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ChatTemplate {
     environment: Environment<'static>,
     /// The result of compiling the model's template for tools, if it has one. An error concerns only
@@ -77,6 +77,15 @@ impl ChatTemplate {
                 tool_source.map(|source| compile(&mut environment, TOOL_NAME, source));
             Ok(Self { environment, tool_template })
         })
+    }
+
+    /// Returns a copy that has further variables, such as `enable_thinking`.
+    pub(crate) fn with_variables(&self, variables: &[(String, Json)]) -> Self {
+        let mut template = self.clone();
+        for (name, value) in variables {
+            template.environment.add_global(name.clone(), jinja::value_of(value));
+        }
+        template
     }
 
     pub(crate) const fn has_tool_template(&self) -> bool {
@@ -161,7 +170,7 @@ fn message_value(message: &ChatMessage) -> Value {
         fields.push(("tool_calls", message.tool_calls.iter().map(jinja::value_of).collect()));
     }
     fields.extend(
-        message.tool_reference.iter().map(|(name, value)| (*name, Value::from(value.as_str()))),
+        message.further_fields.iter().map(|(name, value)| (*name, Value::from(value.as_str()))),
     );
     Value::from_pairs(fields)
 }

@@ -161,7 +161,10 @@ fn only_answers_and_their_eos_token_contribute_to_the_loss() {
         let all = Tokenized::of_records(&chat, &mut tokenizer, 200).unwrap();
         assert_eq!((loss_text(&all, &tokenizer).as_str(), all.truncated), (answers, 0));
         let (question, set) = (
-            tokenizer.encode_chat(&[ChatMessage::new("user", "Who?")]).unwrap(),
+            tokenizer
+                .encode_chat(&[ChatMessage::new("user", "Who?")], &Default::default())
+                .unwrap()
+                .0,
             all.to_dataset(0, 0, [0; 32]).unwrap(),
         );
         assert!(

@@ -5,8 +5,10 @@ use crate::{
     answers,
     entries::{file_text, object},
     error::{Result, TextError, quoted},
+    reasoning::{REASONING_CLOSE, REASONING_OPEN, ReasoningPhase},
     records::ChatMessage,
     template::{ChatTemplate, PLAIN_TEMPLATE},
+    template_settings::TemplateSettings,
     version::FrontendVersion,
 };
 use chrono::NaiveDateTime;
@@ -150,6 +152,15 @@ impl ModelTokenizer {
         self.template.is_some()
     }
 
+    /// Whether the model's template knows blocks of reasoning, so that its outputs may begin with one.
+    #[must_use]
+    pub fn reasons(&self) -> bool {
+        let mut sources = self.template.iter().chain(&self.tool_template);
+        self.version >= FrontendVersion::V2
+            && sources
+                .any(|source| source.contains(REASONING_OPEN) || source.contains(REASONING_CLOSE))
+    }
+
     /// Compiles the model's chat template, or the plain template if it has none.
     ///
     /// # Errors
@@ -186,16 +197,21 @@ impl ModelTokenizer {
         Ok(ids)
     }
 
-    /// Tokenizes a chat for the model to answer. This also adds the token with which the template
-    /// ends answers to the EOS tokens.
+    /// Tokenizes a chat for the model to answer, and returns the phase in which the answer begins. This
+    /// also adds the token with which the template ends answers to the EOS tokens.
     ///
     /// # Errors
     /// Fails if the template or the tokenizer fails on the chat.
-    pub fn encode_chat(&mut self, chat: &[ChatMessage]) -> Result<Vec<u32>> {
+    pub fn encode_chat(
+        &mut self,
+        chat: &[ChatMessage],
+        settings: &TemplateSettings,
+    ) -> Result<(Vec<u32>, ReasoningPhase)> {
         let template = self.template()?;
         self.add_answer_eos(&template);
-        let text = answers::prompt(chat, &template)?;
-        Ok(self.encode_with_offsets(&text)?.into_iter().map(|(id, _)| id).collect())
+        let mut text = answers::prompt(chat, &template.with_variables(&settings.variables))?;
+        let phase = settings.begin_answer(self.reasons(), &mut text);
+        Ok((self.encode_with_offsets(&text)?.into_iter().map(|(id, _)| id).collect(), phase))
     }
 
     /// Makes `generation_config.json` list every EOS token at which `generate` stops. Other

@@ -10,7 +10,7 @@
 pub enum FrontendVersion {
     V1 = 1,
     /// This version adds the `tool_use` template, Mistral's newer tool calls, special tokens in stop
-    /// sequences, parameters with neutral values, and further forms of schemas and batch lines.
+    /// sequences, reasoning, parameters with neutral values, and further forms of schemas and batch lines.
     #[default]
     V2 = 2,
 }

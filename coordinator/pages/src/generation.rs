@@ -108,16 +108,24 @@ pub(crate) async fn generate(context: &RequestContext, body: Payload) -> Result<
         return Ok(HttpResponse::Ok().content_type("application/x-ndjson").streaming(lines));
     }
 
-    let (mut continued, mut text) = ("", String::new());
+    let (mut continued, mut reasoning, mut text) = ("", String::new(), String::new());
     while let Some(event) = events.next().await {
         match event {
             AnswerEvent::Started { continues_prompt: true } => continued = &request.prompt,
+            AnswerEvent::Reasoning(part) => reasoning.push_str(&part),
             AnswerEvent::Text(part) => text.push_str(&part),
             AnswerEvent::Downloading | AnswerEvent::Loading | AnswerEvent::Started { .. } => {}
         }
     }
     let answer = stack([
         note(&describe(run.finish().await?, &request)),
+        match reasoning.as_str() {
+            "" => html("", &[]),
+            text => html(
+                "<details><summary>Reasoning</summary><pre class=\"quiet\">{}</pre></details>",
+                &[&text.replace('\r', "")],
+            ),
+        },
         html(
             "<pre class=\"answer\"><span class=\"quiet\">{}</span>{}</pre>",
             &[&continued, &text.replace('\r', "")],
@@ -151,6 +159,7 @@ fn json_lines(
             json!({ "status": "Generating…", "prompt": prompt })
         }
         AnswerEvent::Started { continues_prompt: false } => json!({ "status": "Generating…" }),
+        AnswerEvent::Reasoning(text) => json!({ "reasoning": text }),
         AnswerEvent::Text(text) => json!({ "text": text }),
     });
     let outcome = stream::once(async move {

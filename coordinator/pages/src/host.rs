@@ -228,6 +228,8 @@ pub enum AnswerEvent {
         /// Whether the model continues the prompt as plain text, instead of replying to it.
         continues_prompt: bool,
     },
+    /// The model has generated this further reasoning, which precedes its answer.
+    Reasoning(String),
     /// The model has generated this further text.
     Text(String),
 }

@@ -10,6 +10,7 @@ export async function show(form) {
   const stop = element("button", { type: "button", className: "second", onclick: () => stopped.abort() }, "Stop generating");
   const controls = element("p", {}, stop);
   const text = element("pre", { className: "answer" });
+  const reasoning = element("pre", { className: "quiet" });
   const section = element("section", { id: "answer", tabIndex: -1 }, element("h3", {}, "Answer"), status, controls, text);
   document.getElementById("answer")?.remove();
   form.after(section);
@@ -20,6 +21,8 @@ export async function show(form) {
       if (line.error) throw new Error(line.error);
       if (line.status) status.textContent = line.status;
       if (line.prompt) text.append(element("span", { className: "quiet" }, line.prompt));
+      if (line.reasoning && !reasoning.isConnected) text.before(element("details", { open: true }, element("summary", {}, "Reasoning"), reasoning));
+      if (line.reasoning) reasoning.append(line.reasoning);
       if (line.text) text.append(line.text);
       if (line.summary) status.textContent = line.summary;
     }

@@ -391,7 +391,8 @@ impl Epoch {
     fn accept(&mut self, record: ShareRecord, sum: CodedGradient) {
         let dealt = self.dealer.tokens_of(&record.examples);
         let tokens = if self.has_tallies() { record.tally.work.min(dealt) } else { dealt };
-        self.progress.record_share(MachineId(record.machine), record.examples.len(), tokens);
+        // A machine's figures use the unit of its speed, in which examples are dealt.
+        self.progress.record_share(MachineId(record.machine), record.examples.len(), dealt);
         self.figures.tokens += tokens;
         self.figures.share_bytes += coded_bytes(&sum);
         self.shares.push((record, sum));

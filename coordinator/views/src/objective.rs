@@ -59,10 +59,10 @@ impl ObjectiveKind {
 }
 
 impl ObjectiveFigures {
-    /// Returns the means of a tally, or `None` if it has no examples.
+    /// Returns the means of a tally, or `None` if it has no examples whose rewards have worked.
     pub fn of(tally: ObjectiveTally) -> Option<Self> {
-        let examples = tally.examples as f64;
-        (tally.examples > 0).then(|| Self {
+        let examples = tally.examples.saturating_sub(tally.failures) as f64;
+        (examples > 0.0).then(|| Self {
             examples: tally.examples,
             score: tally.score_e6 as f64 / 1e6 / examples,
             separated: tally.separated as f64 / examples,
@@ -106,10 +106,16 @@ impl ObjectiveProgress {
         )
     }
 
+    /// Iterates over the evaluations that have figures, each with the number of steps before it.
+    fn scored(&self) -> impl DoubleEndedIterator<Item = (u32, ObjectiveFigures)> {
+        self.evaluations
+            .iter()
+            .filter_map(|(step, tally)| Some((*step, ObjectiveFigures::of(*tally)?)))
+    }
+
     /// Returns the first and the latest evaluation.
     pub fn before_and_after(&self) -> Option<[ObjectiveFigures; 2]> {
-        let [first, last] = [self.evaluations.first()?, self.evaluations.last()?];
-        Some([ObjectiveFigures::of(first.1)?, ObjectiveFigures::of(last.1)?])
+        Some([self.scored().next()?.1, self.scored().next_back()?.1])
     }
 
     /// Returns the sum over all training examples.
@@ -133,34 +139,32 @@ impl ObjectiveProgress {
     /// Returns the parts of a progress line, such as `reward 0.412 (held-out 0.380)`.
     pub fn figures(&self) -> Vec<String> {
         let evaluated = self.before_and_after().map(|[_, last]| last);
-        let Some(shown) = self.recent().or(evaluated) else { return Vec::new() };
+        let failures = self.total().failures;
+        let failed = (failures > 0).then(|| format!("failed rewards {failures}"));
+        let Some(shown) = self.recent().or(evaluated) else { return Vec::from_iter(failed) };
         let held_out = evaluated.filter(|_| self.is_held_out);
         let both = |format: &dyn Fn(ObjectiveFigures) -> String| {
             format(shown)
                 + &held_out.map(|of| format!(" (held-out {})", format(of))).unwrap_or_default()
         };
-        let score =
-            format!("{} {}", self.kind.score_name(), both(&|of| format!("{:.3}", of.score)));
+        let score = format!("{} {}", self.kind.score_name(), both(&|of| score_text(of.score)));
         let second = match self.kind {
             ObjectiveKind::Dpo => format!("ranked correctly {}", both(&|of| percent(of.separated))),
             ObjectiveKind::Grpo => format!("length {:.1}", shown.length),
         };
-        let failures = self.total().failures;
-        [score, second]
-            .into_iter()
-            .chain((failures > 0).then(|| format!("failed rewards {failures}")))
-            .collect()
+        [score, second].into_iter().chain(failed).collect()
     }
 
     /// Returns the labels and texts of the first lines of a receipt.
     pub fn result_lines(&self) -> Vec<(&'static str, String)> {
-        let Some([first, last]) = self.before_and_after() else { return Vec::new() };
+        let Some([first, last]) = self.before_and_after() else { return self.failure_lines() };
         let (steps, set) =
-            (self.evaluations.last().map_or(0, |(step, _)| *step), self.evaluated_set());
+            (self.scored().next_back().map_or(0, |(step, _)| step), self.evaluated_set());
         let plural = if steps == 1 { "" } else { "s" };
         let scores = format!(
-            "{:.3} before, {:.3} after {steps} step{plural}, on {set}",
-            first.score, last.score
+            "{} before, {} after {steps} step{plural}, on {set}",
+            score_text(first.score),
+            score_text(last.score)
         );
         let total = self.total();
         if self.kind == ObjectiveKind::Dpo {
@@ -179,14 +183,8 @@ impl ObjectiveProgress {
                 ),
             ),
         ];
-        if total.failures > 0 {
-            let text = format!(
-                "a reward failed for {} of {} groups, which were not trained on",
-                total.failures, total.examples
-            );
-            lines.push(("Failures", text));
-        }
-        if total.examples > 0 && total.separated == 0 {
+        lines.extend(self.failure_lines());
+        if total.examples > total.failures && total.separated == 0 {
             lines.push((
                 "Warning",
                 "the completions of each group had the same reward, so nothing was learnt"
@@ -194,6 +192,23 @@ impl ObjectiveProgress {
             ));
         }
         lines
+    }
+
+    fn failure_lines(&self) -> Vec<(&'static str, String)> {
+        let evaluated: ObjectiveTally = self.evaluations.iter().map(|(_, tally)| *tally).sum();
+        let counts = [
+            (self.total(), "groups, which were not trained on"),
+            (evaluated, "evaluated completions, which were left out"),
+        ];
+        let failed = counts.into_iter().filter(|(tally, _)| tally.failures > 0);
+        failed
+            .map(|(of, kind)| {
+                (
+                    "Failures",
+                    format!("a reward failed for {} of {} {kind}", of.failures, of.examples),
+                )
+            })
+            .collect()
     }
 
     /// Returns the JSON view.
@@ -234,6 +249,11 @@ pub fn sample_line(prompt: &str, completion: &str, reward_e6: Option<i64>) -> St
     let reward =
         reward_e6.map_or_else(|| "failed".to_owned(), |of| format!("{:.3}", of as f64 / 1e6));
     format!("{reward:>6}  {prompt} → {completion}")
+}
+
+/// Formats a reward or a margin, with more digits if it would otherwise look like 0.
+fn score_text(score: f64) -> String {
+    format!("{score:.0$}", if score != 0.0 && score.abs() < 0.005 { 6 } else { 3 })
 }
 
 fn percent(fraction: f64) -> String {

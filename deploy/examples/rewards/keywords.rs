@@ -9,7 +9,10 @@
 //! ```
 
 use serde_json::Value;
-use std::{error::Error, io};
+use std::{
+    error::Error,
+    io::{self, Write as _},
+};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let input: Value = serde_json::from_reader(io::stdin().lock())?;
@@ -20,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     for completion in lowercase(&input["completions"]) {
         let mentioned = keywords.iter().filter(|keyword| completion.contains(*keyword)).count();
-        println!("{}", mentioned as f64 / keywords.len() as f64);
+        writeln!(io::stdout(), "{}", mentioned as f64 / keywords.len() as f64)?;
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ def test_a_script_and_rented_machines_reinforce_the_same_answer(buyer: Cluster, 
     (tmp_path / "reward.py").write_text(SCRIPT)
     here = buyer.train(model, PROMPTS, tmp_path / "here", reward=tmp_path / "reward.py", here=True, **options)
     first, last = here.evaluations[0], here.evaluations[-1]
-    assert (first.step, last.step, last.margin, here.job, here.cost, here.failed_groups) == (0, 8, None, None, 0, 0)
+    assert (first.step, last.step, last.margin, here.job, here.failed_groups) == (0, 8, None, None, 0) and not here.cost
     assert first.reward is not None and last.reward is not None and last.reward > first.reward
 
     rented = buyer.train(model, iter(PROMPTS), tmp_path / "rented", reward=["regex:^blue$"], budget="5", **options)
@@ -53,6 +53,7 @@ def test_pairs_select_dpo(cluster: Cluster, model: Path, tmp_path: Path) -> None
         (PROMPTS, {"reward": "exact"}, "pass budget or here"),
         (PROMPTS, {"here": True, "rewards": ["exact"]}, "no option 'rewards'"),
         (PROMPTS, {"here": True, "reward": "command:exit 3"}, "failed on every prompt"),
+        (PROMPTS, {"here": True, "reward": len}, "a name or a path"),
         (["sky"], {"here": True}, "row 1 must be a dictionary"),
         ([{"prompt": b"sky"}], {"here": True}, "row 1 cannot be written"),
         (itertools.repeat({"text": "x" * (64 << 20)}), {"here": True}, "more than 256 MiB"),
@@ -63,3 +64,17 @@ def test_invalid_calls_are_refused(
 ) -> None:
     with pytest.raises(matrixai.UsageError, match=reason):
         cluster.train(model, data, tmp_path, **options)
+
+
+def test_a_reward_that_breaks_interrupts_the_training_and_an_edited_one_starts_again(
+    cluster: Cluster, model: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    script, calls = tmp_path / "reward.sh", tmp_path / "calls"
+    scoring = "grep -oE 'true|false'"
+    script.write_text(f"printf . >> {calls}; [ $(wc -c < {calls}) -lt 30 ] && {scoring}")
+    options: Any = {"reward": f"command:sh {script}", "here": True, "max_tokens": 2, "batch": 4, "steps": 15}
+    with pytest.raises(matrixai.Refused, match="the rewards failed for the last 32 groups"):
+        cluster.train(model, PROMPTS, tmp_path / "out", **options)
+    script.write_text(scoring)
+    assert cluster.train(model, PROMPTS, tmp_path / "out", **options).failed_groups == 0
+    assert "starts from step 1" in caplog.text

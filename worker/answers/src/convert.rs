@@ -31,7 +31,17 @@ pub fn wire_request(
         logprobs: request.logprobs.map(u32::from),
         scores_prompt: request.scores_prompt,
         rules,
+        min_p: sampling.min_p,
+        repetition_penalty: Some(sampling.repetition_penalty).filter(|factor| *factor != 1.0),
     }
+}
+
+/// Whether a request has fields that a worker before rules version 6 would ignore.
+#[must_use]
+pub fn needs_current_worker(wire: &v1::InferenceRequest) -> bool {
+    wire.min_p != 0.0
+        || wire.repetition_penalty.is_some()
+        || wire.rules.as_ref().is_some_and(|rules| rules.reasoning != 0)
 }
 
 /// Returns the engine's form of a request, without its adapter and its constraint.
@@ -41,6 +51,8 @@ pub fn engine_request(wire: &v1::InferenceRequest, draft: Vec<u32>) -> Generatio
         temperature: wire.temperature,
         top_p: wire.top_p,
         top_k: wire.top_k,
+        min_p: wire.min_p,
+        repetition_penalty: wire.repetition_penalty.unwrap_or(1.0),
         seed: wire.seed,
         stream: wire.stream,
         first_draw: 0,

@@ -4,7 +4,7 @@
 //! cargo run --release -p matrixai-inference --example speed -- FILE.gguf THREADS
 //! ```
 //!
-//! Each figure is the best of three runs, with greedy sampling and without prefix reuse.
+//! Each figure is the best of three runs, with greedy sampling and without prefix reuse or speculation.
 
 use matrixai_inference::{
     EngineEvent, EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Model, Sampling,
@@ -38,7 +38,8 @@ fn main() -> Outcome<()> {
         reuses_prefixes: false,
     };
     let mut engine =
-        InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), threads), limits)?;
+        InferenceEngine::new(model, ThreadPool::new(InstructionSet::fastest(), threads), limits)?
+            .without_speculation();
     let [mut prefill, mut decode, mut streams] = [0.0f64; 3];
     for _ in 0..RUNS {
         prefill = prefill.max(measure(&mut engine, 1, PREFILL_TOKENS, 0)?[0]);

@@ -44,6 +44,13 @@ impl InferenceEngine {
         })
     }
 
+    /// Makes the engine guess no tokens, so that a step generates one token for each request.
+    #[must_use]
+    pub const fn without_speculation(mut self) -> Self {
+        self.scheduler.speculates = false;
+        self
+    }
+
     #[must_use]
     pub const fn model(&self) -> &Model {
         &self.model
@@ -87,8 +94,8 @@ impl InferenceEngine {
         self.requests() == 0
     }
 
-    /// Runs one forward pass, which generates at most one token for each request beyond its draft. A step that only
-    /// processes part of a prompt returns no events.
+    /// Runs one forward pass, which generates one token for each request beyond its draft, or several if the
+    /// request repeats an earlier text. A step that only processes part of a prompt returns no events.
     ///
     /// # Errors
     /// Returns `Stopped` if the throttle cancels the step. No request has advanced then, and later

@@ -33,6 +33,7 @@ mod request;
 mod sampling;
 mod scheduler;
 mod sequence;
+mod speculation;
 mod stage;
 pub mod units;
 

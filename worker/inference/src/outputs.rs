@@ -88,7 +88,7 @@ impl OutputSampler {
             }
             let generate = |simd, (sequence, logits): (&mut Sequence, &[f32]), scratch: &mut _| {
                 for row in logits.chunks_exact(vocabulary) {
-                    if sequence.finish.is_none() {
+                    if sequence.wants_logits() {
                         sequence.generate(simd, row, scratch);
                     }
                 }

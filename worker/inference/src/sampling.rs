@@ -1,10 +1,13 @@
 //! The choice of the next token, which is part of the definition of a request's answer.
 //!
-//! 1. Each bias is added to its logit. A token that was generated c > 0 times then loses
+//! 1. Each bias is added to its logit. The logit of a token that occurs in the prompt or was generated
+//!    is then divided by `repetition_penalty` if it is positive, and otherwise multiplied by it (Keskar
+//!    et al., arXiv 1909.05858). A token that was generated c > 0 times loses
 //!    c · `frequency_penalty` + `presence_penalty`, and the constraint masks tokens.
 //! 2. At temperature 0, the token with the largest logit and the lowest id is chosen.
 //! 3. Otherwise a token's distance is the f32 difference between the largest logit and its own,
-//!    and its gap is that distance divided by the temperature in f64. Tokens with a gap below 20
+//!    and its gap is that distance divided by the temperature in f64. Tokens with a gap below 20,
+//!    and a distance of at most −temperature · ln `min_p` as an f32 (Nguyen et al., arXiv 2407.01082),
 //!    are ranked by distance and then by id, and the first `top_k` are kept.
 //! 4. A token's weight is ⌊2⁴³ · exp(−gap)⌋, with the pinned `libm`. The nucleus is the shortest
 //!    prefix of the ranking that has `top_p` of the total weight (Holtzman et al., arXiv
@@ -21,7 +24,10 @@ use crate::{
 };
 use matrixai_kernels::exact::{BINS_PER_GAP, Floats, GAP_MAX, InstructionSet};
 use matrixai_protocol::{philox::Philox, sha256};
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// The number of logits that are filtered between two applications of `top_k`.
 const FILTER_BLOCK: usize = 64;
@@ -36,6 +42,8 @@ pub struct Sampling {
     pub top_p: f64,
     /// The number of most probable tokens that are kept before `top_p` applies, or 0 for all.
     pub top_k: u32,
+    /// The least probability of a token that is kept, from 0 to 1, relative to the most probable one.
+    pub min_p: f64,
     pub seed: u64,
     /// The number of the random stream. The choices of one prompt use different streams.
     pub stream: u32,
@@ -45,6 +53,8 @@ pub struct Sampling {
     pub presence_penalty: f32,
     /// The amount, from −2 to 2, that is subtracted for each time that a token was generated.
     pub frequency_penalty: f32,
+    /// The factor, from 0.01 to 10, by which the logits of tokens that have occurred are lowered.
+    pub repetition_penalty: f32,
     /// Token ids with the amounts that are added to their logits: −100 to 100, or −∞ to forbid one.
     pub logit_bias: Vec<(u32, f32)>,
 }
@@ -73,6 +83,8 @@ pub(crate) struct Sampler {
     next_draw: u64,
     /// The number of times that each token was generated. It stays empty without penalties.
     counts: BTreeMap<u32, u32>,
+    /// The tokens of the prompt and the generated ones. It stays empty without a repetition penalty.
+    seen: BTreeSet<u32>,
 }
 
 /// The buffers of one thread's sampling, reused from token to token.
@@ -103,6 +115,8 @@ impl Default for Sampling {
             temperature: 1.0,
             top_p: 1.0,
             top_k: 0,
+            min_p: 0.0,
+            repetition_penalty: 1.0,
             seed: 0,
             stream: 0,
             first_draw: 0,
@@ -125,6 +139,8 @@ impl Sampling {
         };
         check("temperature", self.temperature, 0.0, 100.0)?;
         check("top_p", self.top_p, 0.0, 1.0)?;
+        check("min_p", self.min_p, 0.0, 1.0)?;
+        check("repetition_penalty", self.repetition_penalty.into(), 0.01_f32.into(), 10.0)?;
         check("presence_penalty", self.presence_penalty.into(), -2.0, 2.0)?;
         check("frequency_penalty", self.frequency_penalty.into(), -2.0, 2.0)?;
         for &(id, bias) in &self.logit_bias {
@@ -144,12 +160,21 @@ impl fmt::Debug for dyn TokenConstraint {
 }
 
 impl Sampler {
-    pub(crate) fn new(sampling: Sampling, constraint: Option<Box<dyn TokenConstraint>>) -> Self {
+    pub(crate) fn new(
+        sampling: Sampling,
+        prompt: &[u32],
+        constraint: Option<Box<dyn TokenConstraint>>,
+    ) -> Self {
         let key = sha256(&[b"MatrixAI/generate/v1", &sampling.seed.to_le_bytes()]);
         Self {
             philox: Philox::from_hash(&key),
             next_draw: sampling.first_draw.into(),
             counts: BTreeMap::new(),
+            seen: prompt
+                .iter()
+                .copied()
+                .take_while(|_| sampling.repetition_penalty != 1.0)
+                .collect(),
             sampling,
             constraint,
         }
@@ -172,6 +197,7 @@ impl Sampler {
     /// Advances the random stream, the penalties and the constraint past a chosen token.
     pub(crate) fn accept(&mut self, id: u32) -> Result<(), String> {
         self.next_draw += 1;
+        self.seen.extend((self.sampling.repetition_penalty != 1.0).then_some(id));
         if self.sampling.presence_penalty != 0.0 || self.sampling.frequency_penalty != 0.0 {
             *self.counts.entry(id).or_default() += 1;
         }
@@ -196,9 +222,10 @@ impl Sampler {
         let best = maximum(logits).filter(|best| best.is_finite());
         let (mut logits, mut best) =
             (logits, best.ok_or_else(|| InferenceError::NotFinite.to_string())?);
-        let Sampling { temperature, top_p, top_k, .. } = self.sampling;
+        let Sampling { temperature, top_p, top_k, min_p, .. } = self.sampling;
         if self.constraint.is_some()
             || !self.counts.is_empty()
+            || !self.seen.is_empty()
             || !self.sampling.logit_bias.is_empty()
         {
             adjusted.fit(logits.len()).copy_from_slice(logits);
@@ -209,7 +236,9 @@ impl Sampler {
         if temperature == 0.0 {
             return Ok(first_equal(logits, best).expect("the maximum is one of the logits"));
         }
-        candidates.find(logits, best, distance_max(temperature), top_k as usize);
+        let distance_max =
+            distance_max(temperature).min((temperature * libm::log(min_p).abs()) as f32);
+        candidates.find(logits, best, distance_max, top_k as usize);
         let histogram = candidates.weigh(simd, temperature);
         let mut nucleus = histogram.iter().sum();
         if top_p < 1.0 {
@@ -224,6 +253,10 @@ impl Sampler {
         let Sampling { presence_penalty, frequency_penalty, ref logit_bias, .. } = self.sampling;
         for &(id, bias) in logit_bias {
             logits[id as usize] += bias;
+        }
+        for &id in &self.seen {
+            let (logit, factor) = (&mut logits[id as usize], self.sampling.repetition_penalty);
+            *logit = if *logit > 0.0 { *logit / factor } else { *logit * factor };
         }
         for (&id, &count) in &self.counts {
             logits[id as usize] -= count as f32 * frequency_penalty + presence_penalty;

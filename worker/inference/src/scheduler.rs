@@ -11,6 +11,8 @@
 //! A request is admitted only if all older ones get all their pending tokens in the same batch.
 //! Only the youngest running sequence can therefore be in the middle of its prefill, and serving
 //! the sequences by age serves those that are decoding first.
+//!
+//! A pass with few tokens is limited by the memory's bandwidth, and is filled up with guessed ones.
 
 use crate::{
     error::InferenceError,
@@ -20,6 +22,9 @@ use crate::{
 };
 use matrixai_kernels::exact::PAGE_TOKENS;
 use std::collections::VecDeque;
+
+/// The number of tokens up to which a pass is filled with guesses.
+const SPECULATIVE_TOKENS_MAX: usize = 16;
 
 /// The limits of an engine. Apart from `context`, they affect only speed and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +73,7 @@ pub(crate) struct Scheduler {
     /// The requests that need no forward pass, which the next step reports.
     trivial: Vec<Sequence>,
     pool: PagePool,
+    pub(crate) speculates: bool,
 }
 
 impl Scheduler {
@@ -78,6 +84,7 @@ impl Scheduler {
             waiting: VecDeque::new(),
             trivial: Vec::new(),
             pool: PagePool::new(pages),
+            speculates: true,
         }
     }
 
@@ -104,6 +111,7 @@ impl Scheduler {
     /// Plans a forward pass. Returns the number of tokens that it processes for each of the first
     /// running sequences. Planning again without running the pass is harmless.
     pub(crate) fn plan(&mut self) -> Vec<usize> {
+        self.running.iter_mut().for_each(Sequence::withdraw_guesses);
         let (mut counts, mut budget) = (Vec::new(), self.limits.batch_tokens);
         while budget > 0 {
             let index = counts.len();
@@ -115,15 +123,32 @@ impl Scheduler {
             counts.push(budget.min(sequence.input_length() - sequence.computed));
             budget -= counts[index];
         }
+        if self.speculates {
+            self.add_guesses(&mut counts);
+        }
         counts
+    }
+
+    /// Shares the spare room of a planned pass among its sequences. A guess never preempts anybody.
+    fn add_guesses(&mut self, counts: &mut [usize]) {
+        let limit = SPECULATIVE_TOKENS_MAX.min(self.limits.batch_tokens);
+        let room = limit.saturating_sub(counts.iter().sum()) / counts.len().max(1);
+        for (sequence, count) in
+            self.running.iter_mut().zip(counts).filter(|(of, _)| room > 0 && of.is_decoding())
+        {
+            let known = sequence.input_length();
+            // A sequence's room ends with its page, so that guesses take no memory.
+            *count += sequence.guess(room.min(sequence.pages.len() * PAGE_TOKENS - known));
+        }
     }
 
     /// Records that a planned pass has run, removes the requests that have ended, and returns the
     /// events.
     pub(crate) fn commit(&mut self, counts: &[usize]) -> Vec<EngineEvent> {
         for (sequence, count) in self.running.iter_mut().zip(counts) {
-            let filled = sequence.computed / PAGE_TOKENS..(sequence.computed + count) / PAGE_TOKENS;
-            sequence.computed += count;
+            let first_page = sequence.computed / PAGE_TOKENS;
+            sequence.advance(*count);
+            let filled = first_page..sequence.computed / PAGE_TOKENS;
             if matches!(sequence.finish, Some(FinishReason::Failed(_))) {
                 // A NaN spreads to the earlier tokens of its chunk, where it must not fail others.
                 sequence.pages.iter().for_each(|page| self.pool.withdraw(*page));

@@ -5,6 +5,7 @@ use crate::{
     logits::ScoredToken,
     request::{EngineEvent, FinishReason, GenerationRequest, RequestId},
     sampling::{Sampler, SamplerScratch},
+    speculation::Speculator,
 };
 use matrixai_kernels::exact::{InstructionSet, PAGE_TOKENS};
 use matrixai_protocol::{Hash, Sha256, sha256};
@@ -13,11 +14,16 @@ use std::{fmt, ops::Range};
 pub(crate) struct Sequence {
     pub(crate) id: RequestId,
     pub(crate) adapter: Option<AdapterId>,
-    /// The prompt, followed by the generated tokens and the rest of the draft.
+    /// The prompt, followed by the generated tokens and the rest of the draft or the guesses.
     pub(crate) tokens: Vec<u32>,
     pub(crate) prompt_length: usize,
     /// The number of tokens of the prompt and of those that have been generated.
     settled: usize,
+    /// The number of tokens that are guessed for this step.
+    guessed: usize,
+    /// Whether a guess of this step was wrong, so that the later rows of logits are useless.
+    has_missed: bool,
+    speculator: Speculator,
     /// The number of tokens in the KV cache.
     pub(crate) computed: usize,
     pub(crate) pages: Vec<usize>,
@@ -47,6 +53,9 @@ impl Sequence {
         Self {
             id,
             adapter: request.adapter,
+            guessed: 0,
+            has_missed: false,
+            speculator: Speculator::new(),
             computed: 0,
             pages: Vec::new(),
             cached_tokens: None,
@@ -57,7 +66,7 @@ impl Sequence {
             length_max: (context + 1).min(prompt.len().saturating_add(request.tokens_max as usize)),
             page_keys: Vec::new(),
             stop_ids,
-            sampler: Sampler::new(request.sampling, request.constraint),
+            sampler: Sampler::new(request.sampling, &prompt, request.constraint),
             sampled: Vec::new(),
             logits_hasher: request.hashes_logits.then(Sha256::new),
             prompt_length: prompt.len(),
@@ -106,6 +115,44 @@ impl Sequence {
         self.page_keys[index]
     }
 
+    /// Whether the sequence's only pending token is the one from which its next token is sampled.
+    pub(crate) const fn is_decoding(&self) -> bool {
+        self.computed + 1 == self.settled
+            && self.settled == self.tokens.len()
+            && self.prompt_scores.is_none()
+    }
+
+    /// Appends at most `room` guesses to a sequence that is decoding, and returns their number.
+    pub(crate) fn guess(&mut self, room: usize) -> usize {
+        self.guessed =
+            self.speculator.guess(&mut self.tokens, room.min(self.length_max - 1 - self.settled));
+        self.guessed
+    }
+
+    /// Removes the guesses that have not been confirmed.
+    pub(crate) fn withdraw_guesses(&mut self) {
+        if self.guessed > 0 {
+            self.tokens.truncate(self.settled);
+        }
+        (self.guessed, self.has_missed) = (0, false);
+    }
+
+    /// Records that the next `count` tokens are in the KV cache. Wrong guesses do not count, and their
+    /// entries will be overwritten.
+    pub(crate) fn advance(&mut self, count: usize) {
+        if self.guessed == 0 {
+            return self.computed += count;
+        }
+        self.speculator.learn(self.settled.saturating_sub(self.computed + 2), self.guessed);
+        self.computed = self.settled - 1;
+        self.withdraw_guesses();
+    }
+
+    /// Whether the next row of logits of this step is of any use.
+    pub(crate) const fn wants_logits(&self) -> bool {
+        self.finish.is_none() && !self.has_missed
+    }
+
     /// Samples the next token from the logits of the last one.
     pub(crate) fn generate(
         &mut self,
@@ -119,6 +166,10 @@ impl Sequence {
         };
         if let Some(hasher) = &mut self.logits_hasher {
             hash_floats(hasher, logits);
+        }
+        if self.guessed > 0 && self.tokens.get(self.settled) != Some(&token.id) {
+            self.tokens.truncate(self.settled);
+            self.has_missed = true;
         }
         let drafted = self.tokens.get(self.settled).copied();
         self.tokens.extend(drafted.is_none().then_some(token.id));

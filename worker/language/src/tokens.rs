@@ -5,8 +5,10 @@
 //! number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the
 //! original data file). The dataset of GRPO has further tensors, which [`RewardData`] describes.
 
+mod error;
 mod rewards;
 
+pub use error::TokenDatasetError;
 pub use rewards::{PromptRecord, RewardData, TOKEN_BYTES_MAX};
 
 use crate::tree::TokenTree;
@@ -59,23 +61,6 @@ impl<'a> Example<'a> {
         let is_valid = !self.loss_mask[0] && repeated == &prompt[prompt.len() - 1..];
         is_valid.then(|| TokenTree { prompt, answers: vec![chosen, rejected] })
     }
-}
-
-/// The reason why a file is not a valid token dataset, or does not match a job's spec.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenDatasetError {
-    #[error("the dataset is not a safetensors file: {0}")]
-    File(String),
-    #[error("the dataset's tensor `{0}` is missing or inconsistent with the others")]
-    Tensor(&'static str),
-    #[error("example {example} {what}")]
-    Example { example: usize, what: &'static str },
-    #[error("no example is left to train on")]
-    Empty,
-    #[error("examples have {found} tokens on average, but the job's spec says {ordered}")]
-    Mean { found: u32, ordered: u32 },
-    #[error(transparent)]
-    Reward(#[from] matrixai_rewards::RewardError),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,7 +24,8 @@ use std::{fmt, sync::Arc};
 
 /// The maximum number of rewards in a training.
 pub const REWARDS_MAX: usize = 16;
-/// The text with which a reasoning model ends its reasoning.
+/// The texts with which a reasoning model begins and ends its reasoning.
+const REASONING_START: &str = "<think>";
 const REASONING_END: &str = "</think>";
 
 /// A function that runs a native command with a standard input. It returns the standard output, or the
@@ -256,7 +257,8 @@ impl Compiled {
 
 /// Returns a completion without any reasoning and without surrounding white space.
 fn reply(text: &str) -> &str {
-    text.rsplit_once(REASONING_END).map_or(text, |(_, reply)| reply).trim()
+    let reply = text.rsplit_once(REASONING_END).map_or(text, |(_, reply)| reply).trim();
+    if reply.starts_with(REASONING_START) { "" } else { reply }
 }
 
 fn length_e6(completion: &CompletionText, wanted: u32, max_tokens: u32) -> i64 {

@@ -1,7 +1,7 @@
-//! Finds the last decimal number in a text. Numbers are compared as texts, so no rounding is involved.
+//! Finds the last number in a text. Decimal numbers are compared as texts, so no rounding is involved.
 
 /// Returns the last number without separators of thousands, leading zeros and trailing zeros after its
-/// point. A minus sign counts unless it follows a letter or a digit, as in `3-5`.
+/// point. A minus sign counts unless it follows a letter or a digit, as in `3-5`. A fraction becomes a decimal number.
 pub(crate) fn last(text: &str) -> Option<String> {
     let (bytes, mut at, mut found) = (text.as_bytes(), 0, None);
     let digits = |from: usize| {
@@ -29,7 +29,43 @@ pub(crate) fn last(text: &str) -> Option<String> {
     let whole = text[start..point].replace(',', "");
     let fraction = text[point..end].trim_end_matches('0').trim_end_matches('.');
     let magnitude = format!("{}{fraction}", whole.trim_start_matches('0'));
-    let before = text[..start].trim_end_matches(['$', '€', '£']).strip_suffix(['-', '−']);
+    let (lead, magnitude) =
+        quotient(&text[..start], &magnitude).unwrap_or((&text[..start], magnitude));
+    let before = lead.trim_end_matches(['$', '€', '£']).strip_suffix(['-', '−']);
     let is_negative = before.is_some_and(|before| !before.ends_with(char::is_alphanumeric));
     Some(if is_negative && !magnitude.is_empty() { format!("-{magnitude}") } else { magnitude })
+}
+
+/// If a number is the denominator of `A/B` or `\frac{A}{B}`, returns the text before that fraction, and the
+/// shortest decimal form of its value in f64.
+fn quotient<'a>(before: &'a str, denominator: &str) -> Option<(&'a str, String)> {
+    let (plain, latex) = (before.strip_suffix('/'), before.strip_suffix("}{"));
+    let numerator = plain.or(latex)?;
+    let mut lead = numerator.trim_end_matches(|c: char| c.is_ascii_digit());
+    let value = f64::from(numerator[lead.len()..].parse::<u32>().ok()?)
+        / f64::from(denominator.parse::<u32>().ok()?);
+    if latex.is_some() && !lead.ends_with("frac{-") {
+        lead = lead.strip_suffix("frac{")?.trim_end_matches(['d', 't']).trim_end_matches('\\');
+    }
+    (!lead.ends_with('.')).then(|| (lead, value.to_string().trim_start_matches('0').to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::last;
+
+    #[test]
+    fn a_fraction_is_one_number() {
+        for (text, same) in [
+            ("1/2", "0.5"),
+            (r"$\frac{7}{2}$.", "3.5"),
+            (r"-\dfrac{2}{6}", "-1/3"),
+            (r"\frac{-8}{2}", "-4"),
+            ("0/3", "0"),
+            ("3/0", "0"),
+            ("km/2", "2"),
+        ] {
+            assert_eq!(last(text), last(same), "{text}");
+        }
+    }
 }

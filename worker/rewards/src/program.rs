@@ -42,7 +42,9 @@ pub(crate) fn run(
     let errors = String::from_utf8_lossy(&execution.stderr);
     Ok(match (execution.ending, errors.trim()) {
         (Ending::Exit(0), _) => Ok(execution.stdout),
-        (Ending::OutOfFuel, _) => Err(format!("it needs more than {} fuel", group.fuel)),
+        (Ending::OutOfFuel, _) => {
+            Err(format!("it needs more than {} fuel: raise --reward-fuel", group.fuel))
+        }
         (ending, "") => Err(ending.to_string()),
         (ending, errors) => Err(format!("{ending} It wrote {}", quoted(errors))),
     })
@@ -66,7 +68,7 @@ pub(crate) fn rewards_e6(output: &[u8], count: usize) -> Result<Vec<i64>, String
     let rewards: Option<Vec<i64>> = words.filter(|word| !word.is_empty()).map(reward_e6).collect();
     rewards.filter(|rewards| rewards.len() == count).ok_or_else(|| {
         format!(
-            "it must print one number from -{REWARD_MAX} to {REWARD_MAX} for each completion, of which there \
+            "it must read a group from its standard input and print one number from -{REWARD_MAX} to {REWARD_MAX} for each completion, of which there \
              {}, but it printed {}",
             if count == 1 { "was 1".to_owned() } else { format!("were {count}") },
             quoted(text.trim())

@@ -87,7 +87,7 @@ fn a_program_prints_its_rewards_or_fails_with_a_reason() {
     }
     assert!(run("1 2", "unreachable").rewards_e6.unwrap_err().contains("trapped"));
     let endless = [(1, program("1", "")), (1, program("1", "(loop (br 0))"))];
-    let reason = format!("reward 2 failed: it needs more than {FUEL} fuel");
+    let reason = format!("reward 2 failed: it needs more than {FUEL} fuel: raise --reward-fuel");
     assert_eq!(scores(&endless, "", &["a"]), Ok(Scores { rewards_e6: Err(reason), fuel: FUEL }));
 }
 

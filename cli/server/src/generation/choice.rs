@@ -1,4 +1,4 @@
-//! Turns the tokens of one choice into text, log probabilities and tool calls.
+//! Turns the tokens of one choice into reasoning, text, log probabilities and tool calls.
 //!
 //! A stream and a whole response are built from the same deltas, so they always agree.
 
@@ -11,6 +11,7 @@ use matrixai_inference::{FinishReason, ScoredToken, TokenConstraint};
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_texts::{
     FrontendVersion,
+    reasoning::{ReasoningPhase, ReasoningSplitter, SplitText},
     stream::TextStream,
     tokenizer::ModelTokenizer,
     tool_calls::{CALL_MARKERS, MISTRAL_CALL_ID, ToolCall, ToolCallParser},
@@ -26,6 +27,7 @@ const CONTEXT_TOKENS: usize = 8;
 pub(crate) struct ChoiceDelta {
     /// The index of the choice in the response.
     pub(crate) index: usize,
+    pub(crate) reasoning: String,
     pub(crate) text: String,
     /// The scored tokens, each with its offset in the choice's text, in characters.
     pub(crate) logprobs: Vec<(ScoredToken, usize)>,
@@ -39,6 +41,10 @@ pub(crate) struct ChoiceEnd {
     pub(crate) reason: &'static str,
     /// The number of generated tokens, including an EOS token.
     pub(crate) completion_tokens: usize,
+    /// The number of those tokens that belong to the reasoning and its tags.
+    pub(crate) reasoning_tokens: usize,
+    /// The index of the stop sequence that has ended the text.
+    pub(crate) stop: Option<usize>,
     /// The number of prompt tokens that came from the prefix cache.
     pub(crate) cached_tokens: usize,
 }
@@ -48,6 +54,8 @@ pub(crate) struct ChoiceEnd {
 pub(super) struct ChoiceRules {
     pub(super) is_chat: bool,
     pub(super) has_logprobs: bool,
+    /// The phase in which the output begins. All other rules apply only to the answer.
+    pub(super) phase: ReasoningPhase,
     pub(super) stops: Arc<[String]>,
     /// The parser for tool calls, which has already received the prefilled start of the answer.
     pub(super) parser: Option<ToolCallParser>,
@@ -66,6 +74,7 @@ pub(super) struct Echo {
 pub(crate) struct ChoiceDecoder {
     rules: Arc<ChoiceRules>,
     stream: TextStream,
+    splitter: ReasoningSplitter,
     scanner: StopScanner,
     parser: Option<ToolCallParser>,
     /// The offsets in characters at which the special token `[CALL_ID]` precedes text that the parser
@@ -78,16 +87,21 @@ pub(crate) struct ChoiceDecoder {
     decoded_chars: usize,
     released_chars: usize,
     tokens: usize,
+    reasoning_tokens: usize,
     delta: ChoiceDelta,
 }
 
 impl ChoiceDelta {
     pub(crate) fn is_empty(&self) -> bool {
-        self.text.is_empty() && self.logprobs.is_empty() && self.end.is_none()
+        self.reasoning.is_empty()
+            && self.text.is_empty()
+            && self.logprobs.is_empty()
+            && self.end.is_none()
     }
 
     /// Appends the next delta of the same choice.
     pub(crate) fn append(&mut self, next: Self) {
+        self.reasoning.push_str(&next.reasoning);
         self.text.push_str(&next.text);
         self.logprobs.extend(next.logprobs);
         self.calls.extend(next.calls);
@@ -100,6 +114,8 @@ impl ChoiceDecoder {
         let echoed_chars = echo.text.chars().count();
         Self {
             stream: TextStream::new(&prompt[prompt.len().saturating_sub(CONTEXT_TOKENS)..]),
+            splitter: ReasoningSplitter::new(rules.phase),
+            reasoning_tokens: 0,
             scanner: StopScanner::new(rules.stops.clone()),
             parser: rules.parser.clone(),
             call_id_offsets: VecDeque::new(),
@@ -126,6 +142,7 @@ impl ChoiceDecoder {
         Self {
             rules: self.rules.clone(),
             stream: self.stream.clone(),
+            splitter: self.splitter.clone(),
             scanner: self.scanner.restarted(),
             parser: self.parser.clone(),
             call_id_offsets: VecDeque::new(),
@@ -209,8 +226,13 @@ impl ChoiceDecoder {
         let is_marker = |text: &&str| is_chat && CALL_MARKERS.contains(text);
         let special = tokenizer.skipped_text(id);
         text.extend(special.filter(is_marker));
-        self.scan(&text);
-        if let Some(special) = special.filter(|special| !is_marker(special))
+        text.push_str(self.splitter.tag(special));
+        let was_reasoning = self.splitter.phase() == ReasoningPhase::Reasoning;
+        let split = self.splitter.push(&text);
+        self.scan(&split);
+        if was_reasoning || self.splitter.phase() == ReasoningPhase::Reasoning {
+            self.reasoning_tokens = self.tokens;
+        } else if let Some(special) = special.filter(|special| !is_marker(special))
             && tokenizer.version() >= FrontendVersion::V2
         {
             if special == MISTRAL_CALL_ID && self.parser.is_some() {
@@ -240,7 +262,9 @@ impl ChoiceDecoder {
         cached_tokens: usize,
     ) -> ApiResult<ChoiceDelta> {
         let text = self.stream.finish(tokenizer).map_err(ApiError::internal)?;
-        self.scan(&text);
+        let mut split = self.splitter.push(&text);
+        split.append(&self.splitter.finish());
+        self.scan(&split);
         if !self.is_stopped() {
             let text = self.scanner.flush();
             self.release(&text);
@@ -256,11 +280,18 @@ impl ChoiceDecoder {
             true => "stop",
             false => "tool_calls",
         };
-        self.delta.end = Some(ChoiceEnd { reason, completion_tokens: self.tokens, cached_tokens });
+        self.delta.end = Some(ChoiceEnd {
+            reason,
+            completion_tokens: self.tokens,
+            reasoning_tokens: self.reasoning_tokens,
+            stop: self.scanner.matched,
+            cached_tokens,
+        });
         Ok(self.delta)
     }
 
-    fn scan(&mut self, text: &str) {
+    fn scan(&mut self, SplitText { reasoning, answer: text }: &SplitText) {
+        self.delta.reasoning.push_str(reasoning);
         // The space between a template's role and the answer belongs to the answer's first token.
         let is_first = self.rules.is_chat && self.decoded_chars == 0;
         let text = if is_first { text.trim_start_matches(' ') } else { text };

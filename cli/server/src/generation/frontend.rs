@@ -7,6 +7,7 @@ use crate::{
     generation::{
         choice::{ChoiceDecoder, ChoiceRules, Echo},
         grammar::{Grammar, GrammarCompiler, GrammarSource, with_remedy},
+        reasoning_gate::wire_phase,
     },
     limits::{ECHOED_LOGPROBS_MAX, PROMPT_BYTES_PER_TOKEN_MAX, PROMPT_TOKENS_MAX, STOP_TOKENS_MAX},
     request::{
@@ -19,8 +20,12 @@ use matrixai_answers::convert::wire_request;
 use matrixai_inference::{AdapterId, GenerationRequest, Sampling};
 use matrixai_proto::v1;
 use matrixai_texts::{
-    FrontendVersion, TextError, conversation::ConversationRenderer, stream::TextStream,
-    tokenizer::ModelTokenizer, tool_calls::ToolCallParser,
+    FrontendVersion, TextError,
+    conversation::{ConversationRenderer, RenderedPrompt},
+    reasoning::ReasoningPhase,
+    stream::TextStream,
+    tokenizer::ModelTokenizer,
+    tool_calls::ToolCallParser,
 };
 use std::sync::{Arc, OnceLock};
 
@@ -55,7 +60,8 @@ impl PreparedGeneration {
         self,
     ) -> (Vec<(v1::InferenceRequest, ChoiceDecoder)>, RequestSummary) {
         let (stops, is_chat) = (self.summary.options.stops.clone(), self.summary.is_chat);
-        let rules = v1::TextRules { stops, is_chat, ..self.grammar };
+        let reasoning = wire_phase(self.summary.phase).into();
+        let rules = v1::TextRules { stops, is_chat, reasoning, ..self.grammar };
         let rules = Some(rules).filter(|of| !of.grammar.is_empty() || !of.stops.is_empty());
         let wire = |(request, decoder)| (wire_request(&request, rules.clone()), decoder);
         (self.choices.into_iter().map(wire).collect(), self.summary)
@@ -67,6 +73,8 @@ impl PreparedGeneration {
 pub(crate) struct RequestSummary {
     pub(crate) options: GenerationOptions,
     pub(crate) is_chat: bool,
+    /// The phase in which the outputs begin.
+    pub(crate) phase: ReasoningPhase,
     pub(crate) choices: usize,
     /// The number of tokens of all prompts. Each prompt counts once, whatever `n` is.
     pub(crate) prompt_tokens: usize,
@@ -86,18 +94,12 @@ impl Frontend {
         request: ChatRequest,
         adapter: Option<AdapterId>,
     ) -> ApiResult<PreparedGeneration> {
-        let ChatRequest { options, turns, tools, answer_schema } = request;
-        self.check_size("messages", turns.iter().map(|turn| turn.content.len()).sum())?;
-        let renderer = self.renderer.as_ref().map_err(TextError::clone);
-        let prompt = renderer
-            .and_then(|renderer| renderer.render(&turns, &tools.definitions))
-            .map_err(|error| {
-                ApiError::invalid("messages", format!("cannot be rendered: {}", excerpt(error)))
-            })?;
+        let prompt = self.render(&request)?;
+        let ChatRequest { options, tools, answer_schema, .. } = request;
         let source = GrammarSource::new(
             answer_schema.as_ref(),
             &tools,
-            prompt.call_format,
+            (prompt.call_format, prompt.phase),
             &self.tokenizer,
         )?;
         let prefill = source.as_ref().map_or("", |source| &source.prefill);
@@ -115,6 +117,7 @@ impl Frontend {
             if version < FrontendVersion::V2 { grammar? } else { grammar.map_err(with_remedy)? };
         let rules = ChoiceRules {
             is_chat: true,
+            phase: prompt.phase,
             parser,
             is_parallel: tools.is_parallel,
             ..common_rules(&options)
@@ -123,6 +126,24 @@ impl Frontend {
         let prepared = self.assemble(options, rules, prompts, grammar.as_ref(), adapter)?;
         let grammar = source.map(GrammarSource::into_rules).unwrap_or_default();
         Ok(PreparedGeneration { grammar, ..prepared })
+    }
+
+    /// Returns the number of tokens in a chat's prompt, which may exceed the context.
+    pub(crate) fn count_tokens(&self, request: &ChatRequest) -> ApiResult<usize> {
+        Ok(self.encode("messages", &self.render(request)?.text)?.len())
+    }
+
+    fn render(
+        &self,
+        ChatRequest { turns, tools, template, .. }: &ChatRequest,
+    ) -> ApiResult<RenderedPrompt> {
+        self.check_size("messages", turns.iter().map(|turn| turn.content.len()).sum())?;
+        let renderer = self.renderer.as_ref().map_err(TextError::clone);
+        renderer.and_then(|renderer| renderer.render(turns, &tools.definitions, template)).map_err(
+            |error| {
+                ApiError::invalid("messages", format!("cannot be rendered: {}", excerpt(error)))
+            },
+        )
     }
 
     pub(crate) fn prepare_completion(
@@ -215,7 +236,8 @@ impl Frontend {
         if ids.is_empty() {
             return Err(ApiError::invalid(param, "is empty, and this model has no BOS token"));
         }
-        let (prompt, completion) = (ids.len(), options.tokens_max.unwrap_or(1) as usize);
+        let required = options.tokens_max.filter(|_| !options.is_limit_flexible);
+        let (prompt, completion) = (ids.len(), required.unwrap_or(1) as usize);
         if prompt >= self.context && prompt + completion > self.context {
             let excess = format!("but the prompt alone has {prompt}. Shorten it");
             return Err(ApiError::context_exceeded(param, self.context, excess));
@@ -275,18 +297,25 @@ impl Frontend {
                     prompt: ids.clone(),
                     draft: Vec::new(),
                     adapter,
-                    tokens_max: options.tokens_max.unwrap_or(default as u32),
+                    tokens_max: options.tokens_max.unwrap_or(default as u32).min(room as u32),
                     stop_ids: stop_ids.clone(),
                     sampling: Sampling { stream, ..options.sampling.clone() },
                     logprobs: options.logprobs,
                     scores_prompt: !echo.offsets.is_empty(),
-                    constraint: decoder.constraint(grammar.map(Grammar::fork)),
+                    constraint: decoder
+                        .constraint(grammar.map(|grammar| grammar.fork(rules.phase))),
                     hashes_logits: false,
                 };
                 choices.push((request, decoder));
             }
         }
-        let summary = RequestSummary { options, is_chat, choices: choices.len(), prompt_tokens };
+        let summary = RequestSummary {
+            options,
+            is_chat,
+            phase: rules.phase,
+            choices: choices.len(),
+            prompt_tokens,
+        };
         Ok(PreparedGeneration { choices, summary, grammar: v1::TextRules::default() })
     }
 }

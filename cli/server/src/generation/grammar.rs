@@ -3,6 +3,7 @@
 
 use crate::{
     error::{ApiError, ApiResult, excerpt},
+    generation::reasoning_gate::ReasoningGate,
     request::{schema::Schema, tools::ToolUse},
 };
 use llguidance::{
@@ -13,6 +14,7 @@ use llguidance::{
 use matrixai_inference::TokenConstraint;
 use matrixai_proto::v1;
 use matrixai_texts::{
+    reasoning::ReasoningPhase,
     tokenizer::ModelTokenizer,
     tool_calls::{CALL_MARKERS, CallFormat, CallSyntax, MISTRAL_ARGUMENTS, MISTRAL_CALL_ID},
 };
@@ -80,7 +82,7 @@ impl GrammarSource {
     pub(super) fn new(
         answer: Option<&Schema>,
         tools: &ToolUse,
-        format: CallFormat,
+        (format, phase): (CallFormat, ReasoningPhase),
         tokenizer: &ModelTokenizer,
     ) -> ApiResult<Option<Self>> {
         let answer = answer.filter(|_| !tools.is_required);
@@ -101,6 +103,8 @@ impl GrammarSource {
             (None, functions) if tools.is_required || has_strict => {
                 match functions {
                     _ if !tools.is_required => trigger = Some(format.trigger.into()),
+                    // The reasoning comes between the prompt and the call.
+                    _ if phase != ReasoningPhase::Answer => {}
                     [only] => prefill = format!("{}{}", format.start, format.head(&only.name)),
                     _ => prefill = format!("{}{}", format.start, format.common_head()),
                 }
@@ -234,13 +238,21 @@ pub(super) struct Grammar {
 impl Grammar {
     /// Returns a copy for another choice. The copy shares no cache, because the state of the caches
     /// counts towards the cost limits, and choices must not affect each other.
-    pub(super) fn fork(&self) -> Box<dyn TokenConstraint> {
-        Box::new(Self {
+    pub(super) fn fork(&self, phase: ReasoningPhase) -> Box<dyn TokenConstraint> {
+        let copy = Box::new(Self {
             matcher: self.matcher.deep_clone(),
             tokens: self.tokens.clone(),
             trigger: self.trigger.clone(),
             free_text: self.free_text.clone(),
-        })
+        });
+        match phase {
+            ReasoningPhase::Answer => copy,
+            _ => Box::new(ReasoningGate::new(
+                (copy, self.trigger.is_none()),
+                self.tokens.clone(),
+                phase,
+            )),
+        }
     }
 
     /// Activates the grammar if the free text now contains the trigger.

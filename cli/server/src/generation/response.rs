@@ -1,14 +1,31 @@
 //! Writes the deltas of a request's choices as the chunks of a stream, or as a whole response.
 
-use crate::generation::{choice::ChoiceDelta, frontend::RequestSummary};
+use crate::{
+    error::ApiError,
+    generation::{choice::ChoiceDelta, frontend::RequestSummary},
+};
 use matrixai_inference::ScoredToken;
-use matrixai_texts::tokenizer::ModelTokenizer;
+use matrixai_texts::{reasoning::ReasoningPhase, tokenizer::ModelTokenizer};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
 /// The value by which the OpenAI API represents a probability of zero, since JSON has no infinity.
 const LOGPROB_MIN: f32 = -9999.0;
 
+/// The format in which one of the APIs returns the choices of a request.
+pub(crate) trait ApiWriter: Send + 'static {
+    fn set_fingerprint(&mut self, _fingerprint: Option<String>) {}
+    /// Returns the whole response. Each of `choices` is the concatenation of a choice's deltas.
+    fn body(self, choices: &[ChoiceDelta]) -> Value;
+    /// Returns the server-sent events that open a stream.
+    fn opening(&mut self) -> String;
+    /// Returns the events for a delta. After the last delta, they also close the stream.
+    fn events(&mut self, delta: &ChoiceDelta) -> String;
+    /// Returns the events that end a stream which has failed.
+    fn failure(&mut self, error: &ApiError) -> String;
+}
+
+/// The writer of chat completions and text completions.
 pub(crate) struct ResponseWriter {
     summary: RequestSummary,
     tokenizer: Arc<ModelTokenizer>,
@@ -20,6 +37,7 @@ pub(crate) struct ResponseWriter {
     pub(crate) fingerprint: Option<String>,
     finished_choices: usize,
     completion_tokens: usize,
+    reasoning_tokens: usize,
     cached_tokens: usize,
 }
 
@@ -38,6 +56,7 @@ impl ResponseWriter {
             fingerprint: None,
             finished_choices: 0,
             completion_tokens: 0,
+            reasoning_tokens: 0,
             cached_tokens: 0,
         }
     }
@@ -52,6 +71,9 @@ impl ResponseWriter {
             let content =
                 Some(&choice.text).filter(|text| !text.is_empty() || choice.calls.is_empty());
             let mut message = json!({ "role": "assistant", "content": content, "refusal": null });
+            if !choice.reasoning.is_empty() {
+                message["reasoning_content"] = json!(choice.reasoning);
+            }
             if !choice.calls.is_empty() {
                 message["tool_calls"] = self.tool_calls(choice, false);
             }
@@ -79,6 +101,10 @@ impl ResponseWriter {
         self.count(delta);
         let (index, mut chunks) = (delta.index, Vec::new());
         if self.summary.is_chat {
+            if !delta.reasoning.is_empty() {
+                let reasoning = json!({ "reasoning_content": delta.reasoning });
+                chunks.push(self.chat_chunk(index, reasoning, Value::Null, None));
+            }
             if !delta.text.is_empty() || !delta.logprobs.is_empty() {
                 let content = json!({ "content": delta.text });
                 chunks.push(self.chat_chunk(index, content, self.chat_logprobs(delta), None));
@@ -110,6 +136,7 @@ impl ResponseWriter {
         let Some(end) = delta.end else { return };
         self.finished_choices += 1;
         self.completion_tokens += end.completion_tokens;
+        self.reasoning_tokens += end.reasoning_tokens;
         // A prompt counts once, so only its first choice reports the cached tokens.
         if delta.index.is_multiple_of(self.summary.options.n as usize) {
             self.cached_tokens += end.cached_tokens;
@@ -117,12 +144,17 @@ impl ResponseWriter {
     }
 
     fn usage(&self) -> Value {
-        json!({
+        let mut usage = json!({
             "prompt_tokens": self.summary.prompt_tokens,
             "completion_tokens": self.completion_tokens,
             "total_tokens": self.summary.prompt_tokens + self.completion_tokens,
             "prompt_tokens_details": { "cached_tokens": self.cached_tokens },
-        })
+        });
+        if self.summary.phase != ReasoningPhase::Answer {
+            usage["completion_tokens_details"] =
+                json!({ "reasoning_tokens": self.reasoning_tokens });
+        }
+        usage
     }
 
     fn envelope(&self, choices: Vec<Value>) -> Value {
@@ -216,6 +248,38 @@ impl ResponseWriter {
             "text_offset": delta.logprobs.iter().map(|(_, offset)| *offset).collect::<Value>(),
         })
     }
+}
+
+impl ApiWriter for ResponseWriter {
+    fn set_fingerprint(&mut self, fingerprint: Option<String>) {
+        self.fingerprint = fingerprint;
+    }
+
+    fn body(self, choices: &[ChoiceDelta]) -> Value {
+        self.whole(choices)
+    }
+
+    fn opening(&mut self) -> String {
+        data_events(&self.first_chunks())
+    }
+
+    fn events(&mut self, delta: &ChoiceDelta) -> String {
+        data_events(&self.chunks(delta)) + if self.is_complete() { "data: [DONE]\n\n" } else { "" }
+    }
+
+    fn failure(&mut self, error: &ApiError) -> String {
+        data_events(&[error.to_json()])
+    }
+}
+
+fn data_events(chunks: &[Value]) -> String {
+    chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
+}
+
+/// Formats a server-sent event whose name is also the `type` of its data.
+pub(super) fn named_event(name: &str, mut data: Value) -> String {
+    data["type"] = json!(name);
+    format!("event: {name}\ndata: {data}\n\n")
 }
 
 /// Returns a token's log probability. A prompt's first token is given rather than predicted, so its

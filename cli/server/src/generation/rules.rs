@@ -4,7 +4,8 @@
 use crate::generation::{
     choice::{ChoiceDecoder, ChoiceRules, Echo},
     frontend::Frontend,
-    grammar::{Grammar, GrammarSource, refusal_during_generation},
+    grammar::{GrammarSource, refusal_during_generation},
+    reasoning_gate::first_phase,
 };
 use matrixai_answers::text::{PROCESS_FAILED, TextConstraints};
 use matrixai_inference::{ScoredToken, TokenConstraint};
@@ -35,9 +36,10 @@ impl TextConstraints for FrontendRules {
             _ => refusal_during_generation(error),
         })?;
         let (is_chat, stops) = (rules.is_chat, rules.stops.as_slice().into());
-        let rules = Arc::new(ChoiceRules { is_chat, stops, ..ChoiceRules::default() });
+        let phase = first_phase(rules.reasoning());
+        let rules = Arc::new(ChoiceRules { is_chat, phase, stops, ..ChoiceRules::default() });
         Ok(Box::new(RuleConstraint {
-            grammar: grammar.as_ref().map(Grammar::fork),
+            grammar: grammar.as_ref().map(|grammar| grammar.fork(phase)),
             decoder: ChoiceDecoder::new(0, rules, prompt, Echo::default()),
             tokenizer: Arc::clone(&self.0.tokenizer),
         }))

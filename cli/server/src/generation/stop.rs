@@ -24,6 +24,8 @@ pub(super) struct StopScanner {
     /// Whether the client sees each byte of `verbatim`. Those bytes are the end of `withheld`.
     is_visible: Vec<bool>,
     has_matched: Arc<AtomicBool>,
+    /// The index of the stop sequence that has matched.
+    pub(super) matched: Option<usize>,
 }
 
 /// A constraint that allows no token after a stop sequence, which makes the engine end the request.
@@ -42,6 +44,7 @@ impl StopScanner {
             verbatim: String::new(),
             is_visible: Vec::new(),
             has_matched: Arc::default(),
+            matched: None,
         }
     }
 
@@ -80,10 +83,18 @@ impl StopScanner {
         }
         self.verbatim.push_str(text);
         self.is_visible.resize(self.verbatim.len(), is_visible);
-        let find = |text: &str| self.stops.iter().filter_map(|stop| text.find(stop)).min();
-        let verbatim = find(&self.verbatim).map(|start| self.withheld_offset(start));
-        if let Some(start) = find(&self.withheld).into_iter().chain(verbatim).min() {
+        let find = |text: &str| {
+            self.stops
+                .iter()
+                .zip(0..)
+                .filter_map(|(stop, index)| Some((text.find(stop)?, index)))
+                .min()
+        };
+        let verbatim =
+            find(&self.verbatim).map(|(start, index)| (self.withheld_offset(start), index));
+        if let Some((start, index)) = find(&self.withheld).into_iter().chain(verbatim).min() {
             self.has_matched.store(true, Ordering::Relaxed);
+            self.matched = Some(index);
             self.withheld.truncate(start);
             return self.flush();
         }

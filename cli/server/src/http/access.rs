@@ -2,11 +2,11 @@
 //! headers.
 
 use crate::{
-    error::{ApiError, ApiResult, ServerError},
+    error::{ApiError, ApiResult, ServerError, excerpt},
     http::transport::header_text,
     settings::ServerSettings,
 };
-use actix_web::http::header::HeaderMap;
+use actix_web::http::header::{HeaderMap, HeaderValue};
 use matrixai_protocol::{Hash, sha256};
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,6 +15,7 @@ pub(super) struct AccessPolicy {
     /// The hash of the API key. The key itself is not kept.
     key_hash: Option<Hash>,
     allowed_hosts: Vec<String>,
+    allowed_origins: Vec<String>,
 }
 
 impl AccessPolicy {
@@ -28,7 +29,21 @@ impl AccessPolicy {
             }
             Some(key) => Some(sha256(&[key.as_bytes()])),
         };
-        Ok(Self { address, key_hash, allowed_hosts: settings.allowed_hosts.clone() })
+        let (allowed_hosts, allowed_origins) =
+            (settings.allowed_hosts.clone(), settings.allowed_origins.clone());
+        if key_hash.is_none() && allowed_origins.iter().any(|origin| origin == "*") {
+            return Err(ServerError::KeyRequiredForOrigins);
+        }
+        Ok(Self { address, key_hash, allowed_hosts, allowed_origins })
+    }
+
+    /// Returns the request's `Origin` header, if that is one of the further origins that are allowed.
+    pub(super) fn listed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let origin = headers.get("origin")?;
+        let is_listed = |allowed: &String| {
+            allowed == "*" || allowed.as_bytes().eq_ignore_ascii_case(origin.as_bytes())
+        };
+        self.allowed_origins.iter().any(is_listed).then(|| origin.clone())
     }
 
     /// Refuses requests that a website could send from the user's browser, either directly or under
@@ -42,8 +57,13 @@ impl AccessPolicy {
         let is_same = |origin: &str| {
             ["http://", "https://"].iter().any(|scheme| origin.strip_prefix(scheme) == Some(host))
         };
-        if !header_text(headers, "origin").is_none_or(is_same) {
-            let message = "Pages from another origin may not use this server.";
+        if !header_text(headers, "origin").is_none_or(is_same)
+            && self.listed_origin(headers).is_none()
+        {
+            let origin = excerpt(header_text(headers, "origin").unwrap_or_default());
+            let message = format!(
+                "Pages from another origin may not use this server, unless it is started with --allow-origin {origin}."
+            );
             return Err(ApiError::new(403, "origin_not_allowed", message));
         }
         Ok(())
@@ -53,11 +73,20 @@ impl AccessPolicy {
         let Some(expected) = self.key_hash else { return Ok(()) };
         let credentials =
             header_text(headers, "authorization").and_then(|value| value.split_once(' '));
-        let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let bearer = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         // The hashes have a fixed length, and all their bytes are compared, so the time of the
         // comparison does not depend on the key.
-        let given = sha256(&[key.map_or("", |(_, key)| key.trim()).as_bytes()]);
-        if given.iter().zip(expected).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0 {
+        let is_right = |key: &str| {
+            let given = sha256(&[key.trim().as_bytes()]);
+            given.iter().zip(expected).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+        };
+        // Anthropic's clients have a header of their own, and some send both.
+        if bearer
+            .map(|(_, key)| key)
+            .into_iter()
+            .chain(header_text(headers, "x-api-key"))
+            .any(is_right)
+        {
             return Ok(());
         }
         let message =
@@ -99,6 +128,7 @@ mod tests {
             api_key: key.map(str::to_owned),
             queue_max: 1,
             allowed_hosts: vec!["models.example".to_owned()],
+            allowed_origins: Vec::new(),
             batch_sequences_max: 1,
             batch_store: BatchStore::default(),
         };

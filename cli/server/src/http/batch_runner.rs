@@ -9,6 +9,7 @@ use crate::{
     batch_store::{BatchJob, BatchStore, LineResult},
     error::{ApiError, ApiResult, excerpt},
     generation::frontend::PreparedGeneration,
+    generation::response::ResponseWriter,
     http::{
         embed::{self, PreparedEmbedding},
         generate::{self, Running},
@@ -146,7 +147,9 @@ async fn finish(
     let response = async {
         Ok::<BuildResponse, _>(match admitted? {
             (Prepared::Generation(generation), permits) => {
-                let running = Running::start(*generation, permits, nonce.clone()).await?;
+                let running =
+                    Running::start(*generation, permits, nonce.clone(), ResponseWriter::new)
+                        .await?;
                 Box::new(running.collect().await?)
             }
             (Prepared::Embedding(embedding), permits) => {

@@ -3,8 +3,10 @@
 use crate::{
     error::{ApiError, ApiResult},
     generation::{
-        choice::ChoiceDelta, driver::GenerationJob, frontend::PreparedGeneration,
-        response::ResponseWriter,
+        choice::ChoiceDelta,
+        driver::GenerationJob,
+        frontend::{PreparedGeneration, RequestSummary},
+        response::{ApiWriter, ResponseWriter},
     },
     http::{
         fingerprint::PendingFingerprint,
@@ -21,8 +23,9 @@ use actix_web::{
     web::{Bytes, Data, Payload},
 };
 use futures::{Stream, StreamExt, stream};
+use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::Value;
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::timeout,
@@ -33,10 +36,12 @@ type Prepare = fn(&Registry, Fields, u64) -> ApiResult<(DecoderHandle, PreparedG
 
 /// A request that the engine has accepted. Dropping it cancels the request, which is how a client
 /// that disconnects frees its slot.
-pub(super) struct Running {
+pub(super) struct Running<W> {
     deltas: mpsc::Receiver<ApiResult<ChoiceDelta>>,
-    choices: usize,
-    writer: ResponseWriter,
+    /// The number of choices that have not ended.
+    unfinished: usize,
+    streams: bool,
+    writer: W,
     fingerprint: PendingFingerprint,
 }
 
@@ -56,7 +61,13 @@ pub(super) fn prepare_chat(
     fields: Fields,
     seed: u64,
 ) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
-    let request = ChatRequest::read(fields, seed)?;
+    prepare_read_chat(registry, ChatRequest::read(fields, seed)?)
+}
+
+pub(super) fn prepare_read_chat(
+    registry: &Registry,
+    request: ChatRequest,
+) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
     let model = registry.decoder(&request.options.model)?;
     Ok((model.clone(), model.frontend.prepare_chat(request, model.adapter)?))
 }
@@ -76,26 +87,30 @@ async fn generate(
     payload: Payload,
     prepare: Prepare,
 ) -> ApiResult<HttpResponse> {
+    let (slot, prepared) = prepare_body(registry, payload, prepare).await?;
+    Running::start(prepared, slot, nonce()?, ResponseWriter::new).await?.respond().await
+}
+
+/// Admits a request, and passes its body to `prepare`, with a seed for the case that it has none.
+pub(super) async fn prepare_body<T: Send + 'static>(
+    registry: Data<Registry>,
+    payload: Payload,
+    prepare: impl FnOnce(&Registry, Fields, u64) -> ApiResult<T> + Send + 'static,
+) -> ApiResult<(OwnedSemaphorePermit, T)> {
     let (slot, body) = receive(&registry, payload).await?;
     let seed = u64::from_le_bytes(random()?);
     // The slot travels with the work, which continues even if the client disconnects meanwhile.
-    let (slot, (model, prepared)) =
-        offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await?;
-    let streams = prepared.summary.options.streams;
-    let running = Running::start((model, prepared), slot, nonce()?).await?;
-    if streams {
-        return Ok(running.stream());
-    }
-    let build = running.collect().await?;
-    respond(|| Ok(build())).await
+    offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await
 }
 
-impl Running {
-    /// Passes a request to its model, which frees the slot when the last choice has ended.
+impl<W: ApiWriter> Running<W> {
+    /// Passes a request to its model, which frees the slot when the last choice has ended. `writer` gets
+    /// the nonce and the time.
     pub(super) async fn start(
         (model, prepared): (DecoderHandle, PreparedGeneration),
         slot: OwnedSemaphorePermit,
         nonce: String,
+        writer: impl FnOnce(RequestSummary, Arc<ModelTokenizer>, String, i64) -> W,
     ) -> ApiResult<Self> {
         let (streams, choices) = (prepared.summary.options.streams, prepared.summary.choices);
         // Without streaming, the handler itself takes each delta at once, whatever the client does.
@@ -110,6 +125,9 @@ impl Running {
             }
             Computer::Remote(model) => {
                 let (choices, summary) = prepared.into_sequences();
+                choices
+                    .iter()
+                    .try_for_each(|(request, _)| remote::check_supported(&*model, request))?;
                 let (tokenizer, nonce) = (tokenizer.clone(), nonce.clone());
                 actix_web::rt::spawn(async move {
                     remote::generate((&*model, &tokenizer), &nonce, choices, &sender).await;
@@ -118,47 +136,55 @@ impl Running {
                 summary
             }
         };
-        let writer = ResponseWriter::new(summary, tokenizer, nonce, now());
-        let mut running = Self { deltas, choices, writer, fingerprint: model.fingerprint };
+        let writer = writer(summary, tokenizer, nonce, now());
+        let mut running =
+            Self { deltas, unfinished: choices, streams, writer, fingerprint: model.fingerprint };
         // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
         // error.
         running.next_delta().await?;
         Ok(running)
     }
 
+    /// Returns the response in the form that the request has asked for.
+    pub(super) async fn respond(self) -> ApiResult<HttpResponse> {
+        if self.streams {
+            return Ok(self.stream());
+        }
+        let build = self.collect().await?;
+        respond(|| Ok(build())).await
+    }
+
     async fn next_delta(&mut self) -> ApiResult<ChoiceDelta> {
-        self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()))
+        let delta = self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()))?;
+        self.unfinished -= usize::from(delta.end.is_some());
+        Ok(delta)
     }
 
     /// Waits for all choices, and returns a function that builds the body of the response.
     pub(super) async fn collect(mut self) -> ApiResult<impl FnOnce() -> Value + Send> {
-        let (mut choices, mut unfinished) =
-            (vec![ChoiceDelta::default(); self.choices], self.choices);
-        while unfinished > 0 {
+        let mut choices = vec![ChoiceDelta::default(); self.unfinished];
+        while self.unfinished > 0 {
             let delta = self.next_delta().await?;
-            unfinished -= usize::from(delta.end.is_some());
             choices[delta.index].append(delta);
         }
-        self.writer.fingerprint = self.fingerprint.wait().await;
-        Ok(move || self.writer.whole(&choices))
+        self.writer.set_fingerprint(self.fingerprint.wait().await);
+        Ok(move || self.writer.body(&choices))
     }
 
     /// Returns a response of server-sent events.
     fn stream(mut self) -> HttpResponse {
-        self.writer.fingerprint = self.fingerprint.get();
-        // An empty piece would end the body, and a text completion has no opening chunks.
-        let first = Some(events(&self.writer.first_chunks())).filter(|text| !text.is_empty());
+        self.writer.set_fingerprint(self.fingerprint.get());
+        let first = self.writer.opening();
         let rest = stream::unfold(Some(self), |running| async {
             let mut running = running?;
-            Some(match running.next_chunks().await {
-                Ok(chunks) if running.writer.is_complete() => {
-                    (events(&chunks) + "data: [DONE]\n\n", None)
-                }
-                Ok(chunks) => (events(&chunks), Some(running)),
-                Err(error) => (events(&[error.to_json()]), None),
+            Some(match running.next_events().await {
+                Ok(events) => (events, (running.unfinished > 0).then_some(running)),
+                Err(error) => (running.writer.failure(&error), None),
             })
         });
-        let body = stream::iter(first).chain(with_keep_alive(rest, KEEP_ALIVE_INTERVAL));
+        // An empty piece would end the body.
+        let events = stream::iter([first]).chain(rest).filter(|text| ready(!text.is_empty()));
+        let body = with_keep_alive(events, KEEP_ALIVE_INTERVAL);
         HttpResponse::Ok()
             .content_type("text/event-stream")
             .insert_header((header::CACHE_CONTROL, "no-cache"))
@@ -167,13 +193,13 @@ impl Running {
             .streaming(body.map(|text| Ok::<_, Infallible>(Bytes::from(text))))
     }
 
-    async fn next_chunks(&mut self) -> ApiResult<Vec<Value>> {
+    async fn next_events(&mut self) -> ApiResult<String> {
         let delta = self.next_delta().await?;
-        self.writer.fingerprint = match delta.end {
+        self.writer.set_fingerprint(match delta.end {
             Some(_) => self.fingerprint.wait().await,
             None => self.fingerprint.get(),
-        };
-        Ok(self.writer.chunks(&delta))
+        });
+        Ok(self.writer.events(&delta))
     }
 }
 
@@ -187,10 +213,6 @@ fn with_keep_alive(
         let next = timeout(interval, events.next()).await;
         Some((next.unwrap_or_else(|_| Some(": keep-alive\n\n".to_owned()))?, events))
     })
-}
-
-fn events(chunks: &[Value]) -> String {
-    chunks.iter().flat_map(|chunk| ["data: ".to_owned(), format!("{chunk}\n\n")]).collect()
 }
 
 #[cfg(test)]

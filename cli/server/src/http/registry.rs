@@ -167,7 +167,7 @@ impl Registry {
 
     /// Returns the receipts of the response with this id.
     pub(super) fn receipt(&self, id: &str) -> ApiResult<Value> {
-        let nonce = id.rsplit('-').next().unwrap_or(id);
+        let nonce = id.rsplit(['-', '_']).next().unwrap_or(id);
         self.remote.iter().find_map(|model| model.receipt(nonce)).ok_or_else(|| {
             let message = "No recent response from rented machines has this id.";
             ApiError::new(404, "receipt_not_found", message)

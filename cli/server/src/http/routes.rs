@@ -3,8 +3,9 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     http::{
-        batches, embed, files, generate,
+        batches, embed, files, generate, messages,
         registry::Registry,
+        responses,
         transport::{receive, respond},
     },
     request::fields::Fields,
@@ -23,6 +24,8 @@ use serde_json::{Value, json};
 pub(super) const HEALTH: &str = "/health";
 /// The only route whose body may exceed the usual limit.
 pub(super) const FILES: &str = "/v1/files";
+/// The routes that begin like this have the errors of Anthropic's API.
+pub(super) const MESSAGES: &str = "/v1/messages";
 
 pub(super) fn configure(config: &mut ServiceConfig) {
     let [get, post, delete] = [Method::GET, Method::POST, Method::DELETE];
@@ -32,6 +35,13 @@ pub(super) fn configure(config: &mut ServiceConfig) {
         ("/v1/models/{id:.+}", vec![(&get, web::to(get_model))]),
         ("/v1/chat/completions", vec![(&post, web::to(generate::chat))]),
         ("/v1/completions", vec![(&post, web::to(generate::complete))]),
+        ("/v1/responses", vec![(&post, web::to(responses::create))]),
+        (
+            "/v1/responses/{id}",
+            vec![(&get, web::to(responses::get)), (&delete, web::to(responses::delete))],
+        ),
+        (MESSAGES, vec![(&post, web::to(messages::create))]),
+        ("/v1/messages/count_tokens", vec![(&post, web::to(messages::count_tokens))]),
         ("/v1/embeddings", vec![(&post, web::to(embed::embed))]),
         (FILES, vec![(&get, web::to(files::list)), (&post, web::to(files::upload))]),
         ("/v1/files/{id}", vec![(&get, web::to(files::get)), (&delete, web::to(files::delete))]),
@@ -120,7 +130,7 @@ async fn wrong_method(allowed: String) -> HttpResponse {
 async fn unknown_route(request: HttpRequest) -> HttpResponse {
     let message = format!(
         "This server has no route {}. It offers /v1/models, /v1/chat/completions, \
-         /v1/completions, /v1/embeddings, /v1/files and /v1/batches.",
+         /v1/responses, /v1/messages, /v1/completions, /v1/embeddings, /v1/files and /v1/batches.",
         excerpt(request.path())
     );
     ApiError::new(404, "unknown_url", message).error_response()

@@ -1,17 +1,22 @@
 //! Starts the HTTP server.
 
 use crate::{
-    error::ServerError,
+    error::{ApiError, ServerError},
     http::{
         access::AccessPolicy, batch_runner::BatchRunner, registry::Registry, routes, transport,
     },
     limits::BODY_TIME_MAX,
+    response_store::ResponseStore,
     settings::{ServedModel, ServerSettings},
 };
 use actix_web::{
-    App, Error, HttpServer,
+    App, Error, HttpResponse, HttpServer,
     body::{BoxBody, MessageBody},
     dev::{Server, ServiceRequest, ServiceResponse},
+    http::{
+        Method,
+        header::{self, HeaderMap, HeaderValue},
+    },
     middleware::{Next, from_fn},
     web::Data,
 };
@@ -42,12 +47,14 @@ pub fn serve(
     let store = settings.batch_store;
     let runner = BatchRunner::new(registry.clone(), store.clone(), settings.batch_sequences_max);
     let (store, runner) = (Data::new(store), Data::new(runner));
+    let responses = Data::new(ResponseStore::default());
     let server = HttpServer::new(move || {
         App::new()
             .app_data(policy.clone())
             .app_data(registry.clone())
             .app_data(store.clone())
             .app_data(runner.clone())
+            .app_data(responses.clone())
             .wrap(from_fn(check_access))
             .configure(routes::configure)
     })
@@ -66,18 +73,54 @@ pub fn serve(
     Ok(server.listen(listener)?.run())
 }
 
+/// Admits a request, and adapts its response to a page of another origin and to Anthropic's clients.
 async fn check_access(
     policy: Data<AccessPolicy>,
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let checked = policy.check_site(request.headers()).and_then(|()| match request.path() {
-        routes::HEALTH => Ok(()),
-        _ => policy.check_key(request.headers()),
+    let (origin, is_anthropic) =
+        (policy.listed_origin(request.headers()), request.path().starts_with(routes::MESSAGES));
+    // A browser asks for permission without the key.
+    let is_preflight = origin.is_some() && request.method() == Method::OPTIONS;
+    let checked = policy.check_site(request.headers()).and_then(|()| {
+        if is_preflight || request.path() == routes::HEALTH {
+            Ok(())
+        } else {
+            policy.check_key(request.headers())
+        }
     });
     let limit = if request.path() == routes::FILES { transport::UPLOAD } else { transport::JSON };
-    match checked.and_then(|()| limit.check_declared_length(request.headers())) {
-        Ok(()) => Ok(next.call(request).await?.map_into_boxed_body()),
-        Err(error) => Ok(request.error_response(error)),
+    let mut response = match checked.and_then(|()| limit.check_declared_length(request.headers())) {
+        Ok(()) if is_preflight => {
+            let permission = preflight(request.headers());
+            request.into_response(permission)
+        }
+        Ok(()) => next.call(request).await?.map_into_boxed_body(),
+        Err(error) => request.error_response(error),
+    };
+    if let Some(origin) = origin {
+        let headers = response.headers_mut();
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers
+            .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("retry-after"));
+        headers.insert(header::VARY, HeaderValue::from_static("origin"));
     }
+    let error = response.response().error().and_then(Error::as_error::<ApiError>);
+    Ok(match error.filter(|_| is_anthropic).map(|error| error.to_anthropic_json().to_string()) {
+        Some(body) => response.map_body(|_, _| BoxBody::new(body)),
+        None => response,
+    })
+}
+
+fn preflight(request: &HeaderMap) -> HttpResponse {
+    let mut response = HttpResponse::NoContent();
+    response.insert_header((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"));
+    response.insert_header((header::ACCESS_CONTROL_MAX_AGE, 600));
+    // Chrome needs this header before a public page may reach a private address.
+    response.insert_header(("access-control-allow-private-network", "true"));
+    if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        response.insert_header((header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone()));
+    }
+    response.finish()
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     error::{ApiError, ApiResult},
-    limits::TOP_LOGPROBS_MAX,
+    limits::{TEMPLATE_VARIABLES_BYTES_MAX, TOP_LOGPROBS_MAX},
     request::{
         fields::{Fields, Param},
         messages::read_messages,
@@ -11,8 +11,8 @@ use crate::{
         tools::ToolUse,
     },
 };
-use matrixai_texts::conversation::ConversationTurn;
-use serde_json::json;
+use matrixai_texts::{FrontendVersion, TemplateSettings, conversation::ConversationTurn};
+use serde_json::{Map, Value, json};
 
 #[derive(Debug)]
 pub(crate) struct ChatRequest {
@@ -21,6 +21,7 @@ pub(crate) struct ChatRequest {
     pub(crate) tools: ToolUse,
     /// The schema that the answer's content must match.
     pub(crate) answer_schema: Option<Schema>,
+    pub(crate) template: TemplateSettings,
 }
 
 impl ChatRequest {
@@ -43,15 +44,57 @@ impl ChatRequest {
         let tools = ToolUse::read(&mut fields)?;
         let answer_schema =
             fields.take("response_format").map_or(Ok(None), read_response_format)?;
+        let mut template = TemplateSettings::default();
+        if fields.version >= FrontendVersion::V2 {
+            let effort = fields.take("reasoning_effort").map(read_effort).transpose()?;
+            template = read_template_settings(&mut fields, effort)?;
+        }
         fields.accept(&["metadata", "safety_identifier", "prompt_cache_key"]);
         fields.accept_default("store", &[json!(false)])?;
         fields.accept_default("modalities", &[json!(["text"])])?;
         fields.accept_default("service_tier", &[json!("auto"), json!("default")])?;
         fields.accept_default("verbosity", &[json!("medium")])?;
         fields.accept_default("prompt_cache_retention", &[json!("in_memory")])?;
+        fields.redirect(
+            &["enable_thinking", "think", "thinking", "reasoning"]
+                .map(|name| (name, "`reasoning_effort`")),
+        )?;
         fields.finish()?;
-        Ok(Self { options, turns, tools, answer_schema })
+        Ok(Self { options, turns, tools, answer_schema, template })
     }
+}
+
+pub(super) fn read_effort(param: Param) -> ApiResult<&'static str> {
+    param.one_of(&["none", "minimal", "low", "medium", "high", "xhigh", "max"])
+}
+
+/// Reads `chat_template_kwargs`, and combines it with the request's level of reasoning.
+pub(super) fn read_template_settings(
+    fields: &mut Fields,
+    effort: Option<&str>,
+) -> ApiResult<TemplateSettings> {
+    const NAME: &str = "chat_template_kwargs";
+    let variables = match fields.take(NAME) {
+        Some(param) if param.value.to_string().len() > TEMPLATE_VARIABLES_BYTES_MAX => {
+            return Err(
+                param.invalid(format!("may have at most {TEMPLATE_VARIABLES_BYTES_MAX} bytes"))
+            );
+        }
+        Some(Param { value: Value::Object(variables), .. }) => variables,
+        Some(param) => return Err(param.mistyped("an object")),
+        None => Map::new(),
+    };
+    TemplateSettings::new(variables, effort)
+        .map_err(|error| ApiError::invalid(NAME, format!("cannot be used: {error}")))
+}
+
+/// Reads the fields that describe a JSON schema for the answer.
+pub(super) fn read_named_schema(format: &mut Fields) -> ApiResult<Schema> {
+    let schema = format.take("schema").map_or(Ok(Schema::any_object()), Schema::read)?;
+    // The schema is enforced whether or not it is strict.
+    format.boolean("strict")?;
+    format.accept(&["name", "description"]);
+    Ok(schema)
 }
 
 fn read_response_format(param: Param) -> ApiResult<Option<Schema>> {
@@ -61,10 +104,7 @@ fn read_response_format(param: Param) -> ApiResult<Option<Schema>> {
         "json_object" => Some(Schema::any_object()),
         _ => {
             let mut format = fields.require("json_schema")?.object()?;
-            let schema = format.take("schema").map_or(Ok(Schema::any_object()), Schema::read)?;
-            // The schema is enforced whether or not it is strict.
-            format.boolean("strict")?;
-            format.accept(&["name", "description"]);
+            let schema = read_named_schema(&mut format)?;
             format.finish()?;
             Some(schema)
         }

@@ -115,6 +115,22 @@ impl Fields {
         }
     }
 
+    /// Refuses the parameters of other APIs, each given with the one that replaces it here.
+    pub(super) fn redirect(&self, replacements: &[(&str, &str)]) -> ApiResult<()> {
+        let is_given = |name: &str| {
+            self.version >= FrontendVersion::V2
+                && !self.peek(name).is_null()
+                && self.peek(name) != ""
+        };
+        let Some((name, replacement)) = replacements.iter().find(|(name, _)| is_given(name)) else {
+            return Ok(());
+        };
+        let path = self.path(name);
+        let message =
+            format!("This route does not have the parameter `{path}`. Use {replacement} instead.");
+        Err(ApiError::of_param("unsupported_parameter", &path, message))
+    }
+
     /// Refuses the first field that has not been read, unless it is an empty string or list. `false`
     /// and `{}` can have a meaning, as in `"think": false` and `"web_search_options": {}`.
     pub(crate) fn finish(self) -> ApiResult<()> {

@@ -1,7 +1,7 @@
 //! The `messages` of a chat request.
 
 use crate::{
-    error::ApiResult,
+    error::{ApiError, ApiResult, excerpt},
     limits::{CONTENT_PARTS_MAX, MESSAGES_MAX, TOOLS_MAX},
     request::fields::Param,
 };
@@ -13,12 +13,28 @@ use matrixai_texts::{
     tool_calls::ToolCall,
 };
 use serde_json::json;
+use std::collections::BTreeSet;
 
-const DEVELOPER: &str = "developer";
+pub(super) const DEVELOPER: &str = "developer";
 const NO_ARGUMENTS: &str = "{}";
 
 pub(super) fn read_messages(param: Param) -> ApiResult<Vec<ConversationTurn>> {
     param.non_empty()?.list(MESSAGES_MAX)?.into_iter().map(read_message).collect()
+}
+
+/// Refuses a result whose call is not in the conversation, which is the parameter `param`.
+pub(super) fn check_results(turns: &[ConversationTurn], param: &str) -> ApiResult<()> {
+    let mut calls = BTreeSet::new();
+    for turn in turns {
+        calls.extend(turn.calls.iter().map(|(id, _)| id));
+        if let Some(id) = turn.call_id.as_ref().filter(|id| !calls.contains(id)) {
+            return Err(ApiError::invalid(
+                param,
+                format!("has a result for the call `{}`, but no such call before it", excerpt(id)),
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn read_message(param: Param) -> ApiResult<ConversationTurn> {
@@ -27,12 +43,16 @@ fn read_message(param: Param) -> ApiResult<ConversationTurn> {
         DEVELOPER => SYSTEM,
         role => role,
     };
-    let mut content = fields.take("content").map(read_content).transpose()?;
-    let (mut calls, mut call_id) = (Vec::new(), None);
+    let mut content =
+        fields.take("content").map(|of| read_content(of, &["text", "refusal"])).transpose()?;
+    let (mut calls, mut call_id, mut reasoning) = (Vec::new(), None, None);
     if role == ASSISTANT {
         let written = fields.list("tool_calls", TOOLS_MAX)?;
         calls = written.into_iter().map(read_call).collect::<ApiResult<_>>()?;
         content = content.or(fields.string("refusal")?);
+        if fields.version >= FrontendVersion::V2 {
+            reasoning = fields.string("reasoning_content")?.or(fields.string("reasoning")?);
+        }
         // Clients send an earlier response's message back with all its fields. The `openai` package
         // adds `parsed`, which repeats the content.
         fields.accept_default("annotations", &[json!([])])?;
@@ -40,7 +60,7 @@ fn read_message(param: Param) -> ApiResult<ConversationTurn> {
     } else if role == TOOL {
         call_id = Some(fields.require("tool_call_id")?.string()?);
     }
-    if content.is_none() && calls.is_empty() {
+    if content.is_none() && calls.is_empty() && reasoning.is_none() {
         return Err(fields.missing("content"));
     }
     fields.drop_neutral("name", &json!(""));
@@ -48,22 +68,23 @@ fn read_message(param: Param) -> ApiResult<ConversationTurn> {
     fields.drop_any("id cache_control");
     let name = fields.string("name")?;
     fields.finish_content()?;
-    Ok(ConversationTurn { role, content: content.unwrap_or_default(), name, calls, call_id })
+    let (content, reasoning) = (content.unwrap_or_default(), reasoning.unwrap_or_default());
+    Ok(ConversationTurn { role, content, reasoning, name, calls, call_id })
 }
 
-/// Reads a string, or a list of text parts, which are joined by line breaks.
-fn read_content(param: Param) -> ApiResult<String> {
+/// Reads a string, or a list of text parts of these types, which are joined by line breaks.
+pub(super) fn read_content(param: Param, types: &[&'static str]) -> ApiResult<String> {
     if !param.value.is_array() {
         return param.string();
     }
     let read_part = |part: Param| {
         let mut fields = part.object()?;
-        let kind = fields.require("type")?.one_of(&["text", "refusal"])?;
-        let text = fields.require(kind)?.string()?;
+        let kind = fields.require("type")?.one_of(types)?;
+        let text = fields.require(if kind == "refusal" { kind } else { "text" })?.string()?;
         // LangChain labels the parts of the messages that it has assembled from a stream.
         fields.accept(&["id", "index"]);
         fields.accept_default("annotations", &[json!([])])?;
-        fields.drop_any("cache_control");
+        fields.drop_any("cache_control parsed parsed_output");
         fields.finish_content().map(|()| text)
     };
     let parts = param.list(CONTENT_PARTS_MAX)?.into_iter().map(read_part);
@@ -90,7 +111,7 @@ fn read_call(param: Param) -> ApiResult<(String, ToolCall)> {
 
 /// Reads the arguments of an earlier call as JSON text. Clients send an empty string or `null` for a
 /// function without parameters, and some send an object instead of its text.
-fn read_arguments(param: Param) -> ApiResult<String> {
+pub(super) fn read_arguments(param: Param) -> ApiResult<String> {
     if param.value.is_object() {
         return Ok(param.value.to_string());
     }

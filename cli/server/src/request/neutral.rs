@@ -8,15 +8,15 @@ use matrixai_texts::FrontendVersion;
 use serde_json::{Value, json};
 
 /// The parameters of both routes for generation, by their neutral value.
-const ZERO: &str = "min_p top_a min_tokens min_new_tokens min_keep mirostat mirostat_mode \
+const ZERO: &str = "top_a min_tokens min_new_tokens min_keep mirostat mirostat_mode \
     dry_multiplier xtc_probability dynatemp_range no_repeat_ngram_size epsilon_cutoff eta_cutoff \
     n_probs priority";
-const ONE: &str = "repetition_penalty repeat_penalty typical_p typ_p tfs_z length_penalty \
+const ONE: &str = "repeat_penalty typical_p typ_p tfs_z length_penalty \
     num_beams guidance_scale";
 const FALSE: &str = "use_beam_search early_stopping ignore_eos include_stop_str_in_output \
     return_tokens_as_token_ids return_token_ids";
 const TRUE: &str = "skip_special_tokens spaces_between_special_tokens do_sample";
-const EMPTY_OBJECT: &str = "extra_body chat_template_kwargs mm_processor_kwargs vllm_xargs";
+const EMPTY_OBJECT: &str = "extra_body mm_processor_kwargs vllm_xargs";
 /// The parameters that concern only caching or speed, and those that only tune a sampler which
 /// [`ZERO`] has switched off.
 const WITHOUT_EFFECT: &str = "cache_prompt cache_salt cache_control prediction mirostat_tau \
@@ -78,6 +78,7 @@ impl Fields {
     pub(super) fn drop_neutral_completion_options(&mut self) {
         for (names, neutral) in [
             ("store logprobs", json!(false)),
+            ("chat_template_kwargs", json!({})),
             ("add_special_tokens", json!(true)),
             ("response_format", json!({ "type": "text" })),
             ("service_tier tool_choice", json!("auto")),

@@ -16,6 +16,8 @@ pub(crate) struct GenerationOptions {
     /// The number of choices for each prompt.
     pub(crate) n: u32,
     pub(crate) tokens_max: Option<u32>,
+    /// Whether a `tokens_max` beyond the context is lowered instead of refused.
+    pub(crate) is_limit_flexible: bool,
     /// The number of alternatives for each token, if log probabilities are requested.
     pub(crate) logprobs: Option<u8>,
     pub(crate) stops: Vec<String>,
@@ -30,7 +32,7 @@ impl GenerationOptions {
     pub(crate) fn read(fields: &mut Fields, default_seed: u64) -> ApiResult<Self> {
         fields.drop_neutral_options();
         let model = fields.require("model")?.string()?;
-        let sampling = Sampling {
+        let mut sampling = Sampling {
             temperature: fields.number("temperature", 0.0..=2.0)?.unwrap_or(1.0),
             top_p: fields.number("top_p", 0.0..=1.0)?.unwrap_or(1.0),
             top_k: fields.integer("top_k", 0..=u32::MAX)?.unwrap_or(0),
@@ -41,6 +43,12 @@ impl GenerationOptions {
             logit_bias: fields.take("logit_bias").map_or(Ok(Vec::new()), read_logit_bias)?,
             ..Sampling::default()
         };
+        if fields.version >= FrontendVersion::V2 {
+            sampling.min_p = fields.number("min_p", 0.0..=1.0)?.unwrap_or(0.0);
+            sampling.repetition_penalty =
+                fields.number("repetition_penalty", 0.01..=10.0)?.unwrap_or(1.0) as f32;
+        }
+        fields.redirect(&[("repeat_penalty", "`repetition_penalty`")])?;
         let streams = fields.boolean("stream")?.unwrap_or(false);
         let streams_usage = match fields.take("stream_options") {
             Some(param) if !streams => return Err(param.invalid("requires `stream` to be true")),
@@ -60,11 +68,23 @@ impl GenerationOptions {
             sampling,
             n: fields.integer("n", 1..=CHOICES_PER_PROMPT_MAX)?.unwrap_or(1),
             tokens_max: read_tokens_max(fields)?,
+            is_limit_flexible: false,
             logprobs: None,
             stops: fields.take("stop").map_or(Ok(Vec::new()), read_stops)?,
             streams,
             streams_usage,
         })
+    }
+
+    /// Works like [`Self::read`], for an API that has a single answer. Agents send the same token limit
+    /// to every model and in every turn, so it is lowered to the rest of the context.
+    pub(super) fn read_single(fields: &mut Fields, default_seed: u64) -> ApiResult<Self> {
+        fields.accept_default("n", &[json!(1)])?;
+        let options = Self { is_limit_flexible: true, ..Self::read(fields, default_seed)? };
+        match options.tokens_max {
+            Some(0) => Err(ApiError::invalid("max_tokens", "must be at least 1")),
+            _ => Ok(options),
+        }
     }
 
     /// Refuses a request for a stream, which a batch cannot deliver.
@@ -105,10 +125,11 @@ fn read_logit_bias(param: Param) -> ApiResult<Vec<(u32, f32)>> {
     biases.ok_or_else(|| param.invalid("must map token ids to numbers from -100 to 100"))
 }
 
-fn read_stops(param: Param) -> ApiResult<Vec<String>> {
+pub(super) fn read_stops(param: Param) -> ApiResult<Vec<String>> {
+    let name = param.path.clone();
     let read = |param: Param| match param.non_empty()?.string()? {
         stop if stop.len() <= STOP_BYTES_MAX => Ok(stop),
-        _ => Err(ApiError::invalid("stop", format!("has a string of over {STOP_BYTES_MAX} bytes"))),
+        _ => Err(ApiError::invalid(&name, format!("has a string of over {STOP_BYTES_MAX} bytes"))),
     };
     // Forms with a list of stop sequences send an empty string for an unused field.
     let is_used = |stop: &Param| stop.version < FrontendVersion::V2 || stop.value != "";

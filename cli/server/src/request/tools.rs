@@ -1,7 +1,7 @@
-//! The `tools`, `tool_choice` and `parallel_tool_calls` of a chat request.
+//! The `tools`, `tool_choice` and `parallel_tool_calls` of a request.
 
 use crate::{
-    error::{ApiError, ApiResult},
+    error::{ApiError, ApiResult, excerpt},
     limits::{TOOL_NAME_BYTES_MAX, TOOLS_MAX},
     request::{
         fields::{Fields, Param},
@@ -30,49 +30,97 @@ pub(crate) struct Function {
     pub(crate) is_strict: bool,
 }
 
+/// The way in which a request wants its tools to be used.
+pub(super) enum ToolChoice {
+    None,
+    Auto,
+    Required,
+    Named(String),
+}
+
 impl ToolUse {
+    pub(super) const fn new(is_parallel: bool) -> Self {
+        Self { definitions: Vec::new(), callable: Vec::new(), is_required: false, is_parallel }
+    }
+
+    /// Reads the tools of a chat completion.
     pub(super) fn read(fields: &mut Fields) -> ApiResult<Self> {
-        let mut tools = Self {
-            definitions: Vec::new(),
-            callable: Vec::new(),
-            is_required: false,
-            is_parallel: fields.boolean("parallel_tool_calls")?.unwrap_or(true),
-        };
+        let mut tools = Self::new(fields.boolean("parallel_tool_calls")?.unwrap_or(true));
         for param in fields.list("tools", TOOLS_MAX)? {
             let mut definition = param.value.clone();
             // This hint for other servers' caches must not reach the prompt.
             if let Some(entries) = definition.as_object_mut() {
                 entries.retain(|name, hint| name != "cache_control" || hint.is_null());
             }
-            tools.definitions.push(definition);
-            let function = read_function(param)?;
-            if tools.callable.iter().any(|other| other.name == function.name) {
-                return Err(ApiError::invalid("tools", format!("defines {} twice", function.name)));
-            }
-            tools.callable.push(function);
+            tools.add(definition, read_function(unwrap_function(param)?, "parameters")?)?;
         }
-        match fields.take("tool_choice") {
-            Some(param) if param.value.is_object() => {
-                let name = read_chosen_name(param)?;
-                tools.callable.retain(|function| function.name == name);
-                (tools.is_required, tools.is_parallel) = (true, false);
-            }
-            Some(param) => match param.one_of(&["none", "auto", "required"])? {
-                // A model that sees the tools would write calls anyway, so they are left out.
-                "none" => (tools.definitions, tools.callable) = (Vec::new(), Vec::new()),
-                choice => tools.is_required = choice == "required",
-            },
-            None => {}
+        tools.with_choice(match fields.take("tool_choice") {
+            Some(param) if param.value.is_object() => ToolChoice::Named(read_chosen_name(param)?),
+            named => ToolChoice::of_name(named)?,
+        })
+    }
+
+    /// Adds a function whose fields are not wrapped in an object of their own, and whose schema is in the
+    /// field `schema_name`. The prompt shows it like that of a chat completion.
+    pub(super) fn add_unwrapped(&mut self, function: Fields, schema_name: &str) -> ApiResult<()> {
+        let shown = [("name", "name"), ("description", "description"), ("parameters", schema_name)];
+        let shown = shown.into_iter().map(|(name, own)| (name, function.peek(own).clone()));
+        let shown: Value = shown.filter(|(_, value)| !value.is_null()).collect();
+        self.add(
+            json!({ "type": "function", "function": shown }),
+            read_function(function, schema_name)?,
+        )
+    }
+
+    fn add(&mut self, definition: Value, function: Function) -> ApiResult<()> {
+        if self.callable.iter().any(|other| other.name == function.name) {
+            return Err(ApiError::invalid("tools", format!("defines {} twice", function.name)));
         }
-        if tools.is_required && tools.callable.is_empty() {
+        self.definitions.push(definition);
+        self.callable.push(function);
+        Ok(())
+    }
+
+    pub(super) fn with_choice(mut self, choice: ToolChoice) -> ApiResult<Self> {
+        match choice {
+            // A model that sees the tools would write calls anyway, so they are left out.
+            ToolChoice::None => (self.definitions, self.callable) = (Vec::new(), Vec::new()),
+            ToolChoice::Auto => {}
+            ToolChoice::Required => self.is_required = true,
+            ToolChoice::Named(name) => {
+                self.callable.retain(|function| function.name == name);
+                (self.is_required, self.is_parallel) = (true, false);
+            }
+        }
+        if self.is_required && self.callable.is_empty() {
             return Err(ApiError::invalid("tool_choice", "demands a function that `tools` lacks"));
         }
-        Ok(tools)
+        Ok(self)
     }
 }
 
-fn read_function(param: Param) -> ApiResult<Function> {
-    let mut function = unwrap_function(param)?;
+impl ToolChoice {
+    /// Reads one of OpenAI's names for a choice.
+    pub(super) fn of_name(param: Option<Param>) -> ApiResult<Self> {
+        Ok(match param.map(|param| param.one_of(&["none", "auto", "required"])).transpose()? {
+            Some("none") => Self::None,
+            Some("required") => Self::Required,
+            _ => Self::Auto,
+        })
+    }
+}
+
+/// Refuses a tool of a type that the provider of an API runs or defines itself.
+pub(super) fn unsupported_tool(kind: &Param) -> ApiError {
+    let message = format!(
+        "The type {} is not supported, because this server knows only functions that the client defines and runs. \
+         Switch that tool off in the client, or declare it as a function.",
+        excerpt(&kind.value)
+    );
+    ApiError::of_param("unsupported_value", &kind.path, message)
+}
+
+fn read_function(mut function: Fields, schema_name: &str) -> ApiResult<Function> {
     let name = function.require("name")?;
     let is_valid = |text: &str| {
         (1..=TOOL_NAME_BYTES_MAX).contains(&text.len())
@@ -87,7 +135,7 @@ fn read_function(param: Param) -> ApiResult<Function> {
     let is_strict = function.boolean("strict")?.unwrap_or(false);
     let version = function.version;
     let absent = || Param { path: "tools".to_owned(), value: json!({ "properties": {} }), version };
-    let parameters = Schema::read_arguments(function.take("parameters").unwrap_or_else(absent))?;
+    let parameters = Schema::read_arguments(function.take(schema_name).unwrap_or_else(absent))?;
     function.finish()?;
     Ok(Function { name: name.string()?, parameters, is_strict })
 }

@@ -91,7 +91,7 @@ impl TestServer {
         let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
         let agent = config.build().new_agent();
         let response = match route.0 {
-            "GET" | "DELETE" => agent.run(request.body(()).unwrap()),
+            "GET" | "DELETE" | "OPTIONS" => agent.run(request.body(()).unwrap()),
             _ => agent.run(request.body(body).unwrap()),
         };
         let (head, mut body) = response.unwrap().into_parts();
@@ -169,6 +169,7 @@ pub(super) fn settings(queue_max: usize) -> ServerSettings {
         api_key: Some(KEY.to_owned()),
         queue_max,
         allowed_hosts: Vec::new(),
+        allowed_origins: vec!["app://notes.example".to_owned()],
         batch_sequences_max: 7,
         batch_store: BatchStore::default(),
     }

@@ -30,13 +30,13 @@ fn an_invalid_parameter_is_refused_by_name() {
     };
     let tool = json!({ "type": "function", "function": { "name": "f" } });
     for (name, value, code) in [
-        ("reasoning_effort", json!("low"), UNKNOWN),
+        ("reasoning_effort", json!("some"), UNSUPPORTED),
         ("functions", json!([{ "name": "f" }]), UNKNOWN),
-        ("repetition_penalty", json!(1.1), UNKNOWN),
-        ("min_p", json!(0.05), UNKNOWN),
+        ("repetition_penalty", json!(0), INVALID),
+        ("min_p", json!(1.5), INVALID),
         ("web_search_options", json!({}), UNKNOWN),
         ("think", json!(false), UNKNOWN),
-        ("chat_template_kwargs", json!({ "enable_thinking": false }), UNKNOWN),
+        ("chat_template_kwargs", json!({ "messages": [] }), INVALID),
         ("store", json!(true), UNSUPPORTED),
         ("model", Value::Null, MISSING),
         ("model", json!(ENCODER), "unsupported_model"),
@@ -112,7 +112,7 @@ fn errors_outside_the_parameters_have_the_same_shape() {
     server.call("GET", "/v1/models/other", "").error(404, "model_not_found");
     let other = chat(json!({ "model": "other" })).to_string();
     server.call("POST", CHAT, &other).error(404, "model_not_found");
-    server.call("POST", "/v1/responses", "{}").error(404, "unknown_url");
+    server.call("POST", "/v1/moderations", "{}").error(404, "unknown_url");
     let reply = server.call("GET", CHAT, "");
     reply.error(405, "method_not_allowed");
     assert_eq!(reply.headers["allow"], "POST");

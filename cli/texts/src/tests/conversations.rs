@@ -30,13 +30,7 @@ fn render(template: &str) -> RenderedPrompt {
 
 /// Works like [`render`], with a `remark` beside the call, and with or without the definitions.
 fn render_with(mut tokenizer: ModelTokenizer, remark: &str, has_tools: bool) -> RenderedPrompt {
-    let turn = |role, content: &str| ConversationTurn {
-        role,
-        content: content.to_owned(),
-        name: None,
-        calls: Vec::new(),
-        call_id: None,
-    };
+    let turn = |role, content: &str| ConversationTurn::new(role, content.to_owned());
     let call = ToolCall { name: "add".to_owned(), arguments: r#"{"b":1,"a":2}"#.to_owned() };
     let turns = [
         turn(SYSTEM, "Be brief."),
@@ -46,7 +40,10 @@ fn render_with(mut tokenizer: ModelTokenizer, remark: &str, has_tools: bool) -> 
     ];
     let tools = [json!({ "type": "function", "function": { "name": "add" } })];
     let tools = if has_tools { &tools[..] } else { &[] };
-    ConversationRenderer::new(&mut tokenizer).unwrap().render(&turns, tools).unwrap()
+    ConversationRenderer::new(&mut tokenizer)
+        .unwrap()
+        .render(&turns, tools, &Default::default())
+        .unwrap()
 }
 
 #[test]
@@ -64,7 +61,7 @@ fn a_template_that_supports_tools_prints_them_itself() {
         let call = format!(r#"{open}{{"name": "add", "{key}": {{"b": 1, "a": 2}} }}"#);
         let text =
             format!("(add)[system]Be brief.[user]Mia: Sum?[assistant]{call}[tool]call000003");
-        assert_eq!(prompt, RenderedPrompt { text, call_format: format });
+        assert_eq!(prompt, RenderedPrompt { text, call_format: format, phase: Default::default() });
     }
 }
 
@@ -99,7 +96,11 @@ fn a_conversation_with_tools_gets_the_template_named_tool_use() {
     add_tool_template(&mut separate, tool_use).unwrap();
     for files in [listed, separate] {
         let tokenizer = || ModelTokenizer::new(&files).unwrap();
-        let expected = RenderedPrompt { text: text.to_owned(), call_format: CallFormat::HERMES };
+        let expected = RenderedPrompt {
+            text: text.to_owned(),
+            call_format: CallFormat::HERMES,
+            phase: Default::default(),
+        };
         assert_eq!(render_with(tokenizer(), "", true), expected);
         assert!(render_with(tokenizer(), "", false).text.starts_with("[system]Be brief.[user]"));
         let released = render_with(tokenizer().at_version(FrontendVersion::V1), "", true);
@@ -117,8 +118,11 @@ fn a_tool_loop_stays_in_the_format_of_a_template_that_omits_parts_of_it() {
                     %}{{ messages[0].content }} {% endif %}{{ m.content }}>{% endif %}{% endfor %}";
     let text = "1<Be brief.\n\nMia: Sum?>[TOOL_CALLS]add[CALL_ID]call00000[ARGS]{\"b\": 1, \"a\": \
                 2}<3>";
-    let expected =
-        RenderedPrompt { text: text.to_owned(), call_format: CallFormat::MISTRAL_MARKED };
+    let expected = RenderedPrompt {
+        text: text.to_owned(),
+        call_format: CallFormat::MISTRAL_MARKED,
+        phase: Default::default(),
+    };
     for remark in ["", "I will add them."] {
         assert_eq!(render_with(tokenizer(template), remark, true), expected);
     }

@@ -83,6 +83,9 @@ fn unusable_pairs_are_reported_with_their_lines() {
             "{reason}"
         );
     }
+    assert!(DataFile::has_pairs(&content(&format!(
+        "{{\"prompt\":\"Q\",\"chosen\":\"a\"}}\n{text}"
+    ))));
     let plain = content(r#"{"prompt":"Q","completion":"a"}"#);
     assert!(!DataFile::has_pairs(&plain));
     assert!(

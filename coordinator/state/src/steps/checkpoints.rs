@@ -333,7 +333,9 @@ fn append(state: &mut State, ctx: &mut Context, job: JobId, round: u32, result: 
     steps.participants.iter_mut().for_each(|participant| participant.lost_aggregator = false);
     let loss_e6 = i64::from(result.reading.loss_e6);
     let (name, value_e6) = match row.spec.language().and_then(|of| of.options.objective.groups()) {
-        Some(_) => ("reward", i64::from(REWARD_MAX) * 1_000_000 - loss_e6),
+        Some(_) => {
+            ("reward", i64::from(REWARD_MAX).saturating_mul(1_000_000).saturating_sub(loss_e6))
+        }
         None => ("loss", loss_e6),
     };
     let text = format!(

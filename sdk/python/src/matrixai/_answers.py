@@ -67,6 +67,12 @@ class Answer:
         return text
 
     @property
+    def reasoning(self) -> str | None:
+        """The reasoning that preceded the first choice's text, or None if there was none."""
+        reasoning: str | None = self.body.get("choices", [{}])[0].get("message", {}).get("reasoning_content")
+        return reasoning
+
+    @property
     def embedding(self) -> list[float] | None:
         """The embedding of the request's first input, or None if the response has none as a list of numbers."""
         embedding = self.body.get("data", [{}])[0].get("embedding")

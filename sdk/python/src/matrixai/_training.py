@@ -130,7 +130,10 @@ def run(
     if targets is not None and not isinstance(targets, str):
         plain["targets"] = ",".join(targets)
     args = _infer_options.arguments(plain, TrainingOptions)
-    args += [f"--reward={reward}" for reward in ([rewards] if isinstance(rewards, str | os.PathLike) else rewards)]
+    for reward in rewards if isinstance(rewards, list | tuple) else [rewards]:
+        if not isinstance(reward, str | os.PathLike):
+            raise UsageError(f"a reward must be a name or a path, not {type(reward).__name__}: put code into a script")
+        args.append(f"--reward={reward}")
     if not options.get("here"):
         if options.get("budget") is None:
             raise UsageError("a training needs machines: pass budget or here=True")

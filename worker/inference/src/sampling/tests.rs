@@ -13,7 +13,8 @@ fn logits(count: usize) -> Vec<f32> {
 }
 
 fn sample(sampling: &Sampling, logits: &[f32], count: usize) -> Result<Vec<u32>, String> {
-    let (mut sampler, mut scratch) = (Sampler::new(sampling.clone(), None), Default::default());
+    let (mut sampler, mut scratch) =
+        (Sampler::new(sampling.clone(), &[], None), Default::default());
     let mut next = || {
         let id = sampler.choose(InstructionSet::fastest(), logits, &mut scratch)?;
         sampler.accept(id).map(|()| id)
@@ -131,6 +132,26 @@ fn token_frequencies_match_their_probabilities() {
         assert!(
             seen.iter().zip(shares).all(|(seen, share)| (seen - share).abs() < 0.02),
             "{seen:?}"
+        );
+    }
+}
+
+#[test]
+fn the_repetition_penalty_and_min_p_follow_their_formulas() {
+    let penalised = Sampling { temperature: 0.0, repetition_penalty: 2.0, ..Sampling::default() };
+    assert_eq!(sample(&penalised, &[3.0, 1.75, 1.25], 3).unwrap(), [0, 1, 0]);
+    assert_eq!(sample(&penalised, &[-1.0, -1.75, -2.5], 3).unwrap(), [0, 1, 0]);
+    let mut after_prompt = Sampler::new(penalised, &[0], None);
+    assert_eq!(
+        after_prompt.choose(InstructionSet::fastest(), &[3.0, 1.75], &mut Default::default()),
+        Ok(1)
+    );
+    // At this temperature, the probabilities are 1, 0.61 and 0.37 times the largest.
+    for (min_p, kept) in [(0.36, 3), (0.37, 2), (0.61, 1), (1.0, 1)] {
+        let sampling = Sampling { temperature: 2.0, min_p, ..Sampling::default() };
+        assert_eq!(
+            sample(&sampling, &[0.0, -1.0, -2.0], 200).unwrap().into_iter().max(),
+            Some(kept - 1)
         );
     }
 }

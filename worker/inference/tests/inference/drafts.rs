@@ -1,7 +1,8 @@
-//! A draft changes the number of forward passes, and nothing else unless it is wrong.
+//! A draft changes the number of forward passes, and nothing else unless it is wrong. The engine's own
+//! guesses change nothing else at all.
 
 use crate::support::{
-    LIMITS, Transcript, answer, greedy, llama, random_model, thread_pool, tokens,
+    LIMITS, Transcript, answer, greedy, llama, random_model, run, thread_pool, tokens,
 };
 use matrixai_inference::{
     EngineLimits, FinishReason, GenerationRequest, InferenceEngine, Sampling,
@@ -54,4 +55,38 @@ fn a_wrong_draft_ends_with_the_first_true_token_that_differs() {
         (Some(FinishReason::Diverged), &expected.tokens[..10])
     );
     assert_eq!(answer(&mut engine, request(&[])), expected, "the prefix cache is unharmed");
+}
+
+#[test]
+fn guesses_save_steps_and_change_no_token_or_logit() {
+    // With two likely tokens, a sequence often repeats itself, and often only seems to.
+    let requests = |temperature: f64| {
+        (0..3).map(move |seed| {
+            let sampling = Sampling { temperature, top_k: 2, seed, ..Sampling::default() };
+            let prompt = tokens(seed as u32, 5).repeat(9);
+            GenerationRequest { sampling, logprobs: Some(1), ..greedy(prompt, 300) }
+        })
+    };
+    for temperature in [0.0, 0.2, 5.0] {
+        let expected = run(&mut engine(256).without_speculation(), requests(temperature)).answers;
+        for batch_tokens in [256, 5] {
+            let mut engine = engine(batch_tokens);
+            assert!(run(&mut engine, requests(temperature)).answers == expected, "{temperature}");
+            // These prompts find the pages of the first answers in the prefix cache.
+            for (mut request, first) in requests(temperature).zip(expected.values()) {
+                request.prompt.extend(first.tokens[..200].iter().map(|token| token.id));
+                (request.sampling.first_draw, request.tokens_max) = (200, 100);
+                assert!(
+                    answer(&mut engine, request).tokens == first.tokens[200..],
+                    "{temperature}"
+                );
+            }
+        }
+    }
+    let (mut engine, mut steps) = (engine(256), 0);
+    engine.submit(requests(0.0).next().unwrap()).unwrap();
+    while !engine.is_idle() {
+        steps += engine.step(&mut Unthrottled).map(|_| 1).unwrap();
+    }
+    assert!(steps < 150, "{steps}");
 }

@@ -45,6 +45,8 @@ fn request(number: usize, adapters: &[Option<AdapterId>]) -> GenerationRequest {
         tokens_max: below(9),
         stop_ids: vec![below(VOCABULARY)],
         sampling: Sampling {
+            min_p: 0.0,
+            repetition_penalty: 1.0,
             temperature: [0.0, 0.7, 1.0][below(3) as usize],
             top_p: [1.0, 0.9][below(2) as usize],
             top_k: below(3) * 5,

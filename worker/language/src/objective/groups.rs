@@ -4,8 +4,8 @@
 //! nothing is clipped. The gradient is that of the sampled tokens' losses times their advantages. All
 //! tokens have the same divisor, which favours no length (Liu et al., arXiv 2503.20783).
 
-use super::{
-    Completion, ObjectiveExample, ObjectiveModel, ObjectiveOutcome, Scores, TreePass, hash_losses,
+use super::model::{
+    Completion, ObjectiveExample, ObjectiveModel, ObjectiveOutcome, TreePass, hash_losses,
     loss_bits,
 };
 use crate::tree::TokenTree;
@@ -13,6 +13,7 @@ use matrixai_protocol::{
     Sha256,
     language::{GroupSettings, LanguageSpec, ObjectiveTally, REWARD_MAX, sampling_work},
 };
+use matrixai_rewards::Scores;
 
 /// The amount, in millionths, that is added to the standard deviation of a group's rewards.
 const DEVIATION_FLOOR_E6: f64 = 100.0;

@@ -1,6 +1,6 @@
 //! Direct preference optimisation (Rafailov et al., arXiv 2305.18290, equation 7).
 
-use super::{ObjectiveExample, ObjectiveModel, ObjectiveOutcome, TreePass, hash_losses};
+use super::model::{ObjectiveExample, ObjectiveModel, ObjectiveOutcome, TreePass, hash_losses};
 use matrixai_model::plan::fraction;
 use matrixai_protocol::{
     Sha256,

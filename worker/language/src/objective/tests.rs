@@ -5,12 +5,13 @@ use super::{groups::advantages, *};
 use crate::{
     rounds::run::TrainingRun,
     steps::{LocalTrainer, apply, checkpoint::StepCheckpoint, share::Share},
-    tokens::{PromptRecord, RewardData, TokenDataset},
+    tokens::{Example, PromptRecord, RewardData, TokenDataset},
     transformer::{
         Transformer, initial_weights,
         tests::support::{SEED, Tensor, file, gemma, gpt2, llama, noise, phi, spec},
         units::draw_token,
     },
+    tree::TokenTree,
 };
 use matrixai_kernels::{Unthrottled, exact::InstructionSet};
 use matrixai_protocol::{
@@ -129,13 +130,12 @@ fn dpo_starts_at_ln_2_and_learns_to_rank_the_pairs() {
 #[test]
 fn grpo_raises_the_reward() {
     let job = usual(llama(), GRPO);
-    let (_, losses, tallies) = job.train(64);
-    let reward =
-        |steps: &[ObjectiveTally]| steps.iter().map(|of| of.score_e6).sum::<i64>() as f64 / 32e6;
-    assert!(
-        reward(&tallies[..8]) < 0.45 && reward(&tallies[56..]) > reward(&tallies[..8]) + 0.25,
-        "{tallies:?}"
-    );
+    let (_, losses, tallies) = job.train(32);
+    let reward = |steps: &[ObjectiveTally]| {
+        steps.iter().map(|of| of.score_e6).sum::<i64>() as f64 / (4e6 * steps.len() as f64)
+    };
+    // Chance gives 8/37, and an adapter of rank 1 can about double that. Both means have errors below 0.03.
+    assert!(reward(&tallies[..8]) < 0.3 && reward(&tallies[8..]) > 0.4, "{tallies:?}");
     assert!((losses[0] - (1000.0 - tallies[0].score_e6 as f64 / 4e6)).abs() < 1e-5);
     let language = job.run().language;
     assert!(

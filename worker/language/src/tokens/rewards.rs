@@ -1,6 +1,6 @@
 //! The part of GRPO's dataset that turns sampled tokens into rewards.
 
-use super::TokenDatasetError;
+use super::error::TokenDatasetError;
 use matrixai_protocol::{
     Hash,
     language::{GroupSettings, LanguageSpec},
@@ -71,8 +71,8 @@ impl RewardData {
         })
     }
 
-    pub(super) fn parse<'a>(
-        bytes: &TensorReader<'_, &'a [u8]>,
+    pub(super) fn parse(
+        bytes: &TensorReader<'_, &[u8]>,
         words: &TensorReader<'_, Vec<u32>>,
     ) -> Result<Self, TokenDatasetError> {
         let strings = |name: &'static str, ends_name: &'static str| {
@@ -153,7 +153,8 @@ impl RewardData {
         PromptRecord { json, title, answers: fields.collect() }
     }
 
-    /// Decodes a completion. Bytes that are not UTF-8 become replacement characters.
+    /// Decodes a completion. Bytes that are not UTF-8 become replacement characters. Like the answer of a
+    /// served model, the text has no leading spaces, which separate it from a template's role.
     ///
     /// # Panics
     /// Panics if a token is outside the vocabulary.
@@ -164,7 +165,7 @@ impl RewardData {
         let bytes: Vec<u8> =
             ids.iter().flat_map(|id| self.token_texts.get(*id as usize)).copied().collect();
         CompletionText {
-            text: String::from_utf8_lossy(&bytes).into(),
+            text: String::from_utf8_lossy(&bytes).trim_start_matches(' ').to_owned(),
             tokens: ids.len() as u32,
             finished,
         }

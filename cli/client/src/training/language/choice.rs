@@ -94,8 +94,11 @@ fn headline(
     limits: &SpendingLimits,
 ) -> String {
     let mode = proposal.spec.sync.as_str();
-    let why =
-        if compared_modes { "which is predicted to be the best mode" } else { "as requested" };
+    let why = match proposal.spec.language().is_some_and(|of| !of.options.objective.is_sft()) {
+        true => "which the objective needs",
+        false if compared_modes => "which is predicted to be the best mode",
+        false => "as requested",
+    };
     let fewer = match (rents_fewer, limits.total) {
         (false, _) => "",
         (true, None) => "; more machines would not help enough",

@@ -76,6 +76,15 @@ impl LanguageJob {
             ))
             .named("reward_failed"));
         }
+        // An evaluation scores one completion at a time, which a reward may not expect.
+        let (prompt, single) = (&prompts[0], groups.first().map_or(&[][..], |texts| &texts[..1]));
+        let scores = data.score((prompt.index, prompt.seed), single, settings, &mut || true);
+        if let Some(reason) =
+            scores.ok().and_then(|of| of.rewards_e6.err()).filter(|_| failures.is_empty())
+        {
+            failures
+                .push(format!("for a group of one completion, as in every evaluation, {reason}"));
+        }
         Ok(describe(&scored, &failures, samples.then(|| groups[0][0].text.as_str())))
     }
 }

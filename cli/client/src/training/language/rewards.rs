@@ -63,8 +63,20 @@ fn rule(source: Option<RewardSource<'_>>, reader: &InputReader) -> Result<Reward
         RewardSource::Script(path) => {
             text::bytes_of(&reader.resolve(path), FILE_BYTES_MAX)?;
             let path = shlex::try_quote(path).map_err(|error| Error::usage(error.to_string()))?;
-            RewardRule::Command(format!("python3 {path}"))
+            native(&format!("python3 {path}"), reader)
         }
-        RewardSource::Command(command) => RewardRule::Command(command.to_owned()),
+        RewardSource::Command(command) => native(command, reader),
     })
+}
+
+/// Returns a command with the hashes of the files that it names as a comment. They become part of the
+/// training's identity, so a training does not resume with an edited reward.
+fn native(command: &str, reader: &InputReader) -> RewardRule {
+    let paths = shlex::split(command).into_iter().flatten().map(|word| reader.resolve(&word));
+    let files =
+        paths.filter(|path| path.is_file() && path.extension().is_none_or(|of| of != "log"));
+    let contents = files.filter_map(|path| text::bytes_of(&path, FILE_BYTES_MAX).ok());
+    let hashes: String =
+        contents.map(|bytes| hex::encode(matrixai_protocol::sha256(&[&bytes]))).collect();
+    RewardRule::Command(format!("{command}\n# {hashes}"))
 }

@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn negative_rewards_are_drawn_and_samples_stay_text() {
         let tally = |score_e6| ObjectiveTally {
-            examples: 2,
+            examples: 3,
             completions: 4,
             completion_tokens: 10,
             score_e6,
@@ -121,7 +121,7 @@ mod tests {
         };
         assert_eq!(
             headline(&progress),
-            ("Reward", "-1.000 → 1.000".to_owned(), "on 2 held-out prompts".to_owned())
+            ("Reward", "-1.000 → 1.000".to_owned(), "on 3 held-out prompts".to_owned())
         );
         let sample = v1::TrainingSample { completion: "<script>".to_owned(), ..Default::default() };
         let page = cards(&progress, &[sample]).into_string();
@@ -129,7 +129,7 @@ mod tests {
             "points=\"44.0,214.0 710.0,10.0\"",
             "&lt;script&gt;",
             "2.5 tokens per",
-            "failed for 1 of 2",
+            "failed for 1 of 3",
         ] {
             assert!(page.contains(part), "{part}: {page}");
         }

@@ -8,7 +8,6 @@ use crate::transformer::{
     micro_batch::MicroBatch,
     store::{ParameterStore, Slot},
 };
-use attention::PathScratch;
 use matrixai_kernels::{
     Stopped, Throttle,
     exact::{Activation, BLOCK},
@@ -48,6 +47,14 @@ pub(super) struct GpuScratch {
     pub(super) embedded: DeviceArray,
     /// The window, the rotary width and the RoPE table of each attention configuration.
     pub(super) kinds: Vec<(usize, usize, DeviceArray)>,
+}
+
+/// The buffers of one path through a tree of answers.
+#[derive(Debug, Default)]
+struct PathScratch {
+    batch: DeviceBatch,
+    /// The attention's input and output, the output's gradient and the input's gradient.
+    arrays: [DeviceArray; 4],
 }
 
 /// The parameters of a model on a GPU, and their gradients.

@@ -9,14 +9,6 @@ use matrixai_kernels::gpu::exact::{
 use matrixai_model::plan::Plan;
 use std::ops::Range;
 
-/// The buffers of one path.
-#[derive(Debug, Default)]
-pub(super) struct PathScratch {
-    batch: DeviceBatch,
-    /// The attention's input and output, the output's gradient and the input's gradient.
-    arrays: [DeviceArray; 4],
-}
-
 impl GpuLayers<'_> {
     /// Writes the attention's output for queries and keys to which RoPE has been applied.
     pub(super) fn attend_rotated(
