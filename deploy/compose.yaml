@@ -1,4 +1,4 @@
-# A self-bootstrapping test network on one machine: three coordinators, three workers, Prometheus and Grafana. See docs/operate/containers.md.
+# A self-bootstrapping test network on one machine: three coordinators, three workers, a gateway, Prometheus and Grafana. See docs/operate/containers.md.
 #
 # tools -> certificates -> coordinators -> found -> workers -> offers. The one-off steps are implemented in setup.sh.
 name: matrixai
@@ -29,6 +29,7 @@ x-setup: &setup
     - worker-1:/volumes/worker-1
     - worker-2:/volumes/worker-2
     - worker-3:/volumes/worker-3
+    - gateway:/volumes/gateway
 
 x-coordinator: &coordinator
   <<: *matrixai
@@ -107,6 +108,18 @@ services:
       worker-2: {condition: service_started}
       worker-3: {condition: service_started}
 
+  # Its models and keys are managed with: docker compose exec gateway matrixai gateway --help
+  gateway:
+    <<: *matrixai
+    restart: unless-stopped
+    # A stop waits for running requests and for the last checks.
+    stop_grace_period: 3m
+    depends_on: {found: {condition: service_completed_successfully}}
+    command: [gateway, --listen, "gateway:7650", --tls-cert, /data/tls/cert.pem, --tls-key, /data/tls/key.pem]
+    environment: {<<: *cluster, MATRIXAI_GATEWAY_DATA: /data/gateway, TMPDIR: /tmp}
+    volumes: ["gateway:/data", "public:/public:ro"]
+    ports: ["127.0.0.1:7650:7650"]
+
   # The command line with the administrator's key: docker compose run --rm cli cluster status
   cli:
     <<: *matrixai
@@ -146,4 +159,5 @@ volumes:
   worker-1: {}
   worker-2: {}
   worker-3: {}
+  gateway: {}
   prometheus: {}

@@ -24,7 +24,7 @@ esac
 
 # Installs all files under a prefix, given the directories for settings and for zsh completions.
 lay_out() {
-    local to=$1 prefix=$2 settings=$3 zsh=$4 name
+    local to=$1 prefix=$2 settings=$3 zsh=$4 file name
     install -D -m 755 "$program" "$to$prefix/bin/matrixai"
     "$program" manual "$to$prefix/share/man/man1"
     gzip -9n "$to$prefix"/share/man/man1/*
@@ -33,10 +33,11 @@ lay_out() {
     "$program" completion fish > "$to$prefix/share/fish/vendor_completions.d/matrixai.fish"
     "$program" completion zsh > "$to$prefix/share/$zsh/_matrixai"
     mkdir -p "$to$prefix/lib/systemd/system" "$to$settings"
-    for name in coordinator worker; do
+    for file in coordinator.toml worker.toml gateway.env; do
+        name=${file%.*}
         sed "s|/usr/bin/|$prefix/bin/|; s|/etc/matrixai/|$settings/|" "$home/package/matrixai-$name.service" \
             > "$to$prefix/lib/systemd/system/matrixai-$name.service"
-        sed "s|/etc/matrixai/|$settings/|" "$home/package/$name.toml" > "$to$settings/$name.toml"
+        sed "s|/etc/matrixai/|$settings/|" "$home/package/$file" > "$to$settings/$file"
     done
     install -D -m 644 "$home/package/debian/copyright" "$to$prefix/share/doc/matrixai/copyright"
 }

@@ -3,7 +3,7 @@
 # that another container copied to /tools. Every step is idempotent.
 set -eu
 PATH=$PATH:/tools
-# The certificate for a worker's metrics names a node key that nobody holds, so it cannot be used to impersonate a coordinator.
+# The certificate of a gateway or of a worker's metrics names a node key that nobody holds, so it cannot be used to impersonate a coordinator.
 NO_NODE=0000000000000000000000000000000000000000000000000000000000000000
 
 # issue AUTHORITY VOLUME NODE_KEY HOST...: issues a new VOLUME/tls/cert.pem and key.pem.
@@ -43,6 +43,7 @@ certificates() {
     cp /volumes/operator/certs/ca.pem /volumes/public/
     for each in /volumes/coordinator-*; do certify /volumes/operator/certs "$each" "${each##*/}"; done
     for each in /volumes/worker-*; do issue /volumes/operator/certs "$each" $NO_NODE "${each##*/}"; done
+    issue /volumes/operator/certs /volumes/gateway $NO_NODE gateway localhost 127.0.0.1
 }
 
 found_once() {
@@ -56,6 +57,9 @@ open_account() { matrixai account show --key "$1" || matrixai account new --key 
 found() {
     patiently found_once
     for each in /volumes/worker-*; do patiently open_account "$each/owner.key"; done
+    patiently open_account /volumes/gateway/account.key
+    # The faucet may refuse a later start, which has money already.
+    matrixai faucet 100 --key /volumes/gateway/account.key || true
 }
 
 offer_once() {

@@ -120,8 +120,10 @@ class Server:
             self.model = json.load(response)["data"][0]["id"]
 
     def complete(self, prompt: Any, tokens: int, **more: Any) -> Any:
-        # The bias keeps the special tokens of SmolLM2 from ending an answer early.
-        body = {"model": self.model, "prompt": prompt, "max_tokens": tokens, "temperature": 0, "logit_bias": dict.fromkeys("012", -100), **more}
+        # The bias keeps the special tokens of SmolLM2 and of the random models from ending an answer early. A greedy answer would
+        # repeat itself, so that speculation would make it faster than llama.cpp's random tokens can be.
+        bias = dict.fromkeys(["0", "1", "2", "256"], -100)
+        body = {"model": self.model, "prompt": prompt, "max_tokens": tokens, "temperature": 2, "logit_bias": bias, **more}
         request = urllib.request.Request(f"{self.url}/completions", json.dumps(body).encode(), {"Content-Type": "application/json"})
         with urllib.request.urlopen(request) as response:
             answer = json.load(response)

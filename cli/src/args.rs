@@ -12,6 +12,7 @@ mod coordinator;
 mod description;
 mod dispute;
 mod drill;
+mod gateway;
 mod groups;
 mod infer;
 mod job;
@@ -42,6 +43,9 @@ pub(crate) use cluster::{
 pub(crate) use context::{ContextCommand, LoginArgs};
 pub(crate) use dispute::{DisputeCommand, OpenDisputeArgs};
 pub(crate) use drill::{Device, DrillCommand};
+pub(crate) use gateway::{
+    AddModelArgs, GatewayArgs, GatewayCommand, GatewayKeyCommand, KeyArgs, SetModelArgs,
+};
 pub(crate) use infer::{InferArgs, ModelMarketArgs};
 pub(crate) use job::{
     AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs,
@@ -54,7 +58,7 @@ pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofCommand;
 pub(crate) use relay::RelayArgs;
 pub(crate) use rent::RentArgs;
-pub(crate) use serve::ServeArgs;
+pub(crate) use serve::{ServeArgs, ServedModelArgs};
 pub(crate) use share::ShareArgs;
 pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
 pub(crate) use table::{TableArgs, date_order};
@@ -145,6 +149,11 @@ pub(crate) enum Subcommands {
     /// The server prints its base URL and the names of its models, and runs until Ctrl-C. It offers
     /// chat completions, text completions and embeddings.
     Serve(Box<ServeArgs>),
+    /// Run a lasting endpoint for several models and API keys, or manage one.
+    ///
+    /// Without a subcommand, the gateway serves the models and keys in its directory until Ctrl-C. The
+    /// subcommands change that directory, and a running gateway follows at once.
+    Gateway(Box<GatewayArgs>),
     /// Run a program on the cluster, stream its output and exit with its status.
     Run(Box<ForegroundArgs>),
     /// Rent a machine as a workspace, and open a shell in it.

@@ -21,6 +21,7 @@ pub(crate) mod economy;
 mod enrol;
 pub(crate) mod fetch;
 pub(crate) mod foreground;
+pub(crate) mod gateway;
 pub(crate) mod generate;
 mod ids;
 pub(crate) mod infer;

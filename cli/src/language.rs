@@ -10,6 +10,7 @@ pub(crate) mod market;
 mod memory;
 pub(crate) mod merge;
 mod progress;
+pub(crate) mod rented;
 pub(crate) mod resources;
 mod resumption;
 pub(crate) mod served;

@@ -116,7 +116,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
             serve::worker(&args, &options, cli.output)
         }
         Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
-        Subcommands::Serve(args) if args.here => commands::serve::run(&args, cli.output),
+        Subcommands::Serve(args) if args.served.here => commands::serve::run(&args, cli.output),
         Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
         Subcommands::Completion { shell } => {
             let mut script = Vec::new();
@@ -171,6 +171,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
             if let Subcommands::Serve(args) = &subcommand {
                 return commands::serve_rented::run(&runtime, &context, args)
                     .map(|()| ExitCode::SUCCESS);
+            }
+            if let Subcommands::Gateway(args) = &subcommand {
+                return commands::gateway::run(&runtime, context, args).map(|()| ExitCode::SUCCESS);
             }
             return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(
                 context, subcommand,
@@ -243,6 +246,7 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         | Subcommands::Worker(_)
         | Subcommands::Share(_)
         | Subcommands::Serve(_)
+        | Subcommands::Gateway(_)
         | Subcommands::Open { .. }
         | Subcommands::Certs(_)
         | Subcommands::Login(_)

@@ -15,6 +15,7 @@ mod disputes;
 mod everyday;
 mod fine_tuning;
 mod gangs;
+mod gateway;
 mod gpus;
 mod harness;
 mod http_proxy;

@@ -115,7 +115,7 @@ impl Server {
     /// Returns the server's `host:port`.
     pub(crate) fn address(&self) -> &str {
         let url = self.ready["base_url"].as_str().unwrap();
-        url.strip_prefix("http://").unwrap().strip_suffix("/v1").unwrap()
+        url.split_once("://").unwrap().1.strip_suffix("/v1").unwrap()
     }
 
     /// Sends a request to a route below the base URL, and returns the status and the body. The

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# deploy/try.sh runs this as root in a booted Debian with the package. It starts both services as the manual describes, and runs programs under their limits.
+# deploy/try.sh runs this as root in a booted Debian with the package. It starts the services as the manual describes, and runs programs under their limits.
 set -euo pipefail
-trap 'echo "failed in line $LINENO"; journalctl --no-pager -n 40 -u matrixai-coordinator -u matrixai-worker' ERR
+trap 'echo "failed in line $LINENO"; journalctl --no-pager -n 40 -u matrixai-coordinator -u matrixai-worker -u matrixai-gateway' ERR
 export HOME=/root
 cd /root
 
@@ -43,10 +43,29 @@ test "$(boxed 'cat /sys/fs/cgroup/memory.max' --memory 32MiB)" = $(((32 + 64) <<
 boxed 'sleep 8' --detach
 until_it_holds grep -rqx --include pids.max 4096 /sys/fs/cgroup/system.slice/matrixai-worker.service
 
-echo "Both services restart after kill -9, and stop on request."
-systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker
+echo "The gateway serves a model on its host and one on the worker, which root has added."
+install -o matrixai-gateway -m 600 account.key /etc/matrixai/gateway.key
+printf 'MATRIXAI_CLUSTER=127.0.0.1:7600\nMATRIXAI_KEY=/etc/matrixai/gateway.key\n' >> /etc/matrixai/gateway.env
+systemctl enable --now matrixai-gateway
+matrixai train --here --data example:stories --layers 1 --width 32 --heads 2 --inner 64 --steps 1 --out /srv/model
+chmod -R a+rX /srv/model
+export MATRIXAI_GATEWAY_DATA=/var/lib/matrixai/gateway
+matrixai gateway add --here --model /srv/model --name local
+matrixai gateway add --own-machines --model /srv/model --name remote --yes
+key=$(matrixai gateway key add test)
+answers() {
+    busybox wget -qO- --header "Authorization: Bearer $key" --header 'Content-Type: application/json' \
+        --post-data '{"model": "'"$1"'", "prompt": "a"}' http://127.0.0.1:7650/v1/completions | grep -q choices
+}
+answers local
+answers remote
+
+echo "All services restart after kill -9, and stop on request."
+systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker matrixai-gateway
 until_it_holds matrixai cluster status
 test "$(matrixai run -- echo back)" = back
+until_it_holds answers remote
+systemctl stop matrixai-gateway
 systemctl stop matrixai-worker matrixai-coordinator
-test "$(systemctl show --value -p Result matrixai-worker matrixai-coordinator | grep -c success)" = 2
+test "$(systemctl show --value -p Result matrixai-gateway matrixai-worker matrixai-coordinator | grep -c success)" = 3
 echo "the services work"

@@ -133,6 +133,24 @@ def test_no_critical_alert_fires_on_a_healthy_cluster(cluster: Engine) -> None:
     until("no critical alert is due", lambda: not any(map(query, critical)))
 
 
+def test_the_gateway_rents_a_worker_and_has_valid_metrics(cluster: Engine) -> None:
+    def matrixai(line: str) -> str:
+        return cluster.run(replace(container(cluster, "gateway"), args=line.split())).strip()
+
+    matrixai("train --here --data example:stories --layers 1 --width 32 --heads 2 --inner 64 --steps 1 --out model")
+    matrixai("gateway add --model model --daily-budget 1 --yes")
+    headers = {"Authorization": f"Bearer {matrixai('gateway key add test --admin')}", "Content-Type": "application/json"}
+    trust = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=cluster.volume("public") / "ca.pem"))
+
+    def fetch(path: str, body: bytes | None = None) -> bytes:
+        request = urllib.request.Request(f"https://gateway:7650/{path}", body, headers)
+        with urllib.request.build_opener(DIRECT, trust).open(request) as response:
+            return bytes(response.read())
+
+    assert json.loads(fetch("v1/completions", b'{"model": "model", "prompt": "a"}'))["choices"]
+    subprocess.run(["promtool", "check", "metrics"], input=fetch("metrics"), check=True)
+
+
 def test_it_comes_back_as_the_same_cluster_with_the_same_offers(cluster: Engine) -> None:
     def what_it_is() -> tuple[str, list[str]]:
         offers = cli(cluster, "offer", "list", "--all")

@@ -79,11 +79,14 @@ def with_free_ports(text: str, reservations: contextlib.ExitStack) -> str:
 
 
 def with_tiny_model(text: str, environment: dict[str, str]) -> str:
-    """Trains a tiny model on the tutorial's data, and uses it in place of the base model."""
+    """Trains a tiny model on the tutorial's data, if any, and uses it in place of the base model."""
     home = Path(environment["HOME"])
+    shape = "--layers 1 --width 32 --heads 2 --inner 64"
+    if "$ matrixai train" not in text:
+        matrixai(environment, f"train --here --data example:stories {shape} --steps 1 --out tiny")
+        return text.replace(f"MODEL={HUB_MODEL}", "MODEL=~/tiny")
     data = next(step for step in parse(text) if step.action == "file")
     (home / data.text).write_text(data.shown)
-    shape = "--layers 1 --width 32 --heads 2 --inner 64"
     matrixai(environment, f"train --here --data {data.text} {shape} --steps 600 --out tiny")
     text = re.sub(r" (--plan|--yes)$", r" --sync step --machines 3 \1", text, flags=re.MULTILINE)
     return text.replace(f"MODEL={HUB_MODEL}", "MODEL=~/tiny")

@@ -24,7 +24,8 @@ use crate::{
     v1,
 };
 use matrixai_answers::{ModelShape, PinnedModel, TEXTS_BYTES_MAX};
-use matrixai_model::{WeightFile, pieces, plan::Plan};
+use matrixai_kernels::exact::WeightFormat;
+use matrixai_model::{WeightFile, pieces, plan::Plan, weights};
 use matrixai_protocol::{
     Hash, MODEL_BYTES_MAX,
     language::{BaseModel, LanguageSpec, Lora, ModelFile},
@@ -114,6 +115,22 @@ impl InferenceSource {
     /// Returns the model's architecture.
     pub const fn shape(&self) -> &ModelShape {
         &self.shape
+    }
+
+    /// Returns whether workers before rules version 6 cannot load the model.
+    pub fn needs_current_workers(&self) -> bool {
+        let has_experts =
+            matches!(&self.shape, ModelShape::Decoder(of) if of.features.experts.is_some());
+        let has_new_format = || {
+            let listed = self.map().ok().and_then(|(files, _)| weights::list(&files).ok());
+            listed
+                .iter()
+                .flatten()
+                .flatten()
+                .any(|of| matches!(of.format, WeightFormat::Iq4Nl | WeightFormat::Iq4Xs))
+        };
+        let is_gguf = self.base.files.iter().any(ModelFile::is_gguf);
+        has_experts || is_gguf && (self.base.files.len() > 1 || has_new_format())
     }
 
     /// Returns the commit of a public model on the Hub.

@@ -150,13 +150,13 @@ impl Allowance {
     fn claim(&self, used: u64, mut headroom: u64) -> Result<u64> {
         let price = |tokens| royalty_limit(slice::from_ref(&self.listing), tokens, self.fee_bp);
         let mut budget = self.budget.borrow_mut();
-        let reserved = budget.royalties.get(&self.job).copied().unwrap_or(0);
+        let reserved = budget.royalty(&self.job);
         let spare = (budget.left_for_royalties() + reserved).checked_sub(price(used));
         let limit = price(used) + spare.ok_or_else(budget::spent)? / BUDGET_PARTS;
         while price(used + headroom) > limit {
             headroom /= 2;
         }
-        budget.royalties.insert(self.job, price(used + headroom).max(reserved));
+        budget.set_royalty(self.job, price(used + headroom).max(reserved));
         Ok(used + headroom)
     }
 }
@@ -189,8 +189,9 @@ mod tests {
         let (kind, price) = ("model".to_owned(), "1000000".to_owned());
         let terms = v1::PublishListing { kind, price, ..Default::default() };
         let listing = CatalogListing { entry: Default::default(), terms };
-        let budget =
-            Rc::new(RefCell::new(Budget { total: 12_000, rent: 2_000, ..Budget::default() }));
+        let budget = Rc::new(RefCell::new(Budget::default()));
+        budget.borrow_mut().set_total(12_000);
+        budget.borrow_mut().set_rent([1; 20], 2_000);
         let [first, second] =
             [1, 2].map(|job| Allowance::new([job; 20], (listing.clone(), 0), Rc::clone(&budget)));
         assert_eq!(first.claim(100, 1_000).ok(), Some(1_100));

@@ -9,7 +9,8 @@
 //! | `array_job` | an array job, which runs without the buyer and is sampled by the beacon |
 //! | `staged` | a [`Router`], for a model that is split over machines |
 //!
-//! The router also serves a model online. It rents machines through `fleet`, keeps a stream to each
+//! The router also serves a model online. `routing` and `budget` make its decisions without I/O, and a
+//! gateway keeps its state in a [`FleetStore`]. It rents machines through `fleet`, keeps a stream to each
 //! (`link`), and carries every sequence through a `pipeline` of stages. `training` uses the same
 //! fleet to fine-tune a model in stages, one `pass` at a time. With a model that is sold by use, each
 //! stream also keeps up an `allowance` of tokens. A training in stages is saved with a
@@ -25,6 +26,8 @@ mod budget;
 mod challenge;
 mod checking;
 mod fleet;
+mod fleet_plan;
+mod fleet_store;
 mod input;
 mod journal;
 mod link;
@@ -36,9 +39,12 @@ mod plan;
 mod queries;
 mod records;
 mod router;
+mod routing;
 mod run;
 mod served;
 mod shortage;
+#[cfg(test)]
+mod simulation;
 mod staged;
 mod training;
 mod training_proof;
@@ -47,11 +53,14 @@ mod verify_training;
 
 pub use batch::{Batch, BatchSettings, BatchTotals, is_batch_directory};
 pub use challenge::{BatchChallenge, find_wrong_answer};
+pub use fleet_plan::FleetPlan;
+pub use fleet_store::{CheckCounts, FleetStatus, FleetStore};
 pub use input::{BatchInput, PromptOptions, read_input};
 pub use local::{answer_here, load_here};
 pub use market::{Buyer, Connector, MarketTerms, Notifier, PinnedBundle};
 pub use plan::{Placement, Plan, SHARE_E6, Workload};
-pub use router::{Router, RouterSettings};
+pub use router::{Router, RouterStatus};
+pub use routing::{ReplicaCounts, RouterSettings};
 pub use run::{BatchRun, LatestJob, MarketTotals};
 pub use served::{ServedRouter, frontend_of};
 pub use training::{CONTRADICTED, TrainingStages};

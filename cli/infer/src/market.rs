@@ -392,12 +392,17 @@ impl Buyer {
     /// Fails if the cluster is unreachable.
     pub async fn committed(&self, jobs: &[Vec<u8>]) -> Result<u128> {
         let (rentals, fee_bp) = (self.rentals().await?, self.client.policy().await?.fee_bp);
-        let cost = |agreement: &v1::Agreement| match units(&agreement.earned) {
-            _ if agreement.closed.is_empty() => units(&agreement.held),
-            earned => earned.saturating_add(fee_paid(earned, fee_bp).unwrap_or(0)),
-        };
-        Ok(jobs.iter().filter_map(|job| rentals.get(job)).flatten().map(cost).sum())
+        Ok(jobs.iter().filter_map(|job| rentals.get(job)).map(|of| rent_of(of, fee_bp)).sum())
     }
+}
+
+/// Returns what agreements have cost or still reserve, in minor units, including fees.
+pub(crate) fn rent_of(agreements: &[v1::Agreement], fee_bp: u32) -> u128 {
+    let cost = |agreement: &v1::Agreement| match units(&agreement.earned) {
+        _ if agreement.closed.is_empty() => units(&agreement.held),
+        earned => earned.saturating_add(fee_paid(earned, fee_bp).unwrap_or(0)),
+    };
+    agreements.iter().map(cost).sum()
 }
 
 /// Returns the progress of a job's checks.

@@ -17,7 +17,12 @@ use matrixai_kernels::exact::PAGE_TOKENS;
 use matrixai_proto::v1::{self, AnswerEnd};
 use matrixai_protocol::{Hash, Sha256, blocks::is_signed, verification::AnswerCommitment};
 use matrixai_server::RemoteEvent;
-use std::{collections::BTreeMap, fmt, mem, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, mem,
+    ops::Range,
+    sync::Arc,
+};
 use tokio::sync::mpsc;
 
 /// The number of consecutive sequences that a machine may abort before it is replaced.
@@ -27,6 +32,7 @@ const FALSE_RECEIPT: &str = "its receipt does not match what it has received and
 /// A request, the part of its answer that has been delivered, and its recipient.
 pub(crate) struct Sequence {
     pub(crate) request: v1::InferenceRequest,
+    pub(crate) tenant: u64,
     pub(crate) delivered: v1::Answer,
     pub(crate) events: mpsc::UnboundedSender<RemoteEvent>,
     /// Receives the receipts of a complete answer.
@@ -167,10 +173,24 @@ impl Pipeline {
         self.running.is_empty()
     }
 
-    /// Returns whether a sequence fits, with a page to grow for each running one.
-    pub(crate) fn has_room(&self, sequence: &Sequence) -> bool {
+    /// Iterates over the tenants of the running sequences.
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = u64> {
+        self.running.values().map(|attempt| attempt.sequence.tenant)
+    }
+
+    /// Returns whether a sequence fits, with a page to grow for each running one. If the pipeline `may_overfill`,
+    /// a tenant with less than its share of the batch fits even when the others have filled it. The machine then
+    /// makes those wait.
+    pub(crate) fn has_room(&self, sequence: &Sequence, may_overfill: bool) -> bool {
         let needed = self.pages_used() + sequence.pages() + self.running.len() as u64;
-        self.is_idle() || self.running.len() < self.sequences_max && needed <= self.pages
+        let is_below_share = || {
+            let tenants = BTreeSet::from_iter(self.tenants().chain([sequence.tenant])).len();
+            self.tenants().filter(|of| *of == sequence.tenant).count()
+                < self.sequences_max / tenants
+        };
+        let has_place = self.running.len() < self.sequences_max
+            || may_overfill && self.running.len() < 2 * self.sequences_max && is_below_share();
+        self.is_idle() || has_place && needed <= self.pages
     }
 
     fn pages_used(&self) -> u64 {
@@ -192,7 +212,13 @@ impl Pipeline {
         traces[0].is_closed = self.stages.len() == 1;
         for outbox in &mut self.outboxes {
             let (start, tokens) = (Some(sequence.request.clone()), draft.clone());
-            outbox.push(v1::SequenceInput { id, start, tokens, ..Default::default() });
+            outbox.push(v1::SequenceInput {
+                id,
+                start,
+                tokens,
+                tenant: sequence.tenant,
+                ..Default::default()
+            });
         }
         self.running.insert(id, Attempt { sequence, traces, cached_tokens: 0 });
     }

@@ -463,9 +463,7 @@ impl Plan {
 fn operations(model: &PinnedModel, layers: &Range<u32>) -> f64 {
     let (per_layer, head) = match &model.shape {
         ModelShape::Decoder(decoder) => {
-            let sizes = decoder.projections().iter().map(|projection| decoder.dims(*projection));
-            let weights: f64 =
-                sizes.map(|(inputs, outputs)| f64::from(inputs) * f64::from(outputs)).sum();
+            let weights = decoder.multiplied_per_block() as f64;
             let per_logit = f64::from(decoder.width) + SAMPLING_OPS / 2.0;
             (weights, HEAD_SHARE * f64::from(decoder.vocabulary) * per_logit)
         }

@@ -4,7 +4,7 @@
 
 use crate::{batch::Batch, journal::replace, market::MarketTerms, plan::Plan};
 use matrixai_answers::convert::needs_current_worker;
-use matrixai_client::{Error, Result, market::VerifierQuery, text};
+use matrixai_client::{Error, Result, inference::InferenceSource, market::VerifierQuery, text};
 use std::path::Path;
 
 const CURRENT_WORKER: &str = "disputes == \"yes\"";
@@ -38,6 +38,18 @@ impl MarketTerms {
         if batch.sequences().any(needs_current_worker) {
             self.require(CURRENT_WORKER);
         }
+    }
+
+    /// Admits only current workers if older ones cannot load the model.
+    pub fn admit_model(&mut self, source: &InferenceSource) {
+        if source.needs_current_workers() {
+            self.require_current_workers();
+        }
+    }
+
+    /// Admits only workers of rules version 6 or later.
+    pub fn require_current_workers(&mut self) {
+        self.require(CURRENT_WORKER);
     }
 
     /// Admits only current workers if a server's plan can do without older ones.

@@ -10,7 +10,8 @@ use crate::{
     market::{Buyer, MarketTerms, checks_of},
     plan::{Plan, Workload},
     records::BUNDLE,
-    router::{Router, RouterSettings},
+    router::Router,
+    routing::RouterSettings,
     staged,
 };
 use matrixai_client::{
@@ -251,12 +252,15 @@ impl<'a> BatchRun<'a> {
         batch.pinned.upload(self.buyer, source).await?;
         let settings = RouterSettings {
             batch: STAGE_BATCH,
+            replicas_min: 0,
             replicas_max: (self.terms.machines.unwrap_or(0) as usize / plan.placement.stages.len())
                 .max(1),
             idle: Duration::MAX,
             share_e6: if self.terms.uses_own_machines { 0 } else { plan.workload.share_e6() },
         };
-        let router = Router::start((self.buyer, self.terms, plan), &batch.pinned, settings).await?;
+        let router =
+            Router::start((self.buyer, self.terms, &plan.into()), &batch.pinned, settings, None)
+                .await?;
         let reports = (progress, &self.buyer.notify);
         let answered = staged::answer(self.router.insert(router), batch, reports).await;
         self.release().await;

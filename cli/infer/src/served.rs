@@ -1,12 +1,12 @@
 //! Connects a router to the OpenAI server, and keeps the receipts of its recent responses.
 
-use crate::{market::MarketTerms, router::Router};
-use chrono::{Local, NaiveDateTime};
+use crate::{budget::DAY_MS, market::MarketTerms, router::Router};
+use chrono::{Local, NaiveDateTime, Utc};
 use matrixai_answers::{ModelShape, PinnedModel, hashes::result_hash};
 use matrixai_client::{Error, Result, inference::InferenceSource};
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
-use matrixai_server::{RemoteEvent, RemoteModel, offline::ModelFrontend};
+use matrixai_server::{ApiError, RemoteEvent, RemoteModel, offline::ModelFrontend};
 use matrixai_texts::FrontendVersion;
 use serde_json::{Value, json};
 use std::{
@@ -68,13 +68,23 @@ impl RemoteModel for ServedRouter {
     fn submit(
         &self,
         nonce: &str,
+        tenant: u64,
         request: v1::InferenceRequest,
     ) -> mpsc::UnboundedReceiver<RemoteEvent> {
         let receipt = self.receipts.lock().unwrap_or_else(PoisonError::into_inner).add(nonce);
         let key = self.key;
-        self.router.submit(request, move |stages| {
+        self.router.submit(tenant, request, move |stages| {
             let stages: Value = stages.iter().map(|stage| describe(&key, stage)).collect();
             receipt.get_or_init(|| json!({ "stages": stages }));
+        })
+    }
+
+    fn refusal(&self) -> Option<ApiError> {
+        self.router.is_spent_for_today().then(|| {
+            let wait_ms = DAY_MS - Utc::now().timestamp_millis().cast_unsigned() % DAY_MS;
+            let message = "This model's daily budget is spent. It is renewed at midnight UTC.";
+            ApiError::new(429, "model_budget_exceeded", message)
+                .retry_after(wait_ms.div_ceil(1_000) as u32)
         })
     }
 

@@ -22,7 +22,7 @@ pub(crate) async fn answer(
     let has_failed = Cell::new(false);
     let one = async |request: v1::InferenceRequest| {
         let ((sender, receipts), position) = (oneshot::channel(), request.position);
-        let mut events = router.submit(request, |stages| drop(sender.send(stages)));
+        let mut events = router.submit(0, request, |stages| drop(sender.send(stages)));
         while let Some(event) = events.recv().await {
             if let RemoteEvent::Failed(reason) = event
                 && !has_failed.replace(true)

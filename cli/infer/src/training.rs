@@ -5,12 +5,12 @@
 
 use crate::{
     budget::{UNPAID, is_final, loss_notice},
-    fleet::{Fleet, FleetCommand, FleetEvent},
+    fleet::{Fleet, FleetCommand, FleetEvent, FleetHandle},
     market::{Buyer, MarketTerms, Notifier, PinnedBundle},
     pass::{PassResults, TrainingPass},
     pipeline::StageMachine,
     plan::Plan,
-    router::{LOADING_MAX, LOSSES_MAX, RETRY_AFTER, UNAVAILABLE_MAX},
+    routing::{LOADING_MAX, LOSSES_MAX, RETRY_AFTER, UNAVAILABLE_MAX},
     training_proof::TrainingEvidence,
 };
 use matrixai_answers::{PinnedModel, training::NOT_FINITE};
@@ -74,7 +74,8 @@ impl TrainingStages {
         (buyer, terms, plan): (&Buyer, &MarketTerms, &Plan),
         pinned: &PinnedBundle,
     ) -> Result<Self> {
-        let (fleet, events) = Fleet::start((buyer, terms, plan), pinned, 1).await?;
+        let FleetHandle { commands: fleet, events, .. } =
+            Fleet::start((buyer, terms, &plan.into()), pinned, 1, None).await?;
         let layers = plan.placement.stages.clone();
         let stages = Self {
             model: (Arc::clone(&pinned.model), buyer.client.cluster_id()),

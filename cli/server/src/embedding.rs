@@ -29,6 +29,7 @@ pub(crate) struct EncoderFrontend {
 
 pub(crate) struct EmbeddingJob {
     pub(crate) texts: Vec<Vec<u32>>,
+    pub(crate) tenant: u64,
     pub(crate) reply: oneshot::Sender<ApiResult<Vec<Vec<f32>>>>,
     /// The request's slot in the queue.
     pub(crate) slot: OwnedSemaphorePermit,
@@ -67,7 +68,7 @@ impl EncoderFrontend {
     }
 }
 
-/// Runs jobs until the channel is closed and all of them have ended. The jobs take turns, so that a
+/// Runs jobs until the channel is closed and all of them have ended. The tenants and their jobs take turns, so that a
 /// single query does not wait for a large collection of documents.
 pub(crate) fn run(
     mut encoder: Encoder,
@@ -75,10 +76,13 @@ pub(crate) fn run(
     jobs: &Receiver<EmbeddingJob>,
 ) {
     let mut active: VecDeque<(EmbeddingJob, Vec<Vec<f32>>)> = VecDeque::new();
+    let mut served = 0;
     loop {
         active.extend(jobs.try_iter().map(|job| (job, Vec::new())));
+        active.make_contiguous().sort_by_key(|(job, _)| job.tenant == served);
         let next = active.pop_front().or_else(|| Some((jobs.recv().ok()?, Vec::new())));
         let Some((job, mut vectors)) = next else { return };
+        served = job.tenant;
         if job.reply.is_closed() {
             continue;
         }

@@ -31,6 +31,8 @@ pub struct ApiError {
     pub(crate) message: String,
     /// The path of the parameter at fault, such as `messages[0].role`.
     pub(crate) param: Option<String>,
+    /// The number of seconds after which the same request may succeed, if the cause is temporary.
+    pub(crate) retry_after_s: Option<u32>,
 }
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
@@ -38,7 +40,22 @@ pub(crate) type ApiResult<T> = Result<T, ApiError>;
 impl ApiError {
     /// Creates an error with an HTTP status and a code, which names no parameter.
     pub fn new(status: u16, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into(), param: None }
+        Self { status, code, message: message.into(), param: None, retry_after_s: None }
+    }
+
+    /// Marks the error as temporary. The client is told when to retry, and a gateway's batches wait.
+    #[must_use]
+    pub fn retry_after(self, seconds: u32) -> Self {
+        Self { retry_after_s: Some(seconds.max(1)), ..self }
+    }
+
+    /// Reports that something could not be saved. The cause is for the operator, because it names a path.
+    pub(crate) fn not_saved(_: io::Error) -> Self {
+        Self::new(
+            507,
+            "storage_failed",
+            "The server cannot write to its disk. Its log has the reason.",
+        )
     }
 
     /// Creates a refusal with status 400 that names a parameter.

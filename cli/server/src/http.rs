@@ -3,12 +3,13 @@
 mod access;
 mod batch_runner;
 mod batches;
+mod caller;
 mod embed;
 mod files;
 pub(crate) mod fingerprint;
 mod generate;
 mod messages;
-mod registry;
+pub(crate) mod registry;
 mod responses;
 mod routes;
 pub(crate) mod server;

@@ -15,7 +15,7 @@
 //! random numbers, so the other modules can answer requests that arrive in any other way.
 //! [`offline`] does so for `matrixai infer`, and `remote` replaces step 3 with rented machines.
 //! [`BatchStore`] holds the files and batches of the API, and `http::batch_runner` passes their
-//! requests through the same four steps.
+//! requests through the same four steps. Each request belongs to a [`Tenant`], of which a gateway has many.
 #![forbid(unsafe_code)]
 
 pub mod batch_lines;
@@ -25,16 +25,26 @@ mod error;
 mod generation;
 mod http;
 mod limits;
+mod metering;
 pub mod offline;
+mod records;
 mod remote;
 mod request;
 mod response_store;
 mod settings;
+mod tenant;
 #[cfg(test)]
 mod tests;
 
 pub use batch_store::BatchStore;
 pub use error::{ApiError, ServerError};
-pub use http::{fingerprint::system_fingerprint, server::serve};
+pub use http::{
+    fingerprint::system_fingerprint,
+    registry::ModelRegistry,
+    server::{serve, serve_tenants},
+};
+pub use metering::{RecordUsage, TokenDemand, TokenUse, UsageMeter};
+pub use records::{RecordDirectory, Survives};
 pub use remote::{RemoteEvent, RemoteModel};
 pub use settings::{Fingerprint, ServedAdapter, ServedModel, ServerSettings};
+pub use tenant::{Tenant, TenantDirectory, TenantQueues};

@@ -12,14 +12,23 @@ use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+/// The time after which a client should try again if no machine was available.
+const UNAVAILABLE_RETRY_SECONDS: u32 = 10;
+
 /// The means to have sequences answered.
 pub trait RemoteModel: Send + Sync {
     /// Starts a sequence of the response with this nonce. Dropping the receiver cancels it.
     fn submit(
         &self,
         nonce: &str,
+        tenant: u64,
         request: v1::InferenceRequest,
     ) -> mpsc::UnboundedReceiver<RemoteEvent>;
+
+    /// Returns the reason why no sequence can start for now, such as a budget that is spent.
+    fn refusal(&self) -> Option<ApiError> {
+        None
+    }
 
     /// Whether a machine may have a worker that lacks the newer fields of a request.
     fn may_have_older_workers(&self) -> bool {
@@ -39,6 +48,8 @@ pub enum RemoteEvent {
     Done(u32),
     /// The sequence will get no answer, for this reason.
     Failed(String),
+    /// No machine could be had for the sequence, for this reason. A later attempt may succeed.
+    Unavailable(String),
 }
 
 /// Refuses a sequence that the model's machines might answer differently than it asks.
@@ -58,7 +69,7 @@ pub(crate) fn check_supported(
 /// gone.
 pub(crate) async fn generate(
     (model, tokenizer): (&dyn RemoteModel, &ModelTokenizer),
-    nonce: &str,
+    (nonce, tenant): (&str, u64),
     choices: Vec<(v1::InferenceRequest, ChoiceDecoder)>,
     deltas: &mpsc::Sender<ApiResult<ChoiceDelta>>,
 ) {
@@ -68,9 +79,9 @@ pub(crate) async fn generate(
         _ => deltas.try_send(Ok(delta)).map_err(ApiError::internal),
     };
     let choice = async |(request, mut decoder): (v1::InferenceRequest, ChoiceDecoder)| {
-        let (mut events, mut end) = (model.submit(nonce, request), v1::Answer::default());
+        let (mut events, mut end) = (model.submit(nonce, tenant, request), v1::Answer::default());
         loop {
-            match next(&mut events).await? {
+            match next(model, &mut events).await? {
                 Ok(part) => {
                     decoder.push_part(tokenizer, &part)?;
                     if part.end() != v1::AnswerEnd::None {
@@ -103,13 +114,13 @@ pub(crate) async fn generate(
 /// Returns the embeddings of texts.
 pub(crate) async fn embed(
     model: &dyn RemoteModel,
-    nonce: &str,
+    (nonce, tenant): (&str, u64),
     texts: Vec<Vec<u32>>,
 ) -> ApiResult<Vec<Vec<f32>>> {
     let one = async |text| {
-        let mut events = model.submit(nonce, embedding::sequence(text));
+        let mut events = model.submit(nonce, tenant, embedding::sequence(text));
         let mut answer = v1::Answer::default();
-        while let Ok(part) = next(&mut events).await? {
+        while let Ok(part) = next(model, &mut events).await? {
             append(&mut answer, part);
         }
         embedding::vector(&answer)
@@ -119,15 +130,18 @@ pub(crate) async fn embed(
 
 /// Waits for the next part of an answer, or at its end for the number of cached tokens.
 async fn next(
+    model: &dyn RemoteModel,
     events: &mut mpsc::UnboundedReceiver<RemoteEvent>,
 ) -> ApiResult<Result<v1::Answer, u32>> {
+    let failed = |reason| {
+        ApiError::new(503, "model_unavailable", format!("The request failed: {}.", excerpt(reason)))
+    };
     match events.recv().await.ok_or_else(ApiError::model_stopped)? {
         RemoteEvent::Part(part) => Ok(Ok(part)),
         RemoteEvent::Done(cached_tokens) => Ok(Err(cached_tokens)),
-        RemoteEvent::Failed(reason) => Err(ApiError::new(
-            503,
-            "model_unavailable",
-            format!("The request failed: {}.", excerpt(reason)),
-        )),
+        RemoteEvent::Failed(reason) => Err(failed(reason)),
+        RemoteEvent::Unavailable(reason) => Err(model
+            .refusal()
+            .unwrap_or_else(|| failed(reason).retry_after(UNAVAILABLE_RETRY_SECONDS))),
     }
 }

@@ -1,13 +1,20 @@
-//! The responses that later requests to `/v1/responses` may continue, which are kept in memory.
+//! The responses that later requests to `/v1/responses` may continue, which are kept in memory. A gateway
+//! also has a file for each.
 
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     limits::{RESPONSE_LIFETIME_SECONDS, RESPONSES_BYTES_MAX, RESPONSES_MAX},
+    records::{RecordDirectory, Survives},
 };
-use matrixai_texts::conversation::ConversationTurn;
+use matrixai_texts::{
+    conversation::ConversationTurn,
+    records::{ASSISTANT, SYSTEM, TOOL, USER},
+    tool_calls::ToolCall,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -24,20 +31,82 @@ pub(crate) struct StoredResponses<'a> {
 struct Entries {
     by_id: BTreeMap<String, Arc<Entry>>,
     /// The ids by their numbers, which is the order in which they expire.
-    order: BTreeMap<u64, String>,
+    order: BTreeSet<(u64, String)>,
     bytes: usize,
+    directory: Option<RecordDirectory>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Entry {
     number: u64,
     expires: i64,
     /// The response as JSON text, which takes far less memory than its parsed form.
     response: String,
     /// The conversation up to and including the response.
+    #[serde(serialize_with = "write_turns", deserialize_with = "read_turns")]
     turns: Vec<ConversationTurn>,
 }
 
+/// A turn in a file. Each call has its id, its name and its arguments.
+#[derive(Serialize, Deserialize)]
+struct SavedTurn {
+    role: String,
+    content: String,
+    reasoning: String,
+    name: Option<String>,
+    calls: Vec<[String; 3]>,
+    call_id: Option<String>,
+}
+
+fn write_turns<S: serde::Serializer>(turns: &[ConversationTurn], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(turns.iter().cloned().map(
+        |ConversationTurn { role, content, reasoning, name, calls, call_id }| {
+            let calls =
+                calls.into_iter().map(|(id, call)| [id, call.name, call.arguments]).collect();
+            SavedTurn { role: role.to_owned(), content, reasoning, name, calls, call_id }
+        },
+    ))
+}
+
+fn read_turns<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Vec<ConversationTurn>, D::Error> {
+    let turn = |SavedTurn { role, content, reasoning, name, calls, call_id }| {
+        let role = [SYSTEM, USER, ASSISTANT, TOOL].into_iter().find(|known| *known == role);
+        let calls = calls
+            .into_iter()
+            .map(|[id, name, arguments]| (id, ToolCall { name, arguments }))
+            .collect();
+        Ok(ConversationTurn {
+            role: role.ok_or_else(|| serde::de::Error::custom("a role is unknown"))?,
+            content,
+            reasoning,
+            name,
+            calls,
+            call_id,
+        })
+    };
+    Vec::deserialize(from)?.into_iter().map(turn).collect()
+}
+
 impl ResponseStore {
+    /// Opens the responses in a directory, whose files are named by their ids.
+    pub(crate) fn open(directory: RecordDirectory, now: i64) -> Self {
+        let mut entries = Entries { directory: Some(directory.clone()), ..Entries::default() };
+        for id in directory.recover().unwrap_or_default() {
+            match directory.read_json(&id) {
+                Ok(Some(entry)) => entries.add(id, entry),
+                // A power loss may leave a file empty, and it would never expire.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+                    drop(directory.remove(&id))
+                }
+                _ => {}
+            }
+        }
+        entries.evict(now);
+        Self(Mutex::new(entries))
+    }
+
     pub(crate) const fn at(&self, now: i64) -> StoredResponses<'_> {
         StoredResponses { store: self, now }
     }
@@ -47,13 +116,19 @@ impl StoredResponses<'_> {
     pub(crate) fn insert(&self, response: &Value, turns: Vec<ConversationTurn>) {
         let (id, text) = (response["id"].as_str().unwrap_or_default(), response.to_string());
         let mut entries = self.entries();
-        let number = entries.order.last_key_value().map_or(0, |(last, _)| last + 1);
+        let number = entries.order.last().map_or(0, |(last, _)| last + 1);
         let entry =
             Entry { number, expires: self.now + RESPONSE_LIFETIME_SECONDS, response: text, turns };
-        entries.bytes += entry.bytes();
-        entries.order.insert(number, id.to_owned());
-        entries.by_id.insert(id.to_owned(), Arc::new(entry));
+        if let Some(directory) = &entries.directory {
+            // Without its file, the response can still be continued until the next restart.
+            directory.put_json(id, &entry, Survives::Kill).ok();
+        }
+        entries.add(id.to_owned(), entry);
         entries.evict(self.now);
+    }
+
+    pub(crate) fn expire(&self) {
+        drop(self.entries());
     }
 
     /// Returns a response as JSON text.
@@ -99,14 +174,22 @@ impl StoredResponses<'_> {
 }
 
 impl Entries {
+    fn add(&mut self, id: String, entry: Entry) {
+        self.bytes += entry.bytes();
+        self.order.insert((entry.number, id.clone()));
+        self.by_id.insert(id, Arc::new(entry));
+    }
+
     fn remove(&mut self, id: &str) -> Option<()> {
         let entry = self.by_id.remove(id)?;
         self.bytes -= entry.bytes();
-        self.order.remove(&entry.number).map(drop)
+        self.order.remove(&(entry.number, id.to_owned()));
+        self.directory.iter().for_each(|directory| drop(directory.remove(id)));
+        Some(())
     }
 
     fn evict(&mut self, now: i64) {
-        while let Some((_, id)) = self.order.first_key_value()
+        while let Some((_, id)) = self.order.first()
             && (self.by_id[id].expires <= now
                 || self.bytes > RESPONSES_BYTES_MAX
                 || self.order.len() > RESPONSES_MAX)
@@ -133,7 +216,7 @@ impl Entry {
 fn not_found(id: &str) -> ApiError {
     let message = format!(
         "No stored response has the id `{}`. It may have expired, have been cut off by a disconnection, or have \
-         been created with `store` set to false or before the server was restarted.",
+         been created with `store` set to false, with another key, or before `serve` was restarted.",
         excerpt(id)
     );
     ApiError::new(404, "response_not_found", message)

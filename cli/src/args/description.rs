@@ -5,9 +5,10 @@ use super::{
     AccountCommand as Account, AdminCommand as Admin, ArtifactCommand as Artifact,
     BlockCommand as Block, CatalogSubcommand as Catalog, ClusterCommand as Cluster,
     CoordinatorArgs, CoordinatorCommand as Coordinator, DisputeCommand as Dispute,
-    DrillCommand as Drill, JobCommand as Job, MachineCommand as Machine, MarketCommand as Market,
-    OfferCommand as Offer, OrderCommand as Order, PoolCommand as Pool, PowerCommand as Power,
-    ProofCommand as Proof, SnapshotCommand as Snapshot, Subcommands as S, WorkerCommand as Worker,
+    DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job, MachineCommand as Machine,
+    MarketCommand as Market, OfferCommand as Offer, OrderCommand as Order, PoolCommand as Pool,
+    PowerCommand as Power, ProofCommand as Proof, SnapshotCommand as Snapshot, Subcommands as S,
+    WorkerCommand as Worker,
 };
 
 /// The requirements of a subcommand.
@@ -128,8 +129,19 @@ describe! {
         "generate": S::Generate(_) => OFFLINE,
         "infer": S::Infer(args) if args.here => STANDALONE,
         "infer": S::Infer(_) => SPENDS,
-        "serve": S::Serve(args) if args.here => STANDALONE,
+        "serve": S::Serve(args) if args.served.here => STANDALONE,
         "serve": S::Serve(_) => SPENDS,
+        "gateway": S::Gateway(args) if args.verb.is_none() => SPENDS,
+        "gateway add": S::Gateway(args)
+            if matches!(&args.verb, Some(Gateway::Add(add)) if add.served.here) => STANDALONE,
+        "gateway add": S::Gateway(args) if matches!(args.verb, Some(Gateway::Add(_))) => SPENDS,
+        "gateway list": S::Gateway(args) if matches!(args.verb, Some(Gateway::List)) => OFFLINE,
+        "gateway set": S::Gateway(args) if matches!(args.verb, Some(Gateway::Set(_))) => OFFLINE,
+        "gateway remove": S::Gateway(args)
+            if matches!(args.verb, Some(Gateway::Remove { .. })) => OFFLINE,
+        "gateway usage": S::Gateway(args)
+            if matches!(args.verb, Some(Gateway::Usage { .. })) => OFFLINE,
+        "gateway key": S::Gateway(_) => OFFLINE,
         "predict": S::Predict(_) => OFFLINE,
     }
     "Buy" {

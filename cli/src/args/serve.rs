@@ -12,24 +12,8 @@ const LIMITS: &str = "Limits";
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Serve on this machine. This needs no cluster and no account.
-    #[arg(long, help_heading = MACHINES)]
-    pub(crate) here: bool,
-    /// Model to serve: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face
-    /// model name. An embedding model (BERT) serves embeddings only.
-    #[arg(long, value_name = "MODEL", help_heading = MODELS)]
-    pub(crate) model: String,
-    /// Branch, tag or commit of the Hugging Face model [default: main].
-    #[arg(long, help_heading = MODELS)]
-    pub(crate) revision: Option<String>,
-    /// Name by which requests select the model; by default its Hugging Face name, or the name of
-    /// its directory or file.
-    #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = MODELS)]
-    pub(crate) name: Option<String>,
-    /// Also serve this LoRA adapter of the same base model, under NAME or the name of its
-    /// directory. May be repeated. Needs --here.
-    #[arg(long = "adapter", requires = "here", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter, help_heading = MODELS)]
-    pub(crate) adapters: Vec<AdapterArg>,
+    #[command(flatten)]
+    pub(crate) served: ServedModelArgs,
     /// Also serve this embedding model: a directory or a Hugging Face model name. Needs --here.
     #[arg(long, value_name = "MODEL", requires = "here", help_heading = MODELS)]
     pub(crate) embedding_model: Option<String>,
@@ -49,6 +33,43 @@ pub(crate) struct ServeArgs {
     /// app://obsidian.md. May be repeated. With an API key, * allows every origin.
     #[arg(long = "allow-origin", value_name = "ORIGIN", value_parser = origin, help_heading = NETWORK)]
     pub(crate) allowed_origins: Vec<String>,
+    /// Maximum number of requests that are running or waiting. Further requests
+    /// are refused with status 429.
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u16).range(1..), help_heading = LIMITS)]
+    pub(crate) queue: u16,
+    #[command(flatten)]
+    pub(crate) market: ModelMarketArgs,
+    /// Maximum number of copies of the model on other machines. A copy is added when requests have
+    /// been waiting for two seconds.
+    #[arg(long, value_name = "N", default_value_t = 4, conflicts_with = "here", value_parser = value_parser!(u16).range(1..=64), help_heading = MACHINES)]
+    pub(crate) replicas: u16,
+    /// Time without requests after which a copy's machines are released. The next request rents
+    /// machines again, and waits for them.
+    #[arg(long = "idle", value_name = "TIME", default_value = "5m", conflicts_with = "here", value_parser = duration::some_seconds, help_heading = MACHINES)]
+    pub(crate) idle_s: u64,
+}
+
+// The options of a model that `serve` and `gateway add` share.
+#[derive(Debug, Args)]
+pub(crate) struct ServedModelArgs {
+    /// Serve on this machine. This needs no cluster and no account.
+    #[arg(long, help_heading = MACHINES)]
+    pub(crate) here: bool,
+    /// Model to serve: the directory of a model or a LoRA adapter, a GGUF file, or a Hugging Face
+    /// model name. An embedding model (BERT) serves embeddings only.
+    #[arg(long, value_name = "MODEL", help_heading = MODELS)]
+    pub(crate) model: String,
+    /// Branch, tag or commit of the Hugging Face model [default: main].
+    #[arg(long, help_heading = MODELS)]
+    pub(crate) revision: Option<String>,
+    /// Name by which requests select the model; by default its Hugging Face name, or the name of
+    /// its directory or file.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = MODELS)]
+    pub(crate) name: Option<String>,
+    /// Also serve this LoRA adapter of the same base model, under NAME or the name of its
+    /// directory. May be repeated. Needs --here.
+    #[arg(long = "adapter", requires = "here", value_name = "[NAME=]DIRECTORY", value_parser = parse_adapter, help_heading = MODELS)]
+    pub(crate) adapters: Vec<AdapterArg>,
     /// Maximum number of tokens in a prompt and its answer together; by default the model's context
     /// length, up to 8192 on other machines, and with --here up to 32768 and to what the KV cache
     /// holds.
@@ -61,10 +82,6 @@ pub(crate) struct ServeArgs {
     /// Maximum number of answers that are generated at the same time on a machine.
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = value_parser!(u16).range(1..=256), help_heading = LIMITS)]
     pub(crate) batch: u16,
-    /// Maximum number of requests that are running or waiting. Further requests
-    /// are refused with status 429.
-    #[arg(long, value_name = "N", default_value_t = 256, value_parser = value_parser!(u16).range(1..), help_heading = LIMITS)]
-    pub(crate) queue: u16,
     /// Number of threads; by default one per CPU core. Answers do not depend on it.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024), help_heading = LIMITS)]
     pub(crate) threads: Option<u16>,
@@ -72,16 +89,6 @@ pub(crate) struct ServeArgs {
     /// and gives the same results as the CPU.
     #[arg(long, value_name = "DEVICE", requires = "here", help_heading = LIMITS)]
     pub(crate) device: Option<DeviceChoice>,
-    #[command(flatten)]
-    pub(crate) market: ModelMarketArgs,
-    /// Maximum number of copies of the model on other machines. A copy is added when requests have
-    /// been waiting for two seconds.
-    #[arg(long, value_name = "N", default_value_t = 4, conflicts_with = "here", value_parser = value_parser!(u16).range(1..=64), help_heading = MACHINES)]
-    pub(crate) replicas: u16,
-    /// Time without requests after which a copy's machines are released. The next request rents
-    /// machines again, and waits for them.
-    #[arg(long = "idle", value_name = "TIME", default_value = "5m", conflicts_with = "here", value_parser = duration::some_seconds, help_heading = MACHINES)]
-    pub(crate) idle_s: u64,
 }
 
 /// A value of `--adapter`.
@@ -104,7 +111,7 @@ fn parse_adapter(text: &str) -> Result<AdapterArg, String> {
 }
 
 /// Reads an origin in the form in which browsers send it.
-fn origin(text: &str) -> Result<String, String> {
+pub(super) fn origin(text: &str) -> Result<String, String> {
     let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
     let default_port = [("http://", ":80"), ("https://", ":443")]
         .into_iter()

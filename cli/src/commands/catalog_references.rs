@@ -3,7 +3,7 @@
 //! by use, and only in the options that accept those.
 
 use super::CliContext;
-use crate::args::{JobCommand, RunArgs, Subcommands};
+use crate::args::{GatewayCommand, JobCommand, RunArgs, Subcommands};
 use matrixai_client::{Error, Result, catalog::is_reference, training};
 use std::path::{Path, PathBuf};
 use toml::Value;
@@ -34,7 +34,13 @@ pub(crate) async fn resolve_options(
             resolve_names(context, &mut args.model, true).await?;
             resolve_paths(context, &mut args.input, false).await
         }
-        Subcommands::Serve(args) => resolve_names(context, [&mut args.model], true).await,
+        Subcommands::Serve(args) => resolve_names(context, [&mut args.served.model], true).await,
+        Subcommands::Gateway(args) => match &mut args.verb {
+            Some(GatewayCommand::Add(add)) => {
+                resolve_names(context, [&mut add.served.model], true).await
+            }
+            _ => Ok(()),
+        },
         Subcommands::Train(args) => {
             let options = &mut args.options;
             resolve_names(context, &mut options.model, true).await?;

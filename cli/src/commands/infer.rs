@@ -35,6 +35,7 @@ pub(crate) async fn run(context: &CliContext, args: &InferArgs) -> Result<()> {
         reader = reader_for(context, &mut terms, Some(model)).await?;
     }
     terms.admit_requests(&batch);
+    source.iter().for_each(|source| terms.admit_model(source));
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} answers, {eta} left");
     let bar = ProgressBar::no_length()
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))

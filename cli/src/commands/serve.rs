@@ -6,10 +6,10 @@ use crate::{
     language::{line, served::ServedModels},
     output::{self, Format},
 };
-use actix_web::rt::System;
+use actix_web::{dev::Server, rt::System};
 use indicatif::HumanBytes;
 use matrixai_client::{Error, Result};
-use matrixai_server::{BatchStore, ServerSettings};
+use matrixai_server::{BatchStore, ServerError, ServerSettings};
 use serde_json::json;
 use std::{
     env,
@@ -27,15 +27,23 @@ const API_KEY_BYTES_MAX: usize = 1024;
 /// Serves models on this machine until the process receives SIGINT or SIGTERM.
 pub(crate) fn run(args: &ServeArgs, format: Format) -> Result<()> {
     let listener = listen(args)?;
-    serve(listener, ServedModels::load(args)?, (args, format), pending())
+    serve(
+        listener,
+        ServedModels::load(&args.served.options(), args.embedding_model.as_deref())?,
+        (args, format),
+        pending(),
+    )
 }
 
 /// Claims the server's address. This comes first, because loading a model may begin with a long
 /// download.
 pub(super) fn listen(args: &ServeArgs) -> Result<TcpListener> {
-    let addresses = listen_addresses(&args.listen, args.api_key.as_deref())?;
-    TcpListener::bind(addresses.as_slice()).map_err(|error| {
-        Error::local(&format!("listen at {}", args.listen), error)
+    bind(&args.listen, &listen_addresses(&args.listen, args.api_key.as_deref())?)
+}
+
+pub(super) fn bind(listen: &str, addresses: &[SocketAddr]) -> Result<TcpListener> {
+    TcpListener::bind(addresses).map_err(|error| {
+        Error::local(&format!("listen at {listen}"), error)
             .with_hint("; choose another address with --listen")
     })
 }
@@ -49,14 +57,14 @@ pub(super) fn serve(
 ) -> Result<()> {
     let address = listener.local_addr().map_err(|error| Error::local("listen", error))?;
     let batch_store = BatchStore::default();
-    let replicas = if args.here { 1 } else { usize::from(args.replicas) };
+    let replicas = if args.served.here { 1 } else { usize::from(args.replicas) };
     let settings = ServerSettings {
         api_key: args.api_key.clone(),
         queue_max: args.queue.into(),
         allowed_hosts: args.allowed_hosts.clone(),
         allowed_origins: args.allowed_origins.clone(),
         // Batches leave one sequence free, so that an interactive request can start at once.
-        batch_sequences_max: (usize::from(args.batch) * replicas - 1).max(1),
+        batch_sequences_max: (usize::from(args.served.batch) * replicas - 1).max(1),
         batch_store: batch_store.clone(),
     };
 
@@ -75,33 +83,18 @@ pub(super) fn serve(
     page.extend(context.map(|context| line("Context", &format!("{context} tokens{kv_cache}"))));
     page.push(line("API key", if args.api_key.is_some() { "required" } else { "not required" }));
 
-    let served = System::new().block_on(async {
-        let failed = |error: io::Error| Error::local("serve the models", error);
-        // The signals are caught before the address is printed, so that a script may send them as
-        // soon as it has read that line.
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-        let server = matrixai_server::serve(listener, models, settings)
-            .map_err(|error| Error::local("start the server", error))?;
-        output::show(format, &value, || page.join("\n"));
-        if !is_loopback(&address) {
-            output::note(&format!(
-                "Other machines can connect to {address}. The connections are not encrypted, so \
-                 use a reverse proxy with TLS on a network that you do not trust."
-            ));
-        }
-        output::hint("Ctrl-C stops the server.");
-        let (handle, mut running) = (server.handle(), actix_web::rt::spawn(server));
-        let verdict = tokio::select! {
-            ended = &mut running => return ended.map_err(io::Error::other).flatten().map_err(failed),
-            _ = interrupt.recv() => Ok(()),
-            _ = terminate.recv() => Ok(()),
-            error = failure => Err(error),
-        };
-        // After a failure, the requests that it has failed still get their error responses.
-        handle.stop(verdict.is_err()).await;
-        verdict
-    });
+    let start = || {
+        matrixai_server::serve(listener, models, settings).inspect(|_| {
+            output::show(format, &value, || page.join("\n"));
+            if !is_loopback(&address) {
+                output::note(&format!(
+                    "Other machines can connect to {address}. The connections are not encrypted, so \
+                     use a reverse proxy with TLS on a network that you do not trust."
+                ));
+            }
+        })
+    };
+    let served = run_server(start, failure, false);
     for (name, content) in batch_store.close() {
         output::note(&match save_batch_results(&name, content.as_ref()) {
             Ok(path) => {
@@ -111,6 +104,34 @@ pub(super) fn serve(
         });
     }
     served
+}
+
+/// Starts a server, and runs it until a signal arrives or `failure` completes. If it `drains`, its running
+/// requests then get a few seconds to finish.
+pub(super) fn run_server(
+    start: impl FnOnce() -> std::result::Result<Server, ServerError>,
+    failure: impl Future<Output = Error>,
+    drains: bool,
+) -> Result<()> {
+    System::new().block_on(async {
+        let failed = |error: io::Error| Error::local("serve the models", error);
+        // The signals are caught before the address is printed, so that a script may send them as
+        // soon as it has read that line.
+        let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+        let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+        let server = start().map_err(|error| Error::local("start the server", error))?;
+        output::hint("Ctrl-C stops the server.");
+        let (handle, mut running) = (server.handle(), actix_web::rt::spawn(server));
+        let verdict = tokio::select! {
+            ended = &mut running => return ended.map_err(io::Error::other).flatten().map_err(failed),
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+            error = failure => Err(error),
+        };
+        // After a failure, the requests that it has failed still get their error responses.
+        handle.stop(drains || verdict.is_err()).await;
+        verdict
+    })
 }
 
 /// Writes a batch's result file to a private directory. The results may have cost money, and the
@@ -125,6 +146,14 @@ fn save_batch_results(name: &str, content: &[u8]) -> io::Result<PathBuf> {
     fs::write(&path, content).map(|()| path)
 }
 
+pub(super) fn resolve(listen: &str) -> Result<Vec<SocketAddr>> {
+    listen.to_socket_addrs().map(Vec::from_iter).map_err(|error| {
+        Error::usage(format!(
+            "--listen is {listen:?}, and must be a host and a port such as 127.0.0.1:7650: {error}"
+        ))
+    })
+}
+
 /// Resolves `--listen`, and fails if other machines could use the server without a key.
 fn listen_addresses(listen: &str, api_key: Option<&str>) -> Result<Vec<SocketAddr>> {
     let is_valid = |key: &str| {
@@ -136,11 +165,7 @@ fn listen_addresses(listen: &str, api_key: Option<&str>) -> Result<Vec<SocketAdd
              printable ASCII characters, without spaces"
         )));
     }
-    let addresses = listen.to_socket_addrs().map(Vec::from_iter).map_err(|error| {
-        Error::usage(format!(
-            "--listen is {listen:?}, and must be a host and a port such as 127.0.0.1:7650: {error}"
-        ))
-    })?;
+    let addresses = resolve(listen)?;
     if api_key.is_none() && !addresses.iter().all(is_loopback) {
         return Err(Error::usage(format!(
             "other machines can connect to {listen}, so the server needs an API key: set \
@@ -150,12 +175,12 @@ fn listen_addresses(listen: &str, api_key: Option<&str>) -> Result<Vec<SocketAdd
     Ok(addresses)
 }
 
-fn is_loopback(address: &SocketAddr) -> bool {
+pub(super) fn is_loopback(address: &SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
 /// Returns the URL at which a client on this machine reaches the API.
-fn base_url(mut address: SocketAddr) -> String {
+pub(super) fn base_url(mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(match address {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),

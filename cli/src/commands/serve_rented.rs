@@ -3,32 +3,17 @@
 use super::{CliContext, serve, ssh::termination_signal};
 use crate::{
     args::ServeArgs,
-    inputs,
-    language::{
-        line, market,
-        served::{ServedModels, default_name},
-    },
+    language::{line, market, rented::RentedModel, served::ServedModels},
     output,
 };
-use matrixai_client::{
-    Error, Result,
-    catalog::is_reference,
-    inference::{InferenceSource, files_hash},
-    transfer,
-};
-use matrixai_infer::{
-    Buyer, PinnedBundle, Placement, Plan, Router, RouterSettings, SHARE_E6, ServedRouter, Workload,
-    frontend_of,
-};
+use matrixai_client::{Error, Result};
+use matrixai_infer::{Buyer, Router, RouterSettings, SHARE_E6};
 use matrixai_protocol::money::rounded;
-use matrixai_server::ServedModel;
-use std::{path::Path, sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::{runtime::Runtime, time::timeout};
 
 /// The public name of the jobs, which must not reveal the model's.
 const JOB_NAME: &str = "serve";
-/// The default context length. Every machine needs memory for one whole context.
-const CONTEXT_DEFAULT: usize = 8_192;
 /// The time for which the last checks are awaited when the server stops.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -64,7 +49,7 @@ pub(crate) fn run(runtime: &Runtime, context: &CliContext, args: &ServeArgs) -> 
     })
 }
 
-async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<Option<T>> {
+pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<Option<T>> {
     let interrupted = termination_signal()?;
     tokio::select! {
         result = work => Ok(Some(result)),
@@ -77,47 +62,33 @@ async fn start(
     context: &CliContext,
     args: &ServeArgs,
 ) -> Result<Option<(Buyer, Router, ServedModels)>> {
-    let (buyer, mut terms) = (market::buyer(context).await?, args.market.terms(JOB_NAME, Some(1))?);
-    let reader =
-        terms.admit_listing(&buyer.client, (Some(&args.model), None), inputs::reader()).await?;
-    if terms.listing.is_some() && terms.budget.is_none() {
-        return Err(Error::usage(
-            "the model is sold by use, so its server needs --budget instead of --own-machines",
-        ));
-    }
-    let source = InferenceSource::open(&args.model, args.revision.as_deref(), &reader)?;
-    let length = market::context_length(source.shape(), args.context)?;
-    let length = if args.context.is_some() { length } else { length.min(CONTEXT_DEFAULT) };
-    let frontend = frontend_of(&source, length)?;
-    let mut pinned = PinnedBundle::new(source.describe(length), transfer::random()?)?;
-    if Placement::needs_stages(&buyer, &terms, &pinned.model).await? {
-        pinned.divide(&source)?;
-    }
-    let plan = Plan::of(&buyer, &terms, &pinned.model, Workload::default()).await?;
-    terms.keep_current_workers(&plan);
-    let listed = terms.listing.as_ref().filter(|_| is_reference(&args.model));
-    let name = args.name.clone().or_else(|| listed.map(|listing| listing.terms.name.clone()));
-    let name = name.unwrap_or_else(|| default_name(Path::new(&args.model)));
+    let (buyer, options) = (market::buyer(context).await?, args.served.options());
+    let mut model =
+        RentedModel::open(&buyer, args.market.terms(JOB_NAME, Some(1))?, &options).await?;
+    let (plan, pinned) = model.plan(&buyer).await?;
+    model.terms.keep_current_workers(&plan);
+    let name =
+        model.listed_name.clone().filter(|_| args.served.name.is_none()).unwrap_or(options.name);
     let replicas = format!("up to {} under load, each like the following", args.replicas);
     let lines = vec![line("Model", &name), line("Replicas", &replicas)];
-    if !args.market.approve(context, lines, (&plan, &pinned, &source))? {
+    if !args.market.approve(context, lines, (&plan, &pinned, &model.source))? {
         return Ok(None);
     }
-    pinned.upload(&buyer, &source).await?;
+    pinned.upload(&buyer, &model.source).await?;
     let settings = RouterSettings {
-        batch: args.batch.into(),
+        batch: options.batch.into(),
+        replicas_min: 0,
         replicas_max: args.replicas.into(),
         idle: Duration::from_secs(args.idle_s),
-        share_e6: if terms.uses_own_machines { 0 } else { SHARE_E6 },
+        share_e6: if model.terms.uses_own_machines { 0 } else { SHARE_E6 },
     };
-    let router = Router::start((&buyer, &terms, &plan), &pinned, settings).await?;
-    let fingerprint =
-        files_hash(&pinned.model, serde_json::from_slice(source.texts()).unwrap_or_default());
-    let model = Arc::new(ServedRouter::new(router.clone(), &pinned.model, &terms));
-    let models = vec![ServedModel::Remote { name: name.clone(), frontend, model, fingerprint }];
+    let router =
+        Router::start((&buyer, &model.terms, &(&plan).into()), &pinned, settings, None).await?;
+    let (context, models) =
+        (Some(model.context), vec![model.served_by(name.clone(), &router, &pinned)]);
     Ok(Some((
         buyer,
         router,
-        ServedModels { models, names: vec![name], context: Some(length), kv_cache_bytes: None },
+        ServedModels { models, names: vec![name], context, kv_cache_bytes: None },
     )))
 }

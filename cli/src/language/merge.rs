@@ -36,6 +36,7 @@ pub(crate) fn run(args: &TrainArgs) -> Result<LocalOutcome> {
         options.adapter.as_deref(),
         &inputs::reader(),
     )?;
+    saved.check_trainable()?;
     let adapter = saved.adapter_name().ok_or_else(no_adapter)?;
     saved.check_adapter(&options)?;
     let directory = args.out.clone().unwrap_or_else(|| {

@@ -72,7 +72,11 @@ pub(super) fn check_weights_fit(saved: &Pretrained) -> Result<u64> {
 fn local_weight_bytes(path: &Path) -> Option<u64> {
     let found = fs::metadata(path).ok()?;
     if found.is_file() {
-        return Some(found.len());
+        let parts = matrixai_model::gguf::part_names(path.file_name()?.to_str()?);
+        return parts
+            .iter()
+            .map(|part| Some(fs::metadata(path.with_file_name(part)).ok()?.len()))
+            .sum();
     }
     let sizes = fs::read_dir(path).ok()?.flatten().filter_map(|entry| {
         let name = entry.file_name().into_string().ok()?;

@@ -1,13 +1,15 @@
-//! Loads the models that `serve` offers, and chooses their names and the engine's limits.
+//! Loads the models that `serve` and a gateway run on this machine, and chooses their names and the engine's limits.
 
 use super::{memory, resources};
-use crate::{args::ServeArgs, inputs};
+use crate::{args::ServedModelArgs, inputs};
 use indicatif::HumanBytes;
 use matrixai_client::{
     Error, Result,
     embedding::PretrainedEncoder,
     training::{InputReader, language::Pretrained},
 };
+use matrixai_devices::DeviceChoice;
+use matrixai_gateway::ModelOptions;
 use matrixai_inference::{EngineLimits, InferenceEngine};
 use matrixai_kernels::exact::PAGE_TOKENS;
 use matrixai_protocol::{
@@ -17,7 +19,10 @@ use matrixai_protocol::{
 };
 use matrixai_server::{ServedAdapter, ServedModel};
 use matrixai_texts::adapter::AdapterConfig;
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 /// The default size of the KV cache, unless one full context needs more. Cached prefixes fill the
 /// whole budget in time, so the default is not simply all free memory.
@@ -33,21 +38,37 @@ pub(crate) struct ServedModels {
     pub(crate) kv_cache_bytes: Option<u64>,
 }
 
+impl ServedModelArgs {
+    /// Returns the options with the names that were left out, which are derived from the sources.
+    pub(crate) fn options(&self) -> ModelOptions {
+        let adapter = |name: &Option<String>, directory: &PathBuf| {
+            (name.clone().unwrap_or_else(|| default_name(directory)), directory.clone())
+        };
+        ModelOptions {
+            name: self.name.clone().unwrap_or_else(|| default_name(Path::new(&self.model))),
+            model: self.model.clone(),
+            revision: self.revision.clone(),
+            adapters: self.adapters.iter().map(|of| adapter(&of.name, &of.directory)).collect(),
+            context: self.context,
+            kv_cache_mib: self.kv_cache_mib,
+            batch: self.batch,
+            threads: self.threads,
+            device: self.device.map(|device| device.to_string()),
+        }
+    }
+}
+
 impl ServedModels {
-    pub(crate) fn load(args: &ServeArgs) -> Result<Self> {
+    pub(crate) fn load(args: &ModelOptions, embedding_model: Option<&str>) -> Result<Self> {
         let reader = inputs::reader();
         let mut served =
             Self { models: Vec::new(), names: Vec::new(), context: None, kv_cache_bytes: None };
-        let name = served.add_name(args.name.clone(), &args.model)?;
-        let adapter_names = args
-            .adapters
-            .iter()
-            .map(|adapter| served.add_name(adapter.name.clone(), &adapter.directory))
-            .collect::<Result<Vec<_>>>()?;
+        args.names().into_iter().try_for_each(|name| served.add_name(name))?;
         // The embedding model is opened first, so that a mistake in its name is reported before the
         // language model is downloaded.
-        let embedding = args.embedding_model.as_deref().map(|model| {
-            let name = served.add_name(None, model)?;
+        let embedding = embedding_model.map(|model| {
+            let name = default_name(Path::new(model));
+            served.add_name(name.clone())?;
             let encoder = PretrainedEncoder::open(model, None, &reader)?.ok_or_else(|| {
                 Error::usage(format!(
                     "--embedding-model: {model} is not a BERT encoder, such as \
@@ -64,9 +85,9 @@ impl ServedModels {
                     args.model
                 )));
             }
-            Some(encoder) => served.models.push(load_encoder(name, &encoder, args)?),
+            Some(encoder) => served.models.push(load_encoder(args.name.clone(), &encoder, args)?),
             None => {
-                let (model, limits) = load_decoder(name, adapter_names, args, &reader)?;
+                let (model, limits) = load_decoder(args, &reader)?;
                 served.models.push(model);
                 (served.context, served.kv_cache_bytes) =
                     (Some(limits.context), Some(limits.kv_cache_bytes));
@@ -76,17 +97,19 @@ impl ServedModels {
         Ok(served)
     }
 
-    /// Registers the name of a model, which by default is derived from its source.
-    fn add_name(&mut self, name: Option<String>, source: impl AsRef<Path>) -> Result<String> {
-        let name = name.unwrap_or_else(|| default_name(source.as_ref()));
+    fn add_name(&mut self, name: String) -> Result<()> {
         if self.names.contains(&name) {
             return Err(Error::usage(format!(
                 "two models are named {name:?}: rename one with --name or --adapter NAME=DIRECTORY"
             )));
         }
-        self.names.push(name.clone());
-        Ok(name)
+        self.names.push(name);
+        Ok(())
     }
+}
+
+fn device_of(args: &ModelOptions) -> Result<Option<DeviceChoice>> {
+    args.device.as_deref().map(str::parse).transpose().map_err(Error::usage)
 }
 
 /// Returns a Hugging Face name unchanged, and the last component of a local path, so that clients
@@ -96,25 +119,24 @@ pub(crate) fn default_name(source: &Path) -> String {
     // A symbolic link keeps its own name. Only a path such as `.` has none.
     let name = source.file_name().or(canonical.file_name()).unwrap_or(source.as_os_str());
     let name = name.to_string_lossy();
-    name.strip_suffix(".gguf").unwrap_or(&name).to_owned()
+    matrixai_model::gguf::model_name(&name).to_owned()
 }
 
-fn load_encoder(name: String, saved: &PretrainedEncoder, args: &ServeArgs) -> Result<ServedModel> {
+fn load_encoder(
+    name: String,
+    saved: &PretrainedEncoder,
+    args: &ModelOptions,
+) -> Result<ServedModel> {
     Ok(ServedModel::Encoder {
         name,
         tokenizer: saved.tokenizer()?,
-        encoder: resources::on_device(args.device, |device| saved.load_on(device))?,
+        encoder: resources::on_device(device_of(args)?, |device| saved.load_on(device))?,
         thread_pool: resources::thread_pool(args.threads),
         fingerprint: Box::new(saved.fingerprint()?),
     })
 }
 
-fn load_decoder(
-    name: String,
-    adapter_names: Vec<String>,
-    args: &ServeArgs,
-    reader: &InputReader,
-) -> Result<(ServedModel, EngineLimits)> {
+fn load_decoder(args: &ModelOptions, reader: &InputReader) -> Result<(ServedModel, EngineLimits)> {
     let saved = Pretrained::open(Some(&args.model), args.revision.as_deref(), None, reader)?;
     let tokenizer = saved.tokenizer()?;
     saved.report_unapplied_settings(reader);
@@ -139,21 +161,20 @@ fn load_decoder(
         reuses_prefixes: true,
     };
 
-    let (engine, default_adapter, adapters) = resources::on_device(args.device, |device| {
+    let (engine, default_adapter, adapters) = resources::on_device(device_of(args)?, |device| {
         let (mut model, default_adapter) = saved.open_model_on(device)?;
         let mut adapters = Vec::new();
-        for (name, adapter) in adapter_names.iter().cloned().zip(&args.adapters) {
-            let directory = &adapter.directory;
+        for (name, directory) in &args.adapters {
             let id = saved.add_adapter_to(&mut model, directory, reader)?;
             let hash = hash_adapter(directory)
                 .map_err(|error| Error::local(&format!("read {}", directory.display()), error))?;
-            adapters.push(ServedAdapter { name, id: Some(id), hash });
+            adapters.push(ServedAdapter { name: name.clone(), id: Some(id), hash });
         }
         let engine = InferenceEngine::new(model, resources::thread_pool(args.threads), limits)
             .map_err(|error| Error::usage(error.to_string()))?;
         Ok((engine, default_adapter, adapters))
     })?;
-    let fingerprint = Box::new(saved.fingerprint()?);
+    let (name, fingerprint) = (args.name.clone(), Box::new(saved.fingerprint()?));
     let model =
         ServedModel::Decoder { name, engine, tokenizer, default_adapter, adapters, fingerprint };
     Ok((model, limits))

@@ -92,6 +92,7 @@ async fn prepare(buyer: &Buyer, arguments: Vec<String>) -> Result<PlannedBatch> 
     let (batch, source) = infer::open(&args, &reader)?;
     let source = source.ok_or_else(|| Error::usage("the batch needs a model and an input"))?;
     terms.admit_requests(&batch);
+    terms.admit_model(&source);
     let model = &batch.pinned().model;
     if Placement::needs_stages(buyer, &terms, model).await? {
         return Err(Error::usage(

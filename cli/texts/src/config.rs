@@ -48,7 +48,7 @@ const DROPOUTS: [&str; 4] = ["attention_dropout", "attn_pdrop", "embd_pdrop", "r
 /// The kinds of models that are not supported, each with the entries that reveal it.
 const UNSUPPORTED: [(&str, &[&str]); 3] = [
     ("multimodal models", &["vision_config", "audio_config", "audio_processor", "text_config"]),
-    ("mixture-of-experts models", &["num_local_experts", "num_experts", "n_routed_experts"]),
+    ("mixture-of-experts models with shared experts", &["n_routed_experts", "n_shared_experts"]),
     ("models with soft-capping", &["attn_logit_softcapping", "final_logit_softcapping"]),
 ];
 

@@ -4,6 +4,7 @@
 
 mod conversations;
 mod encoders;
+mod experts;
 mod families;
 mod formats;
 mod gguf;

@@ -131,7 +131,7 @@ template <u32 ACROSS, u32 EACH, u32 GROUPS> struct QuantisedTile {
                     u32 half = first / 4, token = y + i * DOWN, output = x + j * ACROSS;
                     Real &result = results[i][j];
                     result = fused(outputs.scales[half][output] * tokens.scales[half][token], from_integer(sums[i][j]), result);
-                    if (format != Q8_0) result = fused(outputs.offsets[half][output], tokens.offsets[half][token], result);
+                    if (format != Q8_0 && format < IQ4_NL) result = fused(outputs.offsets[half][output], tokens.offsets[half][token], result);
                 }
         }
     }

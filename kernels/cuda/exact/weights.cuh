@@ -2,7 +2,7 @@
 // `kernels/src/exact/stored/format.rs`. Blocks of quantised weights are aligned only to 2 bytes.
 #pragma once
 
-enum Format : u32 { F32, F16, BF16, Q4_0, Q4_1, Q5_0, Q5_1, Q8_0, Q4_K, Q5_K, Q6_K };
+enum Format : u32 { F32, F16, BF16, Q4_0, Q4_1, Q5_0, Q5_1, Q8_0, Q4_K, Q5_K, Q6_K, IQ4_NL, IQ4_XS };
 
 // The number of consecutive weights or activations that are quantised together.
 constexpr u32 GROUP = 32;
@@ -62,8 +62,26 @@ INLINE Quad q6_quad(const uint8_t *block, u32 i) {
     return {low | high << 4, scale, -32.0f * scale};
 }
 
+// Decodes weights `i..i + 4` of a block of IQ4_NL or IQ4_XS.
+INLINE Quad iq4_quad(Format format, const uint8_t *block, u32 i) {
+    u32 group = i / GROUP, nibbles = load32(block + (format == IQ4_NL ? 2 : 8) + 16 * group + i % 16) >> i / 16 % 2 * 4, codes = 0;
+#pragma unroll
+    for (u32 e = 0; e < 4; e++) {
+        // The two constants hold the 16 signed codes, one in each byte.
+        u64 table = nibbles >> 8 * e & 8 ? 0x7159453526190d01ull : 0xf6eaddcfbfad9881ull;
+        codes |= (u32)(table >> 8 * (nibbles >> 8 * e & 7) & 0xff) << 8 * e;
+    }
+    if (format == IQ4_NL) return {codes, half_at(block), 0.0f};
+    u32 factor = (block[4 + group / 2] >> group % 2 * 4 & 15) | (load16(block + 2) >> 2 * group & 3) << 4;
+    return {codes, half_at(block) * from_integer((int)factor - 32), 0.0f};
+}
+
 // Decodes the four quantised weights from a column on, which must be a multiple of 4.
 INLINE Quad quad(Format format, const uint8_t *row, u32 column) {
+    if (format >= IQ4_NL) {
+        bool is_small = format == IQ4_NL;
+        return iq4_quad(format, row + (is_small ? column / GROUP * 18 : column / 256 * 136), column % (is_small ? GROUP : 256));
+    }
     if (format == Q6_K) return q6_quad(row + column / 256 * 210, column % 256);
     if (format >= Q4_K) {
         u32 size = format == Q4_K ? 144 : 176;

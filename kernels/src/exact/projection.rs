@@ -42,6 +42,7 @@ struct ProjectionTask<'a> {
     rows: (&'a StoredMatrix<'a>, usize),
     input: KernelInput<'a>,
     out: MatrixMut<'a>,
+    ops: usize,
 }
 
 impl PoolScope<'_> {
@@ -60,52 +61,91 @@ impl PoolScope<'_> {
         &mut self,
         x: Matrix<'_>,
         weights: &[StoredMatrix<'_>],
+        out: MatrixMut<'_>,
+        scratch: &mut ProjectionScratch,
+    ) -> Result<(), Stopped> {
+        self.project_groups(x, &[(x.rows(), weights)], out, scratch)
+    }
+
+    /// Works like [`PoolScope::project`] for consecutive groups of tokens, each of which is given by its
+    /// number of tokens and has matrices of its own. The threads share the work of all groups at once.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the throttle cancels the computation.
+    ///
+    /// # Panics
+    /// Panics if the shapes do not agree.
+    pub fn project_groups(
+        &mut self,
+        x: Matrix<'_>,
+        token_groups: &[(usize, &[StoredMatrix<'_>])],
         mut out: MatrixMut<'_>,
         scratch: &mut ProjectionScratch,
     ) -> Result<(), Stopped> {
-        let (tokens, columns, groups) = (x.rows(), x.columns(), x.columns() / GROUP);
-        assert!(weights.iter().all(|matrix| matrix.columns() == columns), "the factors agree");
-        let outputs: usize = weights.iter().map(StoredMatrix::rows).sum();
-        assert_eq!((out.rows(), out.columns()), (tokens, outputs), "the shape of a result");
-        if tokens == 0 {
-            return Ok(());
+        let (columns, outputs, groups) = (x.columns(), out.columns(), x.columns() / GROUP);
+        for (_, weights) in token_groups {
+            assert!(weights.iter().all(|matrix| matrix.columns() == columns), "the factors agree");
+            assert_eq!(
+                weights.iter().map(StoredMatrix::rows).sum::<usize>(),
+                outputs,
+                "the shape of a result"
+            );
         }
-        let band = tokens.div_ceil(tokens.div_ceil(TOKENS_MAX));
-        if weights.iter().any(|matrix| matrix.format().is_quantised()) {
-            let bands = scratch.fit(tokens * groups).chunks_mut(band * groups).enumerate();
-            self.each(bands, |thread, (index, to)| {
-                let rows = index * band..tokens.min((index + 1) * band);
+        let tokens: usize = token_groups.iter().map(|(tokens, _)| tokens).sum();
+        assert_eq!([x.rows(), out.rows()], [tokens; 2], "the groups cover all tokens");
+        // Each group that has tokens, with its rows and the number of tokens in each of its bands.
+        let (mut placed, mut top) = (Vec::new(), 0);
+        for &(count, weights) in token_groups.iter().filter(|(count, _)| *count > 0) {
+            placed.push((top..top + count, count.div_ceil(count.div_ceil(TOKENS_MAX)), weights));
+            top += count;
+        }
+        if placed
+            .iter()
+            .flat_map(|(.., weights)| *weights)
+            .any(|matrix| matrix.format().is_quantised())
+        {
+            let (mut rest, mut bands) = (scratch.fit(tokens * groups), Vec::new());
+            for rows in placed.iter().flat_map(|(rows, band, _)| pieces(rows.clone(), *band)) {
+                let to;
+                (to, rest) = rest.split_at_mut(rows.len() * groups);
+                bands.push((rows, to));
+            }
+            self.each(bands.into_iter(), |thread, (rows, to)| {
                 thread.instructions.quantise(x.part(rows, 0..columns), to);
                 Ok(())
             })?;
         }
-        let row_size = columns * (band + TOKENS_PER_FETCH);
-        let task_rows = task_rows(outputs, row_size, self.threads());
         let mut tasks = Vec::new();
-        for matrix in weights {
-            let (mut out, is_quantised) =
-                (out.take_columns(matrix.rows()), matrix.format().is_quantised());
-            let is_read_in_place =
-                tokens <= UNPACKED_TOKENS_MAX && self.instructions().has_float_kernel(matrix);
-            if !is_quantised && !is_read_in_place {
-                self.multiply(Product::new(x, Factor::StoredTransposed(*matrix)), out)?;
-                continue;
-            }
-            for band in pieces(0..tokens, band) {
-                let input = if is_quantised {
-                    KernelInput::Quantised(&scratch.0[band.start * groups..band.end * groups])
-                } else {
-                    KernelInput::Floats(x)
-                };
-                let mut out = out.take_rows(band.len());
-                for rows in pieces(0..matrix.rows(), task_rows.next_multiple_of(row_step(matrix))) {
-                    let out = out.take_columns(rows.len());
-                    tasks.push(ProjectionTask { rows: (matrix, rows.start), input, out });
+        for (own, band, weights) in placed {
+            let (input, mut out) = (x.part(own.clone(), 0..columns), out.take_rows(own.len()));
+            let row_size = columns * (band + TOKENS_PER_FETCH);
+            let task_rows = task_rows(outputs, row_size, self.threads());
+            for matrix in weights {
+                let (mut out, is_quantised) =
+                    (out.take_columns(matrix.rows()), matrix.format().is_quantised());
+                let is_read_in_place = own.len() <= UNPACKED_TOKENS_MAX
+                    && self.instructions().has_float_kernel(matrix);
+                if !is_quantised && !is_read_in_place {
+                    self.multiply(Product::new(input, Factor::StoredTransposed(*matrix)), out)?;
+                    continue;
+                }
+                for band in pieces(own.clone(), band) {
+                    let input = if is_quantised {
+                        KernelInput::Quantised(&scratch.0[band.start * groups..band.end * groups])
+                    } else {
+                        KernelInput::Floats(input)
+                    };
+                    let mut out = out.take_rows(band.len());
+                    for rows in
+                        pieces(0..matrix.rows(), task_rows.next_multiple_of(row_step(matrix)))
+                    {
+                        let (out, ops) = (out.take_columns(rows.len()), rows.len() * row_size);
+                        tasks.push(ProjectionTask { rows: (matrix, rows.start), input, out, ops });
+                    }
                 }
             }
         }
-        self.each(tasks.into_iter(), |thread, ProjectionTask { rows, input, out }| {
-            let ops = out.columns() * row_size;
+        self.each(tasks.into_iter(), |thread, ProjectionTask { rows, input, out, ops }| {
             thread.instructions.multiply_stored(rows, input, out);
             thread.record_ops(ops)
         })

@@ -159,6 +159,7 @@ impl LanguageSpec {
     pub fn validate(&self) -> Result<(), SpecError> {
         let Self { decoder, optimiser, schedule, .. } = self;
         decoder.validate()?;
+        require(decoder.features.experts.is_none(), "a mixture of experts cannot be trained")?;
         self.base.iter().try_for_each(BaseModel::validate)?;
         if let Some(lora) = &self.lora {
             require(self.base.is_some(), "LoRA adapters need a base model")?;

@@ -4,9 +4,9 @@ use super::{BadMessage, bytes, optional};
 use crate::v1::{self, training_options::Objective as WireObjective};
 use matrixai_protocol::{
     language::{
-        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Family, GroupSettings, HubModel,
-        LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally, Precision, Projection, RateDecay,
-        RateSchedule, TrainingOptions,
+        AdamW, AttentionKind, BaseModel, Decoder, DecoderFeatures, Experts, Family, GroupSettings,
+        HubModel, LanguageSpec, Lora, ModelFile, Objective, ObjectiveTally, Precision, Projection,
+        RateDecay, RateSchedule, TrainingOptions,
     },
     reading::{CheckpointReading, CheckpointTallies},
 };
@@ -14,6 +14,7 @@ use matrixai_protocol::{
 /// The suffix of the family's name for a decoder with features. A release that ignored the features
 /// would train a different model, so the suffix makes it refuse the message instead.
 const FEATURES_SUFFIX: &str = "+features";
+const EXPERTS_SUFFIX: &str = "+experts";
 /// The further suffix in a training with other than the default options, which has the same purpose.
 const OPTIONS_SUFFIX: &str = "+options";
 
@@ -25,7 +26,11 @@ const fn family_name(family: Family) -> &'static str {
 }
 
 fn family_suffix(features: &DecoderFeatures) -> &'static str {
-    if *features == DecoderFeatures::default() { "" } else { FEATURES_SUFFIX }
+    match features.experts {
+        Some(_) => EXPERTS_SUFFIX,
+        None if *features == DecoderFeatures::default() => "",
+        None => FEATURES_SUFFIX,
+    }
 }
 
 const fn decline_name(decline: RateDecay) -> &'static str {
@@ -281,6 +286,12 @@ impl From<v1::DecoderFeatures> for DecoderFeatures {
             fused_projections: wire.fused_projections,
             score_width: wire.score_width,
             layer_kinds: wire.layer_kinds,
+            experts: wire.experts.map(|v1::Experts { count, active, normalises }| Experts {
+                count,
+                active,
+                normalises,
+            }),
+            joint_head_norms: wire.joint_head_norms,
             attention_kinds: kinds.collect(),
         }
     }
@@ -304,6 +315,12 @@ impl From<DecoderFeatures> for v1::DecoderFeatures {
             fused_projections: features.fused_projections,
             score_width: features.score_width,
             layer_kinds: features.layer_kinds,
+            experts: features.experts.map(|Experts { count, active, normalises }| v1::Experts {
+                count,
+                active,
+                normalises,
+            }),
+            joint_head_norms: features.joint_head_norms,
             attention_kinds: kinds.collect(),
         }
     }

@@ -146,6 +146,16 @@ impl PinnedModel {
                 return Err(ModelError::invalid("its training is that of another architecture"));
             }
         }
+        if let ModelShape::Decoder(decoder) = &self.shape
+            && decoder.features.experts.is_some()
+        {
+            let mut targets = self.adapter.iter().flat_map(|(lora, _)| &lora.targets);
+            if self.merged_adapter.is_some() || !targets.all(|of| decoder.is_adaptable(*of)) {
+                return Err(ModelError::invalid(
+                    "a mixture of experts takes only one adapter, on its attention",
+                ));
+            }
+        }
         if self.merged_adapter.is_some()
             && (!self.pieces.is_empty() || self.weights.files.iter().any(ModelFile::is_gguf))
         {

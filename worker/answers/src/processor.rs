@@ -170,6 +170,9 @@ impl Processor {
                 return Err(ModelError::invalid("an encoder has no stages"));
             }
             (ModelShape::Decoder(decoder), _) => {
+                // GPUs have no kernels for experts, and the CPU gives the same bits.
+                let device =
+                    if decoder.features.experts.is_some() { &ComputeDevice::Cpu } else { device };
                 let mut loaded = Model::load_layers(device, decoder, &files.weights, range)?;
                 if let Some(((lora, _), file)) = model.adapter.as_ref().zip(files.adapter.as_ref())
                 {
@@ -227,9 +230,9 @@ impl Processor {
     }
 
     fn try_apply(&mut self, input: v1::SequenceInput) -> Result<(), String> {
-        let v1::SequenceInput { id, start, mut tokens, hidden, close, .. } = input;
+        let v1::SequenceInput { id, start, mut tokens, hidden, close, tenant, .. } = input;
         if let Some(request) = start {
-            self.start(id, request, mem::take(&mut tokens))?;
+            self.start((id, tenant), request, mem::take(&mut tokens))?;
         }
         let is_stage = self.is_stage();
         let Some(open) = self.open.get_mut(&id).filter(|_| is_stage) else { return Ok(()) };
@@ -259,14 +262,14 @@ impl Processor {
 
     fn start(
         &mut self,
-        id: u64,
+        (id, tenant): (u64, u64),
         request: v1::InferenceRequest,
         draft: Vec<u32>,
     ) -> Result<(), String> {
         if self.open.len() >= SEQUENCES_MAX || self.open.contains_key(&id) {
             return Err("too many sequences are open, or this one is open already".to_owned());
         }
-        let submitted = self.submit(&request, &draft);
+        let submitted = self.submit(&request, &draft, tenant);
         let engine_id = submitted.clone().ok().flatten();
         self.by_engine_id.extend(engine_id.map(|engine_id| (engine_id, id)));
         let sends = match &mut self.computation {
@@ -293,6 +296,7 @@ impl Processor {
         &mut self,
         wire: &v1::InferenceRequest,
         draft: &[u32],
+        tenant: u64,
     ) -> Result<Option<RequestId>, String> {
         if !convert::fits(wire, draft, self.context) {
             return Err("the request is too large for the model's context".to_owned());
@@ -302,7 +306,7 @@ impl Processor {
             let constraint =
                 rules.map(|(rules, text)| text.constraint(rules, &wire.prompt)).transpose()?;
             let (adapter, plain) = (self.adapter, engine_request(wire, draft.to_vec()));
-            Ok::<_, String>(GenerationRequest { adapter, constraint, ..plain })
+            Ok::<_, String>(GenerationRequest { adapter, constraint, tenant, ..plain })
         };
         let submitted = match &mut self.computation {
             Computation::Whole(engine) => engine.submit(request(true)?).map(Some),

@@ -97,6 +97,8 @@ impl Trial {
             gelu_gate: true,
             scaled_embedding: true,
             fused_projections: false,
+            experts: None,
+            joint_head_norms: false,
             score_width: 11,
             attention_kinds: vec![AttentionKind { window: 5, ..AttentionKind::full(6, 100) }],
             layer_kinds: vec![0],

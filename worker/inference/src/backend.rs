@@ -5,12 +5,13 @@
 //! copies only token ids, logits and the hidden states at the ends of a range of layers. Every
 //! back end must give the bits of the CPU's.
 
+use crate::experts::MixtureWeights;
 use matrixai_kernels::{
     Stopped,
     exact::{Activation, PoolScope},
     gpu::exact::DeviceError,
 };
-use matrixai_model::weights::StoredTensor;
+use matrixai_model::{ModelLoadError, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
 use std::{fmt::Debug, ops::Range};
 
@@ -111,6 +112,8 @@ pub(crate) trait Backend: Debug + Send + Sized {
     type Rope: Debug + Send;
     /// The pages of a KV cache.
     type KvPages: Debug + Send;
+    /// The weights of a mixture of experts.
+    type Mixture: Debug + Send;
 
     /// Returns the failure that has stopped the device.
     fn failure(&self) -> Option<&DeviceError> {
@@ -136,6 +139,9 @@ pub(crate) trait Backend: Debug + Send + Sized {
 
     /// Makes a matrix available on the device.
     fn load_matrix(&mut self, tensor: &StoredTensor) -> Self::Matrix;
+
+    /// Makes a mixture of experts available on the device, or refuses it.
+    fn load_mixture(&mut self, weights: MixtureWeights) -> Result<Self::Mixture, ModelLoadError>;
 
     /// Copies a vector to the device.
     fn load_vector(&mut self, values: &[f32]) -> Self::Vector;
@@ -197,6 +203,15 @@ pub(crate) trait Backend: Debug + Send + Sized {
         scope: &mut PoolScope<'_>,
         weights: &LoraWeights<Self>,
         rows: Range<usize>,
+        x: &Self::Buffer,
+        out: &mut Self::Buffer,
+    ) -> Result<(), Stopped>;
+
+    /// Passes each row through the experts that it is routed to.
+    fn mix_experts(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        mixture: &Self::Mixture,
         x: &Self::Buffer,
         out: &mut Self::Buffer,
     ) -> Result<(), Stopped>;

@@ -7,6 +7,7 @@ use crate::{
     },
     cpu_attention::CpuKvPages,
     cpu_bidirectional::BidirectionalAttention,
+    experts::{MixtureScratch, MixtureWeights},
 };
 use matrixai_kernels::{
     Stopped,
@@ -15,7 +16,7 @@ use matrixai_kernels::{
         Product, ProjectionScratch, StoredMatrix, WeightFormat,
     },
 };
-use matrixai_model::{rope::RopeTable, weights::StoredTensor};
+use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Decoder, Precision};
 use std::{collections::BTreeMap, ops::Range};
 
@@ -39,6 +40,7 @@ pub(crate) struct CpuBackend {
     /// One row for each task of a norm, or one position embedding.
     row_scratch: Floats,
     bidirectional: BidirectionalAttention,
+    mixture: MixtureScratch,
 }
 
 /// A matrix of activations, which keeps its allocation from step to step.
@@ -77,6 +79,7 @@ impl Backend for CpuBackend {
     type Buffer = CpuBuffer;
     type Rope = RopeTable;
     type KvPages = CpuKvPages;
+    type Mixture = MixtureWeights;
 
     fn set_precision(&mut self, precision: Precision) {
         self.precision = precision;
@@ -84,6 +87,10 @@ impl Backend for CpuBackend {
 
     fn load_matrix(&mut self, tensor: &StoredTensor) -> StoredTensor {
         tensor.clone()
+    }
+
+    fn load_mixture(&mut self, weights: MixtureWeights) -> Result<MixtureWeights, ModelLoadError> {
+        Ok(weights)
     }
 
     fn load_vector(&mut self, values: &[f32]) -> Vec<f32> {
@@ -236,6 +243,21 @@ impl Backend for CpuBackend {
             LIGHT,
             &|simd, row, [out]| simd.add_scaled(out, weights.scale, change.row(row)),
         )
+    }
+
+    fn mix_experts(
+        &mut self,
+        scope: &mut PoolScope<'_>,
+        mixture: &MixtureWeights,
+        x: &CpuBuffer,
+        out: &mut CpuBuffer,
+    ) -> Result<(), Stopped> {
+        let x = x.matrix();
+        let routes = self.mixture.route(scope, (&mixture.router, mixture.settings), x)?;
+        out.reshape(x.rows(), x.columns());
+        out.values.fill(0.0);
+        let experts = (|expert: u32| &mixture.experts[expert as usize], mixture.activation);
+        self.mixture.add_outputs(scope, experts, (x, &routes), out.matrix_mut())
     }
 
     fn activate(

@@ -1,9 +1,12 @@
 //! The CUDA back end. Weights keep their file's format in the GPU's memory, and a step copies only
 //! token ids and page tables to the device, and logits or hidden states back.
 
-use crate::backend::{
-    AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights, NormWeights,
-    SequenceChunk,
+use crate::{
+    backend::{
+        AttentionLayer, Backend, EmbeddingWeights, KvShape, LinearWeights, LoraWeights,
+        NormWeights, SequenceChunk,
+    },
+    experts::MixtureWeights,
 };
 use matrixai_kernels::{
     Stopped,
@@ -13,9 +16,9 @@ use matrixai_kernels::{
         DeviceMatrix, DeviceNorm, DeviceProduct, DeviceWeights, ExactGpu, GpuStream, ProductOutput,
     },
 };
-use matrixai_model::{rope::RopeTable, weights::StoredTensor};
+use matrixai_model::{ModelLoadError, rope::RopeTable, weights::StoredTensor};
 use matrixai_protocol::language::{AttentionKind, Precision};
-use std::{array, ops::Range, sync::Arc};
+use std::{array, convert::Infallible, ops::Range, sync::Arc};
 
 #[derive(Debug)]
 pub(crate) struct CudaBackend {
@@ -128,6 +131,7 @@ impl Backend for CudaBackend {
     type Buffer = CudaBuffer;
     type Rope = CudaRope;
     type KvPages = CudaKvPages;
+    type Mixture = Infallible;
 
     fn failure(&self) -> Option<&DeviceError> {
         self.on.failure()
@@ -151,6 +155,10 @@ impl Backend for CudaBackend {
 
     fn load_matrix(&mut self, tensor: &StoredTensor) -> Arc<DeviceWeights> {
         Arc::new(self.on.weights(&tensor.matrix()))
+    }
+
+    fn load_mixture(&mut self, _: MixtureWeights) -> Result<Infallible, ModelLoadError> {
+        Err(ModelLoadError::Spec("a mixture of experts runs only on the CPU".to_owned()))
     }
 
     fn load_vector(&mut self, values: &[f32]) -> DeviceArray {
@@ -306,6 +314,16 @@ impl Backend for CudaBackend {
             out,
         );
         Ok(())
+    }
+
+    fn mix_experts(
+        &mut self,
+        _: &mut PoolScope<'_>,
+        mixture: &Infallible,
+        _: &CudaBuffer,
+        _: &mut CudaBuffer,
+    ) -> Result<(), Stopped> {
+        match *mixture {}
     }
 
     fn activate(

@@ -2,6 +2,7 @@
 
 use crate::{
     error::InferenceError,
+    fair_share::PassSizes,
     model::Model,
     outputs::OutputSampler,
     request::{EngineEvent, GenerationRequest, RequestId},
@@ -35,10 +36,11 @@ impl InferenceEngine {
             return Err(InferenceError::PartialModel);
         }
         let pages = model.prepare(&mut limits)?;
+        let sizes = if model.is_on_gpu() { PassSizes::GPU } else { PassSizes::CPU };
         Ok(Self {
             model,
             thread_pool,
-            scheduler: Scheduler::new(limits, pages),
+            scheduler: Scheduler::new(limits, pages, sizes),
             outputs: OutputSampler::default(),
             submitted: 0,
         })
@@ -111,8 +113,13 @@ impl InferenceEngine {
 
     /// Processes the next `counts` tokens of the first running sequences.
     fn run(&mut self, counts: &[usize], throttle: &mut dyn Throttle) -> Result<(), Stopped> {
-        let mut batch: Vec<_> =
-            self.scheduler.running.iter_mut().zip(counts.iter().copied()).collect();
+        let mut batch: Vec<_> = self
+            .scheduler
+            .running
+            .iter_mut()
+            .zip(counts.iter().copied())
+            .filter(|(_, count)| *count > 0)
+            .collect();
         // Adjacent chunks with the same adapter share its matrix products.
         batch.sort_by_key(|(sequence, _)| sequence.adapter);
         let chunks: Vec<_> = batch.iter().map(|(sequence, count)| sequence.chunk(*count)).collect();

@@ -110,7 +110,7 @@ impl<B: Backend> Network<B> {
         lora: &Lora,
         file: &WeightFile,
     ) -> Result<(), ModelLoadError> {
-        let has_targets = lora.targets.iter().all(|one| decoder.projections().contains(one));
+        let has_targets = lora.targets.iter().all(|one| decoder.is_adaptable(*one));
         if !(1..=RANK_MAX).contains(&lora.rank) || lora.targets.is_empty() || !has_targets {
             return Err(ModelLoadError::Spec(format!(
                 "an adapter must have a rank of 1 to {RANK_MAX} and target the model's projections"
@@ -236,6 +236,11 @@ impl<B: Backend> Network<B> {
         let (mut batch, last_attention) = (batch, self.sublayers.len().saturating_sub(2));
         for (index, sublayer) in self.sublayers.iter().enumerate() {
             backend.norm(scope, &sublayer.norm, residual, normed)?;
+            if let Some(mixture) = &sublayer.mixture {
+                backend.mix_experts(scope, mixture, normed, update)?;
+                backend.add(scope, update, residual)?;
+                continue;
+            }
             linear(backend, scope, &sublayer.input, batch, normed, projected)?;
             if let Some((attention, kind)) = &sublayer.attention {
                 backend.append_kv(

@@ -1,7 +1,8 @@
 //! The weights of a decoder's layers on a back end, and the loader that finds them in files.
 
-use crate::backend::{
-    AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights,
+use crate::{
+    backend::{AttentionLayer, Backend, EmbeddingWeights, LinearWeights, LoraWeights, NormWeights},
+    experts::MixtureWeights,
 };
 use matrixai_model::{
     ModelLoadError, WeightFile,
@@ -20,6 +21,8 @@ pub(crate) struct SublayerWeights<B: Backend> {
     pub(crate) attention: Option<(AttentionLayer<B>, usize)>,
     pub(crate) output: AdaptedLinear<B>,
     pub(crate) output_norm: Option<NormWeights<B>>,
+    /// The experts that take the place of `input` and `output`.
+    pub(crate) mixture: Option<B::Mixture>,
 }
 
 /// Linear layers with a common input, and their LoRA matrices in each of the model's adapters.
@@ -99,7 +102,20 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
             scale: plan.score_scale(),
         };
         let adapted = |base| AdaptedLinear { base, adapters: Vec::new() };
+        let mixture = sublayer.mixture.as_ref().zip(plan.decoder.features.experts).map(
+            |(mixture, settings)| {
+                let experts = mixture
+                    .experts
+                    .iter()
+                    .map(|ids| ids.map(|id| self.tensors[&id].clone()))
+                    .collect();
+                let (router, activation) =
+                    (self.tensors[&mixture.router].clone(), plan.activation());
+                self.backend.load_mixture(MixtureWeights { settings, activation, router, experts })
+            },
+        );
         Ok(SublayerWeights {
+            mixture: mixture.transpose()?,
             norm: self.norm(sublayer.norm)?,
             input: adapted(self.linear(&sublayer.input_projections)?),
             attention: sublayer.is_attention.then_some((attention, kind)),
@@ -142,7 +158,7 @@ impl<'a, B: Backend> LayerLoader<'a, B> {
         Ok(LinearWeights { matrices, biases, is_input_major: linears[0].is_input_major })
     }
 
-    fn norm(&mut self, norm: Norm) -> Result<NormWeights<B>, ModelLoadError> {
+    pub(crate) fn norm(&mut self, norm: Norm) -> Result<NormWeights<B>, ModelLoadError> {
         Ok(NormWeights {
             weight: self.vector(norm.weight, norm.has_offset)?,
             bias: norm.bias.map(|id| self.vector(id, false)).transpose()?,

@@ -23,6 +23,8 @@ mod cuda;
 mod encoder;
 mod engine;
 mod error;
+mod experts;
+mod fair_share;
 mod forward;
 mod layers;
 mod logits;

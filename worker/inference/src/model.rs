@@ -137,6 +137,10 @@ impl Model {
         &self.decoder
     }
 
+    pub(crate) const fn is_on_gpu(&self) -> bool {
+        matches!(self.network, DeviceNetwork::Cuda(_))
+    }
+
     /// Returns the range of layers that is loaded.
     #[must_use]
     pub fn layers(&self) -> Range<usize> {

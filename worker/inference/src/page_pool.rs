@@ -1,6 +1,6 @@
 //! The bookkeeping of the KV cache's pages: allocation, sharing and the prefix cache.
 //!
-//! A full page can be published under a key, which hashes the adapter and all tokens up to the
+//! A full page can be published under a key, which hashes the adapter, the tenant and all tokens up to the
 //! page's end. Such a page is never written again, so any number of sequences may share it. After
 //! its last user has released it, it stays in the cache until its memory is needed.
 //!

@@ -21,6 +21,9 @@ pub struct GenerationRequest {
     /// A correct draft changes nothing but the speed.
     pub draft: Vec<u32>,
     pub adapter: Option<AdapterId>,
+    /// The party for whom the request runs, or 0 if there is only one. Tenants never share cached
+    /// prefixes, and each gets a fair share of every pass. The answer does not depend on it.
+    pub tenant: u64,
     /// The maximum number of tokens to generate, which may be 0. Generation also ends with the
     /// token that is predicted from a full context.
     pub tokens_max: u32,

@@ -13,15 +13,19 @@
 //! the sequences by age serves those that are decoding first.
 //!
 //! A pass with few tokens is limited by the memory's bandwidth, and is filled up with guessed ones.
+//!
+//! All of this holds within each tenant. `fair_share` divides a pass among the tenants, so a sequence that
+//! holds pages may have to sit a pass out.
 
 use crate::{
     error::InferenceError,
+    fair_share::{FairShares, PassSizes},
     page_pool::PagePool,
     request::{EngineEvent, FinishReason, RequestId},
     sequence::Sequence,
 };
 use matrixai_kernels::exact::PAGE_TOKENS;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The number of tokens up to which a pass is filled with guesses.
 const SPECULATIVE_TOKENS_MAX: usize = 16;
@@ -67,23 +71,25 @@ impl EngineLimits {
 #[derive(Debug)]
 pub(crate) struct Scheduler {
     pub(crate) limits: EngineLimits,
-    /// The sequences that hold pages, oldest first. All of them are older than the waiting ones.
+    /// The sequences that hold pages, oldest first. They are older than their tenants' waiting ones.
     pub(crate) running: Vec<Sequence>,
     waiting: VecDeque<Sequence>,
     /// The requests that need no forward pass, which the next step reports.
     trivial: Vec<Sequence>,
     pool: PagePool,
+    sizes: PassSizes,
     pub(crate) speculates: bool,
 }
 
 impl Scheduler {
-    pub(crate) const fn new(limits: EngineLimits, pages: usize) -> Self {
+    pub(crate) const fn new(limits: EngineLimits, pages: usize, sizes: PassSizes) -> Self {
         Self {
             limits,
             running: Vec::new(),
             waiting: VecDeque::new(),
             trivial: Vec::new(),
             pool: PagePool::new(pages),
+            sizes,
             speculates: true,
         }
     }
@@ -109,36 +115,60 @@ impl Scheduler {
     }
 
     /// Plans a forward pass. Returns the number of tokens that it processes for each of the first
-    /// running sequences. Planning again without running the pass is harmless.
+    /// running sequences, which may be 0. Planning again without running the pass is harmless.
     pub(crate) fn plan(&mut self) -> Vec<usize> {
         self.running.iter_mut().for_each(Sequence::withdraw_guesses);
-        let (mut counts, mut budget) = (Vec::new(), self.limits.batch_tokens);
-        while budget > 0 {
+        let pending = self
+            .running
+            .iter()
+            .chain(&self.waiting)
+            .map(|of| (of.tenant, of.input_length() - of.computed));
+        let room = (self.limits.batch_tokens, self.limits.batch_sequences);
+        let (mut counts, mut shares) = (Vec::new(), FairShares::new(room, self.sizes, pending));
+        if shares.is_contended() {
+            self.make_room_for_newcomer();
+        }
+        while shares.has_room() {
             let index = counts.len();
-            let is_ready = if index < self.running.len() { self.grow(index) } else { self.admit() };
+            let is_ready = match self.running.get(index) {
+                Some(sequence) if !shares.has_room_for(sequence.tenant) => {
+                    counts.push(0);
+                    continue;
+                }
+                Some(_) => self.grow(index),
+                None => self.admit(&shares),
+            };
             if !is_ready {
                 break;
             }
             let sequence = &self.running[index];
-            counts.push(budget.min(sequence.input_length() - sequence.computed));
-            budget -= counts[index];
+            counts.push(
+                shares
+                    .spare_tokens(sequence.tenant)
+                    .min(sequence.input_length() - sequence.computed),
+            );
+            shares.take(sequence.tenant, counts[index], 1);
         }
         if self.speculates {
-            self.add_guesses(&mut counts);
+            self.add_guesses(&mut counts, &mut shares);
         }
         counts
     }
 
     /// Shares the spare room of a planned pass among its sequences. A guess never preempts anybody.
-    fn add_guesses(&mut self, counts: &mut [usize]) {
+    fn add_guesses(&mut self, counts: &mut [usize], shares: &mut FairShares) {
         let limit = SPECULATIVE_TOKENS_MAX.min(self.limits.batch_tokens);
-        let room = limit.saturating_sub(counts.iter().sum()) / counts.len().max(1);
-        for (sequence, count) in
-            self.running.iter_mut().zip(counts).filter(|(of, _)| room > 0 && of.is_decoding())
-        {
-            let known = sequence.input_length();
-            // A sequence's room ends with its page, so that guesses take no memory.
-            *count += sequence.guess(room.min(sequence.pages.len() * PAGE_TOKENS - known));
+        let planned = counts.iter().filter(|count| **count > 0).count();
+        let room = limit.saturating_sub(counts.iter().sum()) / planned.max(1);
+        for (sequence, count) in self.running.iter_mut().zip(counts) {
+            let room = room.min(shares.spare_tokens(sequence.tenant));
+            if room > 0 && *count > 0 && sequence.is_decoding() {
+                // A sequence's room ends with its page, so that guesses take no memory.
+                let guessed = sequence
+                    .guess(room.min(sequence.pages.len() * PAGE_TOKENS - sequence.input_length()));
+                shares.take(sequence.tenant, guessed, 0);
+                *count += guessed;
+            }
         }
     }
 
@@ -181,21 +211,56 @@ impl Scheduler {
             }
             if let Some(page) = self.pool.allocate() {
                 sequence.pages.push(page);
-            } else if let Some(mut youngest) = self.running.pop() {
-                self.pool.release(&std::mem::take(&mut youngest.pages));
-                youngest.computed = 0;
-                self.waiting.push_front(youngest);
+            } else {
+                self.preempt(self.running.len() - 1);
             }
         }
         false
     }
 
-    /// Starts the oldest waiting sequence if there is room for it, and returns whether it did.
-    fn admit(&mut self) -> bool {
-        if self.running.len() >= self.limits.batch_sequences {
-            return false;
+    fn preempt(&mut self, index: usize) {
+        let mut sequence = self.running.remove(index);
+        self.pool.release(&std::mem::take(&mut sequence.pages));
+        sequence.computed = 0;
+        self.waiting.push_front(sequence);
+    }
+
+    /// Returns the number of running sequences of each tenant that has any.
+    fn running_by_tenant(&self) -> BTreeMap<u64, usize> {
+        let mut counts = BTreeMap::new();
+        self.running.iter().for_each(|sequence| *counts.entry(sequence.tenant).or_default() += 1);
+        counts
+    }
+
+    /// Frees pages for the first tenant that has no running sequence, at the cost of those with several.
+    fn make_room_for_newcomer(&mut self) {
+        loop {
+            let counts = self.running_by_tenant();
+            let newcomer =
+                self.waiting.iter().find(|sequence| !counts.contains_key(&sequence.tenant));
+            let lacks_pages = newcomer
+                .is_some_and(|of| of.input_length().div_ceil(PAGE_TOKENS) > self.pool.available());
+            let crowded =
+                (0..self.running.len()).max_by_key(|index| counts[&self.running[*index].tenant]);
+            match crowded.filter(|index| counts[&self.running[*index].tenant] > 1) {
+                Some(index) if lacks_pages && counts.len() < self.limits.batch_sequences => {
+                    self.preempt(index)
+                }
+                _ => return,
+            }
         }
-        let Some(mut sequence) = self.waiting.pop_front() else { return false };
+    }
+
+    /// Starts the oldest waiting sequence of the tenant with the fewest running ones if there is room
+    /// for it, and returns whether it did.
+    fn admit(&mut self, shares: &FairShares) -> bool {
+        let counts = self.running_by_tenant();
+        let eligible =
+            self.waiting.iter().enumerate().filter(|(_, of)| shares.has_room_for(of.tenant));
+        let Some((place, _)) = eligible.min_by_key(|(_, of)| counts.get(&of.tenant)) else {
+            return false;
+        };
+        let Some(mut sequence) = self.waiting.remove(place) else { return false };
         // The cache holds no logits, so the tokens whose logits are needed are always computed.
         let reusable =
             if self.limits.reuses_prefixes { sequence.first_output() / PAGE_TOKENS } else { 0 };
@@ -208,7 +273,7 @@ impl Scheduler {
             || pages.len() < reusable && self.is_being_filled(&mut sequence, pages.len())
         {
             self.pool.release(&pages);
-            self.waiting.push_front(sequence);
+            self.waiting.insert(place, sequence);
             return false;
         }
         sequence.computed = pages.len() * PAGE_TOKENS;

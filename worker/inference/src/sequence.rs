@@ -14,6 +14,7 @@ use std::{fmt, ops::Range};
 pub(crate) struct Sequence {
     pub(crate) id: RequestId,
     pub(crate) adapter: Option<AdapterId>,
+    pub(crate) tenant: u64,
     /// The prompt, followed by the generated tokens and the rest of the draft or the guesses.
     pub(crate) tokens: Vec<u32>,
     pub(crate) prompt_length: usize,
@@ -53,6 +54,7 @@ impl Sequence {
         Self {
             id,
             adapter: request.adapter,
+            tenant: request.tenant,
             guessed: 0,
             has_missed: false,
             speculator: Speculator::new(),
@@ -110,7 +112,7 @@ impl Sequence {
             let tokens = &self.tokens[self.page_keys.len() * PAGE_TOKENS..][..PAGE_TOKENS];
             let tokens: Vec<u8> = tokens.iter().flat_map(|id| id.to_le_bytes()).collect();
             let previous = self.page_keys.last().unwrap_or(&[0; 32]);
-            self.page_keys.push(sha256(&[previous, &adapter, &tokens]));
+            self.page_keys.push(sha256(&[previous, &adapter, &self.tenant.to_le_bytes(), &tokens]));
         }
         self.page_keys[index]
     }

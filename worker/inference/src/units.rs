@@ -1,12 +1,16 @@
 //! The computation of one answer in parts that are small enough for a referee (protocol.md §2.7).
 //! Each part needs only a few tensors, and together they give the engine's bits.
 
-pub use crate::encoder::{encoder_part, pool};
+pub use crate::{
+    encoder::{encoder_part, pool},
+    experts::ExpertRoute,
+};
 
 use crate::{
     backend::{AdapterId, Backend, SequenceChunk},
     cpu::{CpuBackend, CpuBuffer},
     error::InferenceError,
+    experts::MixtureScratch,
     forward::Network,
     layers::LayerLoader,
     logits::ScoredToken,
@@ -14,7 +18,7 @@ use crate::{
     sampling::SamplerScratch,
     sequence::Sequence,
 };
-use matrixai_kernels::exact::{InstructionSet, PAGE_TOKENS, PoolScope};
+use matrixai_kernels::exact::{InstructionSet, Matrix, MatrixMut, PAGE_TOKENS, PoolScope};
 use matrixai_model::{
     plan::{Plan, TensorId},
     weights::StoredTensor,
@@ -49,6 +53,59 @@ pub fn sublayer(
         SequenceChunk { tokens, position: 0, pages, adapter: Some(AdapterId(0)), outputs: 0 };
     network.forward(scope, &[chunk], Some(x))?;
     Ok(network.hidden_states()?.map(<[f32]>::to_vec))
+}
+
+/// Begins a mixture of experts, given its norm and its router. Returns the normalised rows and their routes.
+///
+/// # Errors
+/// Fails like [`sublayer`].
+///
+/// # Panics
+/// Panics if the sublayer is no mixture.
+pub fn route(
+    scope: &mut PoolScope<'_>,
+    (plan, tensors): (&Plan, Vec<(TensorId, StoredTensor)>),
+    index: usize,
+    x: &[f32],
+) -> Result<(Vec<f32>, Vec<ExpertRoute>), InferenceError> {
+    let (sublayer, mut backend) = (&plan.sublayers[index], CpuBackend::default());
+    let router =
+        tensors.iter().find(|(id, _)| sublayer.mixture.as_ref().is_some_and(|of| of.router == *id));
+    let (router, settings) = router
+        .map(|(_, router)| router.clone())
+        .zip(plan.decoder.features.experts)
+        .expect("a mixture");
+    let norm = LayerLoader::of_tensors(&mut backend, plan, tensors).norm(sublayer.norm);
+    let [mut input, mut normed]: [CpuBuffer; 2] = Default::default();
+    backend.write(x, plan.width(), &mut input);
+    backend.norm(scope, &norm.map_err(|_| InferenceError::NotFinite)?, &input, &mut normed)?;
+    let normed = backend.read([&normed])?[0].to_vec();
+    let routes = MixtureScratch::default().route(
+        scope,
+        (&router, settings),
+        Matrix::new(&normed, plan.width()),
+    )?;
+    Ok((normed, routes))
+}
+
+/// Adds the outputs of one expert for its routes to `sums`. A mixture's output starts as zeros, and
+/// gets those of the experts in ascending order.
+///
+/// # Errors
+/// Fails if the throttle cancels the computation.
+pub fn add_expert(
+    scope: &mut PoolScope<'_>,
+    (plan, matrices): (&Plan, &[StoredTensor; 3]),
+    (normed, routes): (&[f32], &[ExpertRoute]),
+    sums: &mut [f32],
+) -> Result<(), InferenceError> {
+    let (x, sums) = (Matrix::new(normed, plan.width()), MatrixMut::new(sums, plan.width()));
+    Ok(MixtureScratch::default().add_outputs(
+        scope,
+        (|_| matrices, plan.activation()),
+        (x, routes),
+        sums,
+    )?)
 }
 
 /// Returns the logits of hidden states. `tensors` holds the final norm and some rows of the head.

@@ -1,4 +1,4 @@
-//! GGUF, the single-file model format of llama.cpp, in its versions 2 and 3.
+//! GGUF, the model format of llama.cpp, in its versions 2 and 3.
 //!
 //! A file consists of typed metadata, a table of tensors and the tensors' aligned bytes. The reader
 //! borrows strings and arrays from the file and checks every count against a limit before using it.
@@ -7,15 +7,17 @@
 mod architecture;
 mod decoder;
 mod metadata;
+mod parts;
 mod random;
 mod rotary;
 mod table;
 mod value;
 mod writer;
 
-pub use decoder::decoder;
+pub use decoder::{decoder, decoder_of_parts};
 pub use metadata::{GgufMetadata, is_gguf};
+pub use parts::{model_name, part_names};
 pub use random::{BYTE_TOKENIZER_TOKENS, random_model};
-pub(crate) use table::GgufContents;
 pub use table::setting_ranges;
+pub(crate) use table::{GgufContents, first_tensor};
 pub use writer::GgufWriter;

@@ -3,6 +3,7 @@
 
 pub mod encoder;
 mod error;
+mod expert_names;
 mod file;
 pub mod gguf;
 pub mod pieces;

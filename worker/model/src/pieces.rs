@@ -31,8 +31,7 @@ pub struct FilePiece {
 pub fn divide(plan: &Plan, files: &[WeightFile]) -> Result<Vec<FilePiece>, ModelLoadError> {
     weights::find(plan, 0..plan.base_tensors, files)?;
     let (users, mut spans) = (users_by_name(plan), Vec::<FilePiece>::new());
-    for (file, contents) in files.iter().enumerate() {
-        let mut tensors = weights::tensors(contents)?;
+    for (file, (contents, mut tensors)) in files.iter().zip(weights::list(files)?).enumerate() {
         tensors.sort_by_key(|tensor| tensor.range().start);
         let tagged = tensors.iter().map(|tensor| {
             (tensor.range(), users.get(stem(&tensor.name)).cloned().unwrap_or_default())
@@ -73,10 +72,7 @@ fn users_by_name(plan: &Plan) -> BTreeMap<&str, Vec<u32>> {
     };
     add(0, [Some(plan.embedding), plan.positions]);
     for (index, sublayer) in (0..).zip(&plan.sublayers) {
-        let norms = sublayer.head_norms.iter().flatten().chain(&sublayer.output_norm);
-        let linears = sublayer.input_projections.iter().chain([&sublayer.output_projection]);
-        let tensors = norms.chain([&sublayer.norm]).map(of_norm).chain(linears.map(of_linear));
-        tensors.for_each(|ids| add(index / 2, ids));
+        sublayer.tensors().for_each(|id| add(index / 2, [Some(id), None]));
     }
     add(plan.decoder.layers - 1, of_norm(&plan.norm));
     add(plan.decoder.layers - 1, of_linear(&plan.head));

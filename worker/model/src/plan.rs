@@ -83,6 +83,17 @@ pub struct Sublayer {
     /// The norm between the output projection and the residual stream.
     pub output_norm: Option<Norm>,
     pub is_attention: bool,
+    /// The mixture that the sublayer is. The projections above are then those of its first expert.
+    pub mixture: Option<Mixture>,
+}
+
+/// The tensors of a mixture of experts.
+#[derive(Debug, Clone)]
+pub struct Mixture {
+    /// The matrix that gives each expert a logit.
+    pub router: TensorId,
+    /// The gate, up and down matrices of each expert.
+    pub experts: Vec<[TensorId; 3]>,
 }
 
 #[derive(Debug, Clone)]
@@ -122,6 +133,21 @@ impl Sublayer {
     /// Iterates over all norms of the sublayer.
     pub fn norms(&self) -> impl Iterator<Item = Norm> {
         [self.norm].into_iter().chain(self.head_norms.into_iter().flatten()).chain(self.output_norm)
+    }
+
+    /// Iterates over the sublayer's tensors, including its adapters.
+    pub fn tensors(&self) -> impl Iterator<Item = TensorId> {
+        let linears = self.input_projections.iter().chain([&self.output_projection]);
+        let of_linears = linears.flat_map(|linear| {
+            let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
+            [linear.weight].into_iter().chain(linear.bias).chain(adapter)
+        });
+        let of_norms = self.norms().flat_map(|norm| [norm.weight].into_iter().chain(norm.bias));
+        let of_mixture = self
+            .mixture
+            .iter()
+            .flat_map(|of| of.experts[1..].as_flattened().iter().chain([&of.router]));
+        of_linears.chain(of_norms).chain(of_mixture.copied())
     }
 
     /// Returns the total output width of the sublayer's input projections.
@@ -207,16 +233,7 @@ impl Plan {
     pub fn backward_stages(&self) -> Vec<usize> {
         let mut stages = vec![0; self.tensors.len()];
         for (stage, sublayer) in self.sublayers.iter().rev().enumerate() {
-            let linears = sublayer.input_projections.iter().chain([&sublayer.output_projection]);
-            let of_linears = linears.flat_map(|linear| {
-                let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
-                adapter.chain([linear.weight]).chain(linear.bias)
-            });
-            let of_norms =
-                sublayer.norms().flat_map(|norm| norm.bias.into_iter().chain([norm.weight]));
-            for id in of_linears.chain(of_norms) {
-                stages[id] = stage;
-            }
+            sublayer.tensors().for_each(|id| stages[id] = stage);
         }
         for id in self.positions.into_iter().chain([self.embedding]) {
             stages[id] = self.sublayers.len();
@@ -277,7 +294,10 @@ impl PlanBuilder<'_> {
 
     fn sublayer(&mut self, block: &str, is_attention: bool) -> Sublayer {
         use Projection::{Down, Gate, Key, Output, Query, Up, Value};
-        let Decoder { width, head_width, ref features, .. } = *self.decoder;
+        let Decoder { width, ref features, .. } = *self.decoder;
+        if let Some(experts) = features.experts.filter(|_| !is_attention) {
+            return self.mixture(block, experts.count as usize);
+        }
         let (norm, input_projections, output_projection): (_, &[_], _) =
             match (self.decoder.family, is_attention) {
                 (Family::Llama, true) if features.fused_projections => (
@@ -321,10 +341,12 @@ impl PlanBuilder<'_> {
                 .iter()
                 .map(|&entry| self.linear(block, entry, MEAN_SQUARE))
                 .collect(),
-            head_norms: (is_attention && features.head_norms).then(|| {
-                ["q_norm", "k_norm"]
-                    .map(|name| self.norm(&format!("{block}.self_attn.{name}"), head_width))
-            }),
+            head_norms: self.decoder.head_norm_widths().filter(|_| is_attention).map(
+                |[query, key]| {
+                    [("q_norm", query), ("k_norm", key)]
+                        .map(|(name, width)| self.norm(&format!("{block}.self_attn.{name}"), width))
+                },
+            ),
             // With this scaling, all sublayers together add as much variance to the residual stream
             // as one would.
             output_projection: self.linear(
@@ -334,6 +356,35 @@ impl PlanBuilder<'_> {
             ),
             output_norm: output_norm.map(|name| self.norm(&format!("{block}.{name}"), width)),
             is_attention,
+            mixture: None,
+        }
+    }
+
+    fn mixture(&mut self, block: &str, count: usize) -> Sublayer {
+        let norm = self.norm(&format!("{block}.post_attention_layernorm"), self.decoder.width);
+        let (shape, usual) =
+            ([count, self.decoder.width as usize], Initialiser::with_mean_square(MEAN_SQUARE));
+        let router = self.tensor(&format!("{block}.mlp.gate.weight"), &shape, usual);
+        let projections = [
+            (Projection::Gate, "gate_proj"),
+            (Projection::Up, "up_proj"),
+            (Projection::Down, "down_proj"),
+        ];
+        let expert = |index| {
+            let prefix = format!("{block}.mlp.experts.{index}");
+            projections.map(|projection| self.linear(&prefix, projection, MEAN_SQUARE))
+        };
+        let experts: Vec<[Linear; 3]> = (0..count).map(expert).collect();
+        let [gate, up, down] = experts[0];
+        let experts = experts.iter().map(|linears| linears.map(|linear| linear.weight)).collect();
+        Sublayer {
+            norm,
+            input_projections: vec![gate, up],
+            head_norms: None,
+            output_projection: down,
+            output_norm: None,
+            is_attention: false,
+            mixture: Some(Mixture { router, experts }),
         }
     }
 

@@ -2,8 +2,9 @@
 
 use crate::{
     error::{ModelLoadError, quoted},
+    expert_names,
     file::WeightFile,
-    gguf::{GgufContents, is_gguf},
+    gguf::{self, GgufContents, is_gguf},
     plan::{HEAD_NAME, Plan, TensorId},
 };
 use matrixai_kernels::exact::{InstructionSet, StoredMatrix, WeightFormat};
@@ -12,6 +13,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 /// The maximum header size, which is ten times that of the largest decoder that a spec allows.
 const HEADER_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of tensors in a model's files, which is more than the largest valid decoder has.
+const TENSORS_MAX: usize = 1 << 19;
 /// The name suffixes of the buffers that older files contain besides weights: causal masks, RoPE
 /// frequencies and position ids.
 const BUFFERS: [&str; 4] =
@@ -63,14 +66,10 @@ fn match_tensors(
     files: &[WeightFile],
     compares_tied_copies: bool,
 ) -> Result<Vec<(TensorId, StoredTensor)>, ModelLoadError> {
-    let mut all = Vec::new();
-    for file in files {
-        all.extend(tensors(file)?);
-    }
-    match_listed(plan, wanted, all, compares_tied_copies)
+    match_listed(plan, wanted, list(files)?.concat(), compares_tied_copies)
 }
 
-/// Works like [`find_in_headers`], for the tensors that [`list_header`] has returned.
+/// Works like [`find_in_headers`], for the tensors that [`list_headers`] has returned.
 ///
 /// # Errors
 /// Fails if these are not exactly the wanted tensors.
@@ -193,41 +192,97 @@ impl StoredTensor {
 /// # Errors
 /// Fails if the file is damaged or has a weight of an unsupported type.
 pub fn tensors(file: &WeightFile) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    list_header(file, file.bytes().len())
+    Ok(list(std::slice::from_ref(file))?.concat())
+}
+
+/// Works like [`tensors`] for each of a model's files, which may be the parts of a split GGUF file.
+///
+/// # Errors
+/// Fails like [`tensors`], and if a part is missing or out of order.
+pub fn list(files: &[WeightFile]) -> Result<Vec<Vec<StoredTensor>>, ModelLoadError> {
+    list_headers(&Vec::from_iter(files.iter().map(|file| (file.clone(), file.bytes().len()))))
 }
 
 /// The number of bytes at the beginning of a file that contain any header that is accepted.
 pub const ANY_HEADER_BYTES_MAX: usize = 128 << 20;
 
-/// Works like [`tensors`], from the beginning of a file that has `length` bytes. The tensors have no
-/// values until they get them from [`StoredTensor::with_bytes`].
+/// Works like [`list`], from the beginning and the length of each file. The tensors have no values
+/// until they get them from [`StoredTensor::with_bytes`].
 ///
 /// # Errors
-/// Fails like [`tensors`], and if `header` ends too early.
-pub fn list_header(
-    header: &WeightFile,
-    length: usize,
-) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    if is_gguf(header.bytes()) {
-        parse_gguf(header, length)
+/// Fails like [`list`], and if a beginning ends within its header.
+pub fn list_headers(
+    headers: &[(WeightFile, usize)],
+) -> Result<Vec<Vec<StoredTensor>>, ModelLoadError> {
+    let listed = if !headers.is_empty() && headers.iter().all(|(header, _)| is_gguf(header.bytes()))
+    {
+        parse_gguf(headers)?
     } else {
-        parse_safetensors(header, length)
-    }
+        headers
+            .iter()
+            .map(|(header, length)| parse_safetensors(header, *length))
+            .collect::<Result<_, _>>()?
+    };
+    let mut count = 0;
+    let mut of_file = |tensors: Vec<StoredTensor>| {
+        let mut all = Vec::new();
+        for tensor in tensors {
+            let matrices = separate_experts(tensor);
+            count += matrices.len();
+            if count > TENSORS_MAX {
+                return Err(ModelLoadError::Spec(format!(
+                    "its files have more than {TENSORS_MAX} tensors"
+                )));
+            }
+            all.extend(matrices);
+        }
+        Ok(all)
+    };
+    listed.into_iter().map(&mut of_file).collect()
 }
 
-fn parse_gguf(file: &WeightFile, length: usize) -> Result<Vec<StoredTensor>, ModelLoadError> {
-    let contents = GgufContents::parse_header(file.bytes(), length)?;
-    let stored = contents.weights().map(|(name, tensor)| {
-        Ok(StoredTensor {
+/// Returns the number of bytes at the beginning of a file that [`list_headers`] needs.
+///
+/// # Errors
+/// Fails if the header is damaged, or `beginning` ends within it.
+pub fn header_bytes(beginning: &WeightFile, length: usize) -> Result<usize, ModelLoadError> {
+    let first_tensor = match is_gguf(beginning.bytes()) {
+        true => gguf::first_tensor(beginning.bytes(), length)?,
+        false => parse_safetensors(beginning, length)?.first().map(|tensor| tensor.range.start),
+    };
+    Ok(first_tensor.unwrap_or(length).min(beginning.bytes().len()))
+}
+
+/// Gives a tensor its usual name, and divides a stack of experts into their matrices.
+fn separate_experts(tensor: StoredTensor) -> Vec<StoredTensor> {
+    let Some((names, shape)) = expert_names::of_stack(&tensor.name, &tensor.shape) else {
+        return vec![StoredTensor { name: expert_names::usual(tensor.name), ..tensor }];
+    };
+    let (start, bytes) = (tensor.range.start, tensor.range.len() / names.len());
+    let matrix = |(index, name)| StoredTensor {
+        name,
+        shape: shape.to_vec(),
+        file: tensor.file.clone(),
+        range: start + index * bytes..start + (index + 1) * bytes,
+        ..tensor
+    };
+    names.into_iter().enumerate().map(matrix).collect()
+}
+
+fn parse_gguf(headers: &[(WeightFile, usize)]) -> Result<Vec<Vec<StoredTensor>>, ModelLoadError> {
+    let parts: Vec<_> = headers.iter().map(|(header, length)| (header.bytes(), *length)).collect();
+    let (contents, mut listed) = (GgufContents::parse(&parts)?, vec![Vec::new(); parts.len()]);
+    for (name, tensor) in contents.weights() {
+        listed[tensor.part].push(StoredTensor {
             name,
             shape: tensor.shape.clone(),
             format: tensor.format,
-            file: file.clone(),
+            file: headers[tensor.part].0.clone(),
             range: tensor.range.clone(),
             interleaved_head: contents.interleaved_head(tensor)?,
-        })
-    });
-    stored.collect()
+        });
+    }
+    Ok(listed)
 }
 
 /// Parses a safetensors file. The lengths are checked here, since the library's own sum overflows

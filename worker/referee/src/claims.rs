@@ -7,6 +7,7 @@
 mod answer;
 mod decoder;
 mod encoder;
+mod experts;
 mod generation;
 mod language;
 mod objective;

@@ -7,12 +7,14 @@ use crate::{
     limits::RETRY_WINDOW_SECONDS,
     request::batch::{BatchRequest, COMPLETION_WINDOW, Repetition},
 };
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Batch {
-    request: BatchRequest,
+    pub(super) request: BatchRequest,
     idempotency_key: Option<String>,
     nonce: String,
     created_at: i64,
@@ -21,18 +23,32 @@ pub(super) struct Batch {
     completed: usize,
     failed: usize,
     usage: Usage,
-    phase: Phase,
+    /// The results so far, until the batch has an end.
+    #[serde(skip)]
+    results: Option<Results>,
+    end: Option<BatchEnd>,
 }
 
-enum Phase {
-    Unfinished(Results),
-    Ended { ending: Ending, at: i64, output_file: Option<String>, error_file: Option<String> },
+#[derive(Serialize, Deserialize)]
+struct BatchEnd {
+    ending: Ending,
+    at: i64,
+    output_file: Option<String>,
+    error_file: Option<String>,
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) enum Ending {
     Completed,
     Cancelled,
-    Failed(ApiError),
+    /// The value is the error in the form in which a batch lists it.
+    Failed(Value),
+}
+
+impl From<&ApiError> for Ending {
+    fn from(ApiError { code, message, param, .. }: &ApiError) -> Self {
+        Self::Failed(json!({ "code": code, "message": message, "param": param, "line": null }))
+    }
 }
 
 /// The result files while they are being written.
@@ -48,16 +64,17 @@ struct Results {
 }
 
 /// The outcome of one request of a batch.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct LineResult {
     /// The position of the request in the batch, from 0.
-    index: usize,
+    pub(super) index: usize,
     /// The line of the result file, with its line ending.
     text: String,
     /// The tokens of the response, or `None` if the request has failed.
     usage: Option<Usage>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Usage {
     input: u64,
     cached: u64,
@@ -83,26 +100,17 @@ impl LineResult {
 }
 
 impl Batch {
-    /// Returns a new batch, and a channel that closes when the batch ends.
+    /// Returns a new batch, which takes results after [`Self::start`].
     pub(super) fn new(
         (request, repetition): (BatchRequest, Repetition),
-        quota: &Quota,
         nonce: &str,
         now: i64,
-    ) -> (Self, oneshot::Receiver<()>) {
-        let (runner, ended) = oneshot::channel();
-        let results = Results {
-            output: quota.buffer(),
-            errors: quota.buffer(),
-            written: 0,
-            waiting: BTreeMap::new(),
-            _runner: runner,
-        };
+    ) -> Self {
         let idempotency_key = match repetition {
             Repetition::Key(key) => Some(key),
             Repetition::Retry | Repetition::None => None,
         };
-        let batch = Self {
+        Self {
             request,
             idempotency_key,
             nonce: nonce.to_owned(),
@@ -112,9 +120,23 @@ impl Batch {
             completed: 0,
             failed: 0,
             usage: Usage::default(),
-            phase: Phase::Unfinished(results),
-        };
-        (batch, ended)
+            results: None,
+            end: None,
+        }
+    }
+
+    /// Lets the batch take results from the first on, and returns a channel that closes when it ends.
+    pub(super) fn start(&mut self, quota: &Quota) -> oneshot::Receiver<()> {
+        let ((runner, ended), waiting) = (oneshot::channel(), BTreeMap::new());
+        self.results = Some(Results {
+            output: quota.buffer(),
+            errors: quota.buffer(),
+            written: 0,
+            waiting,
+            _runner: runner,
+        });
+        (self.completed, self.failed, self.usage) = Default::default();
+        ended
     }
 
     /// Returns whether a request repeats the one that created this batch, and refuses a request
@@ -143,34 +165,34 @@ impl Batch {
     }
 
     pub(super) const fn has_ended(&self) -> bool {
-        matches!(self.phase, Phase::Ended { .. })
+        self.end.is_some()
     }
 
     pub(super) const fn is_cancelled(&self) -> bool {
-        matches!(self.phase, Phase::Ended { ending: Ending::Cancelled, .. })
+        matches!(self.end, Some(BatchEnd { ending: Ending::Cancelled, .. }))
     }
 
     pub(super) const fn status(&self) -> &'static str {
-        match &self.phase {
-            Phase::Unfinished(_) if self.in_progress_at.is_none() => "validating",
-            Phase::Unfinished(_) => "in_progress",
-            Phase::Ended { ending: Ending::Completed, .. } => "completed",
-            Phase::Ended { ending: Ending::Cancelled, .. } => "cancelled",
-            Phase::Ended { ending: Ending::Failed(_), .. } => "failed",
+        match &self.end {
+            None if self.in_progress_at.is_none() => "validating",
+            None => "in_progress",
+            Some(BatchEnd { ending: Ending::Completed, .. }) => "completed",
+            Some(BatchEnd { ending: Ending::Cancelled, .. }) => "cancelled",
+            Some(BatchEnd { ending: Ending::Failed(_), .. }) => "failed",
         }
     }
 
     pub(super) const fn begin(&mut self, total: usize, now: i64) {
-        if !self.has_ended() {
+        if !self.has_ended() && self.in_progress_at.is_none() {
             (self.total, self.in_progress_at) = (total, Some(now));
         }
     }
 
     /// Adds a result unless the batch has ended, and returns the ending that is now due, if any.
     pub(super) fn record(&mut self, result: LineResult) -> Option<Ending> {
-        let Phase::Unfinished(results) = &mut self.phase else { return None };
+        let results = self.results.as_mut()?;
         if let Err(error) = results.file_for(&result).reserve(result.text.len()) {
-            return Some(Ending::Failed(error));
+            return Some(Ending::from(&error));
         }
         match result.usage {
             Some(usage) => {
@@ -196,7 +218,7 @@ impl Batch {
         at: i64,
         mut store: impl FnMut(&str, ChargedBytes, &str) -> String,
     ) {
-        let Phase::Unfinished(results) = &mut self.phase else { return };
+        let Some(mut results) = self.results.take() else { return };
         while let Some((_, next)) = results.waiting.pop_first() {
             results.write(&next);
         }
@@ -204,7 +226,7 @@ impl Batch {
         let [output_file, error_file] = files.map(|(kind, content)| {
             (!content.as_ref().is_empty()).then(|| store(kind, content.take(), &self.nonce))
         });
-        self.phase = Phase::Ended { ending, at, output_file, error_file };
+        self.end = Some(BatchEnd { ending, at, output_file, error_file });
     }
 
     /// Returns the `batch` object of the OpenAI API.
@@ -240,7 +262,7 @@ impl Batch {
             "expires_at": null,
             "expired_at": null,
         });
-        let Phase::Ended { ending, at, output_file, error_file } = &self.phase else {
+        let Some(BatchEnd { ending, at, output_file, error_file }) = &self.end else {
             return batch;
         };
         (batch["output_file_id"], batch["error_file_id"]) = (json!(output_file), json!(error_file));
@@ -248,9 +270,7 @@ impl Batch {
         let times: &[&str] = match ending {
             Ending::Completed => &["finalizing_at", "completed_at"],
             Ending::Cancelled => &["cancelling_at", "cancelled_at"],
-            Ending::Failed(ApiError { code, message, param, .. }) => {
-                let error =
-                    json!({ "code": code, "message": message, "param": param, "line": null });
+            Ending::Failed(error) => {
                 batch["errors"] = json!({ "object": "list", "data": [error] });
                 &["failed_at"]
             }

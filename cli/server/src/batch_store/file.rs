@@ -13,7 +13,7 @@ pub(super) struct StoredFile {
     pub(super) content: Bytes,
     /// Whether a client has requested the contents.
     pub(super) is_requested: bool,
-    created_at: i64,
+    pub(super) created_at: i64,
 }
 
 impl StoredFile {

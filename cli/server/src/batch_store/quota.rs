@@ -40,6 +40,13 @@ impl ChargedBytes {
         self.reserve(bytes.len()).map(|()| self.push_reserved(bytes))
     }
 
+    /// Takes the place of an empty buffer's contents if the quota has room for the bytes.
+    pub(super) fn holding(mut self, bytes: Vec<u8>) -> ApiResult<Self> {
+        self.reserve(bytes.len())?;
+        self.bytes = bytes;
+        Ok(self)
+    }
+
     /// Enlarges the share for bytes that will be appended later.
     pub(super) fn reserve(&mut self, count: usize) -> ApiResult<()> {
         let capacity = self.quota.capacity;

@@ -32,6 +32,8 @@ pub(crate) struct ChoiceDelta {
     /// The scored tokens, each with its offset in the choice's text, in characters.
     pub(crate) logprobs: Vec<(ScoredToken, usize)>,
     pub(crate) calls: Vec<ToolCall>,
+    /// The number of tokens that the choice has generated so far.
+    pub(crate) tokens: usize,
     pub(crate) end: Option<ChoiceEnd>,
 }
 
@@ -251,7 +253,7 @@ impl ChoiceDecoder {
 
     pub(crate) fn take_delta(&mut self) -> ChoiceDelta {
         let empty = ChoiceDelta { index: self.delta.index, ..ChoiceDelta::default() };
-        mem::replace(&mut self.delta, empty)
+        ChoiceDelta { tokens: self.tokens, ..mem::replace(&mut self.delta, empty) }
     }
 
     /// Ends the choice and returns its last delta. `is_cut` tells whether the token limit ended it.
@@ -287,7 +289,7 @@ impl ChoiceDecoder {
             stop: self.scanner.matched,
             cached_tokens,
         });
-        Ok(self.delta)
+        Ok(ChoiceDelta { tokens: self.tokens, ..self.delta })
     }
 
     fn scan(&mut self, SplitText { reasoning, answer: text }: &SplitText) {

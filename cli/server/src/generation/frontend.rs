@@ -297,6 +297,7 @@ impl Frontend {
                     prompt: ids.clone(),
                     draft: Vec::new(),
                     adapter,
+                    tenant: 0,
                     tokens_max: options.tokens_max.unwrap_or(default as u32).min(room as u32),
                     stop_ids: stop_ids.clone(),
                     sampling: Sampling { stream, ..options.sampling.clone() },

@@ -5,20 +5,52 @@ use crate::{
     error::{ApiError, ApiResult, ServerError, excerpt},
     http::transport::header_text,
     settings::ServerSettings,
+    tenant::{Tenant, TenantDirectory, TenantQueues},
 };
 use actix_web::http::header::{HeaderMap, HeaderValue};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use matrixai_protocol::{Hash, sha256};
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 pub(super) struct AccessPolicy {
     address: SocketAddr,
-    /// The hash of the API key. The key itself is not kept.
-    key_hash: Option<Hash>,
+    keys: Keys,
     allowed_hosts: Vec<String>,
     allowed_origins: Vec<String>,
 }
 
+enum Keys {
+    /// The only tenant, with the hash of its key if it has one. The key itself is not kept.
+    One(Arc<Tenant>, Option<Hash>),
+    Many(Arc<dyn TenantDirectory>),
+}
+
 impl AccessPolicy {
+    pub(super) fn of_gateway(
+        address: SocketAddr,
+        tenants: Arc<dyn TenantDirectory>,
+        allowed_origins: Vec<String>,
+    ) -> Self {
+        Self { address, keys: Keys::Many(tenants), allowed_hosts: Vec::new(), allowed_origins }
+    }
+
+    pub(super) const fn only_tenant(&self) -> Option<&Arc<Tenant>> {
+        match &self.keys {
+            Keys::One(tenant, _) => Some(tenant),
+            Keys::Many(_) => None,
+        }
+    }
+
+    pub(super) const fn tenants(&self) -> Option<&Arc<dyn TenantDirectory>> {
+        match &self.keys {
+            Keys::One(..) => None,
+            Keys::Many(tenants) => Some(tenants),
+        }
+    }
+
     pub(super) fn new(address: SocketAddr, settings: &ServerSettings) -> Result<Self, ServerError> {
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let key_hash = match &settings.api_key {
@@ -34,7 +66,13 @@ impl AccessPolicy {
         if key_hash.is_none() && allowed_origins.iter().any(|origin| origin == "*") {
             return Err(ServerError::KeyRequiredForOrigins);
         }
-        Ok(Self { address, key_hash, allowed_hosts, allowed_origins })
+        let queues = TenantQueues {
+            requests_max: settings.queue_max,
+            batch_sequences_max: settings.batch_sequences_max,
+        };
+        let keys =
+            Keys::One(Arc::new(Tenant::only(queues, settings.batch_store.clone())), key_hash);
+        Ok(Self { address, keys, allowed_hosts, allowed_origins })
     }
 
     /// Returns the request's `Origin` header, if that is one of the further origins that are allowed.
@@ -47,9 +85,11 @@ impl AccessPolicy {
     }
 
     /// Refuses requests that a website could send from the user's browser, either directly or under
-    /// its own host name through DNS rebinding.
-    pub(super) fn check_site(&self, headers: &HeaderMap) -> ApiResult<()> {
-        let Some(host) = header_text(headers, "host").filter(|host| self.is_own(host)) else {
+    /// its own host name through DNS rebinding. HTTP/2 has an `authority` instead of the `Host` header.
+    pub(super) fn check_site(&self, headers: &HeaderMap, authority: Option<&str>) -> ApiResult<()> {
+        // A gateway always needs a key, which no website has, so it answers under any name.
+        let is_allowed = |host: &&str| self.tenants().is_some() || self.is_own(host);
+        let Some(host) = header_text(headers, "host").or(authority).filter(is_allowed) else {
             let message = "This server does not answer under the name in the `Host` header. Use \
                            the address that it printed, or allow the name when starting it.";
             return Err(ApiError::new(403, "host_not_allowed", message));
@@ -69,29 +109,42 @@ impl AccessPolicy {
         Ok(())
     }
 
-    pub(super) fn check_key(&self, headers: &HeaderMap) -> ApiResult<()> {
-        let Some(expected) = self.key_hash else { return Ok(()) };
-        let credentials =
-            header_text(headers, "authorization").and_then(|value| value.split_once(' '));
-        let bearer = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        // The hashes have a fixed length, and all their bytes are compared, so the time of the
-        // comparison does not depend on the key.
-        let is_right = |key: &str| {
-            let given = sha256(&[key.trim().as_bytes()]);
-            given.iter().zip(expected).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+    /// Returns the tenant whose key a request has. A browser repeats a password unasked, so only the route
+    /// of a page `takes_password`.
+    pub(super) fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        takes_password: bool,
+    ) -> ApiResult<Arc<Tenant>> {
+        let credentials = |wanted: &str| {
+            let (scheme, value) = header_text(headers, "authorization")?.split_once(' ')?;
+            scheme.eq_ignore_ascii_case(wanted).then_some(value)
         };
+        let password = credentials("basic").filter(|_| takes_password).and_then(|value| {
+            let pair = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+            pair.split_once(':').map(|(_, password)| password.to_owned())
+        });
         // Anthropic's clients have a header of their own, and some send both.
-        if bearer
-            .map(|(_, key)| key)
-            .into_iter()
-            .chain(header_text(headers, "x-api-key"))
-            .any(is_right)
-        {
-            return Ok(());
-        }
+        let given = [credentials("bearer"), header_text(headers, "x-api-key"), password.as_deref()];
+        let mut given = given.into_iter().flatten().map(str::trim);
+        let tenant = match &self.keys {
+            Keys::One(tenant, None) => Some(Arc::clone(tenant)),
+            // The hashes have a fixed length, and all their bytes are compared, so the time of the
+            // comparison does not depend on the key.
+            Keys::One(tenant, Some(expected)) => given
+                .any(|key| {
+                    sha256(&[key.as_bytes()])
+                        .iter()
+                        .zip(expected)
+                        .fold(0, |difference, (a, b)| difference | (a ^ b))
+                        == 0
+                })
+                .then(|| Arc::clone(tenant)),
+            Keys::Many(tenants) => given.find_map(|key| tenants.authenticate(key)),
+        };
         let message =
             "The API key is missing or incorrect. Send it as `Authorization: Bearer KEY`.";
-        Err(ApiError::new(401, "invalid_api_key", message))
+        tenant.ok_or_else(|| ApiError::new(401, "invalid_api_key", message))
     }
 
     fn is_own(&self, host: &str) -> bool {

@@ -1,44 +1,35 @@
 //! Runs the requests of batches through the same code as interactive requests.
 //!
-//! Engines and routers serve sequences in the order of their arrival. The runner therefore limits
+//! Engines and routers serve a tenant's sequences in the order of their arrival. The runner therefore limits
 //! the sequences that batches have in flight, which is also the most that an interactive request
 //! can find ahead of it. Batches use none of the slots of the interactive queue.
 
 use crate::{
     batch_lines::{BatchLine, read_lines},
-    batch_store::{BatchJob, BatchStore, LineResult},
+    batch_store::{BatchJob, LineResult},
     error::{ApiError, ApiResult, excerpt},
     generation::frontend::PreparedGeneration,
     generation::response::ResponseWriter,
     http::{
+        caller::Caller,
         embed::{self, PreparedEmbedding},
         generate::{self, Running},
-        registry::{DecoderHandle, Registry},
+        registry::DecoderHandle,
         transport::{nonce, now, offload, random},
     },
-    limits::BATCHES_RUNNING_MAX,
     request::{
         batch::{CHAT_URL, EMBEDDING_URL},
         fields::Fields,
     },
 };
-use actix_web::web::Data;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt as _, stream};
 use serde_json::Value;
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 
-pub(super) struct BatchRunner {
-    registry: Data<Registry>,
-    store: BatchStore,
-    /// One permit for each batch that may run. A running batch holds a parsed copy of its input.
-    batches: Semaphore,
-    /// One permit for each sequence that may be in flight. The semaphore is fair, so the running
-    /// batches take turns.
-    sequences: Arc<Semaphore>,
-    sequences_max: u16,
-}
+/// The longest pause of a request that waits for a limit or a model, in seconds. A limit may be raised at any time.
+const PAUSE_SECONDS_MAX: u32 = 5;
 
 /// A valid request that is ready for its model.
 enum Prepared {
@@ -49,63 +40,86 @@ enum Prepared {
 /// A function that builds the body of a response, which may take too long for the event loop.
 type BuildResponse = Box<dyn FnOnce() -> Value + Send>;
 
-impl BatchRunner {
-    pub(super) fn new(registry: Data<Registry>, store: BatchStore, sequences_max: usize) -> Self {
-        let sequences_max = u16::try_from(sequences_max).unwrap_or(u16::MAX).max(1);
-        let sequences = Arc::new(Semaphore::new(sequences_max.into()));
-        let batches = Semaphore::new(BATCHES_RUNNING_MAX);
-        Self { registry, store, batches, sequences, sequences_max }
-    }
-
-    /// Runs a batch until it ends. Dropping the requests in flight cancels their sequences.
-    pub(super) async fn run(&self, BatchJob { id, endpoint, input, ended }: BatchJob) {
+/// Starts a task that runs a batch until it ends. Dropping the requests in flight cancels their sequences.
+pub(super) fn start(caller: &Caller, BatchJob { id, endpoint, input, answered, ended }: BatchJob) {
+    let caller = Caller { is_batch: true, ..caller.clone() };
+    actix_web::rt::spawn(async move {
         tokio::select! {
             biased;
             _ = ended => {}
-            () = self.run_requests(&id, endpoint, input) => {}
+            ran = run(&caller, (&id, endpoint), input, &answered) => if let Err(error) = ran {
+                let fail = move || {
+                    caller.tenant.batches.fail_batch(&id, &error, now());
+                    Ok(())
+                };
+                offload(fail).await.ok();
+            }
         }
-    }
+    });
+}
 
-    async fn run_requests(&self, id: &str, endpoint: &'static str, input: Bytes) {
-        let _turn = self.batches.acquire().await;
-        let lines = match offload(move || read_input(&input)).await {
-            Ok(lines) => lines,
-            Err(error) => return self.store.fail_batch(id, error, now()),
-        };
-        self.store.begin_batch(id, lines.len(), now());
-        // Requests are admitted one at a time, so the next one is ready when a sequence ends.
-        let admitted = stream::iter(lines.into_iter().enumerate())
-            .then(async |(index, line)| (self.admit(&line, endpoint).await, index, line));
-        // A request returns its permits before its result is written, and invalid ones have none.
-        let requests_max = 2 * usize::from(self.sequences_max);
-        let finish = async |(admitted, index, line)| match finish(admitted, index, line).await {
-            Ok(result) => self.store.record(id, result, now()),
-            Err(error) => self.store.fail_batch(id, error, now()),
-        };
-        admitted.for_each_concurrent(requests_max, finish).await;
-    }
-
-    /// Prepares a request, and waits until its sequences may start. A request with more sequences
-    /// than the limit takes all permits.
-    async fn admit(
-        &self,
-        line: &BatchLine,
-        endpoint: &'static str,
-    ) -> ApiResult<(Prepared, OwnedSemaphorePermit)> {
-        let (registry, (url, body)) = (self.registry.clone(), line.request.clone()?);
-        if url != endpoint {
-            let message = format!("`url` is {}, but the batch is for {endpoint}.", excerpt(url));
-            return Err(ApiError::of_param("mismatched_url", "url", message));
+/// Runs the requests of a batch, apart from those that were `answered` before a restart.
+async fn run(
+    caller: &Caller,
+    (id, endpoint): (&str, &'static str),
+    input: Bytes,
+    answered: &BTreeSet<usize>,
+) -> ApiResult<()> {
+    let (_turn, batch) = (caller.tenant.running_batches.acquire().await, id.to_owned());
+    let lines = caller.prepare(move |caller| {
+        read_input(&input)
+            .inspect(|lines| caller.tenant.batches.begin_batch(&batch, lines.len(), now()))
+    });
+    let lines = lines.await?.into_iter().enumerate().filter(|(index, _)| !answered.contains(index));
+    // Requests are admitted one at a time, so the next one is ready when a sequence ends.
+    let admitted = stream::iter(lines)
+        .then(async |(index, line)| Ok((admit(caller, &line, endpoint).await, index, line)));
+    let finish = async |(mut admitted, index, line): (_, usize, BatchLine)| loop {
+        let nonce = nonce()?;
+        match compute(caller, admitted, &nonce).await {
+            // A gateway's limits and budgets renew, so its batches wait for them.
+            Err(ApiError { retry_after_s: Some(seconds), .. }) if caller.tenant.meter.is_some() => {
+                sleep(Duration::from_secs(seconds.min(PAUSE_SECONDS_MAX).into())).await;
+                admitted = admit(caller, &line, endpoint).await;
+            }
+            response => {
+                let (tenant, id) = (Arc::clone(&caller.tenant), id.to_owned());
+                let record = move || {
+                    let result =
+                        LineResult::new((index, &line), &nonce, response.map(|build| build()));
+                    tenant.batches.record(&id, result, now());
+                    Ok(())
+                };
+                return offload(record).await;
+            }
         }
-        let prepared = offload(move || prepare(&registry, endpoint, &body)).await?;
-        let sequences = match &prepared {
-            Prepared::Generation(generation) => generation.1.summary.choices,
-            Prepared::Embedding(embedding) => embedding.texts.len(),
-        };
-        let count = sequences.min(self.sequences_max.into()) as u32;
-        let permits = Arc::clone(&self.sequences).acquire_many_owned(count).await;
-        Ok((prepared, permits.map_err(ApiError::internal)?))
+    };
+    // A request returns its permits before its result is written, and invalid ones have none.
+    admitted
+        .try_for_each_concurrent(2 * usize::from(caller.tenant.batch_sequences_max), finish)
+        .await
+}
+
+/// Prepares a request, and waits until its sequences may start. A request with more sequences
+/// than the limit takes all permits.
+async fn admit(
+    caller: &Caller,
+    line: &BatchLine,
+    endpoint: &'static str,
+) -> ApiResult<(Prepared, OwnedSemaphorePermit)> {
+    let (url, body) = line.request.clone()?;
+    if url != endpoint {
+        let message = format!("`url` is {}, but the batch is for {endpoint}.", excerpt(url));
+        return Err(ApiError::of_param("mismatched_url", "url", message));
     }
+    let prepared = caller.prepare(move |caller| prepare(caller, endpoint, &body)).await?;
+    let sequences = match &prepared {
+        Prepared::Generation(generation) => generation.1.summary.choices,
+        Prepared::Embedding(embedding) => embedding.texts.len(),
+    };
+    let count = sequences.min(caller.tenant.batch_sequences_max.into()) as u32;
+    let permits = Arc::clone(&caller.tenant.batch_sequences).acquire_many_owned(count).await;
+    Ok((prepared, permits.map_err(ApiError::internal)?))
 }
 
 fn read_input(input: &[u8]) -> ApiResult<Vec<BatchLine>> {
@@ -122,42 +136,34 @@ fn read_input(input: &[u8]) -> ApiResult<Vec<BatchLine>> {
     })
 }
 
-fn prepare(registry: &Registry, endpoint: &str, body: &str) -> ApiResult<Prepared> {
+fn prepare(caller: &Caller, endpoint: &str, body: &str) -> ApiResult<Prepared> {
     let mut fields = Fields::parse(body.as_bytes())?;
-    let named = fields.string("model")?;
-    let fields =
-        fields.with("model", named.as_deref().unwrap_or(registry.default_model(endpoint)?));
+    let model = fields.string("model")?.map_or_else(|| caller.default_model(endpoint), Ok)?;
+    let fields = fields.with("model", model.as_str());
     let seed = u64::from_le_bytes(random()?);
     let (model, prepared) = match endpoint {
-        EMBEDDING_URL => return embed::prepare(registry, fields).map(Prepared::Embedding),
-        CHAT_URL => generate::prepare_chat(registry, fields, seed)?,
-        _ => generate::prepare_completion(registry, fields, seed)?,
+        EMBEDDING_URL => return embed::prepare(caller, fields).map(Prepared::Embedding),
+        CHAT_URL => generate::prepare_chat(caller, fields, seed)?,
+        _ => generate::prepare_completion(caller, fields, seed)?,
     };
     prepared.summary.options.refuse_streaming()?;
     Ok(Prepared::Generation(Box::new((model, prepared))))
 }
 
-/// Computes a request's response, and returns its line of the output file or of the error file.
-async fn finish(
+async fn compute(
+    caller: &Caller,
     admitted: ApiResult<(Prepared, OwnedSemaphorePermit)>,
-    index: usize,
-    line: BatchLine,
-) -> ApiResult<LineResult> {
-    let nonce = nonce()?;
-    let response = async {
-        Ok::<BuildResponse, _>(match admitted? {
-            (Prepared::Generation(generation), permits) => {
-                let running =
-                    Running::start(*generation, permits, nonce.clone(), ResponseWriter::new)
-                        .await?;
-                Box::new(running.collect().await?)
-            }
-            (Prepared::Embedding(embedding), permits) => {
-                Box::new(embedding.compute(permits, nonce.clone()).await?)
-            }
-        })
-    };
-    let response = response.await;
-    offload(move || Ok(LineResult::new((index, &line), &nonce, response.map(|build| build()))))
-        .await
+    nonce: &str,
+) -> ApiResult<BuildResponse> {
+    Ok(match admitted? {
+        (Prepared::Generation(generation), permits) => {
+            let running =
+                Running::start(caller, *generation, permits, nonce.to_owned(), ResponseWriter::new)
+                    .await?;
+            Box::new(running.collect().await?)
+        }
+        (Prepared::Embedding(embedding), permits) => {
+            Box::new(embedding.compute(caller, permits, nonce.to_owned()).await?)
+        }
+    })
 }

@@ -1,12 +1,11 @@
-//! The handlers of `/v1/batches`.
+//! The handlers of `/v1/batches`. They leave the event loop, because the store may be writing to a disk.
 
 use crate::{
-    batch_store::BatchStore,
-    error::ApiResult,
+    error::{ApiError, ApiResult},
     http::{
-        batch_runner::BatchRunner,
-        registry::Registry,
-        transport::{header_text, nonce, now, offload, query, receive},
+        batch_runner,
+        caller::Caller,
+        transport::{header_text, nonce, now, query, receive, respond},
     },
     request::{
         batch::{BatchRequest, Repetition},
@@ -16,43 +15,42 @@ use crate::{
 };
 use actix_web::{
     HttpRequest, HttpResponse,
-    web::{Data, Path, Payload},
+    web::{Path, Payload},
 };
 
 pub(super) async fn create(
-    registry: Data<Registry>,
-    store: Data<BatchStore>,
-    runner: Data<BatchRunner>,
+    caller: Caller,
     request: HttpRequest,
     payload: Payload,
 ) -> ApiResult<HttpResponse> {
     let header = |name| header_text(request.headers(), name);
     let repetition =
         Repetition::read(header("idempotency-key"), header("x-stainless-retry-count"))?;
-    let (slot, body) = receive(&registry, payload).await?;
-    let request = offload(move || {
-        let _slot = slot;
-        BatchRequest::read(Fields::parse(&body)?)
+    let (slot, body) = receive(&caller.tenant, payload).await?;
+    // The work is a task of its own, so that a client that disconnects cannot leave a batch that exists
+    // but never runs.
+    let created = actix_web::rt::spawn(async move {
+        let created = caller.prepare(move |caller| {
+            let (_slot, request) = (slot, BatchRequest::read(Fields::parse(&body)?)?);
+            caller.default_model(request.endpoint)?;
+            caller.tenant.batches.create_batch((request, repetition), &nonce()?, now())
+        });
+        let (batch, job) = created.await?;
+        job.into_iter().for_each(|job| batch_runner::start(&caller, job));
+        Ok::<_, ApiError>(batch)
     });
-    let request = request.await?;
-    registry.default_model(request.endpoint)?;
-    // Nothing is awaited from here on, so a client that disconnects cannot leave a batch that
-    // exists but never runs.
-    let (batch, job) = store.create_batch((request, repetition), &nonce()?, now())?;
-    if let Some(job) = job {
-        actix_web::rt::spawn(async move { runner.run(job).await });
-    }
-    Ok(HttpResponse::Ok().json(batch))
+    Ok(HttpResponse::Ok().json(created.await.map_err(ApiError::internal)??))
 }
 
-pub(super) async fn list(store: Data<BatchStore>, request: HttpRequest) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(store.list_batches(&ListQuery::for_batches(query(&request)?)?)))
+pub(super) async fn list(caller: Caller, request: HttpRequest) -> ApiResult<HttpResponse> {
+    let query = ListQuery::for_batches(query(&request)?)?;
+    respond(move || Ok(caller.tenant.batches.list_batches(&query))).await
 }
 
-pub(super) async fn get(store: Data<BatchStore>, id: Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(store.describe_batch(&id)?))
+pub(super) async fn get(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
+    respond(move || caller.tenant.batches.describe_batch(&id)).await
 }
 
-pub(super) async fn cancel(store: Data<BatchStore>, id: Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(store.cancel_batch(&id, now())?))
+pub(super) async fn cancel(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
+    respond(move || caller.tenant.batches.cancel_batch(&id, now())).await
 }

@@ -9,30 +9,32 @@ use crate::{
         response::{ApiWriter, ResponseWriter},
     },
     http::{
+        caller::Caller,
         fingerprint::PendingFingerprint,
-        registry::{Computer, DecoderHandle, Registry},
-        transport::{nonce, now, offload, random, receive, respond},
+        registry::{Computer, DecoderHandle},
+        transport::{nonce, now, random, receive, respond},
     },
     limits::{KEEP_ALIVE_INTERVAL, UNREAD_CHUNKS_MAX},
+    metering::Charge,
     remote,
     request::{chat::ChatRequest, completion::CompletionRequest, fields::Fields},
 };
 use actix_web::{
     HttpResponse,
     http::header,
-    web::{Bytes, Data, Payload},
+    web::{Bytes, Payload},
 };
 use futures::{Stream, StreamExt, stream};
 use matrixai_texts::tokenizer::ModelTokenizer;
 use serde_json::Value;
-use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::ready, mem::replace, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::timeout,
 };
 
 /// Parses and prepares the request of one route, with a seed for the case that it has none.
-type Prepare = fn(&Registry, Fields, u64) -> ApiResult<(DecoderHandle, PreparedGeneration)>;
+type Prepare = fn(&Caller, Fields, u64) -> ApiResult<(DecoderHandle, PreparedGeneration)>;
 
 /// A request that the engine has accepted. Dropping it cancels the request, which is how a client
 /// that disconnects frees its slot.
@@ -40,105 +42,116 @@ pub(super) struct Running<W> {
     deltas: mpsc::Receiver<ApiResult<ChoiceDelta>>,
     /// The number of choices that have not ended.
     unfinished: usize,
+    /// The number of tokens of each choice that have been charged.
+    charged: Vec<usize>,
+    charge: Charge,
     streams: bool,
     writer: W,
     fingerprint: PendingFingerprint,
 }
 
-pub(super) async fn chat(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
-    generate(registry, payload, prepare_chat).await
+pub(super) async fn chat(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    generate(caller, payload, prepare_chat).await
 }
 
-pub(super) async fn complete(
-    registry: Data<Registry>,
-    payload: Payload,
-) -> ApiResult<HttpResponse> {
-    generate(registry, payload, prepare_completion).await
+pub(super) async fn complete(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    generate(caller, payload, prepare_completion).await
 }
 
 pub(super) fn prepare_chat(
-    registry: &Registry,
+    caller: &Caller,
     fields: Fields,
     seed: u64,
 ) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
-    prepare_read_chat(registry, ChatRequest::read(fields, seed)?)
+    prepare_read_chat(caller, ChatRequest::read(fields, seed)?)
 }
 
 pub(super) fn prepare_read_chat(
-    registry: &Registry,
+    caller: &Caller,
     request: ChatRequest,
 ) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
-    let model = registry.decoder(&request.options.model)?;
+    let model = caller.decoder(&request.options.model)?;
     Ok((model.clone(), model.frontend.prepare_chat(request, model.adapter)?))
 }
 
 pub(super) fn prepare_completion(
-    registry: &Registry,
+    caller: &Caller,
     fields: Fields,
     seed: u64,
 ) -> ApiResult<(DecoderHandle, PreparedGeneration)> {
     let request = CompletionRequest::read(fields, seed)?;
-    let model = registry.decoder(&request.options.model)?;
+    let model = caller.decoder(&request.options.model)?;
     Ok((model.clone(), model.frontend.prepare_completion(request, model.adapter)?))
 }
 
-async fn generate(
-    registry: Data<Registry>,
-    payload: Payload,
-    prepare: Prepare,
-) -> ApiResult<HttpResponse> {
-    let (slot, prepared) = prepare_body(registry, payload, prepare).await?;
-    Running::start(prepared, slot, nonce()?, ResponseWriter::new).await?.respond().await
+async fn generate(caller: Caller, payload: Payload, prepare: Prepare) -> ApiResult<HttpResponse> {
+    let (slot, prepared) = prepare_body(&caller, payload, prepare).await?;
+    Running::start(&caller, prepared, slot, nonce()?, ResponseWriter::new).await?.respond().await
 }
 
 /// Admits a request, and passes its body to `prepare`, with a seed for the case that it has none.
 pub(super) async fn prepare_body<T: Send + 'static>(
-    registry: Data<Registry>,
+    caller: &Caller,
     payload: Payload,
-    prepare: impl FnOnce(&Registry, Fields, u64) -> ApiResult<T> + Send + 'static,
+    prepare: impl FnOnce(&Caller, Fields, u64) -> ApiResult<T> + Send + 'static,
 ) -> ApiResult<(OwnedSemaphorePermit, T)> {
-    let (slot, body) = receive(&registry, payload).await?;
+    let (slot, body) = receive(&caller.tenant, payload).await?;
     let seed = u64::from_le_bytes(random()?);
     // The slot travels with the work, which continues even if the client disconnects meanwhile.
-    offload(move || Ok((slot, prepare(&registry, Fields::parse(&body)?, seed)?))).await
+    caller.prepare(move |caller| Ok((slot, prepare(caller, Fields::parse(&body)?, seed)?))).await
 }
 
 impl<W: ApiWriter> Running<W> {
     /// Passes a request to its model, which frees the slot when the last choice has ended. `writer` gets
     /// the nonce and the time.
     pub(super) async fn start(
-        (model, prepared): (DecoderHandle, PreparedGeneration),
+        caller: &Caller,
+        (model, mut prepared): (DecoderHandle, PreparedGeneration),
         slot: OwnedSemaphorePermit,
         nonce: String,
         writer: impl FnOnce(RequestSummary, Arc<ModelTokenizer>, String, i64) -> W,
     ) -> ApiResult<Self> {
         let (streams, choices) = (prepared.summary.options.streams, prepared.summary.choices);
+        model.computer.check_available()?;
+        let (summary, tenant) = (&prepared.summary, caller.tenant.number);
+        let limits = prepared.choices.iter().map(|(request, _)| request.tokens_max);
+        let mut charge = caller.charge(&summary.options.model, summary.prompt_tokens, limits)?;
         // Without streaming, the handler itself takes each delta at once, whatever the client does.
         let capacity = if streams { UNREAD_CHUNKS_MAX } else { Semaphore::MAX_PERMITS };
         let (sender, deltas) = mpsc::channel(capacity);
         let tokenizer = model.frontend.tokenizer.clone();
         let summary = match model.computer {
             Computer::Local(jobs) => {
+                prepared.choices.iter_mut().for_each(|(request, _)| request.tenant = tenant);
                 let job = GenerationJob { choices: prepared.choices, deltas: sender, slot };
-                jobs.send(job).map_err(|_| ApiError::model_stopped())?;
+                jobs.send(job).map_err(|_| charge.fail(ApiError::model_stopped()))?;
                 prepared.summary
             }
             Computer::Remote(model) => {
                 let (choices, summary) = prepared.into_sequences();
                 choices
                     .iter()
-                    .try_for_each(|(request, _)| remote::check_supported(&*model, request))?;
+                    .try_for_each(|(request, _)| remote::check_supported(&*model, request))
+                    .map_err(|error| charge.fail(error))?;
                 let (tokenizer, nonce) = (tokenizer.clone(), nonce.clone());
                 actix_web::rt::spawn(async move {
-                    remote::generate((&*model, &tokenizer), &nonce, choices, &sender).await;
+                    remote::generate((&*model, &tokenizer), (&nonce, tenant), choices, &sender)
+                        .await;
                     drop(slot);
                 });
                 summary
             }
         };
         let writer = writer(summary, tokenizer, nonce, now());
-        let mut running =
-            Self { deltas, unfinished: choices, streams, writer, fingerprint: model.fingerprint };
+        let mut running = Self {
+            deltas,
+            unfinished: choices,
+            charged: vec![0; choices],
+            charge,
+            streams,
+            writer,
+            fingerprint: model.fingerprint,
+        };
         // The status is sent only after the engine's confirmation, so that its refusal is an HTTP
         // error.
         running.next_delta().await?;
@@ -155,8 +168,17 @@ impl<W: ApiWriter> Running<W> {
     }
 
     async fn next_delta(&mut self) -> ApiResult<ChoiceDelta> {
-        let delta = self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()))?;
+        let delta = self.deltas.recv().await.unwrap_or_else(|| Err(ApiError::model_stopped()));
+        let delta = delta.map_err(|error| self.charge.fail(error))?;
+        if !delta.is_empty() {
+            self.charge.add_output(
+                delta.tokens.saturating_sub(replace(&mut self.charged[delta.index], delta.tokens)),
+            );
+        }
         self.unfinished -= usize::from(delta.end.is_some());
+        if self.unfinished == 0 {
+            self.charge.finish();
+        }
         Ok(delta)
     }
 

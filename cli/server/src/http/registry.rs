@@ -1,8 +1,8 @@
-//! The models of a running server by name, their threads, and the queue that they share.
+//! The models of a running server by name, and their threads.
 
 use crate::{
     embedding::{self, EmbeddingJob, EncoderFrontend},
-    error::{ApiError, ApiResult, ServerError, excerpt},
+    error::{ApiError, ApiResult, ServerError},
     generation::{
         driver::{Driver, GenerationJob},
         frontend::Frontend,
@@ -10,33 +10,44 @@ use crate::{
     http::fingerprint::PendingFingerprint,
     offline::FrontendKind,
     remote::RemoteModel,
-    request::batch::EMBEDDING_URL,
     settings::{ServedAdapter, ServedModel},
 };
 use matrixai_inference::AdapterId;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::{
-    sync::{Arc, mpsc},
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread::{self, JoinHandle},
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(super) struct Registry {
-    models: Vec<(String, Backend)>,
-    /// The models that run on other machines.
-    remote: Vec<Arc<dyn RemoteModel>>,
-    /// The threads of the models. Each ends after the registry has been dropped.
-    threads: Vec<JoinHandle<()>>,
-    /// The free slots of the queue. Every job holds a slot, which bounds the channels of jobs.
-    slots: Arc<Semaphore>,
-    queue_max: usize,
+/// The models that a server offers, which may change while it runs.
+pub struct ModelRegistry {
+    groups: Mutex<Vec<ModelGroup>>,
     /// The time at which the server started, in seconds since 1970.
-    started: i64,
+    pub(super) started: i64,
 }
 
-enum Backend {
+/// Models that are added and removed together, such as a base model and its adapters.
+#[derive(Default)]
+struct ModelGroup {
+    name: String,
+    models: Vec<Arc<NamedModel>>,
+    /// The models that run on other machines.
+    remote: Vec<Arc<dyn RemoteModel>>,
+    /// The threads of the models. Each ends with its last request after the group has been dropped.
+    threads: Vec<JoinHandle<()>>,
+}
+
+pub(super) struct NamedModel {
+    pub(super) name: String,
+    pub(super) backend: Backend,
+}
+
+pub(super) enum Backend {
     Decoder(DecoderHandle),
     Encoder(EncoderHandle),
+    /// The model is not loaded, and its requests get this error.
+    Unavailable(ApiError),
 }
 
 #[derive(Clone)]
@@ -47,6 +58,7 @@ pub(super) struct DecoderHandle {
     pub(super) fingerprint: PendingFingerprint,
 }
 
+#[derive(Clone)]
 pub(super) struct EncoderHandle {
     pub(super) frontend: Arc<EncoderFrontend>,
     pub(super) computer: Computer<EmbeddingJob>,
@@ -59,6 +71,16 @@ pub(super) enum Computer<Job> {
     Remote(Arc<dyn RemoteModel>),
 }
 
+impl<Job> Computer<Job> {
+    /// Fails if the model cannot take requests for now.
+    pub(super) fn check_available(&self) -> ApiResult<()> {
+        match self {
+            Self::Local(_) => Ok(()),
+            Self::Remote(model) => model.refusal().map_or(Ok(()), Err),
+        }
+    }
+}
+
 impl<Job> Clone for Computer<Job> {
     fn clone(&self) -> Self {
         match self {
@@ -68,21 +90,81 @@ impl<Job> Clone for Computer<Job> {
     }
 }
 
-impl Registry {
-    pub(super) fn start(models: Vec<ServedModel>, queue_max: usize) -> Result<Self, ServerError> {
-        let queue_max = queue_max.min(Semaphore::MAX_PERMITS);
-        let mut registry = Self {
-            models: Vec::new(),
-            remote: Vec::new(),
-            threads: Vec::new(),
-            slots: Arc::new(Semaphore::new(queue_max)),
-            queue_max,
-            started: chrono::Utc::now().timestamp(),
-        };
-        models.into_iter().try_for_each(|model| registry.start_model(model))?;
-        Ok(registry)
+impl Default for ModelRegistry {
+    fn default() -> Self {
+        Self { groups: Mutex::default(), started: chrono::Utc::now().timestamp() }
+    }
+}
+
+impl ModelRegistry {
+    /// Starts a thread for each local model, and offers the models in place of the group with this name.
+    ///
+    /// # Errors
+    /// Fails if two of the models have the same name, or if a thread cannot be started.
+    pub fn start(&self, group: &str, models: Vec<ServedModel>) -> Result<(), ServerError> {
+        let mut group = ModelGroup { name: group.to_owned(), ..ModelGroup::default() };
+        models.into_iter().try_for_each(|model| group.start_model(model))?;
+        self.replace(group);
+        Ok(())
     }
 
+    /// Lists these names in place of a group, and answers their requests with an error.
+    pub fn announce(&self, group: &str, names: Vec<String>, error: &ApiError) {
+        let named =
+            |name| Arc::new(NamedModel { name, backend: Backend::Unavailable(error.clone()) });
+        let models = names.into_iter().map(named).collect();
+        self.replace(ModelGroup { name: group.to_owned(), models, ..ModelGroup::default() });
+    }
+
+    /// Stops offering a group. Its running requests continue.
+    pub fn remove(&self, group: &str) {
+        self.lock().retain(|of| of.name != group);
+    }
+
+    fn replace(&self, group: ModelGroup) {
+        let mut groups = self.lock();
+        match groups.iter_mut().find(|of| of.name == group.name) {
+            Some(earlier) => *earlier = group,
+            None => groups.push(group),
+        }
+    }
+
+    pub(super) fn models(&self) -> Vec<Arc<NamedModel>> {
+        self.lock().iter().flat_map(|group| &group.models).cloned().collect()
+    }
+
+    pub(super) fn check_threads(&self) -> ApiResult<()> {
+        match self.lock().iter().flat_map(|group| &group.threads).any(JoinHandle::is_finished) {
+            true => Err(ApiError::model_stopped()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the receipts of the response with this id.
+    pub(super) fn receipt(&self, id: &str) -> ApiResult<Value> {
+        let nonce = id.rsplit(['-', '_']).next().unwrap_or(id);
+        self.lock()
+            .iter()
+            .flat_map(|group| &group.remote)
+            .find_map(|model| model.receipt(nonce))
+            .ok_or_else(|| {
+                let message = "No recent response from rented machines has this id.";
+                ApiError::new(404, "receipt_not_found", message)
+            })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<ModelGroup>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for ModelRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.models().iter().map(|model| &model.name)).finish()
+    }
+}
+
+impl ModelGroup {
     fn start_model(&mut self, model: ServedModel) -> Result<(), ServerError> {
         let thread = thread::Builder::new().name("model".to_owned());
         match model {
@@ -142,108 +224,10 @@ impl Registry {
     }
 
     fn insert(&mut self, name: String, backend: Backend) -> Result<(), ServerError> {
-        if self.find(&name).is_ok() {
+        if self.models.iter().any(|model| model.name == name) {
             return Err(ServerError::DuplicateModel(name));
         }
-        self.models.push((name, backend));
+        self.models.push(Arc::new(NamedModel { name, backend }));
         Ok(())
     }
-
-    /// Takes a slot in the queue, or refuses at once if there is none.
-    pub(super) fn admit(&self) -> ApiResult<OwnedSemaphorePermit> {
-        self.slots.clone().try_acquire_owned().map_err(|_| {
-            let limit = self.queue_max;
-            let message = format!("The queue is full, with {limit} requests. Try again later.");
-            ApiError::new(429, "queue_full", message)
-        })
-    }
-
-    pub(super) fn health(&self) -> ApiResult<Value> {
-        if self.threads.iter().any(JoinHandle::is_finished) {
-            return Err(ApiError::model_stopped());
-        }
-        Ok(json!({ "status": "ok", "requests": self.queue_max - self.slots.available_permits() }))
-    }
-
-    /// Returns the receipts of the response with this id.
-    pub(super) fn receipt(&self, id: &str) -> ApiResult<Value> {
-        let nonce = id.rsplit(['-', '_']).next().unwrap_or(id);
-        self.remote.iter().find_map(|model| model.receipt(nonce)).ok_or_else(|| {
-            let message = "No recent response from rented machines has this id.";
-            ApiError::new(404, "receipt_not_found", message)
-        })
-    }
-
-    /// Returns the `model` objects of the OpenAI API.
-    pub(super) fn describe_all(&self) -> Vec<Value> {
-        self.models.iter().filter_map(|(name, _)| self.describe(name).ok()).collect()
-    }
-
-    pub(super) fn describe(&self, name: &str) -> ApiResult<Value> {
-        let context = match self.find(name)? {
-            Backend::Decoder(decoder) => decoder.frontend.context,
-            Backend::Encoder(encoder) => encoder.frontend.context,
-        };
-        Ok(json!({
-            "id": name,
-            "object": "model",
-            "created": self.started,
-            "owned_by": "matrixai",
-            "max_model_len": context,
-        }))
-    }
-
-    pub(super) fn decoder(&self, name: &str) -> ApiResult<&DecoderHandle> {
-        match self.find(name)? {
-            Backend::Decoder(decoder) => Ok(decoder),
-            Backend::Encoder(_) => Err(wrong_kind(name, "computes only embeddings")),
-        }
-    }
-
-    /// Returns the decoder with this name, or else the first model that is a decoder.
-    pub(super) fn decoder_or_first(&self, name: Option<&str>) -> ApiResult<&DecoderHandle> {
-        let first = || self.models.iter().find_map(|(name, _)| self.decoder(name).ok());
-        match name {
-            Some(name) => self.decoder(name),
-            None => first().ok_or_else(|| {
-                ApiError::new(
-                    404,
-                    "model_not_found",
-                    "This server has no model that generates text.",
-                )
-            }),
-        }
-    }
-
-    /// Returns the name of the first model that can answer requests to a route.
-    pub(super) fn default_model(&self, url: &str) -> ApiResult<&str> {
-        let suits =
-            |backend: &Backend| matches!(backend, Backend::Encoder(_)) == (url == EMBEDDING_URL);
-        let first = self.models.iter().find(|(_, backend)| suits(backend));
-        first.map(|(name, _)| name.as_str()).ok_or_else(|| {
-            let message = format!("No model of this server can answer requests to {url}.");
-            ApiError::of_param("unsupported_model", "endpoint", message)
-        })
-    }
-
-    pub(super) fn encoder(&self, name: &str) -> ApiResult<&EncoderHandle> {
-        match self.find(name)? {
-            Backend::Encoder(encoder) => Ok(encoder),
-            Backend::Decoder(_) => Err(wrong_kind(name, "generates text and has no embeddings")),
-        }
-    }
-
-    fn find(&self, name: &str) -> ApiResult<&Backend> {
-        let found = self.models.iter().find(|(served, _)| served == name);
-        found.map(|(_, backend)| backend).ok_or_else(|| {
-            let names: Vec<&str> = self.models.iter().map(|(name, _)| name.as_str()).collect();
-            let (name, names) = (excerpt(name), names.join(", "));
-            let message = format!("The model `{name}` does not exist. This server has: {names}.");
-            ApiError { status: 404, ..ApiError::of_param("model_not_found", "model", message) }
-        })
-    }
-}
-
-fn wrong_kind(name: &str, ability: &str) -> ApiError {
-    ApiError::of_param("unsupported_model", "model", format!("The model `{name}` {ability}."))
 }

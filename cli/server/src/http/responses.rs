@@ -4,31 +4,28 @@ use crate::{
     error::{ApiError, ApiResult},
     generation::responses_api::{Keeper, ResponsesWriter},
     http::{
+        caller::Caller,
         generate::{Running, prepare_body, prepare_read_chat},
-        registry::Registry,
         transport::{nonce, now, query},
     },
     request::responses_api::{self, ResponseContext},
-    response_store::ResponseStore,
 };
 use actix_web::{
     HttpRequest, HttpResponse,
     http::header::ContentType,
-    web::{Data, Path, Payload},
+    web::{Path, Payload},
 };
 use serde_json::json;
+use std::sync::Arc;
 
-pub(super) async fn create(
-    registry: Data<Registry>,
-    store: Data<ResponseStore>,
-    payload: Payload,
-) -> ApiResult<HttpResponse> {
-    let earlier = store.clone();
+pub(super) async fn create(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    let tenant = Arc::clone(&caller.tenant);
     let (slot, (prepared, ResponseContext { echoed, stored_turns })) =
-        prepare_body(registry, payload, move |registry, fields, seed| {
-            let (request, context) = responses_api::read(fields, seed, &earlier.at(now()))?;
+        prepare_body(&caller, payload, move |caller, fields, seed| {
+            let (request, context) =
+                responses_api::read(fields, seed, &caller.tenant.responses.at(now()))?;
             Ok((
-                prepare_read_chat(registry, request).map_err(|error| {
+                prepare_read_chat(caller, request).map_err(|error| {
                     error.renamed("messages", "input").renamed("response_format", "text.format")
                 })?,
                 context,
@@ -38,17 +35,17 @@ pub(super) async fn create(
     let keeper = stored_turns.map(|mut turns| -> Keeper {
         Box::new(move |response, turn| {
             turns.push(turn);
-            store.at(now()).insert(response, turns);
+            tenant.responses.at(now()).insert(response, turns);
         })
     });
     let writer = |summary, _, nonce, created| {
         ResponsesWriter::new(&summary, (nonce, created), echoed, keeper)
     };
-    Running::start(prepared, slot, nonce()?, writer).await?.respond().await
+    Running::start(&caller, prepared, slot, nonce()?, writer).await?.respond().await
 }
 
 pub(super) async fn get(
-    store: Data<ResponseStore>,
+    caller: Caller,
     id: Path<String>,
     request: HttpRequest,
 ) -> ApiResult<HttpResponse> {
@@ -59,13 +56,12 @@ pub(super) async fn get(
             "A stored response cannot be streamed.",
         ));
     }
-    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(store.at(now()).response(&id)?))
+    Ok(HttpResponse::Ok()
+        .content_type(ContentType::json())
+        .body(caller.tenant.responses.at(now()).response(&id)?))
 }
 
-pub(super) async fn delete(
-    store: Data<ResponseStore>,
-    id: Path<String>,
-) -> ApiResult<HttpResponse> {
-    store.at(now()).delete(&id)?;
+pub(super) async fn delete(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
+    caller.tenant.responses.at(now()).delete(&id)?;
     Ok(HttpResponse::Ok().json(json!({ "id": *id, "object": "response", "deleted": true })))
 }

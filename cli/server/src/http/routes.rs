@@ -3,18 +3,22 @@
 use crate::{
     error::{ApiError, ApiResult, excerpt},
     http::{
-        batches, embed, files, generate, messages,
-        registry::Registry,
+        access::AccessPolicy,
+        batches,
+        caller::Caller,
+        embed, files, generate, messages,
+        registry::ModelRegistry,
         responses,
         transport::{receive, respond},
     },
     request::fields::Fields,
+    tenant::TenantDirectory,
 };
 use actix_web::{
     HttpRequest, HttpResponse, ResponseError,
     http::{
         Method,
-        header::{ALLOW, HeaderValue},
+        header::{ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ContentType, HeaderValue},
     },
     web::{self, Data, Path, Payload, ServiceConfig},
 };
@@ -22,6 +26,8 @@ use serde_json::{Value, json};
 
 /// The only route that needs no key, so that supervisors and load balancers can use it.
 pub(super) const HEALTH: &str = "/health";
+/// The route of a gateway's page, for which a browser sends the key as a password.
+pub(super) const PAGE: &str = "/";
 /// The only route whose body may exceed the usual limit.
 pub(super) const FILES: &str = "/v1/files";
 /// The routes that begin like this have the errors of Anthropic's API.
@@ -65,27 +71,59 @@ pub(super) fn configure(config: &mut ServiceConfig) {
     config.default_service(web::to(unknown_route));
 }
 
-async fn health(registry: Data<Registry>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(registry.health()?))
+async fn health(
+    models: Data<ModelRegistry>,
+    policy: Data<AccessPolicy>,
+) -> ApiResult<HttpResponse> {
+    models.check_threads()?;
+    let mut health = json!({ "status": "ok" });
+    // The load of a gateway is not public.
+    if let Some(tenant) = policy.only_tenant() {
+        health["requests"] = json!(tenant.requests());
+    }
+    Ok(HttpResponse::Ok().json(health))
 }
 
-async fn list_models(registry: Data<Registry>) -> HttpResponse {
-    HttpResponse::Ok().json(json!({ "object": "list", "data": registry.describe_all() }))
+/// Adds the routes that only a gateway has.
+pub(super) fn configure_gateway(config: &mut ServiceConfig) {
+    config.route(PAGE, web::get().to(page)).route("/metrics", web::get().to(metrics));
 }
 
-async fn get_model(registry: Data<Registry>, id: Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(registry.describe(&id)?))
+async fn page(caller: Caller, tenants: Data<dyn TenantDirectory>) -> HttpResponse {
+    HttpResponse::Ok()
+        .content_type(ContentType::html())
+        .insert_header((CACHE_CONTROL, "no-store"))
+        .insert_header((
+            CONTENT_SECURITY_POLICY,
+            "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'",
+        ))
+        .body(tenants.page(&caller.tenant))
 }
 
-async fn get_receipt(registry: Data<Registry>, id: Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(registry.receipt(&id)?))
+async fn metrics(caller: Caller, tenants: Data<dyn TenantDirectory>) -> ApiResult<HttpResponse> {
+    let forbidden =
+        || ApiError::new(403, "permission_denied", "Only a key with --admin may read the metrics.");
+    let text = tenants.metrics(&caller.tenant).ok_or_else(forbidden)?;
+    Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4").body(text))
 }
 
-async fn tokenize(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
-    let (slot, body) = receive(&registry, payload).await?;
+async fn list_models(caller: Caller) -> HttpResponse {
+    HttpResponse::Ok().json(json!({ "object": "list", "data": caller.describe_all() }))
+}
+
+async fn get_model(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
+    Ok(HttpResponse::Ok().json(caller.describe(&id)?))
+}
+
+async fn get_receipt(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
+    Ok(HttpResponse::Ok().json(caller.registry.receipt(&id)?))
+}
+
+async fn tokenize(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    let (slot, body) = receive(&caller.tenant, payload).await?;
     respond(move || {
         let (_slot, mut fields) = (slot, Fields::parse(&body)?);
-        let frontend = &registry.decoder_or_first(fields.string("model")?.as_deref())?.frontend;
+        let frontend = &caller.decoder_or_first(fields.string("model")?.as_deref())?.frontend;
         let text = fields.require("prompt")?.string()?;
         let adds_prefix = fields.boolean("add_special_tokens")?.unwrap_or(true);
         fields.finish()?;
@@ -98,11 +136,11 @@ async fn tokenize(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpR
     .await
 }
 
-async fn detokenize(registry: Data<Registry>, payload: Payload) -> ApiResult<HttpResponse> {
-    let (slot, body) = receive(&registry, payload).await?;
+async fn detokenize(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {
+    let (slot, body) = receive(&caller.tenant, payload).await?;
     respond(move || {
         let (_slot, mut fields) = (slot, Fields::parse(&body)?);
-        let frontend = &registry.decoder_or_first(fields.string("model")?.as_deref())?.frontend;
+        let frontend = &caller.decoder_or_first(fields.string("model")?.as_deref())?.frontend;
         let ids = fields.require("tokens")?.token_ids()?;
         fields.finish()?;
         Ok(json!({ "prompt": frontend.decode("tokens", &ids)? }))
@@ -110,8 +148,8 @@ async fn detokenize(registry: Data<Registry>, payload: Payload) -> ApiResult<Htt
     .await
 }
 
-async fn tokenizer_info(registry: Data<Registry>) -> ApiResult<HttpResponse> {
-    let tokenizer = &registry.decoder_or_first(None)?.frontend.tokenizer;
+async fn tokenizer_info(caller: Caller) -> ApiResult<HttpResponse> {
+    let tokenizer = &caller.decoder_or_first(None)?.frontend.tokenizer;
     let roles = ["bos_token", "eos_token", "pad_token", "unk_token"];
     let info = Value::from_iter(roles.map(|role| (role, tokenizer.named_token(role))));
     Ok(HttpResponse::Ok().json(info))

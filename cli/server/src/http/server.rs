@@ -3,14 +3,15 @@
 use crate::{
     error::{ApiError, ServerError},
     http::{
-        access::AccessPolicy, batch_runner::BatchRunner, registry::Registry, routes, transport,
+        access::AccessPolicy, batch_runner, caller::Caller, registry::ModelRegistry, routes,
+        transport,
     },
     limits::BODY_TIME_MAX,
-    response_store::ResponseStore,
     settings::{ServedModel, ServerSettings},
+    tenant::TenantDirectory,
 };
 use actix_web::{
-    App, Error, HttpResponse, HttpServer,
+    App, Error, HttpMessage as _, HttpResponse, HttpServer,
     body::{BoxBody, MessageBody},
     dev::{Server, ServiceRequest, ServiceResponse},
     http::{
@@ -20,7 +21,7 @@ use actix_web::{
     middleware::{Next, from_fn},
     web::Data,
 };
-use std::{net::TcpListener, time::Duration};
+use std::{net::TcpListener, sync::Arc, time::Duration};
 
 /// The number of threads that parse, tokenize and compile grammars. It bounds their memory, and the
 /// processor time that they take from the engines.
@@ -42,20 +43,52 @@ pub fn serve(
     models: Vec<ServedModel>,
     settings: ServerSettings,
 ) -> Result<Server, ServerError> {
-    let policy = Data::new(AccessPolicy::new(listener.local_addr()?, &settings)?);
-    let registry = Data::new(Registry::start(models, settings.queue_max)?);
-    let store = settings.batch_store;
-    let runner = BatchRunner::new(registry.clone(), store.clone(), settings.batch_sequences_max);
-    let (store, runner) = (Data::new(store), Data::new(runner));
-    let responses = Data::new(ResponseStore::default());
+    let (policy, registry) =
+        (AccessPolicy::new(listener.local_addr()?, &settings)?, ModelRegistry::default());
+    registry.start("", models)?;
+    listen((listener, None), policy, Arc::new(registry))
+}
+
+/// Works like [`serve`] for a gateway, whose models and tenants change while it runs, and resumes the
+/// tenants' unfinished batches. This function must be called inside an actix system.
+///
+/// # Errors
+/// Fails if the listener is unusable.
+pub fn serve_tenants(
+    (listener, tls): (TcpListener, Option<rustls::ServerConfig>),
+    registry: Arc<ModelRegistry>,
+    tenants: Arc<dyn TenantDirectory>,
+    allowed_origins: Vec<String>,
+) -> Result<Server, ServerError> {
+    for tenant in tenants.all() {
+        let caller = Caller { registry: Arc::clone(&registry), tenant, is_batch: true };
+        caller
+            .tenant
+            .batches
+            .take_interrupted()
+            .into_iter()
+            .for_each(|job| batch_runner::start(&caller, job));
+    }
+    let policy = AccessPolicy::of_gateway(listener.local_addr()?, tenants, allowed_origins);
+    listen((listener, tls), policy, registry)
+}
+
+fn listen(
+    (listener, tls): (TcpListener, Option<rustls::ServerConfig>),
+    policy: AccessPolicy,
+    registry: Arc<ModelRegistry>,
+) -> Result<Server, ServerError> {
+    let (policy, registry) = (Data::new(policy), Data::from(registry));
     let server = HttpServer::new(move || {
         App::new()
             .app_data(policy.clone())
             .app_data(registry.clone())
-            .app_data(store.clone())
-            .app_data(runner.clone())
-            .app_data(responses.clone())
             .wrap(from_fn(check_access))
+            .configure(|config| {
+                if let Some(tenants) = policy.tenants() {
+                    routes::configure_gateway(config.app_data(Data::from(Arc::clone(tenants))));
+                }
+            })
             .configure(routes::configure)
     })
     .workers(1)
@@ -70,12 +103,17 @@ pub fn serve(
     .client_disconnect_timeout(BODY_TIME_MAX)
     .shutdown_timeout(SHUTDOWN_SECONDS)
     .disable_signals();
-    Ok(server.listen(listener)?.run())
+    let listening = match tls {
+        Some(tls) => server.listen_rustls_0_23(listener, tls),
+        None => server.listen(listener),
+    };
+    Ok(listening?.run())
 }
 
 /// Admits a request, and adapts its response to a page of another origin and to Anthropic's clients.
 async fn check_access(
     policy: Data<AccessPolicy>,
+    registry: Data<ModelRegistry>,
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
@@ -83,12 +121,18 @@ async fn check_access(
         (policy.listed_origin(request.headers()), request.path().starts_with(routes::MESSAGES));
     // A browser asks for permission without the key.
     let is_preflight = origin.is_some() && request.method() == Method::OPTIONS;
-    let checked = policy.check_site(request.headers()).and_then(|()| {
-        if is_preflight || request.path() == routes::HEALTH {
-            Ok(())
-        } else {
-            policy.check_key(request.headers())
+    let is_page = policy.tenants().is_some() && request.path() == routes::PAGE;
+    let authority = request.uri().authority().map(|authority| authority.as_str());
+    let checked = policy.check_site(request.headers(), authority).and_then(|()| {
+        if !is_preflight && request.path() != routes::HEALTH {
+            let tenant = policy.authenticate(request.headers(), is_page)?;
+            request.extensions_mut().insert(Caller {
+                registry: registry.into_inner(),
+                tenant,
+                is_batch: false,
+            });
         }
+        Ok(())
     });
     let limit = if request.path() == routes::FILES { transport::UPLOAD } else { transport::JSON };
     let mut response = match checked.and_then(|()| limit.check_declared_length(request.headers())) {
@@ -99,6 +143,13 @@ async fn check_access(
         Ok(()) => next.call(request).await?.map_into_boxed_body(),
         Err(error) => request.error_response(error),
     };
+    policy.tenants().inspect(|tenants| tenants.count_response(response.status().as_u16()));
+    if is_page && response.status() == 401 {
+        let challenge = HeaderValue::from_static(
+            "Basic realm=\"Give any name, and an API key as the password\"",
+        );
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
     if let Some(origin) = origin {
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

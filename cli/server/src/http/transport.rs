@@ -4,8 +4,8 @@
 use crate::{
     batch_lines::BATCH_BYTES_MAX,
     error::{ApiError, ApiResult, excerpt},
-    http::registry::Registry,
     limits::{BODY_BYTES_MAX, BODY_TIME_MAX, FORM_BYTES_MAX, UPLOAD_TIME_MAX},
+    tenant::Tenant,
 };
 use actix_web::{
     HttpRequest, HttpResponse, ResponseError,
@@ -23,6 +23,8 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 /// The number of seconds after which a client should try again if the queue is full.
 const RETRY_AFTER_SECONDS: u32 = 1;
+/// The longest wait that OpenAI's and Anthropic's clients honour. Beyond it, they would retry at once.
+const RETRY_AFTER_SECONDS_MAX: u32 = 60;
 
 /// The limits on the body of an ordinary request, and on that of a file's upload.
 pub(super) const JSON: BodyLimit = BodyLimit { bytes: BODY_BYTES_MAX, time: BODY_TIME_MAX };
@@ -46,9 +48,16 @@ impl ResponseError for ApiError {
             401 => response.insert_header((header::WWW_AUTHENTICATE, "Bearer")),
             // OpenAI's clients would otherwise retry a conflict, although its cause is permanent.
             409 => response.insert_header(("x-should-retry", "false")),
-            429 => response.insert_header((header::RETRY_AFTER, RETRY_AFTER_SECONDS)),
             _ => &mut response,
         };
+        if let Some(seconds) =
+            self.retry_after_s.or((self.status == 429).then_some(RETRY_AFTER_SECONDS))
+        {
+            response.insert_header((header::RETRY_AFTER, seconds));
+            if seconds > RETRY_AFTER_SECONDS_MAX {
+                response.insert_header(("x-should-retry", "false"));
+            }
+        }
         response.json(self.to_json())
     }
 }
@@ -72,10 +81,10 @@ impl BodyLimit {
 /// Takes a slot in the queue and reads the request's body. Only a request with a slot is read, so
 /// the queue limits the memory of bodies too.
 pub(super) async fn receive(
-    registry: &Registry,
+    tenant: &Tenant,
     payload: Payload,
 ) -> ApiResult<(OwnedSemaphorePermit, Vec<u8>)> {
-    let (slot, mut body) = (registry.admit()?, Vec::new());
+    let (slot, mut body) = (tenant.admit()?, Vec::new());
     let append = |chunk: &[u8]| {
         body.extend_from_slice(chunk);
         Ok(())

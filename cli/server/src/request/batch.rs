@@ -8,6 +8,7 @@ use crate::{
     },
     request::fields::{Fields, Param},
 };
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The routes that a request of a batch may name.
@@ -19,10 +20,14 @@ pub(crate) const ROUTES: [&str; 3] = [CHAT_URL, COMPLETION_URL, EMBEDDING_URL];
 /// The only value of `completion_window` that the OpenAI API defines.
 pub(crate) const COMPLETION_WINDOW: &str = "24h";
 
-#[derive(Debug, PartialEq, Eq)]
+/// One of [`ROUTES`].
+type Route = &'static str;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BatchRequest {
     pub(crate) input_file_id: String,
-    pub(crate) endpoint: &'static str,
+    #[serde(deserialize_with = "read_route")]
+    pub(crate) endpoint: Route,
     pub(crate) metadata: Option<Value>,
 }
 
@@ -49,6 +54,11 @@ impl BatchRequest {
         fields.finish()?;
         Ok(Self { input_file_id, endpoint, metadata })
     }
+}
+
+fn read_route<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Route, D::Error> {
+    route_of(&String::deserialize(from)?)
+        .ok_or_else(|| serde::de::Error::custom("the endpoint is unknown"))
 }
 
 impl Repetition {

@@ -116,7 +116,7 @@ fn a_remote_stream_that_is_not_read_is_cancelled() {
     let ServedModel::Remote { model, .. } = remote_decoder(&std::sync::mpsc::channel().0) else {
         panic!("the model is not remote");
     };
-    let generated = generate((&*model, &frontend.tokenizer), "nonce", choices, &sender);
+    let generated = generate((&*model, &frontend.tokenizer), ("nonce", 0), choices, &sender);
     System::new().block_on(async { timeout(PATIENCE, generated).await }).unwrap();
     let last = std::iter::from_fn(|| deltas.try_recv().ok()).last().unwrap();
     assert_eq!(last.unwrap_err().code, "stream_not_read");

@@ -81,7 +81,12 @@ impl HeldSequence {
 }
 
 impl RemoteModel for TestMachine {
-    fn submit(&self, nonce: &str, request: v1::InferenceRequest) -> UnboundedReceiver<RemoteEvent> {
+    fn submit(
+        &self,
+        nonce: &str,
+        _: u64,
+        request: v1::InferenceRequest,
+    ) -> UnboundedReceiver<RemoteEvent> {
         let (events, receiver) = unbounded_channel();
         if request.seed == HELD_SEED {
             // A test that has ended no longer takes sequences.

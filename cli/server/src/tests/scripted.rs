@@ -75,7 +75,12 @@ impl ScriptedServer {
 }
 
 impl RemoteModel for ScriptedMachine {
-    fn submit(&self, _: &str, request: v1::InferenceRequest) -> UnboundedReceiver<RemoteEvent> {
+    fn submit(
+        &self,
+        _: &str,
+        _: u64,
+        request: v1::InferenceRequest,
+    ) -> UnboundedReceiver<RemoteEvent> {
         *self.prompt.lock().unwrap() = self.tokenizer.decode_verbatim(&request.prompt).unwrap();
         let mut constraint =
             self.rules.constraint(&request.rules.unwrap_or_default(), &request.prompt).unwrap();

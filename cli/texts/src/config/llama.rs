@@ -2,14 +2,14 @@
 //! types.
 
 use super::{
-    model_types::{Biases, ModelType, Windows},
+    model_types::{Biases, MixtureDefaults, ModelType, Windows},
     rope::{self, FULL, SLIDING},
 };
 use crate::{
     entries::{Entries, unsupported},
     error::{Result, TextError},
 };
-use matrixai_protocol::language::{AttentionKind, Decoder, Family, Projection};
+use matrixai_protocol::language::{AttentionKind, Decoder, Experts, Family, Projection};
 use serde_json::{Value, json};
 
 pub(super) fn read(entries: &mut Entries, model_type: &ModelType) -> Result<Decoder> {
@@ -39,6 +39,9 @@ pub(super) fn read(entries: &mut Entries, model_type: &ModelType) -> Result<Deco
         tied: entries.flag("tie_word_embeddings")?.unwrap_or(model_type.tied),
         features: model_type.block.features(),
     };
+    if let Some(defaults) = model_type.mixture {
+        read_experts(entries, defaults, &mut decoder)?;
+    }
     // The dimensions are validated first, because they give the lengths of the lists below.
     decoder.validate().map_err(TextError::new)?;
     if let Some(default) = model_type.score_width {
@@ -50,6 +53,32 @@ pub(super) fn read(entries: &mut Entries, model_type: &ModelType) -> Result<Deco
     }
     read_attention(entries, model_type, &mut decoder)?;
     Ok(decoder)
+}
+
+fn read_experts(
+    entries: &mut Entries,
+    defaults: MixtureDefaults,
+    decoder: &mut Decoder,
+) -> Result<()> {
+    // The versions of `transformers` differ in which of the two names they write.
+    let count = entries.integer("num_experts")?.or(entries.integer("num_local_experts")?);
+    decoder.features.experts = Some(Experts {
+        count: count.unwrap_or(defaults.count),
+        active: entries.integer("num_experts_per_tok")?.unwrap_or(defaults.active),
+        normalises: entries.flag("norm_topk_prob")? == Some(true) || defaults.always_normalises,
+    });
+    decoder.features.joint_head_norms = defaults.joint_head_norms;
+    if let Some(default) = defaults.inner {
+        decoder.inner = entries.integer("moe_intermediate_size")?.unwrap_or(default);
+    }
+    entries.require_one_of("decoder_sparse_step", &[json!(1)])?;
+    entries.require_one_of("mlp_only_layers", &[json!([])])?;
+    entries.require_one_of("clip_qkv", &[])?;
+    // These entries affect only training.
+    for name in ["output_router_logits", "router_aux_loss_coef", "router_jitter_noise"] {
+        entries.take(name);
+    }
+    Ok(())
 }
 
 fn biased(entries: &mut Entries, biases: Biases) -> Result<Vec<Projection>> {
@@ -127,7 +156,9 @@ fn sliding_layers(
     let layers = has_rope.len() as u32;
     let (default, mut is_sliding) = match windows {
         Windows::None => (0, vec![false; has_rope.len()]),
-        Windows::All { default, .. } => (default, vec![true; has_rope.len()]),
+        Windows::All { default, .. } | Windows::Optional { default } => {
+            (default, vec![true; has_rope.len()])
+        }
         Windows::Later { default, first } => {
             let first = entries.integer("max_window_layers")?.unwrap_or(first);
             (default, (0..layers).map(|layer| layer >= first).collect())
@@ -141,7 +172,8 @@ fn sliding_layers(
         Windows::None => entries.require_one_of("sliding_window", &[]).map(|()| 0)?,
         _ => entries.nullable_integer("sliding_window", Some(default))?.unwrap_or(0),
     };
-    let has_switch = matches!(windows, Windows::Later { .. } | Windows::WithoutRope);
+    let has_switch =
+        matches!(windows, Windows::Later { .. } | Windows::Optional { .. } | Windows::WithoutRope);
     if has_switch && entries.flag("use_sliding_window")? != Some(true) {
         window = 0;
     }

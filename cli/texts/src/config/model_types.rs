@@ -35,6 +35,20 @@ pub(super) struct ModelType {
     pub(super) has_partial_rope: bool,
     /// The values of `rope_type` that this type treats as `longrope`.
     pub(super) longrope_aliases: &'static [&'static str],
+    pub(super) mixture: Option<MixtureDefaults>,
+}
+
+/// The defaults of a type whose feed-forward networks are mixtures of experts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MixtureDefaults {
+    /// The defaults of `num_experts` and of `num_experts_per_tok`.
+    pub(super) count: u32,
+    pub(super) active: u32,
+    /// Whether the type normalises whatever `norm_topk_prob` says.
+    pub(super) always_normalises: bool,
+    /// The default of `moe_intermediate_size`, if that entry gives the width of an expert.
+    pub(super) inner: Option<u32>,
+    pub(super) joint_head_norms: bool,
 }
 
 /// The flags of [`DecoderFeatures`] that a model type always has.
@@ -80,6 +94,10 @@ pub(super) enum Windows {
         default: u32,
         period: u32,
     },
+    /// With `use_sliding_window`, every layer uses it.
+    Optional {
+        default: u32,
+    },
     /// With `use_sliding_window`, the layers without RoPE use it.
     WithoutRope,
 }
@@ -111,6 +129,15 @@ const LLAMA: ModelType = ModelType {
     no_rope_interval: None,
     has_partial_rope: false,
     longrope_aliases: &[],
+    mixture: None,
+};
+
+const MIXTRAL_EXPERTS: MixtureDefaults = MixtureDefaults {
+    count: 8,
+    active: 2,
+    always_normalises: true,
+    inner: None,
+    joint_head_norms: false,
 };
 
 const QWEN2: ModelType = ModelType {
@@ -123,7 +150,7 @@ const QWEN2: ModelType = ModelType {
 };
 
 /// All types. A decoder's `config.json` is written with the first one that can describe it.
-pub(super) static MODEL_TYPES: [ModelType; 7] = [
+pub(super) static MODEL_TYPES: [ModelType; 10] = [
     LLAMA,
     QWEN2,
     ModelType {
@@ -188,6 +215,51 @@ pub(super) static MODEL_TYPES: [ModelType; 7] = [
         tied: true,
         rope_theta: 2_000_000,
         no_rope_interval: Some(4),
+        ..LLAMA
+    },
+    ModelType {
+        name: "mixtral",
+        architecture: "MixtralForCausalLM",
+        biases: Biases::None,
+        windows: Windows::All { default: 0, may_vary: false },
+        positions: 131_072,
+        key_heads: Some(8),
+        norm_epsilon_e12: E12 / 100_000,
+        rope_theta: 1_000_000,
+        mixture: Some(MIXTRAL_EXPERTS),
+        ..LLAMA
+    },
+    ModelType {
+        name: "qwen3_moe",
+        architecture: "Qwen3MoeForCausalLM",
+        block: Block { head_norms: true, ..PLAIN },
+        biases: Biases::Attention,
+        windows: Windows::Optional { default: 4096 },
+        positions: 32_768,
+        key_heads: Some(4),
+        mixture: Some(MixtureDefaults {
+            count: 128,
+            active: 8,
+            always_normalises: false,
+            inner: Some(768),
+            ..MIXTRAL_EXPERTS
+        }),
+        ..LLAMA
+    },
+    ModelType {
+        name: "olmoe",
+        architecture: "OlmoeForCausalLM",
+        block: Block { head_norms: true, ..PLAIN },
+        biases: Biases::Attention,
+        positions: 4096,
+        norm_epsilon_e12: E12 / 100_000,
+        mixture: Some(MixtureDefaults {
+            count: 64,
+            active: 8,
+            always_normalises: false,
+            joint_head_norms: true,
+            ..MIXTRAL_EXPERTS
+        }),
         ..LLAMA
     },
 ];

@@ -46,7 +46,9 @@ pub(super) fn entries(decoder: &Decoder) -> Value {
         (config["sliding_window"], config["use_sliding_window"]) = (json!(window), json!(true));
     }
     let is_implied = match model_type.windows {
-        Windows::All { .. } => is_sliding.iter().all(|one| *one == is_sliding[0]),
+        Windows::All { .. } | Windows::Optional { .. } => {
+            is_sliding.iter().all(|one| *one == is_sliding[0])
+        }
         Windows::Pattern { .. } => false,
         Windows::None | Windows::Later { .. } | Windows::WithoutRope => window.is_none(),
     };
@@ -96,7 +98,10 @@ fn describes(model_type: &ModelType, decoder: &Decoder, layers: &[&AttentionKind
         };
         has_rope && (kind.window == 0 || model_type.windows != Windows::None)
     };
+    // Only trained models are written, and mixtures of experts cannot be trained.
     model_type.block == Block::of(&decoder.features)
+        && model_type.mixture.is_none()
+        && decoder.features.experts.is_none()
         && (decoder.features.score_width == 0 || model_type.score_width.is_some())
         && has_biases
         && layers.iter().all(has_kind)

@@ -224,7 +224,11 @@ fn unsupported_models_are_refused_by_name() {
     for (config, change, words) in [
         (&gemma, json!({ "final_logit_softcapping": 30.0 }), "soft-capping"),
         (&gemma, json!({ "model_type": "gemma3", "vision_config": {} }), "multimodal"),
-        (&gemma, json!({ "model_type": "qwen3_moe", "num_experts": 128 }), "mixture-of-experts"),
+        (
+            &gemma,
+            json!({ "model_type": "deepseek_v3", "n_routed_experts": 256 }),
+            "mixture-of-experts",
+        ),
         (&gemma, json!({ "use_bidirectional_attention": true }), "use_bidirectional_attention"),
         (&gemma, json!({ "sliding_window_pattern": 0 }), "sliding_window_pattern"),
         (&gemma, json!({ "partial_rotary_factor": 0.5 }), "partial_rotary_factor"),

@@ -66,6 +66,8 @@ macro_rules! kernels_for {
             kernel::<9>,
             kernel::<10>,
             kernel::<11>,
+            kernel::<12>,
+            kernel::<13>,
         ];
         &Kernels { stored: STORED, int8 }
     }};

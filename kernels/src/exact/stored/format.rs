@@ -4,6 +4,10 @@
 /// The number of consecutive weights or activations that are decoded or quantised together.
 pub(crate) const GROUP: usize = 32;
 
+/// The signed codes for which the nibbles of IQ4_NL and IQ4_XS stand.
+pub(super) const IQ4_CODES: [i8; 16] =
+    [-127, -104, -83, -65, -49, -35, -22, -10, 1, 13, 25, 38, 53, 69, 89, 113];
+
 /// The encoding of a tensor's values. The names of the quantised formats are GGUF's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WeightFormat {
@@ -18,6 +22,8 @@ pub enum WeightFormat {
     Q4K,
     Q5K,
     Q6K,
+    Iq4Nl,
+    Iq4Xs,
     /// Groups that are quantised like activations, each with a scale in f32. No file has this format,
     /// which only [`crate::exact::PoolScope::requantise`] writes.
     Int8,
@@ -33,7 +39,7 @@ pub(super) struct WeightGroup {
 
 impl WeightFormat {
     /// The formats of files.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::F32,
         Self::F16,
         Self::Bf16,
@@ -45,6 +51,8 @@ impl WeightFormat {
         Self::Q4K,
         Self::Q5K,
         Self::Q6K,
+        Self::Iq4Nl,
+        Self::Iq4Xs,
     ];
 
     /// Returns the number of weights in a block, and the block's size in bytes.
@@ -54,7 +62,7 @@ impl WeightFormat {
         match self {
             Self::F32 => (1, 4),
             Self::F16 | Self::Bf16 => (1, 2),
-            Self::Q4_0 => (32, 18),
+            Self::Q4_0 | Self::Iq4Nl => (32, 18),
             Self::Q4_1 => (32, 20),
             Self::Q5_0 => (32, 22),
             Self::Q5_1 => (32, 24),
@@ -62,6 +70,7 @@ impl WeightFormat {
             Self::Q4K => (256, 144),
             Self::Q5K => (256, 176),
             Self::Q6K => (256, 210),
+            Self::Iq4Xs => (256, 136),
             Self::Int8 => (32, 36),
         }
     }
@@ -74,7 +83,7 @@ impl WeightFormat {
     /// Whether the codes are signed bytes, and the groups have no offset.
     #[inline(always)]
     pub(super) const fn is_signed(self) -> bool {
-        matches!(self, Self::Q8_0 | Self::Int8)
+        matches!(self, Self::Q8_0 | Self::Iq4Nl | Self::Iq4Xs | Self::Int8)
     }
 
     /// Returns the size in bytes of a row of weights, or `None` if the row does not consist of
@@ -133,6 +142,22 @@ impl WeightFormat {
                     Self::Q5_0 => (scale, -16.0 * scale),
                     _ => (scale, half_at(block, 2)),
                 }
+            }
+            Self::Iq4Nl | Self::Iq4Xs => {
+                let nibbles = &block[bytes - weights / 2 + index * GROUP / 2..][..GROUP / 2];
+                for i in 0..GROUP / 2 {
+                    (codes[i], codes[16 + i]) = (
+                        IQ4_CODES[usize::from(nibbles[i] & 15)],
+                        IQ4_CODES[usize::from(nibbles[i] >> 4)],
+                    );
+                }
+                let mut scale = half_at(block, 0);
+                if self == Self::Iq4Xs {
+                    let low = (block[4 + index / 2] >> (index % 2 * 4)) & 15;
+                    let high = (block[2 + index / 4] >> (index % 4 * 2)) & 3;
+                    scale *= f32::from(low | (high << 4)) - 32.0;
+                }
+                (scale, 0.0)
             }
             Self::Q4K | Self::Q5K => {
                 let low = &block[bytes - 128 + index / 2 * GROUP..][..GROUP];

@@ -151,11 +151,13 @@ fn quantised_products_have_known_answers_close_to_the_widened_ones() {
         let size: f32 = exact[..32].iter().map(|value| value.powi(2)).sum();
         assert!(error.sqrt() < 0.02 * size.sqrt(), "{matrix:?}: {error} of {size}");
     }
-    let bytes: Vec<u8> = out.iter().flat_map(|value| value.to_le_bytes()).collect();
-    assert_eq!(
-        u64::from_be_bytes(*sha256(&[&bytes]).first_chunk().unwrap()),
-        2_746_177_098_842_848_611
-    );
+    let digest = |formats: usize| {
+        let values = out.chunks(32 * matrices.len()).flat_map(|row| &row[..32 * formats]);
+        let bytes: Vec<u8> = values.flat_map(|value| value.to_le_bytes()).collect();
+        u64::from_be_bytes(*sha256(&[&bytes]).first_chunk().unwrap())
+    };
+    // Released workers have the first 11 formats.
+    assert_eq!([11, 13].map(digest), [2_746_177_098_842_848_611, 17_535_034_947_713_026_557]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 #![allow(unsafe_code, clippy::needless_range_loop)] // counted loops unroll into registers
 
 use super::{
-    format::{GROUP, WeightFormat},
+    format::{GROUP, IQ4_CODES, WeightFormat},
     words::{RowCursor, Words},
 };
 
@@ -59,6 +59,12 @@ pub(super) unsafe fn block<W: Words>(
             Q4_0 | Q4_1 | Q5_0 | Q5_1 => small_block(sink, format, at),
             Q4K | Q5K => k_block(sink, format, at),
             Q6K => q6k_block(sink, at),
+            WeightFormat::Iq4Nl => {
+                sink.prefetch(at, 18);
+                let scale = at.load::<W>(0)[0].halves_to_floats()[0];
+                sink.take(format, iq4_group(at.load(2), scale));
+            }
+            WeightFormat::Iq4Xs => iq4_xs_block(sink, at),
             _ => unreachable!("the weights are quantised"),
         }
     }
@@ -94,6 +100,37 @@ unsafe fn small_block<W: Words>(sink: &mut impl GroupSink<W>, format: WeightForm
         }
     }
     sink.take(format, Unpacked::uniform(codes, scale, offset));
+}
+
+/// Unpacks a block of IQ4_XS.
+///
+/// # Safety
+/// `at` must point to such a block in each of `W::ROWS` rows.
+#[inline(always)]
+unsafe fn iq4_xs_block<W: Words>(sink: &mut impl GroupSink<W>, at: RowCursor) {
+    // SAFETY: the header lies within the block.
+    let [first, mut low, ..] = unsafe { at.load::<W>(0) };
+    let (scale, mut high) = (first.halves_to_floats()[0], first.shift_right(12));
+    for group in 0..8 {
+        if group % 2 == 0 {
+            sink.prefetch(at.advanced(17 * group), 34);
+        }
+        let factor = low.and(15).or(high.and(0x30)).to_floats().add(W::splat_float(-32.0));
+        // SAFETY: the last 128 bytes of the block hold the nibbles of all eight groups.
+        let nibbles = unsafe { at.load(8 + 16 * group) };
+        sink.take(WeightFormat::Iq4Xs, iq4_group(nibbles, scale.mul(factor)));
+        (low, high) = (low.shift_right(4), high.shift_right(2));
+    }
+}
+
+#[inline(always)]
+fn iq4_group<W: Words>(nibbles: [W; 4], scale: W) -> Unpacked<W> {
+    let mut codes = [scale; 8];
+    for j in 0..4 {
+        codes[j] = nibbles[j].and(NIBBLES).look_up(&IQ4_CODES);
+        codes[4 + j] = nibbles[j].shift_right(4).and(NIBBLES).look_up(&IQ4_CODES);
+    }
+    Unpacked::uniform(codes, scale, scale)
 }
 
 /// Unpacks a block of Q4_K or Q5_K.

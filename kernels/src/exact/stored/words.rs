@@ -50,6 +50,8 @@ pub(super) trait Words: Copy {
     /// Returns 16 in byte b of each word if bit 4 · `nibble` + b of the word is set, and 0
     /// otherwise.
     fn spread_nibble(self, nibble: usize) -> Self;
+    /// Replaces each byte, which must be below 16, with the table's entry at that index.
+    fn look_up(self, table: &[i8; 16]) -> Self;
 
     /// Converts signed integers to floats.
     fn to_floats(self) -> Self;

@@ -1,7 +1,7 @@
 //! The architecture of a decoder-only transformer, with every setting of a `config.json` that
 //! affects its arithmetic.
 
-use super::features::{AttentionKind, DecoderFeatures};
+use super::features::{AttentionKind, DecoderFeatures, Experts};
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +89,8 @@ enum StoredFamily {
     Gpt2,
     Llama,
     WithFeatures(Family, DecoderFeatures),
+    /// The last field is `joint_head_norms`.
+    WithExperts(Family, DecoderFeatures, Experts, bool),
 }
 
 impl From<Decoder> for StoredDecoder {
@@ -96,7 +98,14 @@ impl From<Decoder> for StoredDecoder {
         let family = match (decoder.family, decoder.features == DecoderFeatures::default()) {
             (Family::Gpt2, true) => StoredFamily::Gpt2,
             (Family::Llama, true) => StoredFamily::Llama,
-            (family, false) => StoredFamily::WithFeatures(family, decoder.features),
+            (family, false) => {
+                match (decoder.features.experts, decoder.features.joint_head_norms) {
+                    (Some(experts), joint) => {
+                        StoredFamily::WithExperts(family, decoder.features, experts, joint)
+                    }
+                    (None, _) => StoredFamily::WithFeatures(family, decoder.features),
+                }
+            }
         };
         Self {
             family,
@@ -122,6 +131,9 @@ impl From<StoredDecoder> for Decoder {
             StoredFamily::Gpt2 => (Family::Gpt2, DecoderFeatures::default()),
             StoredFamily::Llama => (Family::Llama, DecoderFeatures::default()),
             StoredFamily::WithFeatures(family, features) => (family, features),
+            StoredFamily::WithExperts(family, features, experts, joint_head_norms) => {
+                (family, DecoderFeatures { experts: Some(experts), joint_head_norms, ..features })
+            }
         };
         Self {
             family,
@@ -161,10 +173,18 @@ impl Decoder {
         if self.features.fused_projections { Family::Gpt2 } else { self.family }.projections()
     }
 
-    /// Returns whether the model has these projections, and they are in strictly ascending order.
+    /// Returns whether a projection exists and may have a bias or an adapter, which those of experts
+    /// may not.
+    #[must_use]
+    pub fn is_adaptable(&self, projection: Projection) -> bool {
+        self.projections().contains(&projection)
+            && (self.features.experts.is_none() || projection < Projection::Gate)
+    }
+
+    /// Returns whether these projections are adaptable, and in strictly ascending order.
     pub(super) fn has(&self, projections: &[Projection]) -> bool {
         projections.is_sorted_by(|a, b| a < b)
-            && projections.iter().all(|one| self.projections().contains(one))
+            && projections.iter().all(|one| self.is_adaptable(*one))
     }
 
     /// Returns the model's attention configurations, of which there is at least one.
@@ -253,14 +273,37 @@ impl Decoder {
         }
     }
 
+    /// Returns the number of weights in one block's matrices, counting this many of its experts.
+    fn block_weights(&self, experts: fn(Experts) -> u32) -> u64 {
+        let (copies, router) = self.features.experts.map_or((1, 0), |of| (experts(of), of.count));
+        let size = |projection: &Projection| {
+            let ((inputs, outputs), is_shared) =
+                (self.dims(*projection), *projection < Projection::Gate);
+            u64::from(inputs) * u64::from(outputs) * if is_shared { 1 } else { u64::from(copies) }
+        };
+        self.projections().iter().map(size).sum::<u64>() + u64::from(router) * u64::from(self.width)
+    }
+
+    /// Returns the number of weights in one block that each token is multiplied by.
+    #[must_use]
+    pub fn multiplied_per_block(&self) -> u64 {
+        self.block_weights(|experts| experts.active)
+    }
+
     /// Returns the number of weights that each token is multiplied by, which are those of the
     /// blocks' matrices and the output head.
     #[must_use]
     pub fn multiplied(&self) -> u64 {
-        let matrices = self.projections().iter().map(|projection| self.dims(*projection));
-        let block: u64 =
-            matrices.map(|(inputs, outputs)| u64::from(inputs) * u64::from(outputs)).sum();
-        block * u64::from(self.layers) + u64::from(self.vocabulary) * u64::from(self.width)
+        self.multiplied_per_block() * u64::from(self.layers)
+            + u64::from(self.vocabulary) * u64::from(self.width)
+    }
+
+    /// Returns the widths of the norm of the queries and of that of the keys, if the model has them.
+    #[must_use]
+    pub fn head_norm_widths(&self) -> Option<[u32; 2]> {
+        let heads =
+            if self.features.joint_head_norms { [self.heads, self.key_heads] } else { [1; 2] };
+        self.features.head_norms.then(|| heads.map(|heads| heads * self.head_width))
     }
 
     /// Returns the total number of parameters. A tied output head is counted once.
@@ -273,9 +316,10 @@ impl Decoder {
             Family::Gpt2 => (2 * width, u64::from(self.positions) * width),
             Family::Llama => (width, 0),
         };
-        let embedding = if self.tied { 0 } else { u64::from(self.vocabulary) * width };
+        let embeddings = u64::from(self.vocabulary) * width * if self.tied { 1 } else { 2 };
         let norms = 2 * norm * (1 + u64::from(self.features.output_norms))
-            + 2 * u64::from(self.head_width) * u64::from(self.features.head_norms);
-        self.multiplied() + embedding + positions + layers * (biases + norms) + norm
+            + self.head_norm_widths().into_iter().flatten().map(u64::from).sum::<u64>();
+        let matrices = self.block_weights(|experts| experts.count);
+        embeddings + positions + layers * (matrices + biases + norms) + norm
     }
 }

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of different attention configurations in one model.
 pub const ATTENTION_KINDS_MAX: u32 = 4;
+/// The maximum number of experts in a layer.
+pub const EXPERTS_MAX: u32 = 512;
 const ONE_E12: u64 = 1_000_000_000_000;
 
 /// The default value describes a plain Llama block.
@@ -34,6 +36,23 @@ pub struct DecoderFeatures {
     pub attention_kinds: Vec<AttentionKind>,
     /// The index into `attention_kinds` of each layer. It is empty if that list is.
     pub layer_kinds: Vec<u32>,
+    /// The mixture that replaces every feed-forward network. This field and the next one are encoded by
+    /// the decoder, so that other features keep the bytes of formats 3 to 5.
+    #[serde(skip)]
+    pub experts: Option<Experts>,
+    /// Whether each of the head norms spans all heads together (OLMoE).
+    #[serde(skip)]
+    pub joint_head_norms: bool,
+}
+
+/// A mixture of experts. Each expert is a feed-forward network of the decoder's `inner` width.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Experts {
+    pub count: u32,
+    /// The number of experts that each token is routed to.
+    pub active: u32,
+    /// Whether the probabilities of a token's experts are divided by their sum.
+    pub normalises: bool,
 }
 
 /// The sliding window and the rotary position embedding (RoPE) of an attention layer.
@@ -64,6 +83,18 @@ impl DecoderFeatures {
                 && self.layer_kinds.iter().all(|kind| u64::from(*kind) < kinds),
             "layer_kinds must name one of the attention_kinds for every layer",
         )?;
+        require(
+            !self.joint_head_norms || self.head_norms && self.experts.is_some(),
+            "joint_head_norms needs head_norms and experts",
+        )?;
+        if let Some(Experts { count, active, .. }) = self.experts {
+            check("the number of experts", count, 1, EXPERTS_MAX)?;
+            check("the number of active experts", active, 1, count)?;
+            require(
+                !self.fused_projections && !self.output_norms,
+                "a mixture of experts supports neither fused projections nor output norms",
+            )?;
+        }
         self.attention_kinds.iter().try_for_each(|kind| kind.validate(head_width))
     }
 }

@@ -40,6 +40,8 @@ fn featured() -> Decoder {
         gelu_gate: true,
         scaled_embedding: true,
         fused_projections: false,
+        experts: None,
+        joint_head_norms: false,
         score_width: 20,
         attention_kinds: vec![scaled, AttentionKind::full(0, 2), AttentionKind::full(12, 1000)],
         layer_kinds: vec![2, 1, 0],

@@ -21,15 +21,51 @@ struct Setting {
     threads: usize,
     pages: u64,
     reuses_prefixes: bool,
+    tenants: u64,
 }
 
 /// The settings to compare. Three or five pages force preemption and eviction.
 const SETTINGS: [Setting; 5] = [
-    Setting { sequences: 1, batch_tokens: 512, threads: 1, pages: 1000, reuses_prefixes: false },
-    Setting { sequences: 64, batch_tokens: 512, threads: 2, pages: 1000, reuses_prefixes: true },
-    Setting { sequences: 16, batch_tokens: 37, threads: 1, pages: 5, reuses_prefixes: true },
-    Setting { sequences: 3, batch_tokens: 5, threads: 1, pages: 3, reuses_prefixes: false },
-    Setting { sequences: 33, batch_tokens: 200, threads: 3, pages: 40, reuses_prefixes: true },
+    Setting {
+        sequences: 1,
+        batch_tokens: 512,
+        threads: 1,
+        pages: 1000,
+        reuses_prefixes: false,
+        tenants: 1,
+    },
+    Setting {
+        sequences: 64,
+        batch_tokens: 512,
+        threads: 2,
+        pages: 1000,
+        reuses_prefixes: true,
+        tenants: 1,
+    },
+    Setting {
+        sequences: 16,
+        batch_tokens: 37,
+        threads: 1,
+        pages: 5,
+        reuses_prefixes: true,
+        tenants: 3,
+    },
+    Setting {
+        sequences: 3,
+        batch_tokens: 5,
+        threads: 1,
+        pages: 3,
+        reuses_prefixes: false,
+        tenants: 5,
+    },
+    Setting {
+        sequences: 33,
+        batch_tokens: 200,
+        threads: 3,
+        pages: 40,
+        reuses_prefixes: true,
+        tenants: 1,
+    },
 ];
 
 /// Returns a request that mixes the options at random. Many prompts share a prefix, and many end
@@ -62,6 +98,7 @@ fn request(number: usize, adapters: &[Option<AdapterId>]) -> GenerationRequest {
         constraint: None,
         hashes_logits: true,
         draft: Vec::new(),
+        tenant: 0,
     }
 }
 
@@ -79,7 +116,11 @@ fn answers(file: &WeightFile, simd: InstructionSet, setting: Setting, count: usi
     };
     let mut engine =
         InferenceEngine::new(model, ThreadPool::new(simd, setting.threads), limits).unwrap();
-    let requests = (0..count).map(|number| request(number, &[None, Some(first), Some(second)]));
+    let tenant = |number| number as u64 % setting.tenants;
+    let requests = (0..count).map(|number| GenerationRequest {
+        tenant: tenant(number),
+        ..request(number, &[None, Some(first), Some(second)])
+    });
     let transcript = run(&mut engine, requests);
     if count == REQUESTS {
         let has_reused = transcript.finished.iter().any(|(_, cached)| *cached > 0);

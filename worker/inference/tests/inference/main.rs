@@ -4,6 +4,8 @@
 mod agreement;
 mod drafts;
 mod encoder;
+mod experts;
 mod invariance;
 mod scheduling;
 mod support;
+mod tenants;

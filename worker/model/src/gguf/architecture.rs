@@ -23,7 +23,7 @@ const MODEL_NAMES: [(&str, &str); 3] = [
     (OUTPUT, HEAD_NAME),
 ];
 /// The layers of a Llama block. [`GgufArchitecture::layer_names`] lists the exceptions.
-const LAYER_NAMES: [(&str, &str); 12] = [
+const LAYER_NAMES: [(&str, &str); 17] = [
     ("attn_norm", "input_layernorm"),
     ("attn_q", "self_attn.q_proj"),
     ("attn_k", "self_attn.k_proj"),
@@ -36,22 +36,37 @@ const LAYER_NAMES: [(&str, &str); 12] = [
     ("ffn_gate", "mlp.gate_proj"),
     ("ffn_up", "mlp.up_proj"),
     ("ffn_down", "mlp.down_proj"),
+    ("ffn_gate_inp", "mlp.gate"),
+    ("ffn_gate_exps", "mlp.experts.gate_proj"),
+    ("ffn_up_exps", "mlp.experts.up_proj"),
+    ("ffn_gate_up_exps", "mlp.experts.gate_up_proj"),
+    ("ffn_down_exps", "mlp.experts.down_proj"),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GgufArchitecture {
-    /// Llama and the models that llama.cpp stores as Llama, such as Mistral and SmolLM2.
+    /// Llama and the models that llama.cpp stores as Llama, such as Mistral, Mixtral and SmolLM2.
     Llama,
     Qwen2,
     Qwen3,
     Gemma3,
     Phi3,
     SmolLm3,
+    Qwen3Moe,
+    Olmoe,
 }
 
 impl GgufArchitecture {
-    const ALL: [Self; 6] =
-        [Self::Llama, Self::Qwen2, Self::Qwen3, Self::Gemma3, Self::Phi3, Self::SmolLm3];
+    const ALL: [Self; 8] = [
+        Self::Llama,
+        Self::Qwen2,
+        Self::Qwen3,
+        Self::Gemma3,
+        Self::Phi3,
+        Self::SmolLm3,
+        Self::Qwen3Moe,
+        Self::Olmoe,
+    ];
 
     const fn name(self) -> &'static str {
         match self {
@@ -61,6 +76,8 @@ impl GgufArchitecture {
             Self::Gemma3 => "gemma3",
             Self::Phi3 => "phi3",
             Self::SmolLm3 => "smollm3",
+            Self::Qwen3Moe => "qwen3moe",
+            Self::Olmoe => "olmoe",
         }
     }
 
@@ -74,14 +91,8 @@ impl GgufArchitecture {
         })
     }
 
-    /// Returns the architecture of a file that holds one whole model.
+    /// Returns the architecture of a model, from the metadata of its first file.
     pub(super) fn of(metadata: &GgufMetadata<'_>) -> Result<Self> {
-        if let Some(parts @ 2..) = metadata.integer("split.count")? {
-            return Err(refusal(format!(
-                "it is one of {parts} parts of a split model: join them with \
-                 `llama-gguf-split --merge FIRST_PART OUTPUT`"
-            )));
-        }
         if let Some(kind) = metadata.text("general.type")?.filter(|kind| *kind != "model") {
             return Err(refusal(format!(
                 "its type is `{}`: name the file that holds the language model itself",
@@ -107,7 +118,8 @@ impl GgufArchitecture {
     pub(super) fn features(self) -> DecoderFeatures {
         let is_gemma = self == Self::Gemma3;
         DecoderFeatures {
-            head_norms: is_gemma || self == Self::Qwen3,
+            head_norms: is_gemma || matches!(self, Self::Qwen3 | Self::Qwen3Moe | Self::Olmoe),
+            joint_head_norms: self == Self::Olmoe,
             output_norms: is_gemma,
             gelu_gate: is_gemma,
             scaled_embedding: is_gemma,
@@ -125,14 +137,28 @@ impl GgufArchitecture {
                 ("post_ffw_norm", "post_feedforward_layernorm"),
             ],
             Self::Phi3 => &[("ffn_up", "mlp.gate_up_proj")],
-            Self::Llama | Self::Qwen2 | Self::Qwen3 | Self::SmolLm3 => &[],
+            Self::Llama
+            | Self::Qwen2
+            | Self::Qwen3
+            | Self::SmolLm3
+            | Self::Qwen3Moe
+            | Self::Olmoe => &[],
         };
         exceptions.iter().copied().chain(LAYER_NAMES)
     }
 
     /// Translates a tensor's name from GGUF to `transformers`.
     pub(super) fn transformers_name(self, name: &str) -> Option<String> {
-        translate(name, ["blk.", "model.layers."], MODEL_NAMES, self.layer_names())
+        let usual =
+            |name| translate(name, ["blk.", "model.layers."], MODEL_NAMES, self.layer_names());
+        // Early files of Mixtral have a tensor for each expert, such as `blk.0.ffn_up.7.weight`.
+        usual(name).or_else(|| {
+            let (layer, expert) =
+                name.strip_prefix("blk.")?.strip_suffix(".weight")?.rsplit_once('.')?;
+            let ((block, projection), expert) =
+                (layer.split_once(".ffn_")?, expert.parse::<u32>().ok()?);
+            Some(format!("model.layers.{block}.mlp.experts.{expert}.{projection}_proj.weight"))
+        })
     }
 
     /// Translates a tensor's name from `transformers` to GGUF.

@@ -9,11 +9,13 @@ use super::{
     value::{GgufValue, Result, refusal},
 };
 use crate::file::WeightFile;
-use matrixai_protocol::language::{AttentionKind, Decoder, Family, Projection};
+use matrixai_protocol::language::{
+    AttentionKind, Decoder, DecoderFeatures, Experts, Family, Projection,
+};
 
 /// The hyperparameters of unsupported variants, which must be 0 if they are present.
 const MUST_BE_ZERO: [&str; 4] =
-    ["expert_count", "attn_logit_softcapping", "final_logit_softcapping", "attention.scale"];
+    ["expert_shared_count", "attn_logit_softcapping", "final_logit_softcapping", "attention.scale"];
 /// The default period of Gemma 3's layers: five with a sliding window, and then one without.
 const GEMMA_WINDOW_PERIOD: u32 = 6;
 /// The number of layers of Gemma 3 27B, the only size whose scores are not scaled by its head
@@ -27,7 +29,16 @@ const SMOLLM_ROPE_PERIOD: u32 = 4;
 /// # Errors
 /// Fails if the file is damaged, exceeds a limit, or describes an unsupported model.
 pub fn decoder(file: &WeightFile) -> Result<Decoder> {
-    let contents = GgufContents::parse(file.bytes())?;
+    decoder_of_parts(std::slice::from_ref(file))
+}
+
+/// Works like [`decoder`], for a model that may be split over several files.
+///
+/// # Errors
+/// Also fails if a part is missing or out of order.
+pub fn decoder_of_parts(files: &[WeightFile]) -> Result<Decoder> {
+    let parts: Vec<_> = files.iter().map(|file| (file.bytes(), file.bytes().len())).collect();
+    let contents = GgufContents::parse(&parts)?;
     let validate =
         |decoder: &Decoder| decoder.validate().map_err(|error| refusal(error.to_string()));
     let mut decoder = dimensions(&contents)?;
@@ -52,6 +63,7 @@ fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
         contents.tensor(EMBEDDING).ok_or_else(|| refusal(format!("it has no `{EMBEDDING}`")))?;
     let epsilon = "attention.layer_norm_rms_epsilon";
     let epsilon = contents.number(epsilon)?.ok_or_else(|| missing(&architecture.key(epsilon)))?;
+    let experts = experts(contents)?;
     let biases = [
         (Projection::Query, "attn_q"),
         (Projection::Query, "attn_qkv"),
@@ -71,7 +83,10 @@ fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
         heads,
         key_heads: contents.integer("attention.head_count_kv")?.unwrap_or(heads),
         head_width,
-        inner: contents.required_integer("feed_forward_length")?,
+        inner: match contents.integer("expert_feed_forward_length")? {
+            Some(width @ 1..) if experts.is_some() => width,
+            _ => contents.required_integer("feed_forward_length")?,
+        },
         norm_epsilon_e12: to_e12(epsilon),
         rotary_base: rotary::base(contents, "rope.freq_base")?,
         biased: (biases.into_iter())
@@ -79,8 +94,27 @@ fn dimensions(contents: &GgufContents<'_>) -> Result<Decoder> {
             .map(|(projection, _)| projection)
             .collect(),
         tied: contents.tensor(OUTPUT).is_none(),
-        features: architecture.features(),
+        features: DecoderFeatures { experts, ..architecture.features() },
     })
+}
+
+fn experts(contents: &GgufContents<'_>) -> Result<Option<Experts>> {
+    let count = match contents.architecture {
+        GgufArchitecture::Qwen3Moe | GgufArchitecture::Olmoe => {
+            contents.required_integer("expert_count")?
+        }
+        GgufArchitecture::Llama => match contents.integer("expert_count")? {
+            Some(count @ 1..) => count,
+            _ => return Ok(None),
+        },
+        _ => return contents.require_neutral("expert_count", 0.0).map(|()| None),
+    };
+    contents.require_neutral("expert_weights_scale", 1.0)?;
+    let (active, normalises) = (
+        contents.required_integer("expert_used_count")?,
+        contents.architecture != GgufArchitecture::Olmoe,
+    );
+    Ok(Some(Experts { count, active, normalises }))
 }
 
 /// Gives each layer its attention kind. `global` is the kind of a layer without a sliding window.
@@ -91,7 +125,10 @@ fn set_attention(
 ) -> Result<()> {
     let (layers, window) = (decoder.layers, contents.integer("attention.sliding_window")?);
     let per_layer: Vec<AttentionKind> = match contents.architecture {
-        GgufArchitecture::Qwen2 | GgufArchitecture::Qwen3 => vec![global; layers as usize],
+        GgufArchitecture::Qwen2
+        | GgufArchitecture::Qwen3
+        | GgufArchitecture::Qwen3Moe
+        | GgufArchitecture::Olmoe => vec![global; layers as usize],
         // llama.cpp ignores these windows, but the models were trained with them.
         GgufArchitecture::Llama | GgufArchitecture::Phi3 => {
             let window = window.filter(|window| *window < decoder.positions).unwrap_or(0);

@@ -7,7 +7,10 @@ use super::{
 };
 use crate::plan::{Initialiser, Plan, fraction};
 use matrixai_kernels::exact::WeightFormat;
-use matrixai_protocol::{language::Decoder, philox::Draw};
+use matrixai_protocol::{
+    language::{Decoder, DecoderFeatures},
+    philox::Draw,
+};
 
 /// The number of tokens in the tokenizer of [`random_model`]: one for each byte, whose id is its
 /// value, followed by `<|im_start|>` and `<|im_end|>`.
@@ -17,7 +20,7 @@ const CHAT_TEMPLATE: &str = "{% for message in messages %}<|im_start|>{{ message
     {% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}";
 
 /// Returns a writer that holds a model of a GGUF architecture, such as `llama`, with the
-/// dimensions, biases and sliding window of `decoder`. The architecture determines all other
+/// dimensions, biases, experts and sliding window of `decoder`. The architecture determines all other
 /// features, which [`decoder`](fn@super::decoder) reports.
 ///
 /// Matrices have the given format, and vectors are F32. One seed gives the same values in F32, F16,
@@ -36,7 +39,8 @@ pub fn random_model(
     let mut writer = GgufWriter::default().text(ARCHITECTURE_KEY, architecture);
     let architecture = GgufArchitecture::named(architecture)?;
     let window = decoder.attention_kinds().iter().map(|kind| kind.window).max();
-    let decoder = Decoder { features: architecture.features(), ..decoder.clone() };
+    let features = DecoderFeatures { experts: decoder.features.experts, ..architecture.features() };
+    let decoder = Decoder { features, ..decoder.clone() };
     decoder.validate().map_err(|error| refusal(error.to_string()))?;
     for (name, value) in [
         ("context_length", decoder.positions),
@@ -51,12 +55,25 @@ pub fn random_model(
     ] {
         writer = writer.integer(&architecture.key(name), value);
     }
+    if let Some(experts) = decoder.features.experts {
+        writer = writer
+            .integer(&architecture.key("expert_count"), experts.count)
+            .integer(&architecture.key("expert_used_count"), experts.active);
+    }
     let epsilon = fraction(decoder.norm_epsilon_e12) as f32;
     writer = writer
         .number(&architecture.key("attention.layer_norm_rms_epsilon"), epsilon)
         .number(&architecture.key("rope.freq_base"), decoder.rotary_base as f32);
     let mut draw = Draw::new(&[0; 32], seed);
-    for tensor in Plan::new(&decoder, None).tensors {
+    for mut tensor in Plan::new(&decoder, None).tensors {
+        // The first expert stands for the stack of all of them.
+        if let Some(experts) =
+            decoder.features.experts.filter(|_| tensor.name.contains(".experts."))
+        {
+            let Some((block, projection)) = tensor.name.split_once(".experts.0.") else { continue };
+            tensor.name = format!("{block}.experts.{projection}");
+            tensor.shape.insert(0, experts.count as usize);
+        }
         let name = architecture.gguf_name(&tensor.name).unwrap_or(tensor.name);
         let format = if tensor.shape.len() == 1 { WeightFormat::F32 } else { format };
         let columns = tensor.shape[tensor.shape.len() - 1];
@@ -67,7 +84,7 @@ pub fn random_model(
         let shift = (columns.ilog2() / 2).clamp(1, 7);
         let mean = if let Initialiser::Constant(mean) = tensor.initialiser { mean } else { 0.0 };
         let mut bytes = Vec::new();
-        for _ in 0..tensor.range.len() / format.block().0 {
+        for _ in 0..tensor.shape.iter().product::<usize>() / format.block().0 {
             push_block(&mut bytes, format, mean, shift, &mut draw);
         }
         writer = writer.tensor(&name, &tensor.shape, format, &bytes);
@@ -99,7 +116,8 @@ fn push_block(bytes: &mut Vec<u8>, format: WeightFormat, mean: f32, shift: u32, 
         }
         WeightFormat::Q4_0 => (0, vec![power(3)]),
         WeightFormat::Q5_0 => (0, vec![power(4)]),
-        WeightFormat::Q8_0 => (0, vec![power(7)]),
+        WeightFormat::Q8_0 | WeightFormat::Iq4Nl => (0, vec![power(7)]),
+        WeightFormat::Iq4Xs => (0, vec![power(12)]),
         WeightFormat::Q4_1 => (0, vec![power(3), 0x8000 | power(0)]),
         WeightFormat::Q5_1 => (0, vec![power(4), 0x8000 | power(0)]),
         WeightFormat::Q4K => (0, vec![power(8), power(5)]),

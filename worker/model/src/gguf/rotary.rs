@@ -87,7 +87,7 @@ fn stored_factors(contents: &GgufContents<'_>, name: &str, width: u32) -> Result
     if tensor.format != WeightFormat::F32 || tensor.shape != [pairs] {
         return Err(wrong());
     }
-    let values = contents.bytes[tensor.range.clone()].as_chunks().0.iter();
+    let values = contents.parts[tensor.part][tensor.range.clone()].as_chunks().0.iter();
     let factors = values.map(|bytes| GgufValue::Single(f32::from_le_bytes(*bytes)).number());
     factors.collect::<Option<_>>().map(Some).ok_or_else(wrong)
 }

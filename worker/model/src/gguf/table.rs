@@ -5,7 +5,7 @@ use super::{
     metadata::{GgufMetadata, missing},
     value::{HeaderCursor, Result, damaged, refusal, truncated},
 };
-use crate::error::quoted;
+use crate::error::{ModelLoadError, quoted};
 use matrixai_kernels::exact::WeightFormat;
 use matrixai_protocol::language::HEAD_WIDTH_MAX;
 use std::{collections::BTreeSet, ops::Range};
@@ -28,15 +28,18 @@ pub(crate) struct GgufTensor<'a> {
     pub(crate) format: WeightFormat,
     /// The tensor's position in the file. It is not empty, and consists of whole rows.
     pub(crate) range: Range<usize>,
+    /// The position of the tensor's file among the parts of a split model.
+    pub(crate) part: usize,
 }
 
-/// The checked header of a file that holds a model of a supported architecture.
+/// The checked headers of the files that hold a model of a supported architecture.
 #[derive(Debug)]
 pub(crate) struct GgufContents<'a> {
-    pub(super) bytes: &'a [u8],
+    pub(super) parts: Vec<&'a [u8]>,
+    /// The metadata of the first part, since the others have only their numbers.
     pub(super) metadata: GgufMetadata<'a>,
     pub(super) architecture: GgufArchitecture,
-    /// The tensors in the order of their bytes.
+    /// The tensors in the order of their parts and bytes.
     tensors: Vec<GgufTensor<'a>>,
 }
 
@@ -52,50 +55,39 @@ pub(super) const fn type_code(format: WeightFormat) -> u32 {
         WeightFormat::Q4K => 12,
         WeightFormat::Q5K => 13,
         WeightFormat::Q6K => 14,
+        WeightFormat::Iq4Nl => 20,
+        WeightFormat::Iq4Xs => 23,
         WeightFormat::Bf16 => 30,
         WeightFormat::Int8 => panic!("no file has this format"),
     }
 }
 
 impl<'a> GgufContents<'a> {
-    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self> {
-        Self::parse_header(bytes, bytes.len())
-    }
-
-    /// Parses the beginning of a file that has `length` bytes.
-    pub(crate) fn parse_header(bytes: &'a [u8], length: usize) -> Result<Self> {
-        let metadata = GgufMetadata::parse(bytes)?;
+    /// Parses the beginning of each of a model's files, which comes with the file's length.
+    pub(crate) fn parse(parts: &[(&'a [u8], usize)]) -> Result<Self> {
+        let metadata = GgufMetadata::parse(parts.first().map_or(&[], |(bytes, _)| bytes))?;
+        check_position(&metadata, 0, parts.len())?;
         let architecture = GgufArchitecture::of(&metadata)?;
-        let alignment =
-            metadata.integer("general.alignment")?.map_or(DEFAULT_ALIGNMENT, |n| n as usize);
-        if !alignment.is_power_of_two() || alignment > ALIGNMENT_MAX {
-            return Err(refusal(format!(
-                "`general.alignment` is {alignment}, and must be a power of two up to \
-                 {ALIGNMENT_MAX}"
-            )));
+        let mut tensors = read_table(&metadata, parts[0].1)?;
+        for (part, (bytes, length)) in parts.iter().enumerate().skip(1) {
+            let own = GgufMetadata::parse(bytes).and_then(|own| {
+                check_position(&own, part, parts.len())?;
+                read_table(&own, *length)
+            });
+            let own = own.map_err(|error| match error {
+                ModelLoadError::Gguf(reason) => {
+                    refusal(format!("in its part {}, {reason}", part + 1))
+                }
+                error => error,
+            })?;
+            tensors.extend(own.into_iter().map(|tensor| GgufTensor { part, ..tensor }));
         }
-        let (mut cursor, mut tensors) = (metadata.table.clone(), Vec::new());
-        for _ in 0..metadata.tensor_count {
-            tensors.push(table_entry(&mut cursor)?);
-        }
-        tensors.sort_by_key(|tensor| tensor.range.start);
-        let data_start = cursor.position().next_multiple_of(alignment);
-        let data_bytes = length.saturating_sub(data_start);
-        let (mut names, mut previous_end) = (BTreeSet::new(), 0);
-        for GgufTensor { name, range, .. } in &mut tensors {
-            let faults = [
-                (!names.insert(*name), "occurs twice"),
-                (range.end > data_bytes, "extends beyond the end of the file"),
-                (!range.start.is_multiple_of(alignment), "is not aligned"),
-                (range.start < previous_end, "overlaps another tensor"),
-            ];
-            if let Some((_, fault)) = faults.iter().find(|(is_present, _)| *is_present) {
-                return Err(damaged(&format!("tensor `{}` {fault}", quoted(name))));
-            }
-            previous_end = range.end;
-            *range = data_start + range.start..data_start + range.end;
-        }
-        Ok(Self { bytes, metadata, architecture, tensors })
+        Ok(Self {
+            parts: parts.iter().map(|(bytes, _)| *bytes).collect(),
+            metadata,
+            architecture,
+            tensors,
+        })
     }
 
     /// Iterates over the tensors that hold weights, with their names in `transformers`. A tensor
@@ -169,7 +161,7 @@ impl<'a> GgufContents<'a> {
 /// # Errors
 /// Fails if the header is damaged, exceeds a limit, or describes an unsupported model.
 pub fn setting_ranges(beginning: &[u8], length: usize) -> Result<Option<Vec<Range<usize>>>> {
-    let contents = match GgufContents::parse_header(beginning, length) {
+    let contents = match GgufContents::parse(&[(beginning, length)]) {
         Err(error) if beginning.len() < length && error == truncated() => return Ok(None),
         parsed => parsed?,
     };
@@ -177,6 +169,62 @@ pub fn setting_ranges(beginning: &[u8], length: usize) -> Result<Option<Vec<Rang
     let tensors = ROPE_TENSORS.iter().filter_map(|name| contents.tensor(name));
     let ranges = tensors.map(|tensor| tensor.range.clone());
     Ok(Some(ranges.filter(|range| range.len() <= 4 * HEAD_WIDTH_MAX as usize).collect()))
+}
+
+/// Returns the offset of the first tensor in a file that has `length` bytes, which may be any part.
+pub(crate) fn first_tensor(beginning: &[u8], length: usize) -> Result<Option<usize>> {
+    Ok(read_table(&GgufMetadata::parse(beginning)?, length)?
+        .first()
+        .map(|tensor| tensor.range.start))
+}
+
+/// Fails unless a file is the part with this index among `count`.
+fn check_position(metadata: &GgufMetadata<'_>, index: usize, count: usize) -> Result<()> {
+    let parts = metadata.integer("split.count")?.unwrap_or(1).max(1) as usize;
+    let number = metadata.integer("split.no")?.unwrap_or(0) as usize;
+    if (number, parts) == (index, count) {
+        return Ok(());
+    }
+    Err(refusal(format!(
+        "it is part {} of {parts}, but is used as part {} of {count}: keep the parts of a model in one directory, \
+         with names like MODEL-00001-of-{parts:05}.gguf",
+        number + 1,
+        index + 1
+    )))
+}
+
+/// Reads and checks the tensor table of a file that has `length` bytes.
+fn read_table<'a>(metadata: &GgufMetadata<'a>, length: usize) -> Result<Vec<GgufTensor<'a>>> {
+    let alignment =
+        metadata.integer("general.alignment")?.map_or(DEFAULT_ALIGNMENT, |n| n as usize);
+    if !alignment.is_power_of_two() || alignment > ALIGNMENT_MAX {
+        return Err(refusal(format!(
+            "`general.alignment` is {alignment}, and must be a power of two up to \
+                 {ALIGNMENT_MAX}"
+        )));
+    }
+    let (mut cursor, mut tensors) = (metadata.table.clone(), Vec::new());
+    for _ in 0..metadata.tensor_count {
+        tensors.push(table_entry(&mut cursor)?);
+    }
+    tensors.sort_by_key(|tensor| tensor.range.start);
+    let data_start = cursor.position().next_multiple_of(alignment);
+    let data_bytes = length.saturating_sub(data_start);
+    let (mut names, mut previous_end) = (BTreeSet::new(), 0);
+    for GgufTensor { name, range, .. } in &mut tensors {
+        let faults = [
+            (!names.insert(*name), "occurs twice"),
+            (range.end > data_bytes, "extends beyond the end of the file"),
+            (!range.start.is_multiple_of(alignment), "is not aligned"),
+            (range.start < previous_end, "overlaps another tensor"),
+        ];
+        if let Some((_, fault)) = faults.iter().find(|(is_present, _)| *is_present) {
+            return Err(damaged(&format!("tensor `{}` {fault}", quoted(name))));
+        }
+        previous_end = range.end;
+        *range = data_start + range.start..data_start + range.end;
+    }
+    Ok(tensors)
 }
 
 /// Reads one entry. Its range is relative to the start of the data, and is not yet checked.
@@ -197,8 +245,8 @@ fn table_entry<'a>(cursor: &mut HeaderCursor<'a>) -> Result<GgufTensor<'a>> {
     else {
         let known = TYPE_NAMES.split(' ').nth(code as usize).filter(|known| *known != "-");
         return Err(refusal(format!(
-            "tensor `{}` has the unsupported type {}: use the model's Q4_0, Q4_K_M, Q5_K_M, Q6_K, \
-             Q8_0, F16 or BF16 file",
+            "tensor `{}` has the unsupported type {}: use the model's Q4_0, IQ4_XS, Q4_K_M, Q5_K_M, \
+             Q6_K, Q8_0, F16 or BF16 file",
             quoted(name),
             known.map_or_else(|| code.to_string(), str::to_owned)
         )));
@@ -214,5 +262,5 @@ fn table_entry<'a>(cursor: &mut HeaderCursor<'a>) -> Result<GgufTensor<'a>> {
         return Err(fault("is empty"));
     }
     shape.reverse();
-    Ok(GgufTensor { name, shape, format, range: start..end })
+    Ok(GgufTensor { name, shape, format, range: start..end, part: 0 })
 }

@@ -15,9 +15,8 @@ use std::collections::BTreeMap;
 pub struct GgufWriter {
     /// The type code and the encoded value of each key.
     entries: BTreeMap<String, (u32, Vec<u8>)>,
-    tensor_count: usize,
-    table: Vec<u8>,
-    data: Vec<u8>,
+    /// Each tensor's entry in the table without its offset, and its values.
+    tensors: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl GgufWriter {
@@ -63,31 +62,55 @@ impl GgufWriter {
         format: WeightFormat,
         bytes: &[u8],
     ) -> Self {
-        pad(&mut self.data);
-        self.table.extend(string(name));
-        self.table.extend((shape.len() as u32).to_le_bytes());
-        self.table.extend(shape.iter().rev().flat_map(|dimension| count(*dimension)));
-        self.table.extend(type_code(format).to_le_bytes());
-        self.table.extend(count(self.data.len()));
-        self.data.extend_from_slice(bytes);
-        self.tensor_count += 1;
+        let mut entry = string(name);
+        entry.extend((shape.len() as u32).to_le_bytes());
+        entry.extend(shape.iter().rev().flat_map(|dimension| count(*dimension)));
+        entry.extend(type_code(format).to_le_bytes());
+        self.tensors.push((entry, bytes.to_vec()));
         self
+    }
+
+    /// Returns the files of a split model with this many tensors in each part. The first file has the
+    /// metadata and no tensors.
+    #[must_use]
+    pub fn finish_in_parts(self, tensors_per_part: usize) -> Vec<Vec<u8>> {
+        let later = self
+            .tensors
+            .chunks(tensors_per_part)
+            .map(|of| Self { tensors: of.into(), ..Self::default() });
+        let parts: Vec<Self> = [Self { entries: self.entries, tensors: Vec::new() }]
+            .into_iter()
+            .chain(later)
+            .collect();
+        let total = parts.len() as u32;
+        (0..)
+            .zip(parts)
+            .map(|(index, part)| {
+                part.integer("split.no", index).integer("split.count", total).finish()
+            })
+            .collect()
     }
 
     /// Returns the bytes of the file.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         let mut file = [MAGIC, 3u32.to_le_bytes()].concat();
-        file.extend([self.tensor_count, self.entries.len()].into_iter().flat_map(count));
+        file.extend([self.tensors.len(), self.entries.len()].into_iter().flat_map(count));
         for (key, (value_type, value)) in self.entries {
             file.extend(string(&key));
             file.extend(value_type.to_le_bytes());
             file.extend(value);
         }
-        file.extend(self.table);
+        let mut offset = 0;
+        for (entry, values) in &self.tensors {
+            file.extend(entry.iter().chain(&count(offset)));
+            offset += values.len().next_multiple_of(DEFAULT_ALIGNMENT);
+        }
         pad(&mut file);
-        file.extend(self.data);
-        pad(&mut file);
+        for (_, values) in self.tensors {
+            file.extend(values);
+            pad(&mut file);
+        }
         file
     }
 

@@ -2,6 +2,7 @@
 
 use super::{
     decoder::{Bands, Decoder, interleave, whole},
+    experts,
     question::{Computation, Question, engine_failure, refusal},
     tensors::{self, tile_rows},
 };
@@ -124,6 +125,15 @@ impl Generation<'_> {
             // The last sublayer is a feed-forward network, so each of its units has one band.
             let is_witnessed = index + 1 == 2 * layers.end && !self.question.is_last();
             for (name, part) in decoder.parts_of(index, x.len()) {
+                if let Some(mixture) = &decoder.plan.sublayers[index].mixture {
+                    let mix = |t: &mut Tracer<'_>| {
+                        experts::compute(t, decoder, (index, mixture), &x[part.start])
+                    };
+                    let [hidden, output] = exactly(t.group(format_args!("{name}"), &mix)?)?;
+                    y.push(hidden);
+                    update.extend(is_witnessed.then_some(output));
+                    continue;
+                }
                 let inputs =
                     (&[&weights, &x[part.clone()]].concat()[..], decoder.ops(index, &x[part]));
                 y.extend(t.unit(format_args!("{name}"), inputs, &|host, bytes| {

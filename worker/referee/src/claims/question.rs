@@ -18,7 +18,7 @@ use matrixai_protocol::{
     Hash,
     language::{self, Lora},
 };
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 /// The inputs from which one machine computes an answer.
 pub(super) struct Question<'a> {
@@ -64,7 +64,8 @@ impl Question<'_> {
 
     /// Returns the base model's tensors that the layers use, with any merged adapter applied.
     pub(super) fn base_tensors(&self, t: &mut Tracer<'_>, plan: &Plan) -> Computed<Tensors> {
-        let (files, used) = (self.files(t)?, tensors::of_layers(plan, &self.layers));
+        let (files, used) =
+            (self.files(t)?, BTreeSet::from_iter(tensors::of_layers(plan, &self.layers)));
         let base = tensors::load(t, (plan, self.limits), (&files, 0..plan.base_tensors), &|id| {
             used.contains(&id)
         })?;

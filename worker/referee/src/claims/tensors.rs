@@ -70,18 +70,18 @@ impl ModelFile {
     }
 
     /// Reads the file's header. A unit first finds its end, so that no weights become evidence.
-    fn list(&self, t: &mut Tracer<'_>) -> Computed<Vec<StoredTensor>> {
+    fn header(&self, t: &mut Tracer<'_>) -> Computed<Bytes> {
         let prefix =
             self.extract(t, std::slice::from_ref(&(0..self.length.min(ANY_HEADER_BYTES_MAX))))?;
-        let list = |header: &Bytes| weights::list_header(header, self.length).or_failed();
         let end = t.map(format_args!("the header of a weight file"), &[&prefix[0]], &|bytes| {
-            let starts = list(&bytes[0])?.into_iter().map(|tensor| tensor.range().start);
-            Ok((starts.fold(bytes[0].bytes().len(), usize::min) as u64).to_le_bytes().into())
+            Ok((weights::header_bytes(&bytes[0], self.length).or_failed()? as u64)
+                .to_le_bytes()
+                .into())
         })?;
         let end = numbers(t.read(&end)?, u64::from_le_bytes).pop().or_failed()? as usize;
         let header =
             t.cut("the beginning of a weight file", &prefix[0], std::slice::from_ref(&(0..end)))?;
-        list(&t.read(&header[0])?)
+        t.read(&header[0])
     }
 }
 
@@ -100,11 +100,12 @@ pub(super) fn tiles_of(plan: &Plan, id: TensorId, limits: RefereeLimits) -> Vec<
 }
 
 pub(super) fn list(t: &mut Tracer<'_>, files: &[ModelFile]) -> Computed<Listed> {
-    let mut listed = Vec::new();
-    for (index, file) in files.iter().enumerate() {
-        listed.extend(file.list(t)?.into_iter().map(|tensor| (index, tensor)));
-    }
-    Ok(listed)
+    let headers: Vec<_> =
+        files.iter().map(|file| Ok((file.header(t)?, file.length))).collect::<Computed<_>>()?;
+    let listed = weights::list_headers(&headers).or_failed()?.into_iter().enumerate();
+    Ok(listed
+        .flat_map(|(index, tensors)| tensors.into_iter().map(move |tensor| (index, tensor)))
+        .collect())
 }
 
 /// Returns the values of listed tensors, each of which comes with the ranges of its tiles in bytes.
@@ -158,15 +159,7 @@ pub(super) fn load(
 
 /// Returns the tensors that a sublayer uses, including its adapters.
 pub(super) fn of_sublayer(plan: &Plan, index: usize) -> Vec<TensorId> {
-    let sublayer = &plan.sublayers[index];
-    let linears = sublayer.input_projections.iter().chain([&sublayer.output_projection]);
-    let of_linears = linears.flat_map(|linear| {
-        let adapter = linear.adapter.into_iter().flat_map(|adapter| [adapter.a, adapter.b]);
-        [linear.weight].into_iter().chain(linear.bias).chain(adapter)
-    });
-    of_linears
-        .chain(sublayer.norms().flat_map(|norm| [norm.weight].into_iter().chain(norm.bias)))
-        .collect()
+    plan.sublayers[index].tensors().collect()
 }
 
 /// Returns the tensors of the final norm.

@@ -120,6 +120,13 @@ pub(super) fn all() -> Vec<Work> {
     all.push(Served::of(gpt2(), merge).batch(request(4, 3)));
     all.extend(stages(&Served::of(gemma(), in_pieces), scoring(request(6, 5))));
     all.extend(stages(&Served::of(gpt2(), in_pieces), request(258, 2)));
+    all.push(
+        Served::of(Model::mixture("llama", WeightFormat::Bf16), |_, _| {}).batch(request(258, 2)),
+    );
+    all.extend(stages(
+        &Served::of(Model::mixture("olmoe", WeightFormat::Iq4Nl), in_pieces),
+        request(6, 5),
+    ));
     all.extend(passes(gemma(), in_pieces, &[0..1, 1..2, 2..3]));
     all.extend(passes(gpt2(), merge, &[0..3, 1..3]));
     all.extend(passes(gemma().with_options(), in_pieces, &[0..2, 2..3]));

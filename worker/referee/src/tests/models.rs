@@ -6,8 +6,8 @@ use matrixai_language::transformer::Transformer;
 use matrixai_model::{WeightFile, gguf};
 use matrixai_protocol::{
     language::{
-        BaseModel, Decoder, DecoderFeatures, E12, Family, LanguageSpec, Lora, ModelFile, Precision,
-        Projection, TrainingOptions,
+        BaseModel, Decoder, DecoderFeatures, E12, Experts, Family, LanguageSpec, Lora, ModelFile,
+        Precision, Projection, TrainingOptions,
     },
     philox::Draw,
 };
@@ -95,6 +95,26 @@ impl Model {
         let decoder = gguf::decoder(&WeightFile::from(bytes.clone())).unwrap();
         let mut model = Self::untrained(&format!("{architecture} {format:?}"), decoder);
         model.base = Some(BaseModel { hub: None, files: vec![model.file("model.gguf", bytes)] });
+        model
+    }
+
+    /// Returns a mixture of experts in a split GGUF file.
+    pub(super) fn mixture(architecture: &str, format: WeightFormat) -> Self {
+        let experts = Some(Experts { count: 5, active: 2, normalises: true });
+        let shape =
+            Decoder { features: DecoderFeatures { experts, ..Default::default() }, ..llama(32) };
+        let parts =
+            gguf::random_model(architecture, &shape, format, 3).unwrap().finish_in_parts(20);
+        let decoder =
+            gguf::decoder_of_parts(&Vec::from_iter(parts.iter().cloned().map(Into::into))).unwrap();
+        let mut model =
+            Self::untrained(&format!("{architecture} with experts in {format:?}"), decoder);
+        let files = parts
+            .into_iter()
+            .enumerate()
+            .map(|(index, part)| model.file(&format!("{index}.gguf"), part))
+            .collect();
+        model.base = Some(BaseModel { hub: None, files });
         model
     }
 

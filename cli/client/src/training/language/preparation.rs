@@ -99,6 +99,7 @@ impl LanguageJob {
             )
         };
         let mut model = options.has_base_model().then(open).transpose()?;
+        model.iter().try_for_each(Pretrained::check_trainable)?;
         let base = model.as_ref().map(|model| &model.decoder);
         let (objective, mut sequence) =
             (objective::settings(options, base)?, hyperparameters::sequence(options, base)?);

@@ -189,6 +189,20 @@ impl Pretrained {
         matches!(self.base, ModelSource::Gguf(..))
     }
 
+    /// Refuses a model that can only answer requests.
+    ///
+    /// # Errors
+    /// Fails for a mixture of experts.
+    pub fn check_trainable(&self) -> Result<()> {
+        self.decoder.features.experts.map_or(Ok(()), |_| {
+            let text = format!(
+                "{} is a mixture of experts, which can be served but not trained or merged",
+                self.base
+            );
+            Err(Error::usage(text).with_hint(": choose a dense model"))
+        })
+    }
+
     /// Returns the model's architecture.
     pub const fn decoder(&self) -> &Decoder {
         &self.decoder
@@ -335,7 +349,7 @@ fn gguf_config(base: &ModelSource, may_stay_remote: bool) -> Result<(ModelConfig
     let find = if header.is_some() { weights::find_in_headers } else { weights::find };
     let files = header.map_or_else(|| base.mapped_weights(), |header| Ok(vec![header]))?;
     let invalid = |error| unusable(base, error);
-    let decoder = gguf::decoder(&files[0]).map_err(invalid)?;
+    let decoder = gguf::decoder_of_parts(&files).map_err(invalid)?;
     // The tensors are checked here, so that a job is not submitted with a file that workers refuse.
     let plan = Plan::new(&decoder, None);
     find(&plan, 0..plan.base_tensors, &files).map_err(invalid)?;
@@ -358,6 +372,12 @@ fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
 fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
     let targets = adapter::targets(decoder, &config.targets)
         .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
+    if !targets.iter().all(|target| decoder.is_adaptable(*target)) {
+        return Err(source.file_error(
+            ADAPTER_CONFIG,
+            "an adapter of a mixture of experts may target only its attention",
+        ));
+    }
     Ok(Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None })
 }
 

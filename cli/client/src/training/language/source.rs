@@ -11,7 +11,10 @@ use crate::{
     transfer::saving::hash_file,
 };
 use matrixai_hub::{Hub, HubError, HubRevision};
-use matrixai_model::{WeightFile, gguf::is_gguf};
+use matrixai_model::{
+    WeightFile,
+    gguf::{is_gguf, part_names},
+};
 use matrixai_protocol::{
     Hash, Sha256,
     language::{FILE_BYTES_MAX, FILES_MAX, HubModel, ModelFile, is_plain},
@@ -32,8 +35,6 @@ pub(crate) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(crate) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
 const GGUF_SUFFIX: &str = ".gguf";
-/// The name that a job gives to a local GGUF file whose own name is not valid in a job.
-const GGUF_WEIGHTS: &str = "model.gguf";
 /// The maximum number of GGUF files that an error lists.
 const LISTED_FILES_MAX: usize = 32;
 /// The first bytes of a file that Git LFS has not downloaded.
@@ -45,7 +46,8 @@ pub(crate) enum ModelSource {
     Directory(PathBuf),
     /// A model on the Hub, and the observer of its downloads.
     Hub(HubRevision, Arc<dyn Observer>),
-    /// The model is the GGUF file of this name, in a directory or in a repository on the Hub.
+    /// The model is the GGUF file of this name, in a directory or in a repository on the Hub. The name of
+    /// a split model is that of its first part.
     Gguf(Box<Self>, String),
     /// The model is sold by use, so only its text files can be read.
     Listing(Arc<ListedModel>),
@@ -116,7 +118,18 @@ impl ModelSource {
                  OWNER/REPOSITORY/FILE.gguf"
             )));
         };
-        Ok(Self::Gguf(Box::new(location), file.to_owned()))
+        let mut parts = part_names(file);
+        if parts.len() > FILES_MAX as usize {
+            return Err(Error::usage(format!(
+                "{name} has more than {FILES_MAX} parts: join them with `llama-gguf-split --merge`"
+            )));
+        }
+        if let Self::Directory(directory) = &location
+            && let Some(missing) = parts.iter().find(|part| !directory.join(part).is_file())
+        {
+            return Err(location.file_error(missing, "this part of the model is missing"));
+        }
+        Ok(Self::Gguf(Box::new(location), parts.swap_remove(0)))
     }
 
     fn on_hub(model: &HubModel, gguf_file: Option<&str>, reader: &InputReader) -> Result<Self> {
@@ -219,11 +232,18 @@ impl ModelSource {
     /// Downloads and hashes the model's weight files.
     pub(crate) fn weights(&self) -> Result<Vec<LocalFile>> {
         if let Self::Gguf(location, name) = self {
-            let mut local = location.tensors(name)?;
-            if !is_plain(name) || !local.file.is_gguf() {
-                GGUF_WEIGHTS.clone_into(&mut local.file.name);
-            }
-            return Ok(vec![local]);
+            let names = part_names(name);
+            let part = |(index, name): (usize, &String)| {
+                let mut local = location.tensors(name)?;
+                // A local file may have a name that is not valid in a job.
+                if !is_plain(name) || !local.file.is_gguf() {
+                    let number =
+                        if names.len() > 1 { format!("-{:05}", index + 1) } else { String::new() };
+                    local.file.name = format!("model{number}{GGUF_SUFFIX}");
+                }
+                Ok(local)
+            };
+            return names.iter().enumerate().map(part).collect();
         }
         self.weight_names()?.iter().map(|name| self.tensors(name)).collect()
     }
@@ -232,7 +252,7 @@ impl ModelSource {
     /// them.
     pub(crate) fn weight_paths(&self) -> Result<Vec<PathBuf>> {
         if let Self::Gguf(location, name) = self {
-            return Ok(vec![location.weight_path(name)?]);
+            return part_names(name).iter().map(|part| location.weight_path(part)).collect();
         }
         self.weight_names()?.iter().map(|name| self.weight_path(name)).collect()
     }

@@ -70,6 +70,17 @@ impl Words for NeonWords {
     }
 
     #[inline(always)]
+    fn look_up(self, table: &[i8; 16]) -> Self {
+        // SAFETY: NEON support was detected, and the table has 16 bytes.
+        unsafe {
+            Self(vreinterpretq_u32_s8(vqtbl1q_s8(
+                vld1q_s8(table.as_ptr()),
+                vreinterpretq_u8_u32(self.0),
+            )))
+        }
+    }
+
+    #[inline(always)]
     fn store(self, to: &mut [f32]) {
         // SAFETY: NEON support was detected, and the slice has room for 4 floats.
         unsafe { vst1q_f32(to[..Self::ROWS].as_mut_ptr(), self.floats()) }

@@ -87,6 +87,17 @@ impl Words for Avx2Words {
     }
 
     #[inline(always)]
+    fn look_up(self, table: &[i8; 16]) -> Self {
+        // SAFETY: AVX2 support was detected, and the table has 16 bytes.
+        unsafe {
+            Self(_mm256_shuffle_epi8(
+                _mm256_broadcastsi128_si256(_mm_loadu_si128(table.as_ptr().cast())),
+                self.0,
+            ))
+        }
+    }
+
+    #[inline(always)]
     fn store(self, to: &mut [f32]) {
         // SAFETY: AVX2 support was detected, and the slice has room for 8 floats.
         unsafe { _mm256_storeu_ps(to[..Self::ROWS].as_mut_ptr(), self.floats()) }
@@ -214,6 +225,17 @@ impl Words for Avx512Words {
                 Self(_mm512_unpacklo_epi64(ab_high, cd_high)),
                 Self(_mm512_unpackhi_epi64(ab_high, cd_high)),
             ]
+        }
+    }
+
+    #[inline(always)]
+    fn look_up(self, table: &[i8; 16]) -> Self {
+        // SAFETY: AVX-512 support was detected, and the table has 16 bytes.
+        unsafe {
+            Self(_mm512_shuffle_epi8(
+                _mm512_broadcast_i32x4(_mm_loadu_si128(table.as_ptr().cast())),
+                self.0,
+            ))
         }
     }
 

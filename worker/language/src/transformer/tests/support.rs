@@ -72,6 +72,8 @@ pub(crate) fn gemma() -> Decoder {
         gelu_gate: true,
         scaled_embedding: true,
         fused_projections: false,
+        experts: None,
+        joint_head_norms: false,
         score_width: 11,
         attention_kinds: vec![
             AttentionKind { window: 5, ..AttentionKind::full(6, 100) },

@@ -71,6 +71,7 @@ impl ModelSource {
     fn remote_gguf(&self) -> Option<(&HubRevision, &str)> {
         let Self::Gguf(location, name) = self else { return None };
         let Self::Hub(revision, _) = &**location else { return None };
-        is_plain(name).then_some((revision, name))
+        // The architecture of a split model depends on all its headers, so its parts are downloaded.
+        (is_plain(name) && gguf::part_names(name).len() == 1).then_some((revision, name))
     }
 }

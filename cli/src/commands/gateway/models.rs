@@ -1,0 +1,236 @@
+//! `gateway add`, `list`, `set` and `remove`.
+
+use super::service::terms_of;
+use crate::{
+    args::{AddModelArgs, ModelMarketArgs, SetModelArgs},
+    commands::CliContext,
+    language::{line, market, rented::RentedModel, served::ServedModels},
+    output::{self, Format},
+};
+use matrixai_client::{Error, Result, catalog::royalty_limit};
+use matrixai_gateway::{
+    GatewayDirectory, ModelEntry, ModelOptions, ModelState, RentalEntry, models_table, now_ms,
+};
+use matrixai_infer::FleetPlan;
+use matrixai_protocol::money::rounded;
+use serde_json::json;
+use std::{
+    path::{self, Path},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+const REPLICAS_MAX_DEFAULT: u16 = 4;
+/// The time for which `add` waits until a running gateway has loaded the model.
+const LOADING_WAIT: Duration = Duration::from_secs(60);
+
+pub(super) async fn add(
+    context: &CliContext,
+    directory: &GatewayDirectory,
+    args: &AddModelArgs,
+) -> Result<()> {
+    if !args.served.here && args.market.daily_budget.is_none() && !args.market.own_machines {
+        return Err(Error::usage(
+            "give --daily-budget to rent machines, --own-machines to use yours, or --here to run the model on the gateway's host",
+        ));
+    }
+    let options = with_absolute_paths(args.served.options())?;
+    directory.settings()?.unwrap_or_default().check_names_free(&options.names())?;
+    let mut entry =
+        ModelEntry { added_ms: now_ms(), options, price: args.price.unwrap_or(0), rental: None };
+    if args.served.here {
+        ServedModels::load(&entry.options, None)?;
+    } else if !plan(context, args, &mut entry).await? {
+        return Ok(());
+    }
+    let settings = directory.change(|settings| {
+        settings.models.push(entry.clone());
+        Ok(settings.clone())
+    })?;
+    let (name, deadline) = (&entry.options.name, Instant::now() + LOADING_WAIT);
+    loop {
+        let value =
+            models_table([&entry].into_iter(), &directory.status(&settings)?).values.remove(0);
+        let text = match serde_json::from_value(value["state"].clone()).unwrap_or_default() {
+            ModelState::Loading if Instant::now() < deadline => {
+                sleep(Duration::from_millis(50)).await;
+                continue;
+            }
+            ModelState::Failed => {
+                let reason = value["reason"].as_str().unwrap_or_default();
+                let text = format!(
+                    "the model was added, but the running gateway cannot load it: {reason}"
+                );
+                return Err(Error::refused(text)
+                    .named("load_failed")
+                    .with_hint("; the gateway keeps trying until `gateway remove`"));
+            }
+            ModelState::Loading => {
+                format!("The model {name} was added, and the gateway is still loading it.")
+            }
+            ModelState::Stopped => {
+                format!("The model {name} was added, and is served once `matrixai gateway` runs.")
+            }
+            _ => format!("The gateway serves the model {name}."),
+        };
+        output::show(context.format, &value, || text);
+        return Ok(());
+    }
+}
+
+/// Makes the paths independent of this command's working directory. Symbolic links are kept.
+fn with_absolute_paths(mut options: ModelOptions) -> Result<ModelOptions> {
+    let absolute = |path: &Path| {
+        path::absolute(path)
+            .map_err(|error| Error::local(&format!("find {}", path.display()), error))
+    };
+    if Path::new(&options.model).exists() {
+        options.model = absolute(Path::new(&options.model))?.display().to_string();
+    }
+    for (_, directory) in &mut options.adapters {
+        *directory = absolute(directory)?;
+    }
+    Ok(options)
+}
+
+/// Plans the model's machines and completes its entry. Returns whether the plan is to be carried out.
+async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry) -> Result<bool> {
+    let given = &args.market;
+    let mut rental = RentalEntry {
+        plan: FleetPlan::default(),
+        query: given.query.clone(),
+        verifiers: given.verifiers.clone(),
+        uses_own_machines: given.own_machines,
+        replicas_min: given.min_replicas,
+        replicas_max: given.max_replicas.unwrap_or(REPLICAS_MAX_DEFAULT.max(given.min_replicas)),
+        idle_s: given.idle_s,
+    };
+    rental.plan.budget = given.daily_budget.unwrap_or(0);
+    if rental.replicas_min > rental.replicas_max {
+        return Err(Error::usage("--min-replicas must not exceed --max-replicas"));
+    }
+    let buyer = market::buyer(context).await?;
+    let mut model =
+        RentedModel::open(&buyer, terms_of(&rental, given.stages), &entry.options).await?;
+    model.terms.require_current_workers();
+    let (plan, pinned) = model.plan(&buyer).await?;
+    if let Some(name) = model.listed_name.clone().filter(|_| args.served.name.is_none()) {
+        entry.options.name = name;
+    }
+    let royalty = royalty_limit(
+        model.terms.listing.as_slice(),
+        1_000_000,
+        buyer.client.policy().await?.fee_bp,
+    );
+    entry.price = args.price.unwrap_or(plan.price_per_million + royalty);
+    let replicas =
+        format!("{} to {}, each like the following", rental.replicas_min, rental.replicas_max);
+    let mut lines = vec![line("Model", &entry.options.name), line("Replicas", &replicas)];
+    if let Some(budget) = given.daily_budget {
+        lines.push(line(
+            "Budget",
+            &format!("{} MAI on every day, until the model is removed", rounded(budget)),
+        ));
+        let standing = 24 * plan.placement.price_per_hour() * u128::from(rental.replicas_min);
+        lines.extend((standing > budget).then(|| {
+            line(
+                "Warning",
+                &format!(
+                    "--min-replicas costs {} MAI a day, so the model will stop before midnight",
+                    rounded(standing)
+                ),
+            )
+        }));
+    }
+    let (own_machines, yes) = (given.own_machines, given.yes);
+    let approval = ModelMarketArgs {
+        budget: None,
+        stages: None,
+        query: None,
+        verifiers: None,
+        own_machines,
+        plan: given.plan,
+        yes,
+    };
+    entry.rental = Some(RentalEntry { plan: (&plan).into(), ..rental });
+    approval.approve(context, lines, (&plan, &pinned, &model.source))
+}
+
+pub(super) fn list(directory: &GatewayDirectory, format: Format) -> Result<()> {
+    let settings = directory.existing_settings()?;
+    let status = directory.status(&settings)?;
+    let table = models_table(settings.models.iter(), &status);
+    let value = json!({ "running": status.base_url.is_some(), "base_url": status.base_url, "models": table.values, "storage_failure": status.storage_failure });
+    output::show(format, &value, || {
+        let state =
+            status.base_url.as_ref().map_or("The gateway is not running.".to_owned(), |url| {
+                format!("The gateway is running at {url}.")
+            });
+        let models = if table.rows.is_empty() {
+            "It has no models.".to_owned()
+        } else {
+            output::table(table.header, &table.rows)
+        };
+        let reasons = status
+            .models
+            .iter()
+            .filter_map(|(name, of)| Some(format!("{name}: {}", of.reason.as_ref()?)));
+        let problems =
+            reasons.chain(status.storage_failure.clone()).map(|text| output::one_line(&text));
+        [state, models].into_iter().chain(problems).collect::<Vec<_>>().join("\n")
+    });
+    Ok(())
+}
+
+pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: Format) -> Result<()> {
+    let SetModelArgs { ref name, price, daily_budget, min_replicas, max_replicas, idle_s } = *args;
+    let changes_rental =
+        daily_budget.is_some() || min_replicas.or(max_replicas).is_some() || idle_s.is_some();
+    if price.is_none() && !changes_rental {
+        return Err(Error::usage(
+            "give --price, --daily-budget, --min-replicas, --max-replicas or --idle",
+        ));
+    }
+    directory.existing_settings()?;
+    directory.change(|settings| {
+        let model = settings.model(name)?;
+        model.price = price.unwrap_or(model.price);
+        match &mut model.rental {
+            Some(rental) if rental.uses_own_machines && daily_budget.is_some() => {
+                return Err(Error::usage(format!(
+                    "{name} runs on your own machines, so it has no budget"
+                )));
+            }
+            Some(rental) => {
+                rental.plan.budget = daily_budget.unwrap_or(rental.plan.budget);
+                rental.replicas_min = min_replicas.unwrap_or(rental.replicas_min);
+                rental.replicas_max = max_replicas.unwrap_or(rental.replicas_max);
+                rental.idle_s = idle_s.unwrap_or(rental.idle_s);
+            }
+            None if changes_rental => {
+                return Err(Error::usage(format!(
+                    "{name} runs on the gateway's host, so only its --price can be set"
+                )));
+            }
+            None => {}
+        }
+        Ok(())
+    })?;
+    output::show(format, &json!({ "result": "done", "name": name }), || {
+        format!("The model {name} was changed.")
+    });
+    Ok(())
+}
+
+pub(super) fn remove(directory: &GatewayDirectory, name: &str, format: Format) -> Result<()> {
+    directory.existing_settings()?;
+    directory.change(|settings| {
+        settings.model(name)?;
+        settings.models.retain(|model| model.options.name != name);
+        Ok(())
+    })?;
+    output::show(format, &json!({ "result": "done", "name": name }), || {
+        format!("The model {name} was removed.")
+    });
+    Ok(())
+}

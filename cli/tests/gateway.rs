@@ -1,0 +1,323 @@
+//! Tests `gateway` from the command line: its keys and limits, what survives `kill -9`, and its rentals.
+#![allow(clippy::unwrap_used)]
+
+use crate::{
+    harness::{Cluster, PROGRAM, https, minor, person::Person, until},
+    inference::{chat, market, random_model},
+    language_models::buyer,
+    serving::Server,
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::{Value, json};
+use std::{fs, path::PathBuf, process::Command};
+use tempfile::TempDir;
+
+const CHAT: &str = "chat/completions";
+
+/// A gateway's directory, beside the file `model.gguf`.
+struct Site {
+    home: PathBuf,
+    cluster: String,
+    _temporary: Option<TempDir>,
+}
+
+impl Site {
+    fn local() -> Self {
+        let home = TempDir::new().unwrap();
+        fs::write(home.path().join("model.gguf"), random_model(1)).unwrap();
+        let site = Self {
+            home: home.path().into(),
+            cluster: "127.0.0.1:1".to_owned(),
+            _temporary: Some(home),
+        };
+        site.run("add --here --model model.gguf --name m --threads 1 --price 1000").unwrap();
+        site
+    }
+
+    fn on(cluster: &Cluster) -> Self {
+        Self {
+            home: cluster.home.path().into(),
+            cluster: cluster.addresses().join(","),
+            _temporary: None,
+        }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(PROGRAM);
+        command
+            .env_clear()
+            .current_dir(&self.home)
+            .envs([("MATRIXAI_CLUSTER", &*self.cluster), ("MATRIXAI_KEY", "buyer.key")]);
+        command.args(["gateway", "--data", "site", "--output", "json"]).args(line.split(' '));
+        command
+    }
+
+    /// Runs a subcommand, and returns its output or the text of its error.
+    fn run(&self, line: &str) -> Result<Value, String> {
+        let output = self.command(line).output().unwrap();
+        let value: Value = serde_json::from_slice(&output.stdout).unwrap();
+        if output.status.success() { Ok(value) } else { Err(value["error"]["text"].to_string()) }
+    }
+
+    fn key(&self, options: &str) -> String {
+        self.run(&format!("key {options}")).unwrap()["api_key"].as_str().unwrap().to_owned()
+    }
+
+    fn start(&self) -> Server {
+        Server::start(&mut self.command("--listen 127.0.0.1:0"))
+    }
+
+    fn model(&self) -> Value {
+        self.run("list").unwrap()["models"][0].take()
+    }
+}
+
+/// Sends a request with curl, and returns the response with its headers.
+fn curl(server: &Server, path: &str, options: &[&str]) -> String {
+    let mut command = Command::new("curl");
+    command.args([
+        "--disable",
+        "--silent",
+        "--include",
+        "--noproxy",
+        "*",
+        &format!("http://{}{path}", server.address()),
+    ]);
+    String::from_utf8(command.args(options).output().unwrap().stdout).unwrap()
+}
+
+fn refusal(server: &Server, key: &str) -> (u16, Value) {
+    let (status, mut body) = server.request(CHAT, Some(key), &chat(0));
+    (status, body["error"]["code"].take())
+}
+
+#[test]
+fn keys_have_their_own_limits_caches_and_responses() {
+    let site = Site::local();
+    let [first, second] = ["add first --requests-per-minute 3", "add second --daily-budget 0.05"]
+        .map(|line| site.key(line));
+    let server = site.start();
+    assert!(site.run("--listen 127.0.0.1:0").unwrap_err().contains("another gateway is running"));
+    assert_eq!(refusal(&server, "mai-wrong"), (401, json!("invalid_api_key")));
+    assert!(
+        !fs::read_to_string(site.home.join("site/gateway.json")).unwrap().contains(&first[4..])
+    );
+
+    let (admin, long) = (
+        site.key("add admin --admin"),
+        json!({ "model": "m", "prompt": "a".repeat(200), "max_tokens": 1 }),
+    );
+    let cached = |key| {
+        server.request("completions", Some(key), &long).1["usage"]["prompt_tokens_details"]["cached_tokens"].take()
+    };
+    assert_eq!([&first, &admin, &first].map(|key| cached(key)), [0, 0, 192]);
+    let (_, response) = server.request(
+        "responses",
+        Some(&first),
+        &json!({ "model": "m", "input": "Hi", "max_output_tokens": 4 }),
+    );
+    let route = format!("responses/{}", response["id"].as_str().unwrap());
+    assert_eq!(
+        [&first, &admin].map(|key| server.request(&route, Some(key), &Value::Null).0),
+        [200, 404]
+    );
+    let limited = curl(
+        &server,
+        "/v1/chat/completions",
+        &["--oauth2-bearer", &first, "--json", &chat(0).to_string()],
+    );
+    assert!(
+        limited.contains(" 429 ")
+            && limited.contains("retry-after: ")
+            && limited.contains("requests-per-minute"),
+        "{limited}"
+    );
+
+    // The budget pays for 50 tokens.
+    assert_eq!(
+        [(); 2].map(|()| refusal(&server, &second)),
+        [(200, Value::Null), (429, json!("insufficient_quota"))]
+    );
+    drop(server);
+    let server = site.start();
+    assert_eq!(refusal(&server, &second), (429, json!("insufficient_quota")));
+    assert_eq!(server.request(&route, Some(&first), &Value::Null).1, response);
+    site.run("key set second --daily-budget none").unwrap();
+    assert_eq!(refusal(&server, &second).0, 200);
+    site.run("key revoke second").unwrap();
+    assert_eq!(
+        [refusal(&server, &second).0, refusal(&server, &site.key("rotate second")).0],
+        [401, 200]
+    );
+    assert_eq!(site.run("usage second").unwrap()[0]["requests"], 3);
+
+    site.run("add --here --model model.gguf --name <b> --threads 1").unwrap();
+    site.run("key set first --model <b>").unwrap();
+    assert_eq!(refusal(&server, &first), (404, json!("model_not_found")));
+    let [own, all] =
+        [&first, &admin].map(|key| curl(&server, "/", &["--user", &format!("any:{key}")]));
+    assert!(
+        own.contains("&lt;b&gt;")
+            && !own.contains("<b>")
+            && !own.contains("second")
+            && all.contains("second"),
+        "{own}"
+    );
+    // A browser would add a password to a request that another website has made.
+    let password =
+        format!("authorization: Basic {}", BASE64_STANDARD.encode(format!("any:{admin}")));
+    assert!(curl(&server, "/v1/models", &["--header", &password]).contains(" 401 "));
+    let [forbidden, metrics] =
+        [&first, &admin].map(|key| curl(&server, "/metrics", &["--oauth2-bearer", key]));
+    assert!(
+        forbidden.contains(" 403 ")
+            && metrics.contains("matrixai_gateway_model_available{model=\"m\"} 1"),
+        "{metrics}"
+    );
+    site.run("remove m").unwrap();
+    until("the model is gone", || refusal(&server, &admin).0 == 404);
+    server.stop("-TERM");
+}
+
+#[test]
+fn a_batch_waits_for_its_limit_and_survives_kill_9() {
+    let site = Site::local();
+    let (key, mut server) = (site.key("add team --tokens-per-day 400"), site.start());
+    let line = |number: usize| json!({ "custom_id": number.to_string(), "method": "POST", "url": "/v1/chat/completions", "body": chat(8 * number) });
+    let input = site.home.join("input.jsonl");
+    fs::write(&input, (0..30).map(|number| format!("{}\n", line(number))).collect::<String>())
+        .unwrap();
+    let form = [
+        "--oauth2-bearer",
+        &key,
+        "-F",
+        "purpose=batch",
+        "-F",
+        &format!("file=@{}", input.display()),
+    ];
+    let file: Value =
+        curl(&server, "/v1/files", &form).rsplit_once("\r\n").unwrap().1.parse().unwrap();
+    let request = json!({ "input_file_id": file["id"], "endpoint": "/v1/chat/completions", "completion_window": "24h" });
+    let route = format!(
+        "batches/{}",
+        server.request("batches", Some(&key), &request).1["id"].as_str().unwrap()
+    );
+    curl(
+        &server,
+        &format!("/v1/files/{}", file["id"].as_str().unwrap()),
+        &["--oauth2-bearer", &key, "-X", "DELETE"],
+    );
+    let batch = |server: &Server| server.request(&route, Some(&key), &Value::Null).1;
+    let completed =
+        |server: &Server| batch(server)["request_counts"]["completed"].as_u64().unwrap();
+    until("the limit has stopped the batch", || completed(&server) >= 5);
+
+    drop(server);
+    server = site.start();
+    assert!((5..30).contains(&completed(&server)) && batch(&server)["status"] == "in_progress");
+    site.run("key set team --tokens-per-day none").unwrap();
+    until("the batch is complete", || batch(&server)["status"] == "completed");
+    let ended = batch(&server);
+
+    drop(server);
+    server = site.start();
+    assert_eq!(batch(&server), ended);
+    let content = format!("/v1/files/{}/content", ended["output_file_id"].as_str().unwrap());
+    let output = curl(&server, &content, &["--oauth2-bearer", &key]);
+    let lines: Vec<Value> = output
+        .split_once("\r\n\r\n")
+        .unwrap()
+        .1
+        .lines()
+        .map(|line| line.parse().unwrap())
+        .collect();
+    assert_eq!(lines.len(), 30);
+    for (number, line) in lines.iter().enumerate() {
+        assert_eq!(
+            line["response"]["body"]["choices"],
+            server.request(CHAT, Some(&key), &chat(8 * number)).1["choices"]
+        );
+    }
+}
+
+#[test]
+fn https_works_and_a_broken_model_spares_the_others() {
+    let site = Site::local();
+    let (issued, key) =
+        (https::issue(&Person::newcomer(&site.home, "operator"), "certs"), site.key("add team"));
+    fs::write(site.home.join("lost.gguf"), random_model(2)).unwrap();
+    site.run("add --here --model lost.gguf --threads 1").unwrap();
+    fs::rename(site.home.join("lost.gguf"), site.home.join("kept")).unwrap();
+    let options = format!(
+        "--listen 127.0.0.1:0 --tls-cert {} --tls-key {}",
+        issued.certificate.display(),
+        issued.key.display()
+    );
+    let server = Server::start(&mut site.command(&options));
+    let status = |model: &str| {
+        let body = json!({ "model": model, "prompt": "a", "max_tokens": 1 }).to_string();
+        let url = format!("https://{}/v1/completions", server.address());
+        let options =
+            ["--disable", "-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", &url];
+        let sent = Command::new("curl")
+            .args(options)
+            .args(["--oauth2-bearer", &key, "--json", &body, "--cacert"])
+            .arg(&issued.ca)
+            .output();
+        String::from_utf8(sent.unwrap().stdout).unwrap()
+    };
+    assert_eq!(["m", "lost"].map(status), ["200", "503"]);
+    until("the list has the failure", || {
+        site.run("list").unwrap()["models"][1]["state"] == "failed"
+    });
+    fs::rename(site.home.join("kept"), site.home.join("lost.gguf")).unwrap();
+    until("the model is loaded", || status("lost") == "200");
+}
+
+#[test]
+fn rentals_spending_and_checks_survive_kill_9() {
+    let cluster = market(&["0.2"; 2], 2);
+    let (site, funds) =
+        (Site::on(&cluster), || minor(&buyer(&cluster, "account show").unwrap()["balance"]));
+    let (key, before) = (site.key("add team"), funds());
+    site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
+    let mut server = site.start();
+    let answer = |server: &Server| {
+        let (status, mut response) = server.request(CHAT, Some(&key), &chat(0));
+        assert_eq!(status, 200, "{response}");
+        let route = format!("receipts/{}", response["id"].as_str().unwrap());
+        let mut receipt = server.request(&route, Some(&key), &Value::Null).1;
+        (response["choices"].take(), receipt["sequences"][0]["stages"][0]["job"].take())
+    };
+    let first = answer(&server);
+    for _ in 0..3 {
+        drop(server);
+        server = site.start();
+        assert_eq!(answer(&server), first, "the same rental gives the same answer");
+    }
+    // The first answer after each start is checked, although three of those processes were killed at once.
+    server.stop("-TERM");
+    let model = site.model();
+    assert_eq!(
+        model["checks"],
+        json!({ "pending": 0, "confirmed": 4, "contradicted": 0, "unchecked": 0 }),
+        "{model}"
+    );
+    assert!(
+        model["machines"] == json!([])
+            && (before - funds()..=minor(&json!("1"))).contains(&minor(&model["committed_today"])),
+        "{model}"
+    );
+
+    site.run(&format!("set m --daily-budget {}", model["committed_ever"].as_str().unwrap()))
+        .unwrap();
+    server = site.start();
+    assert_eq!(
+        [(); 2].map(|()| refusal(&server, &key)),
+        [(); 2].map(|()| (429, json!("model_budget_exceeded")))
+    );
+    site.run("set m --daily-budget 2").unwrap();
+    until("the model answers again", || refusal(&server, &key).0 == 200);
+    server.stop("-TERM");
+    cluster.assert_conserved();
+}
