@@ -11,6 +11,7 @@ mod catalog;
 mod cheating;
 mod checkpoints;
 mod containers;
+mod datasets;
 mod disputes;
 mod everyday;
 mod fine_tuning;

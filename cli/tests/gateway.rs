@@ -215,7 +215,12 @@ fn a_batch_waits_for_its_limit_and_survives_kill_9() {
     drop(server);
     server = site.start();
     assert!((5..30).contains(&completed(&server)) && batch(&server)["status"] == "in_progress");
+    // The batch also waits for a model that is replaced.
+    site.run("remove m").unwrap();
+    until("the model is gone", || refusal(&server, &key).0 == 404);
     site.run("key set team --tokens-per-day none").unwrap();
+    assert!(completed(&server) < 30);
+    site.run("add --here --model model.gguf --name m --threads 1").unwrap();
     until("the batch is complete", || batch(&server)["status"] == "completed");
     let ended = batch(&server);
 
@@ -279,33 +284,34 @@ fn rentals_spending_and_checks_survive_kill_9() {
     let cluster = market(&["0.2"; 2], 2);
     let (site, funds) =
         (Site::on(&cluster), || minor(&buyer(&cluster, "account show").unwrap()["balance"]));
-    let (key, before) = (site.key("add team"), funds());
+    let (key, other, before) = (site.key("add team"), site.key("add other"), funds());
+    let with_adapter = site.run("add --model model.gguf --daily-budget 1 --adapter lora --yes");
+    assert!(with_adapter.unwrap_err().contains("needs --here"));
     site.run("add --model model.gguf --name m --daily-budget 1 --max-replicas 1 --yes").unwrap();
     let mut server = site.start();
-    let answer = |server: &Server| {
-        let (status, mut response) = server.request(CHAT, Some(&key), &chat(0));
+    let job = |server: &Server, number: usize| {
+        let (status, response) = server.request(CHAT, Some(&key), &chat(8 * number));
         assert_eq!(status, 200, "{response}");
         let route = format!("receipts/{}", response["id"].as_str().unwrap());
-        let mut receipt = server.request(&route, Some(&key), &Value::Null).1;
-        (response["choices"].take(), receipt["sequences"][0]["stages"][0]["job"].take())
+        assert_eq!(server.request(&route, Some(&other), &Value::Null).0, 404);
+        let receipt = server.request(&route, Some(&key), &Value::Null).1;
+        receipt["sequences"][0]["stages"][0]["job"].as_str().unwrap().to_owned()
     };
-    let first = answer(&server);
-    for _ in 0..3 {
+    let first = job(&server, 0);
+    for number in 1..4 {
         drop(server);
         server = site.start();
-        assert_eq!(answer(&server), first, "the same rental gives the same answer");
+        assert_eq!(job(&server, number), first, "the rental is taken over");
     }
     // The first answer after each start is checked, although three of those processes were killed at once.
     server.stop("-TERM");
     let model = site.model();
-    assert_eq!(
-        model["checks"],
-        json!({ "pending": 0, "confirmed": 4, "contradicted": 0, "unchecked": 0 }),
-        "{model}"
-    );
+    // A sample whose submission a kill has interrupted is submitted again.
+    let confirmed = model["checks"]["confirmed"].as_u64().unwrap().clamp(4, 7);
+    let checks = json!({ "pending": 0, "confirmed": confirmed, "contradicted": 0, "unchecked": 0 });
+    assert_eq!(model["checks"], checks, "{model}");
     assert!(
-        model["machines"] == json!([])
-            && (before - funds()..=minor(&json!("1"))).contains(&minor(&model["committed_today"])),
+        model["machines"] == json!([]) && minor(&model["committed_today"]) == before - funds(),
         "{model}"
     );
 
@@ -317,7 +323,7 @@ fn rentals_spending_and_checks_survive_kill_9() {
         [(); 2].map(|()| (429, json!("model_budget_exceeded")))
     );
     site.run("set m --daily-budget 2").unwrap();
-    until("the model answers again", || refusal(&server, &key).0 == 200);
+    assert_eq!(refusal(&server, &key).0, 200);
     server.stop("-TERM");
     cluster.assert_conserved();
 }

@@ -25,9 +25,13 @@ pub(crate) const INFER: &str = "infer --model model.gguf --input requests.jsonl"
 const SERVE: &str = "serve --model model.gguf --name m --listen 127.0.0.1:0";
 
 pub(crate) fn random_model(seed: u32) -> Vec<u8> {
+    random_gguf(seed).finish()
+}
+
+pub(crate) fn random_gguf(seed: u32) -> gguf::GgufWriter {
     let size = ModelSizeOptions { layers: Some(4), width: Some(64), heads: None, inner: Some(128) };
     let decoder = scratch::decoder(size, 0, gguf::BYTE_TOKENIZER_TOKENS, 2_048).unwrap();
-    gguf::random_model("llama", &decoder, WeightFormat::Q8_0, seed).unwrap().finish()
+    gguf::random_model("llama", &decoder, WeightFormat::Q8_0, seed).unwrap()
 }
 
 /// Returns a chat request. Some have stop sequences, a grammar, scores or several choices.

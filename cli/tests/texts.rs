@@ -14,10 +14,10 @@ use tempfile::TempDir;
 const TINY: &str = "train --here --layers 1 --width 32 --threads 1";
 const CHATS: &str = "{\"prompt\":\"sky\",\"completion\":\"blü\\u001b[2J\"}\r\n{\"prompt\":\"grass\",\"completion\":\"green\"}\r\n";
 
-struct Home(TempDir);
+pub(crate) struct Home(TempDir);
 
 impl Home {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let home = Self(TempDir::new().unwrap());
         home.put("chats.jsonl", CHATS);
         home.put(
@@ -27,16 +27,20 @@ impl Home {
         home
     }
 
-    fn put(&self, name: &str, bytes: impl AsRef<[u8]>) {
+    pub(crate) fn put(&self, name: &str, bytes: impl AsRef<[u8]>) {
         let path = self.0.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, bytes)).unwrap();
+    }
+
+    pub(crate) fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.0.path().join(name)).unwrap()
     }
 
     fn has(&self, name: &str) -> bool {
         self.0.path().join(name).exists()
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
         command
             .current_dir(&self.0)
@@ -62,11 +66,11 @@ impl Home {
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
-    fn done(&self, line: &str) -> Value {
+    pub(crate) fn done(&self, line: &str) -> Value {
         self.ends(line, 0)
     }
 
-    fn refuses(&self, line: &str, code: i32, reason: &str) {
+    pub(crate) fn refuses(&self, line: &str, code: i32, reason: &str) {
         let error = self.ends(line, code)["error"]["text"].to_string();
         assert!(error.contains(reason), "{line}: {error}");
     }

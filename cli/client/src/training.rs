@@ -14,12 +14,14 @@
 //! An error about an option names it by its flag in `matrixai train`, such as `--steps`.
 
 mod data_file;
+mod data_source;
 mod input;
 pub mod language;
 mod options;
 pub mod table;
 
 pub use data_file::{DecodedFile, extension};
+pub use data_source::is_hub_url;
 pub use input::{AmbiguityResolver, InputReader, TableDecoder};
 pub use matrixai_texts::report::InputSummary;
 pub use options::RentalOptions;

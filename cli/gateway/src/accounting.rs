@@ -75,7 +75,11 @@ impl Accounting {
             answer_tokens,
             cost_e6,
         };
-        self.metrics.count_request(&line, used);
+        // A batch repeats a request for which no machine was available.
+        let counts = !(is_batch && has_failed && used.first_output.is_none());
+        if counts {
+            self.metrics.count_request(&line, used);
+        }
         let (books, now_ms) = (&mut *self.lock(), now_ms());
         let limits = books.keys.get(&line.key).map_or_else(KeyLimits::default, |key| key.limits);
         let rated = if is_batch { 0 } else { answer_tokens };
@@ -84,7 +88,9 @@ impl Accounting {
             rated,
             now_ms,
         );
-        books.usage.add(&line, now_ms);
+        if counts {
+            books.usage.add(&line, now_ms);
+        }
     }
 }
 
@@ -151,7 +157,7 @@ fn refusal(exceeded: Exceeded) -> (&'static str, ApiError) {
         }
         Exceeded::Always(limit) => {
             let message = format!(
-                "The request is larger than this key's whole limit `{limit}`. Shorten it, or ask for fewer choices."
+                "The request is larger than this key's whole limit `{limit}`. Shorten it, ask for fewer choices, or have the limit raised."
             );
             (limit, ApiError::new(400, "exceeds_key_limit", message))
         }

@@ -20,7 +20,11 @@ pub(crate) const SETTINGS: &str = "gateway.json";
 pub(crate) const STATUS: &str = "status.json";
 /// The file that a command locks while it changes the settings or looks for a running service.
 const COMMAND_LOCK: &str = "command.lock";
+/// The file that holds space for the settings, and the bytes by which it is larger than they are.
+const RESERVE: &str = "reserve";
+const RESERVE_BYTES: usize = 64 << 10;
 const SERVICE_LOCK: &str = "service.lock";
+const PROBE: &str = "probe";
 
 #[derive(Debug, Clone)]
 pub struct GatewayDirectory {
@@ -107,9 +111,19 @@ impl GatewayDirectory {
         let result = change(&mut settings)?;
         settings.validate()?;
         if earlier.as_ref() != Some(&settings) {
-            self.records.put_json(SETTINGS, &settings, Survives::PowerLoss).map_err(failed)?;
+            self.save(&settings).map_err(failed)?;
         }
         Ok(result)
+    }
+
+    /// Writes the settings, and keeps space for the next write, so that a key can be revoked on a full disk.
+    fn save(&self, settings: &GatewaySettings) -> io::Result<()> {
+        let json = serde_json::to_vec_pretty(settings)?;
+        let write = || self.records.put(SETTINGS, &json, Survives::PowerLoss);
+        let written = write().or_else(|_| self.records.remove(RESERVE).and_then(|()| write()));
+        self.records.remove(RESERVE).ok();
+        self.records.put(RESERVE, &vec![b' '; json.len() + RESERVE_BYTES], Survives::Kill).ok();
+        written
     }
 
     fn lock_commands(&self) -> Result<File> {
@@ -140,14 +154,22 @@ impl GatewayDirectory {
     /// # Errors
     /// Fails if the directory is unreadable.
     pub fn status(&self, settings: &GatewaySettings) -> Result<GatewayStatus> {
-        let is_running =
-            self.lock_commands().and_then(|_commands| Ok(self.try_service_lock()?.is_none()))?;
+        let commands = self.lock_commands()?;
+        let is_running = self.try_service_lock()?.is_none();
+        let probe =
+            self.records.put(PROBE, b" ", Survives::Kill).and_then(|()| self.records.remove(PROBE));
+        drop(commands);
         if is_running {
             let written: Option<GatewayStatus> = self.records.read_json(STATUS).map_err(failed)?;
-            return Ok(written.unwrap_or_else(|| GatewayStatus {
-                base_url: Some(String::new()),
-                ..GatewayStatus::default()
-            }));
+            let starting =
+                || GatewayStatus { base_url: Some(String::new()), ..GatewayStatus::default() };
+            let mut status = written.unwrap_or_else(starting);
+            // A gateway cannot write that it cannot write.
+            if let Err(error) = probe {
+                status.storage_failure =
+                    Some(format!("The gateway {error}. The states above may be outdated."));
+            }
+            return Ok(status);
         }
         let models = settings.models.iter().map(|model| {
             let (name, added_ms) = (model.options.name.clone(), model.added_ms);

@@ -93,6 +93,12 @@ impl Limiter {
         // A batch would use up the rates that the key's interactive requests need.
         if !demand.is_batch {
             let rates = self.drain(limits, now_ms);
+            // Many choices could otherwise leave the key in debt for hours.
+            if rates[1].is_some_and(|rate| {
+                u128::from(demand.answer_tokens_max - demand.longest_answer) > rate
+            }) {
+                return Err(Exceeded::Always("tokens-per-minute"));
+            }
             let wanted = [
                 ("requests-per-minute", 1),
                 ("tokens-per-minute", u128::from(demand.prompt_tokens)),
@@ -176,6 +182,7 @@ mod tests {
         );
         assert_eq!([19_999, 20_000].map(|now_ms| admit(small, now_ms).is_none()), [false, true]);
         assert_eq!(admit(TokenDemand { is_batch: true, ..small }, 20_000), None);
+        assert_eq!(admit(demand(10, 8, 100), 100_000), Some(Exceeded::Always("tokens-per-minute")));
         // The prompt exceeds the whole bucket, and its debt takes two minutes to repay.
         assert_eq!(admit(demand(1_200, 1, 1), 100_000), None);
         assert_eq!(admit(small, 100_000), Some(Exceeded::Rate("tokens-per-minute", 61_000)));

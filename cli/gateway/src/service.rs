@@ -166,7 +166,7 @@ impl GatewayService {
             .clone()
             .filter(|(at, _)| at.elapsed() < 2 * FAILURE_SHOWN_FOR);
         GatewayStatus {
-            storage_failure: recent.map(|(_, text)| text),
+            storage_failure: recent.map(|(_, text)| format!("Within the last two minutes: {text}")),
             ..lock_of(&self.status).clone()
         }
     }

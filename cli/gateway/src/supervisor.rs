@@ -28,6 +28,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The time for which the running requests of a removed model are awaited, and then its last checks.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A model that is ready for the server, with its router if it runs on other machines.
 #[derive(Debug)]
@@ -267,7 +268,8 @@ impl Means {
         }
         self.runtime.block_on(async {
             timeout(SETTLE_TIMEOUT, router.settle()).await.ok();
-            router.close().await;
+            // Rentals that an unreachable cluster cannot be told to end do so by themselves.
+            timeout(CLOSE_TIMEOUT, router.close()).await.ok();
         });
     }
 }

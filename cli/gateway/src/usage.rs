@@ -143,7 +143,11 @@ impl UsageLog {
             let lines: Vec<String> = self.today.lines().flat_map(serde_json::to_string).collect();
             if self
                 .directory
-                .put(&self.today.file_name(), lines.join("\n").as_bytes(), Survives::PowerLoss)
+                .put(
+                    &self.today.file_name(),
+                    (lines.join("\n") + "\n").as_bytes(),
+                    Survives::PowerLoss,
+                )
                 .is_ok()
             {
                 (self.appended, self.is_behind) = (0, false);

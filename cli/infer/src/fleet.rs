@@ -40,7 +40,7 @@ use tokio::{
 const AWAY_S: u64 = 10;
 const TICK: Duration = Duration::from_millis(250);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// The time for which the last reports of tokens are awaited when the fleet closes.
+/// The time for which the last reports of tokens and the final costs are awaited when the fleet closes.
 const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time after a restart for which the earlier rentals are kept, so that the router can ask for them.
 const TAKEOVER_TIME: Duration = Duration::from_secs(5);
@@ -197,7 +197,12 @@ impl Fleet {
             }
             let handled = tokio::select! {
                 biased;
-                _ = renewals.tick() => self.renew().await.and(self.reconcile().await),
+                _ = renewals.tick() => {
+                    let renewed = self.renew().await.and(self.reconcile().await);
+                    // Calls to an unreachable cluster outlast the interval, and must not starve the commands.
+                    renewals.reset();
+                    renewed
+                }
                 command = commands.recv() => match command {
                     Some(FleetCommand::Close(reply)) => return drop(reply.send(self.close().await)),
                     Some(command) => self.handle(command).await,
@@ -263,7 +268,7 @@ impl Fleet {
         }
         let deadline = Instant::now() + SETTLEMENT_TIMEOUT;
         while self.settle_released().await.is_ok()
-            && self.terms.listing.is_some()
+            && (self.terms.listing.is_some() || self.store.is_some())
             && !self.budget.borrow().unsettled().is_empty()
             && Instant::now() < deadline
         {

@@ -86,6 +86,9 @@ pub struct CheckCounts {
 /// The state of a fleet, as its users see it. Amounts are in minor units, including fees and reservations.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetStatus {
+    /// The budget in force, or 0 if the fleet is not running.
+    #[serde(default)]
+    pub budget: u128,
     pub committed_today: u128,
     pub committed_ever: u128,
     /// Whether the budget pays for no further machine.
@@ -115,6 +118,7 @@ impl FleetRecord {
     pub(crate) fn status(&self, held: usize) -> FleetStatus {
         let unsubmitted = CheckCounts { pending: held as u64, ..CheckCounts::default() };
         FleetStatus {
+            budget: self.budget.total,
             committed_today: self.budget.committed(),
             committed_ever: self.budget.committed_ever(),
             is_spent: self.budget.is_spent(),
@@ -186,7 +190,9 @@ impl FleetStore {
     }
 
     pub(crate) fn save(&self, record: &[u8]) -> Result<()> {
-        self.directory.put(RECORD, record, Survives::PowerLoss).map_err(failed)
+        // The directory reports the path to the operator, whereas this error may reach a client.
+        let written = self.directory.put(RECORD, record, Survives::PowerLoss);
+        written.map_err(|error| Error::local("save the spending", error.kind()))
     }
 
     /// Keeps a sample until it is submitted. The directory reports a failure, and the check goes ahead.

@@ -211,7 +211,9 @@ fn numbered(rows: Vec<PromptRow>, tokens_max: u32) -> Vec<InputLine> {
     let line = |PromptRow { position, id, prompt }| {
         let (unit, number) = match position {
             ExamplePosition::Line(number) | ExamplePosition::Row(number) => ("line", number),
-            ExamplePosition::Item { number, .. } => ("item", number),
+            ExamplePosition::Item { number, .. } | ExamplePosition::InFile { number, .. } => {
+                ("item", number)
+            }
         };
         last = number.max(last + 1);
         let id = id.unwrap_or_else(|| format!("{unit}-{last}"));

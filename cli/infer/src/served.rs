@@ -71,7 +71,11 @@ impl RemoteModel for ServedRouter {
         tenant: u64,
         request: v1::InferenceRequest,
     ) -> mpsc::UnboundedReceiver<RemoteEvent> {
-        let receipt = self.receipts.lock().unwrap_or_else(PoisonError::into_inner).add(nonce);
+        let receipt = self
+            .receipts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .add(&format!("{tenant} {nonce}"));
         let key = self.key;
         self.router.submit(tenant, request, move |stages| {
             let stages: Value = stages.iter().map(|stage| describe(&key, stage)).collect();
@@ -92,8 +96,12 @@ impl RemoteModel for ServedRouter {
         !self.has_only_current_workers
     }
 
-    fn receipt(&self, nonce: &str) -> Option<Value> {
-        let sequences = self.receipts.lock().unwrap_or_else(PoisonError::into_inner).get(nonce)?;
+    fn receipt(&self, nonce: &str, tenant: u64) -> Option<Value> {
+        let sequences = self
+            .receipts
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&format!("{tenant} {nonce}"))?;
         let key = hex::encode(self.key);
         Some(json!({ "object": "receipt", "model_key": key, "sequences": sequences }))
     }

@@ -68,7 +68,7 @@ impl RecordDirectory {
         )
     }
 
-    /// Appends a line that survives the end of the process. It begins with the line break, so that the
+    /// Appends a line that survives the end of the process. It also begins with a line break, so that the
     /// remains of a failed write never run into it.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl RecordDirectory {
         self.reported(
             "write",
             name,
-            opened.and_then(|mut file| file.write_all(format!("\n{line}").as_bytes())),
+            opened.and_then(|mut file| file.write_all(format!("\n{line}\n").as_bytes())),
         )
     }
 

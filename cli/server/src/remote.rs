@@ -35,8 +35,8 @@ pub trait RemoteModel: Send + Sync {
         false
     }
 
-    /// Returns the signed receipts of a recent response's sequences.
-    fn receipt(&self, nonce: &str) -> Option<Value>;
+    /// Returns the signed receipts of a recent response's sequences, if it is this tenant's.
+    fn receipt(&self, nonce: &str, tenant: u64) -> Option<Value>;
 }
 
 /// The progress of a sequence.

@@ -216,7 +216,7 @@ impl Entry {
 fn not_found(id: &str) -> ApiError {
     let message = format!(
         "No stored response has the id `{}`. It may have expired, have been cut off by a disconnection, or have \
-         been created with `store` set to false, with another key, or before `serve` was restarted.",
+         been created with `store` set to false, with another key, or in `serve` before a restart.",
         excerpt(id)
     );
     ApiError::new(404, "response_not_found", message)

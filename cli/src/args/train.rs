@@ -79,9 +79,10 @@ pub(crate) enum ObjectiveArg {
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct TrainOptions {
     /// Training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
-    /// optionally gzipped. example:stories selects a built-in dataset.
-    #[arg(long, value_name = "FILE", help_heading = DATA)]
-    pub(crate) data: Option<PathBuf>,
+    /// optionally gzipped. example:stories selects a built-in dataset. A language model also takes several
+    /// files, directories and patterns. hf://datasets/OWNER/NAME/PATH names any of these on the Hugging Face Hub.
+    #[arg(long, value_name = "FILE", num_args = 1.., help_heading = DATA)]
+    pub(crate) data: Vec<PathBuf>,
     /// Train on one fixed batch of token ids instead of --data. The file has one id per line, batch
     /// × sequence + 1 in total.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
@@ -330,8 +331,10 @@ impl From<TrainOptions> for LanguageOptions {
             SyncArg::Step => SyncMode::Step,
             SyncArg::Rounds => SyncMode::Rounds,
         });
+        let mut data = data.into_iter();
         Self {
-            data,
+            data: data.next(),
+            more_data: data.collect(),
             tokens,
             sequence,
             validation_fraction,

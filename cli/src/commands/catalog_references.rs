@@ -44,8 +44,9 @@ pub(crate) async fn resolve_options(
         Subcommands::Train(args) => {
             let options = &mut args.options;
             resolve_names(context, &mut options.model, true).await?;
-            let paths = [&mut options.data, &mut options.tokens, &mut options.adapter];
-            resolve_paths(context, paths.into_iter().flatten(), false).await
+            let paths =
+                options.data.iter_mut().chain(&mut options.tokens).chain(&mut options.adapter);
+            resolve_paths(context, paths, false).await
         }
         _ => Ok(()),
     }

@@ -181,8 +181,10 @@ pub(crate) fn open(
         return Ok((Batch::read(&args.out)?, None));
     };
     // A mistyped file is reported before gigabytes of weights are downloaded.
-    std::fs::metadata(input)
-        .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
+    if !matrixai_client::training::is_hub_url(input) {
+        std::fs::metadata(input)
+            .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
+    }
     let source = InferenceSource::open(model, args.revision.as_deref(), reader)?;
     let absolute = Path::new(model).canonicalize().map(|path| path.display().to_string());
     let settings = BatchSettings {

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 /// Whether the options ask to merge a LoRA adapter into its base model without training.
 pub(crate) fn is_requested(args: &TrainArgs) -> bool {
     let options = &args.options;
-    let has_no_data = options.data.is_none() && options.tokens.is_none();
+    let has_no_data = options.data.is_empty() && options.tokens.is_none();
     options.merge
         && options.epochs.is_none()
         && options.steps.map_or(has_no_data, |steps| steps == 0)

@@ -34,6 +34,10 @@ impl RentedModel {
         mut terms: MarketTerms,
         options: &ModelOptions,
     ) -> Result<Self> {
+        if !options.adapters.is_empty() {
+            return Err(Error::usage("--adapter needs --here")
+                .with_hint(": on other machines, give the adapter as --model"));
+        }
         let reader = terms
             .admit_listing(&buyer.client, (Some(&options.model), None), inputs::reader())
             .await?;

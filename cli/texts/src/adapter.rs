@@ -87,6 +87,11 @@ impl AdapterConfig {
             .try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
         entries.require_one_of("modules_to_save", &[json!([])])?;
         entries.require_one_of("layers_to_transform", &[json!([])])?;
+        if entries.take("target_parameters").is_some_and(|names| names != json!([])) {
+            return Err(TextError::new(
+                "`target_parameters` adapts the experts of a mixture, but only its attention can have an adapter",
+            ));
+        }
         let modules = entries.take("target_modules").unwrap_or_default();
         let targets = match &modules {
             Value::Array(names) => {

@@ -13,7 +13,10 @@ use crate::{
 };
 use matrixai_tables::JsonRows;
 use serde_json::value::RawValue;
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// The names of the formats that are not tables.
 pub(crate) const TEXT: &str = "text";
@@ -22,6 +25,8 @@ const JSON_LINES: &str = "JSON Lines";
 /// The keys under which a single object may hold the list of examples.
 const LIST_KEYS: &[&str] =
     &["data", "examples", "train", "rows", "records", "instances", "items", "prompts", "requests"];
+
+type PositionMap<'a> = &'a dyn Fn(ExamplePosition) -> ExamplePosition;
 
 /// The decoded contents of a data file, by format.
 #[derive(Debug, Clone)]
@@ -34,6 +39,8 @@ pub enum DataContent {
     Table(String),
     /// The rows of a Parquet file or a workbook.
     Rows(JsonRows),
+    /// Several files with their names, whose examples follow each other.
+    Files(Vec<(String, Self)>),
 }
 
 impl DataContent {
@@ -61,6 +68,35 @@ impl DataContent {
         }
     }
 
+    /// Returns the size of the decoded text.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Text(text) | Self::Json(text) | Self::Table(text) => text.len(),
+            Self::Rows(file) => file.lines.len(),
+            Self::Files(files) => files.iter().map(|(_, content)| content.bytes()).sum(),
+        }
+    }
+
+    /// Passes each file to `read`, with the function that adds the file's number to a position.
+    pub(crate) fn for_each_file(
+        &self,
+        report: &mut DataReport,
+        read: &mut dyn FnMut(&Self, PositionMap<'_>, &mut DataReport) -> Result<()>,
+    ) -> Result<()> {
+        let Self::Files(files) = self else { return read(self, &|position| position, report) };
+        let mut formats = BTreeSet::new();
+        for (number, (name, content)) in (1..).zip(files) {
+            read(content, &|position| position.in_file(number), report)
+                .map_err(|error| error.in_file(name))?;
+            formats.insert(report.format);
+        }
+        if formats.len() > 1 {
+            report.format = "mixed";
+        }
+        Ok(())
+    }
+
     /// Passes each example to `take`, and records the format in `report`. The examples of a text
     /// are its non-blank lines.
     pub(crate) fn for_each_example(
@@ -81,6 +117,11 @@ impl DataContent {
             Self::Json(text) => read_json(text, report, take),
             Self::Table(text) => rows::read_delimited(text, column, report, take),
             Self::Rows(file) => rows::read_binary(file, column, report, take),
+            Self::Files(_) => self.for_each_file(report, &mut |content, locate, report| {
+                content.for_each_example(column, report, &mut |example, position, report| {
+                    take(example, locate(position), report)
+                })
+            }),
         }
     }
 }

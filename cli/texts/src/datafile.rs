@@ -32,10 +32,15 @@ impl DataFile {
     pub fn of(content: &DataContent) -> Result<Self> {
         let mut file = Self::default();
         let Self { records, report, first_left_out, .. } = &mut file;
-        if let DataContent::Text(text) = content {
-            (*records, report.format) = (records::split_prose(text), TEXT);
-        } else {
+        content.for_each_file(report, &mut |content, locate, report| {
+            if let DataContent::Text(text) = content {
+                let located = |of: TextRecord| TextRecord { position: locate(of.position), ..of };
+                records.extend(records::split_prose(text).into_iter().map(located));
+                report.format = TEXT;
+                return Ok(());
+            }
             content.for_each_example(None, report, &mut |example, position, report| {
+                let position = locate(position);
                 let passage = match pairs::has_only_pair(example) {
                     true => pairs::read(example, position, report)
                         .map(|pair| pair.map(|[chosen, _]| chosen)),
@@ -49,8 +54,8 @@ impl DataFile {
                     None => {}
                 }
                 Ok(())
-            })?;
-        }
+            })
+        })?;
         file.finish(SUPPORTED_FIELDS)
     }
 

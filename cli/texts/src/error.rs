@@ -23,6 +23,11 @@ impl TextError {
     pub(crate) fn at(self, position: ExamplePosition) -> Self {
         Self(format!("{position}: {self}"))
     }
+
+    /// Prefixes the error with the name of one of several files.
+    pub(crate) fn in_file(self, name: &str) -> Self {
+        Self(format!("{}: {self}", name.replace(char::is_control, "\u{fffd}")))
+    }
 }
 
 /// A position in a data file. All numbers count from 1.
@@ -37,6 +42,25 @@ pub enum ExamplePosition {
         line: usize,
         number: usize,
     },
+    /// A line, a row or an example in one of several files.
+    InFile {
+        file: usize,
+        unit: &'static str,
+        number: usize,
+    },
+}
+
+impl ExamplePosition {
+    /// Returns the same position in the file with this number.
+    pub(crate) const fn in_file(self, file: usize) -> Self {
+        let (unit, number) = match self {
+            Self::Line(number) => ("line", number),
+            Self::Row(number) => ("row", number),
+            Self::Item { number, .. } => ("example", number),
+            Self::InFile { unit, number, .. } => (unit, number),
+        };
+        Self::InFile { file, unit, number }
+    }
 }
 
 impl fmt::Display for ExamplePosition {
@@ -45,6 +69,7 @@ impl fmt::Display for ExamplePosition {
             Self::Line(line) => write!(f, "line {line}"),
             Self::Row(row) => write!(f, "row {row}"),
             Self::Item { line, number } => write!(f, "line {line} (example {number})"),
+            Self::InFile { file, unit, number } => write!(f, "{unit} {number} of file {file}"),
         }
     }
 }

@@ -13,14 +13,19 @@ use std::{
 const MODEL_PREFIX: &str = "models--";
 const BLOBS: &str = "blobs";
 
-/// The cache directory of one model. All names passed to it must already be validated as plain
-/// names, or as a plain name in a plain subdirectory.
+/// The cache directory of one model. All names passed to it must already be validated as relative
+/// paths that stay inside it.
 #[derive(Debug, Clone)]
 pub(crate) struct ModelCache(PathBuf);
 
 impl ModelCache {
     pub(crate) fn new(cache: &Path, model: &str) -> Self {
         Self(cache.join(format!("{MODEL_PREFIX}{}", model.replace('/', "--"))))
+    }
+
+    /// Returns the directory of a data set, which has the same layout.
+    pub(crate) fn of_dataset(cache: &Path, name: &str) -> Self {
+        Self(cache.join(format!("datasets--{}", name.replace('/', "--"))))
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -135,7 +140,7 @@ fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Replaces a file atomically, so that readers see either the old or the new one.
-fn replace(path: &Path, make: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn replace(path: &Path, make: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     static COUNTER: AtomicU64 = AtomicU64::new(0);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     let new = path.with_file_name(format!(

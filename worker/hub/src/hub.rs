@@ -30,7 +30,7 @@ const MODEL_INFO_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug, Clone)]
 pub struct Hub {
     pub(crate) remote: Remote,
-    cache: PathBuf,
+    pub(crate) cache: PathBuf,
 }
 
 impl Hub {

@@ -1,4 +1,4 @@
-//! Downloads model files from the Hugging Face Hub or a compatible server, into a cache with
+//! Downloads models and data sets from the Hugging Face Hub or a compatible server, into a cache with
 //! Hugging Face's layout.
 //!
 //! Workers request a file by its hash ([`Hub::pinned`]), and users request it by name and revision
@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod cache;
+mod dataset;
 mod download;
 mod environment;
 mod error;
@@ -16,6 +17,7 @@ mod revision;
 #[cfg(test)]
 mod tests;
 
+pub use dataset::{DatasetFile, HubDataset};
 pub use environment::{user_cache, user_endpoint};
 pub use error::HubError;
 pub use hub::Hub;

@@ -5,6 +5,7 @@
 use crate::{environment, error::HubError, retry};
 use matrixai_protocol::language::HubModel;
 use matrixai_transport::proxy_for_url;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{
     fmt,
     io::Read,
@@ -106,10 +107,11 @@ impl Remote {
 
     pub(crate) fn url(&self, model: &HubModel, file: &str) -> String {
         format!(
-            "{}/{}/resolve/{}/{file}",
+            "{}/{}/resolve/{}/{}",
             self.endpoint.trim_end_matches('/'),
             model.name,
-            model.revision
+            model.revision,
+            file.split('/').map(url_segment).collect::<Vec<_>>().join("/")
         )
     }
 
@@ -270,6 +272,12 @@ fn proxy(url: &str) -> Result<Option<Proxy>, HubError> {
     let chosen = proxy_for_url(&url.parse::<Uri>().map_err(|_| invalid_url())?);
     let chosen = chosen.map_err(|error| unusable(&error))?;
     chosen.map(|url| Proxy::new(&url)).transpose().map_err(|error| unusable(&error))
+}
+
+/// Encodes a text as one segment of a URL's path.
+pub(crate) fn url_segment(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 fn invalid_url() -> HubError {

@@ -32,7 +32,7 @@ impl HubRevision {
         model: &HubModel,
         required_file: &str,
     ) -> Result<Self, HubError> {
-        check_names(model, required_file)?;
+        required_file.splitn(2, '/').try_for_each(|part| check_names(model, part))?;
         let at =
             |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
         // If the model is cached, skip retries so that it is used immediately while the Hub is
@@ -144,6 +144,21 @@ impl HubRevision {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Option<PathBuf>, HubError> {
         name.splitn(2, '/').try_for_each(|part| check_names(&self.model, part))?;
+        self.fetch(name, bytes_max, progress)
+    }
+
+    /// Refers to a commit that the caller has resolved.
+    pub(crate) fn at_commit(remote: Remote, model_cache: ModelCache, model: HubModel) -> Self {
+        Self { remote, model_cache, snapshot: model.revision.clone(), model, withdrawn: false }
+    }
+
+    /// Works like [`Self::file`] for a path that the caller has validated.
+    pub(crate) fn fetch(
+        &self,
+        name: &str,
+        bytes_max: u64,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Option<PathBuf>, HubError> {
         let path = self.model_cache.file(&self.snapshot, name);
         if self.is_offline() || (is_commit(&self.snapshot) && path.is_file()) {
             return Ok(path.is_file().then_some(path));

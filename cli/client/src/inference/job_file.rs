@@ -81,7 +81,10 @@ impl InferenceFile {
         let mut file = file.and_then(Self::validated).map_err(|of| of.context(path.display()))?;
         let directory = path.parent().unwrap_or(Path::new(""));
         let InferenceOptions { model, input, out, .. } = &mut file.inference;
-        (*input, *out) = (directory.join(&input), directory.join(&out));
+        *out = directory.join(&out);
+        if !crate::training::is_hub_url(input) {
+            *input = directory.join(&input);
+        }
         let local = directory.join(&model);
         if reader.resolve(&local).exists() || model.starts_with('.') {
             *model = local.display().to_string();

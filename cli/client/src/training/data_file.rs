@@ -1,6 +1,9 @@
 //! Reads and decodes a file of examples or prompts, for both training and batch inference.
 
-use super::InputReader;
+use super::{
+    InputReader,
+    data_source::{FILES_MAX, SourceFile, SourceFiles, SourceLimits, some_of, too_large},
+};
 use crate::{Error, Result, text};
 use flate2::read::MultiGzDecoder;
 use matrixai_protocol::{Hash, sha256};
@@ -23,7 +26,7 @@ pub struct DecodedFile {
 
 impl InputReader {
     /// Reads a data file of at most `bytes_max` bytes, which may be gzipped, and recognises its
-    /// format. `column` is the name of a column that the user has chosen.
+    /// format. It may be on the Hugging Face Hub, as `hf://datasets/OWNER/NAME/PATH`. `column` is the name of a column that the user has chosen.
     ///
     /// # Errors
     /// Fails if the file cannot be read, is too large, is damaged or has no supported format.
@@ -33,8 +36,72 @@ impl InputReader {
         bytes_max: u64,
         column: Option<&str>,
     ) -> Result<DecodedFile> {
+        self.decode(&self.single_file(path, bytes_max)?, bytes_max, column)
+    }
+
+    /// Reads the examples of all files that these arguments stand for, and returns notes on their
+    /// selection too. The hash of a single file is that file's own.
+    pub(super) fn training_data(&self, arguments: &[&Path]) -> Result<(DecodedFile, Vec<String>)> {
+        let (limits, mut all) =
+            (SourceLimits { bytes: TEXT_BYTES_MAX, is_single_file: false }, SourceFiles::default());
+        for argument in arguments {
+            let SourceFiles { files, notes } = self.source_files(argument, limits)?;
+            all.files.extend(files);
+            all.notes.extend(notes);
+        }
+        let SourceFiles { files, mut notes } = all;
+        if files.len() > FILES_MAX {
+            return Err(Error::usage(format!("the data has more than {FILES_MAX} files")));
+        }
+        let (mut hashes, mut parts, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let sizes = files.iter().map(|file| file.path.metadata().map_or(0, |of| of.len()));
+        if files.len() > 1 && sizes.sum::<u64>() > TEXT_BYTES_MAX {
+            return Err(too_large(TEXT_BYTES_MAX));
+        }
+        for file in &files {
+            let decoded = self.decode(file, TEXT_BYTES_MAX, None)?;
+            // Spreadsheet programs save tables in Windows-1252, whereas other files may be damaged.
+            if let Some(reason) = decoded
+                .encoding_error
+                .clone()
+                .filter(|_| !matches!(decoded.content, DataContent::Table(_)))
+            {
+                return Err(Error::usage(reason).context(file.name.display()));
+            }
+            if files.len() == 1 {
+                return Ok((decoded, notes));
+            }
+            bytes += decoded.content.bytes() as u64;
+            if bytes > TEXT_BYTES_MAX {
+                return Err(too_large(TEXT_BYTES_MAX));
+            }
+            hashes.extend(decoded.hash);
+            parts.push((file.name.display().to_string(), decoded.content));
+        }
+        let names: Vec<&String> = parts.iter().map(|(name, _)| name).collect();
+        notes.insert(
+            0,
+            format!("{} files are read in this order: {}.", names.len(), some_of(&names)),
+        );
+        Ok((
+            DecodedFile {
+                hash: sha256(&[&hashes]),
+                content: DataContent::Files(parts),
+                encoding_error: None,
+            },
+            notes,
+        ))
+    }
+
+    fn decode(
+        &self,
+        file: &SourceFile,
+        bytes_max: u64,
+        column: Option<&str>,
+    ) -> Result<DecodedFile> {
+        let path = &file.name;
         let invalid = |reason: String| Error::usage(reason).context(path.display());
-        let (hash, bytes) = self.decompressed(path, bytes_max)?;
+        let (hash, bytes) = file.decompressed(bytes_max)?;
         if TableText::is_binary(&bytes) {
             let content = DataContent::Rows(self.json_rows(&bytes)?.map_err(invalid)?);
             return Ok(DecodedFile { hash, content, encoding_error: None });
@@ -53,13 +120,16 @@ impl InputReader {
             encoding_error,
         })
     }
+}
 
-    /// Returns the hash of a file, and its bytes after decompression.
-    pub(super) fn decompressed(&self, path: &Path, bytes_max: u64) -> Result<(Hash, Vec<u8>)> {
-        let mut bytes = text::bytes_of(&self.resolve(path), bytes_max)?;
+impl SourceFile {
+    /// Returns the hash of the file, and its bytes after decompression.
+    pub(super) fn decompressed(&self, bytes_max: u64) -> Result<(Hash, Vec<u8>)> {
+        let mut bytes = text::bytes_of(&self.path, bytes_max)?;
         let hash = sha256(&[&bytes]);
         if bytes.starts_with(GZIP) {
-            bytes = text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
+            bytes =
+                text::limited(&self.name, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
         }
         Ok((hash, bytes))
     }

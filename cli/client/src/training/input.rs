@@ -2,7 +2,7 @@
 
 use crate::{Error, Observer, Result, Silent, catalog::model::ListedModel, text};
 use chrono::NaiveDateTime;
-use matrixai_tables::{JsonRows, Setting, SettingStyle, TableError, TableText};
+use matrixai_tables::{JsonRows, Setting, SettingStyle, TEXT_BYTES_MAX, TableError, TableText};
 use std::{
     fmt,
     path::{Path, PathBuf},
@@ -145,7 +145,7 @@ impl InputReader {
 
     /// Reads a table of any format.
     pub(super) fn table(&self, path: &Path) -> Result<TableText> {
-        let bytes = text::bytes(&self.resolve(path))?;
+        let bytes = text::bytes(&self.single_file(path, TEXT_BYTES_MAX)?.path)?;
         let decoder = if TableText::is_binary(&bytes) { self.decoder.as_ref() } else { &InProcess };
         decoder.table(&bytes)?.map_err(|reason| Error::usage(reason).context(path.display()))
     }

@@ -39,7 +39,8 @@ impl Fleet {
         }
     }
 
-    async fn count_rent(&mut self) -> Result<()> {
+    /// Updates the rent of the unsettled jobs, and returns the jobs that still have an open agreement.
+    async fn count_rent(&mut self) -> Result<Vec<Vec<u8>>> {
         let rentals = self.buyer.rentals().await?;
         self.fee_bp = self.buyer.client.policy().await?.fee_bp;
         let is_complete = rentals.values().map(Vec::len).sum::<usize>() < LISTED_AGREEMENTS_MAX;
@@ -51,7 +52,8 @@ impl Fleet {
                 None => {}
             }
         }
-        Ok(())
+        let open = rentals.into_iter().filter(|(_, all)| all.iter().any(|of| of.closed.is_empty()));
+        Ok(open.map(|(job, _)| job).collect())
     }
 
     /// Finds the jobs that commands with an unknown outcome have created, such as those that were on their
@@ -97,7 +99,10 @@ impl Fleet {
                 }
                 Some(job) if JobState::of(&job).is_open() => continue,
                 Some(job) => {
-                    self.count_rent().await?;
+                    // A rental outlasts its job by a moment, and holds its whole reservation until then.
+                    if self.count_rent().await?.iter().any(|rented| *rented == id) {
+                        continue;
+                    }
                     self.budget.borrow_mut().set_royalty(id, royalty_cost(&job));
                     job.submitted_ms
                 }

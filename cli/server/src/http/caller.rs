@@ -145,6 +145,7 @@ impl Caller {
 
     fn find(&self, name: &str) -> ApiResult<Arc<NamedModel>> {
         let models = self.models();
+        let may_return = self.is_batch && self.registry.may_return(name);
         models.iter().find(|model| model.name == name).cloned().ok_or_else(|| {
             let names: Vec<&str> = models.iter().map(|model| model.name.as_str()).collect();
             let (name, names) = (
@@ -152,7 +153,9 @@ impl Caller {
                 if names.is_empty() { "none".to_owned() } else { names.join(", ") },
             );
             let message = format!("The model `{name}` does not exist. This server has: {names}.");
-            ApiError { status: 404, ..ApiError::of_param("model_not_found", "model", message) }
+            let error =
+                ApiError { status: 404, ..ApiError::of_param("model_not_found", "model", message) };
+            if may_return { error.retry_after(1) } else { error }
         })
     }
 }

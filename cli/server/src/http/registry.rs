@@ -18,11 +18,17 @@ use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread::{self, JoinHandle},
+    time::{Duration, Instant},
 };
+
+/// The time for which batches wait for a model that has been removed.
+const REMOVED_AWAITED_FOR: Duration = Duration::from_secs(600);
 
 /// The models that a server offers, which may change while it runs.
 pub struct ModelRegistry {
     groups: Mutex<Vec<ModelGroup>>,
+    /// The names of the models that were removed recently, each with the time.
+    removed: Mutex<Vec<(String, Instant)>>,
     /// The time at which the server started, in seconds since 1970.
     pub(super) started: i64,
 }
@@ -92,7 +98,11 @@ impl<Job> Clone for Computer<Job> {
 
 impl Default for ModelRegistry {
     fn default() -> Self {
-        Self { groups: Mutex::default(), started: chrono::Utc::now().timestamp() }
+        Self {
+            groups: Mutex::default(),
+            removed: Mutex::default(),
+            started: chrono::Utc::now().timestamp(),
+        }
     }
 }
 
@@ -118,7 +128,17 @@ impl ModelRegistry {
 
     /// Stops offering a group. Its running requests continue.
     pub fn remove(&self, group: &str) {
-        self.lock().retain(|of| of.name != group);
+        let mut removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        removed.retain(|(_, at)| at.elapsed() < REMOVED_AWAITED_FOR);
+        for group in self.lock().extract_if(.., |of| of.name == group) {
+            removed.extend(group.models.iter().map(|model| (model.name.clone(), Instant::now())));
+        }
+    }
+
+    /// Whether a model was removed so recently that it may be about to return with other options.
+    pub(super) fn may_return(&self, name: &str) -> bool {
+        let removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        removed.iter().any(|(known, at)| known == name && at.elapsed() < REMOVED_AWAITED_FOR)
     }
 
     fn replace(&self, group: ModelGroup) {
@@ -140,13 +160,13 @@ impl ModelRegistry {
         }
     }
 
-    /// Returns the receipts of the response with this id.
-    pub(super) fn receipt(&self, id: &str) -> ApiResult<Value> {
+    /// Returns the receipts of a tenant's response with this id.
+    pub(super) fn receipt(&self, id: &str, tenant: u64) -> ApiResult<Value> {
         let nonce = id.rsplit(['-', '_']).next().unwrap_or(id);
         self.lock()
             .iter()
             .flat_map(|group| &group.remote)
-            .find_map(|model| model.receipt(nonce))
+            .find_map(|model| model.receipt(nonce, tenant))
             .ok_or_else(|| {
                 let message = "No recent response from rented machines has this id.";
                 ApiError::new(404, "receipt_not_found", message)

@@ -116,7 +116,7 @@ async fn get_model(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> 
 }
 
 async fn get_receipt(caller: Caller, id: Path<String>) -> ApiResult<HttpResponse> {
-    Ok(HttpResponse::Ok().json(caller.registry.receipt(&id)?))
+    Ok(HttpResponse::Ok().json(caller.registry.receipt(&id, caller.tenant.number)?))
 }
 
 async fn tokenize(caller: Caller, payload: Payload) -> ApiResult<HttpResponse> {

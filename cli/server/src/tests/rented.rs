@@ -107,7 +107,7 @@ impl RemoteModel for TestMachine {
         receiver
     }
 
-    fn receipt(&self, nonce: &str) -> Option<Value> {
+    fn receipt(&self, nonce: &str, _: u64) -> Option<Value> {
         let count = self.receipts.lock().unwrap().iter().filter(|of| *of == nonce).count();
         (count > 0).then(|| json!({ "sequences": count }))
     }

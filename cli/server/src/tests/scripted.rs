@@ -114,7 +114,7 @@ impl RemoteModel for ScriptedMachine {
         self.is_old
     }
 
-    fn receipt(&self, _: &str) -> Option<Value> {
+    fn receipt(&self, _: &str, _: u64) -> Option<Value> {
         None
     }
 }

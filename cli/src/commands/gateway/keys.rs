@@ -44,8 +44,11 @@ pub(super) fn run(
             show(&keys_table(settings.keys.iter(), &days[0]), "The gateway has no keys.", format);
         }
         GatewayKeyCommand::Set(args) => {
-            directory.change(|settings| apply(settings, args))?;
-            show_done(&args.name, "changed");
+            let is_changed = directory.change(|settings| {
+                let earlier = settings.clone();
+                apply(settings, args).map(|()| *settings != earlier)
+            })?;
+            show_done(&args.name, if is_changed { "changed" } else { "left as it is" });
         }
         GatewayKeyCommand::Rotate { name } => {
             show_secret(

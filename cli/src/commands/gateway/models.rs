@@ -23,6 +23,9 @@ use tokio::time::{Instant, sleep};
 const REPLICAS_MAX_DEFAULT: u16 = 4;
 /// The time for which `add` waits until a running gateway has loaded the model.
 const LOADING_WAIT: Duration = Duration::from_secs(60);
+/// The time for which `set` waits until it has applied a budget.
+const CHANGE_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn add(
     context: &CliContext,
@@ -53,7 +56,7 @@ pub(super) async fn add(
             models_table([&entry].into_iter(), &directory.status(&settings)?).values.remove(0);
         let text = match serde_json::from_value(value["state"].clone()).unwrap_or_default() {
             ModelState::Loading if Instant::now() < deadline => {
-                sleep(Duration::from_millis(50)).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             ModelState::Failed => {
@@ -129,7 +132,7 @@ async fn plan(context: &CliContext, args: &AddModelArgs, entry: &mut ModelEntry)
     if let Some(budget) = given.daily_budget {
         lines.push(line(
             "Budget",
-            &format!("{} MAI on every day, until the model is removed", rounded(budget)),
+            &format!("{} MAI a day, until the model is removed", rounded(budget)),
         ));
         let standing = 24 * plan.placement.price_per_hour() * u128::from(rental.replicas_min);
         lines.extend((standing > budget).then(|| {
@@ -192,7 +195,7 @@ pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: For
         ));
     }
     directory.existing_settings()?;
-    directory.change(|settings| {
+    let settings = directory.change(|settings| {
         let model = settings.model(name)?;
         model.price = price.unwrap_or(model.price);
         match &mut model.rental {
@@ -214,8 +217,23 @@ pub(super) fn set(directory: &GatewayDirectory, args: &SetModelArgs, format: For
             }
             None => {}
         }
-        Ok(())
+        Ok(settings.clone())
     })?;
+    // A request right after this command must not be told to wait until midnight.
+    let is_pending = || {
+        let status = directory.status(&settings).ok().and_then(|mut of| of.models.remove(name));
+        let running = status.filter(|of| {
+            ![ModelState::Stopped, ModelState::Loading, ModelState::Failed].contains(&of.state)
+        });
+        running
+            .and_then(|of| of.fleet)
+            .zip(daily_budget)
+            .is_some_and(|(fleet, budget)| fleet.budget != budget)
+    };
+    let deadline = Instant::now() + CHANGE_WAIT;
+    while is_pending() && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
     output::show(format, &json!({ "result": "done", "name": name }), || {
         format!("The model {name} was changed.")
     });

@@ -98,9 +98,11 @@ pub(super) fn run(
         })
     };
     let served = serve::run_server(start, pending(), true);
-    output::hint(
-        "Waiting for the last checks. Ctrl-C leaves them and the rentals to the next start.",
-    );
+    if service.settings().models.iter().any(|model| model.rental.is_some()) {
+        output::note(
+            "The gateway is waiting for its last checks. A second signal leaves them and the rentals to the next start.",
+        );
+    }
     let (done, stopped) = oneshot::channel();
     thread::spawn(move || {
         supervisor.stop();

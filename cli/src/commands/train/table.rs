@@ -31,6 +31,9 @@ const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn train(context: &CliContext, args: &TrainArgs, label: &str) -> Result<()> {
     let TrainOptions { ref data, seed, sync, .. } = args.options;
+    if data.len() > 1 {
+        return Err(Error::usage("with --label, --data takes one table"));
+    }
     if sync == Some(SyncArg::Step) {
         return Err(Error::usage(
             "--sync step applies only to language models: a model of a table trains in rounds",
@@ -116,7 +119,7 @@ fn show_plan(context: &CliContext, job: &TableJob, plan: TablePlan) -> Result<()
 fn options(args: &TrainArgs, label: &str) -> TableJobOptions {
     let TableArgs { task, missing, leave_out, keep, verbatim, decimal, dates } = args.table.clone();
     TableJobOptions {
-        data: args.options.data.clone().unwrap_or_default(),
+        data: args.options.data.first().cloned().unwrap_or_default(),
         label: label.to_owned(),
         name: args.market.name.clone(),
         public: args.market.public,

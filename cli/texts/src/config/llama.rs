@@ -74,6 +74,10 @@ fn read_experts(
     entries.require_one_of("decoder_sparse_step", &[json!(1)])?;
     entries.require_one_of("mlp_only_layers", &[json!([])])?;
     entries.require_one_of("clip_qkv", &[])?;
+    // Qwen3-Coder's config states these properties, which its type always has.
+    entries.require_one_of("shared_expert_intermediate_size", &[json!(0)])?;
+    entries.require_one_of("qkv_bias", &[json!(false)])?;
+    entries.require_one_of("use_qk_norm", &[json!(decoder.features.head_norms)])?;
     // These entries affect only training.
     for name in ["output_router_logits", "router_aux_loss_coef", "router_jitter_noise"] {
         entries.take(name);

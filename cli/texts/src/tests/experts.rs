@@ -81,3 +81,21 @@ fn every_mixture_has_the_scores_of_transformers() {
         );
     }
 }
+
+#[test]
+fn the_further_entries_of_qwen3_coder_are_accepted_only_with_its_values() {
+    let plain = serde_json::from_str::<Value>(EXPECTED).unwrap()[0]["config"].take();
+    let parse = |config: &Value| ModelConfig::parse(&config.to_string()).map(|of| of.decoder);
+    assert_eq!(plain["model_type"], "qwen3_moe");
+    for (name, published, other) in [
+        ("qkv_bias", json!(false), json!(true)),
+        ("shared_expert_intermediate_size", json!(0), json!(64)),
+        ("use_qk_norm", json!(true), json!(false)),
+    ] {
+        let mut config = plain.clone();
+        config[name] = published;
+        assert_eq!(parse(&config).unwrap(), parse(&plain).unwrap());
+        config[name] = other;
+        assert!(parse(&config).unwrap_err().to_string().contains("is not supported"), "{name}");
+    }
+}

@@ -18,7 +18,7 @@ from ._options import FilePath, Money
 from ._program import Program
 
 Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]]
-"""The path of a data file, or its rows, such as a list of dictionaries or a data set of the `datasets` library."""
+"""A data file, directory, pattern or `hf://datasets/` URL, or rows, such as a list of dictionaries or a data set of the `datasets` library."""
 
 # The program refuses a larger file. The limit is checked here too, so that an endless iterator cannot fill the disk.
 _DATA_BYTES_MAX = 256 << 20
@@ -162,7 +162,7 @@ def run(
 def _data_file(data: Examples) -> Iterator[str]:
     """Yields the path of a data file. Rows are written to a private temporary directory."""
     if isinstance(data, str | os.PathLike):
-        yield os.path.abspath(data)
+        yield data if isinstance(data, str) and data.startswith("hf://") else os.path.abspath(data)
         return
     with tempfile.TemporaryDirectory() as directory:
         path, size = Path(directory, "examples.jsonl"), 0

@@ -185,11 +185,15 @@ fn check_position(metadata: &GgufMetadata<'_>, index: usize, count: usize) -> Re
     if (number, parts) == (index, count) {
         return Ok(());
     }
+    let named = if count == 1 {
+        "a whole model".to_owned()
+    } else {
+        format!("part {} of {count}", index + 1)
+    };
     Err(refusal(format!(
-        "it is part {} of {parts}, but is used as part {} of {count}: keep the parts of a model in one directory, \
+        "it is part {} of {parts}, but has the name of {named}: keep the parts of a model in one directory, \
          with names like MODEL-00001-of-{parts:05}.gguf",
-        number + 1,
-        index + 1
+        number + 1
     )))
 }
 

@@ -65,7 +65,7 @@ fn unsupported_models_are_refused_by_name() {
         (GgufWriter::default(), "no `general.architecture`"),
         (model().text("general.architecture", "mamba"), "`mamba` is not supported"),
         (model().text("general.type", "adapter"), "its type is `adapter`"),
-        (model().integer("split.count", 3), "it is part 1 of 3, but is used as part 1 of 1"),
+        (model().integer("split.count", 3), "it is part 1 of 3, but has the name of a whole model"),
         (model().integer("general.alignment", 0), "power of two"),
         (model().integer("llama.expert_count", 8), "no `llama.expert_used_count`"),
         (model().integer("llama.expert_shared_count", 2), "`llama.expert_shared_count` is 2"),

@@ -10,6 +10,7 @@ use crate::{
     training::{
         DecodedFile, InputReader,
         data_file::{unicode_text, without_gz_extension},
+        is_hub_url,
     },
 };
 use matrixai_protocol::{Hash, sha256};
@@ -23,7 +24,10 @@ use matrixai_texts::{
     stories,
     tasks::{PromptTask, TaskFile},
 };
-use std::{fmt, path::Path};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 
 const STORIES: &str = "stories";
 const STANDARD_INPUT: &str = "-";
@@ -43,7 +47,7 @@ pub(super) enum CorpusContent {
 pub(super) struct Corpus {
     /// A description of the training data for display.
     pub(super) title: String,
-    /// The SHA-256 of the training data file as stored on disk, before decompression.
+    /// The SHA-256 of the training data file as stored on disk, or of the hashes of several files.
     pub(super) hash: Hash,
     pub(super) content: CorpusContent,
     pub(super) report: DataReport,
@@ -52,39 +56,42 @@ pub(super) struct Corpus {
 impl Corpus {
     pub(super) fn read(options: &LanguageOptions, reader: &InputReader) -> Result<Self> {
         let path = path(options)?;
-        let title = path.display().to_string();
+        let more =
+            options.more_data.iter().filter(|_| options.tokens.is_none()).map(PathBuf::as_path);
+        let paths: Vec<&Path> = [path].into_iter().chain(more).collect();
+        let title = match paths.len() {
+            1 => path.display().to_string(),
+            count => format!("{} and {} more", path.display(), count - 1),
+        };
         let usage_error = |reason: String| Error::usage(format!("{title}: {reason}"));
         if options.tokens.is_some() {
-            let (hash, bytes) = reader.decompressed(path, TEXT_BYTES_MAX)?;
+            let (hash, bytes) =
+                reader.single_file(path, TEXT_BYTES_MAX)?.decompressed(TEXT_BYTES_MAX)?;
             let content = CorpusContent::Ids(unicode_text(bytes).map_err(usage_error)?);
             let report = DataReport { format: "token ids", ..DataReport::default() };
             return Ok(Self { title, hash, content, report });
         }
-        let (origin, DecodedFile { hash, content, encoding_error }) = match title
+        let (origin, (DecodedFile { hash, content, .. }, notes)) = match title
             .strip_prefix(EXAMPLE_DATA)
         {
             Some(STORIES) => {
                 let text = stories::generate(stories::EXAMPLE_BYTES);
                 let (hash, content) = (sha256(&[text.as_bytes()]), DataContent::Text(text));
                 let file = DecodedFile { hash, content, encoding_error: None };
-                (", generated from a list of words", file)
+                (", generated from a list of words", (file, Vec::new()))
             }
             Some(_) => {
                 return Err(Error::usage(format!(
                     "there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"
                 )));
             }
-            None => ("", reader.data_file(path, TEXT_BYTES_MAX, None)?),
+            None => ("", reader.training_data(&paths)?),
         };
         let is_table = matches!(content, DataContent::Table(_) | DataContent::Rows(_));
-        // Spreadsheet programs save tables in Windows-1252, whereas other files may be damaged.
-        if let Some(reason) = encoding_error.filter(|_| !is_table) {
-            return Err(usage_error(reason));
-        }
         let hint =
             if is_table { "; to predict a column of a table, name it with --label" } else { "" };
         let detected = || DataFile::has_pairs(&content).then_some(ObjectiveChoice::Dpo);
-        let (content, report) = match objective::requested(options).or_else(detected) {
+        let (content, mut report) = match objective::requested(options).or_else(detected) {
             Some(ObjectiveChoice::Grpo) => {
                 let rewards = rewards::load(&options.reward, reader)?;
                 let file = TaskFile::of(&content, &rewards)
@@ -105,6 +112,7 @@ impl Corpus {
                 (CorpusContent::Records(file.records), file.report)
             }
         };
+        report.notes.splice(..0, notes);
         Ok(Self { title: title + origin, hash, content, report })
     }
 
@@ -141,14 +149,29 @@ fn path(options: &LanguageOptions) -> Result<&Path> {
     options.tokens.as_deref().or(options.data.as_deref()).ok_or_else(missing)
 }
 
+/// Returns the part of a data argument that names it: a data set's name, or the directory of a pattern.
+fn named_part(path: &Path) -> &Path {
+    let text = path.to_str().unwrap_or_default();
+    match text.split('/').nth(4).filter(|_| is_hub_url(path)) {
+        Some(name) => Path::new(name.split('@').next().unwrap_or(name)),
+        None if text.contains(['*', '?']) => path
+            .ancestors()
+            .find(|part| !part.to_string_lossy().contains(['*', '?']))
+            .unwrap_or(path),
+        None => path,
+    }
+}
+
 impl LanguageOptions {
-    /// Returns the job's default name, which is the data file's name without extensions.
+    /// Returns the job's default name, which is the data's name without extensions.
     ///
     /// # Errors
     /// Fails if the options name no data.
     pub fn job_name(&self) -> Result<String> {
-        let stem =
-            without_gz_extension(path(self)?).file_stem().unwrap_or_default().to_string_lossy();
+        let stem = without_gz_extension(named_part(path(self)?))
+            .file_stem()
+            .unwrap_or_default()
+            .to_string_lossy();
         Ok(text::job_name(
             stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT),
             "text",

@@ -39,11 +39,16 @@ impl LanguageFile {
     /// # Errors
     /// Fails on unknown keys and on values of the wrong type.
     pub fn parse(path: &Path, text: &str, reader: &InputReader) -> Result<Option<Self>> {
-        if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
+        let Some(section) =
+            text.parse::<toml::Table>().ok().and_then(|mut table| table.remove("language"))
+        else {
             return Ok(None);
-        }
+        };
         let mut file: Self = toml::from_str(text)
             .map_err(|error| Error::usage(format!("{}: {error}", path.display())))?;
+        let listed = section.get("data").and_then(toml::Value::as_array).into_iter().flatten();
+        file.language.more_data =
+            listed.skip(1).filter_map(|path| Some(path.as_str()?.into())).collect();
         file.language.is_sync_default = file.language.sync.is_none();
         file.language.sync.get_or_insert(SyncMode::Rounds);
         let directory = path.parent().unwrap_or(Path::new(""));
@@ -103,6 +108,14 @@ mod tests {
         let conflicting = file("sync = 'step'\n[order]\nouter_rate = 0.5").unwrap();
         let error = conflicting.prepare(&InputReader::new("")).unwrap_err();
         assert!(error.message().starts_with("--outer-rate applies only to --sync rounds"));
+    }
+
+    #[test]
+    fn data_may_be_a_list_of_paths_and_urls() {
+        let text = "[language]\ndata = ['a/*.txt', 'hf://datasets/o/n', 'b']";
+        let LanguageOptions { data, more_data, .. } = parse(text).unwrap().unwrap().language;
+        assert_eq!(data.unwrap(), Path::new("jobs/a/*.txt"));
+        assert_eq!(more_data, ["hf://datasets/o/n", "jobs/b"].map(Path::new));
     }
 
     #[test]

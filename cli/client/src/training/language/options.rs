@@ -1,7 +1,7 @@
 //! The options of training a language model, which are also the `[language]` section of a job file.
 
 use super::reward_syntax;
-use crate::training::InputReader;
+use crate::training::{InputReader, is_hub_url};
 pub use matrixai_protocol::language::Precision;
 use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
@@ -59,8 +59,13 @@ pub enum ObjectiveChoice {
 #[serde(default, deny_unknown_fields)]
 pub struct LanguageOptions {
     /// The training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text,
-    /// optionally gzipped. `example:stories` selects a built-in dataset.
+    /// optionally gzipped. `example:stories` selects a built-in dataset. It may also be a directory, a
+    /// pattern such as `shards/*.jsonl`, or `hf://datasets/OWNER/NAME/PATH`.
+    #[serde(deserialize_with = "first_path")]
     pub data: Option<PathBuf>,
+    /// Further data, whose examples follow those of `data`. In a job file, `data` is then a list.
+    #[serde(skip)]
+    pub more_data: Vec<PathBuf>,
     /// A file with one fixed batch of token ids, one per line, which replaces `data`.
     pub tokens: Option<PathBuf>,
     /// The maximum sequence length in tokens. The default is 512, 1,024 in DPO and GRPO, and 128
@@ -184,7 +189,7 @@ impl LanguageOptions {
     /// is left as a Hugging Face name.
     pub(super) fn relative_to(self, directory: &Path, reader: &InputReader) -> Self {
         let resolve = |path: PathBuf| {
-            if path.to_string_lossy().starts_with(EXAMPLE_DATA) {
+            if path.to_string_lossy().starts_with(EXAMPLE_DATA) || is_hub_url(&path) {
                 path
             } else {
                 directory.join(path)
@@ -199,6 +204,7 @@ impl LanguageOptions {
         Self {
             model,
             data: self.data.map(resolve),
+            more_data: self.more_data.into_iter().map(resolve).collect(),
             tokens: self.tokens.map(resolve),
             adapter: self.adapter.map(resolve),
             reward: self
@@ -211,9 +217,13 @@ impl LanguageOptions {
     }
 }
 
+fn first_path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
+    Ok(one_or_more(from)?.into_iter().next().map(PathBuf::from))
+}
+
 fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "a reward or a list of rewards")]
+    #[serde(untagged, expecting = "a text or a list of texts")]
     enum Texts {
         One(String),
         Several(Vec<String>),

@@ -370,14 +370,13 @@ fn unusable(source: &ModelSource, reason: impl fmt::Display) -> Error {
 }
 
 fn lora_of(source: &ModelSource, config: &AdapterConfig, decoder: &Decoder) -> Result<Lora> {
-    let targets = adapter::targets(decoder, &config.targets)
-        .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
-    if !targets.iter().all(|target| decoder.is_adaptable(*target)) {
-        return Err(source.file_error(
-            ADAPTER_CONFIG,
-            "an adapter of a mixture of experts may target only its attention",
-        ));
+    let targets = adapter::targets(decoder, &config.targets);
+    let is_adaptable = |all: &Vec<_>| all.iter().all(|target| decoder.is_adaptable(*target));
+    if decoder.features.experts.is_some() && !targets.as_ref().is_ok_and(is_adaptable) {
+        let reason = "with a mixture of experts, `target_modules` may name only q_proj, k_proj, v_proj and o_proj";
+        return Err(source.file_error(ADAPTER_CONFIG, reason));
     }
+    let targets = targets.map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
     Ok(Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None })
 }
 

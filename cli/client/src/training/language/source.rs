@@ -4,10 +4,13 @@
 mod remote;
 
 use crate::{
-    Error, ErrorKind, Notice, Observer, Result,
+    Error, Notice, Observer, Result,
     catalog::{lookup::is_reference, model::ListedModel},
     text,
-    training::InputReader,
+    training::{
+        InputReader,
+        data_source::{download_progress, hub_error_kind},
+    },
     transfer::saving::hash_file,
 };
 use matrixai_hub::{Hub, HubError, HubRevision};
@@ -62,7 +65,8 @@ pub(crate) struct LocalFile {
 
 impl ModelSource {
     /// Opens the local directory or GGUF file `name` if it exists, and otherwise the Hub model of
-    /// that name. A GGUF file on the Hub is named `owner/repository/FILE.gguf`.
+    /// that name. A GGUF file on the Hub is named `owner/repository/FILE.gguf`, and may be in a direct
+    /// subdirectory.
     pub(crate) fn open(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
         if is_reference(name) {
             if let Some(listed) = &reader.listed {
@@ -105,17 +109,23 @@ impl ModelSource {
     }
 
     fn gguf(name: &str, revision: Option<&str>, reader: &InputReader) -> Result<Self> {
-        let (parent, file) = name.rsplit_once('/').unwrap_or((".", name));
-        let location = if reader.resolve(name).is_file() {
+        let (repository, in_repository) = name
+            .match_indices('/')
+            .nth(1)
+            .map_or(("", name), |(at, _)| (&name[..at], &name[at + 1..]));
+        let (location, file) = if reader.resolve(name).is_file() {
             // Only the directory is canonicalised, because Hugging Face's cache links each file
             // name to a hash.
-            Self::directory(&Path::new(name).with_file_name("."), reader)?
-        } else if let Some(model) = hub_model(parent, revision).filter(|_| parent.contains('/')) {
-            Self::on_hub(&model, Some(file), reader)?
+            let file = name.rsplit('/').next().unwrap_or(name);
+            (Self::directory(&Path::new(name).with_file_name("."), reader)?, file)
+        } else if let Some(model) =
+            hub_model(repository, revision).filter(|_| in_repository.splitn(2, '/').all(is_plain))
+        {
+            (Self::on_hub(&model, Some(in_repository), reader)?, in_repository)
         } else {
             return Err(Error::usage(format!(
                 "{name} is not a file: name a local GGUF file, or one on the Hugging Face Hub as \
-                 OWNER/REPOSITORY/FILE.gguf"
+                 OWNER/REPOSITORY/FILE.gguf or OWNER/REPOSITORY/DIRECTORY/FILE.gguf"
             )));
         };
         let mut parts = part_names(file);
@@ -133,10 +143,7 @@ impl ModelSource {
     }
 
     fn on_hub(model: &HubModel, gguf_file: Option<&str>, reader: &InputReader) -> Result<Self> {
-        let (name, observer) = (&model.name, Arc::clone(&reader.observer));
-        let notify =
-            move |reason: &str| observer.notice(Notice::HubRetrying { reason: reason.to_owned() });
-        let hub = Hub::from_environment().with_retry_notifier(notify);
+        let (name, hub) = (&model.name, reader.hub());
         let (revision, subject) = match gguf_file {
             Some(file) => (
                 hub.revision_with_file(model, file),
@@ -147,7 +154,10 @@ impl ModelSource {
         if matches!(revision, Err(HubError::Missing)) {
             let files = hub_files(model);
             if !gguf_file.is_some_and(|wanted| files.iter().any(|file| file == wanted)) {
-                refuse_only_gguf(name, files)?;
+                refuse_only_gguf(name, files).map_err(|error| match gguf_file {
+                    Some(file) => error.context(format!("{name} has no file {file}")),
+                    None => error,
+                })?;
             }
         }
         let revision = revision.map_err(|error| hub_error(&subject, &error))?;
@@ -215,7 +225,8 @@ impl ModelSource {
             Self::Hub(revision, _) if revision.is_public(&file.name) => {
                 Some(revision.model().clone())
             }
-            Self::Gguf(location, _) => location.public(file),
+            // A job can name only the top level of a repository, so other files are uploaded.
+            Self::Gguf(location, name) if is_plain(name) => location.public(file),
             _ => None,
         }
     }
@@ -290,10 +301,16 @@ impl ModelSource {
     /// Returns the path of a weight file, after the checks that need not read it.
     pub(super) fn weight_path(&self, name: &str) -> Result<PathBuf> {
         let Some(path) = self.path(name, FILE_BYTES_MAX)? else {
-            self.check_not_only_gguf()?;
+            let is_gguf = name.ends_with(GGUF_SUFFIX);
+            if !is_gguf {
+                self.check_not_only_gguf()?;
+            }
             if matches!(self, Self::Hub(revision, _) if revision.is_offline()) {
                 let reason = "the file has not been downloaded, and the hub is unreachable";
                 return Err(self.file_error(name, reason));
+            }
+            if is_gguf {
+                return Err(self.file_error(name, "this part of the model is missing"));
             }
             return Err(self.file_error(
                 name,
@@ -343,22 +360,20 @@ impl ModelSource {
     fn path(&self, name: &str, bytes_max: u64) -> Result<Option<PathBuf>> {
         let (revision, observer) = match self {
             Self::Directory(directory) => {
-                return Ok(Some(directory.join(name)).filter(|path| path.exists()));
+                let path = directory.join(name);
+                return match path.try_exists() {
+                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                        Err(read_error(&path, error))
+                    }
+                    found => Ok(found.unwrap_or(false).then_some(path)),
+                };
             }
             Self::Hub(revision, observer) => (revision, observer),
             // The files beside a GGUF file do not belong to its model.
             Self::Gguf(..) => return Ok(None),
             Self::Listing(listed) => return Err(listed.no_weights()),
         };
-        let mut download = None;
-        let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
-            let (progress, reported) = download.get_or_insert_with(|| {
-                (observer.model_download(name, downloaded, bytes), downloaded)
-            });
-            // The position goes back if the server restarts an interrupted download.
-            progress.transferred(downloaded.saturating_sub(*reported));
-            *reported = downloaded.max(*reported);
-        });
+        let path = revision.file(name, bytes_max, &mut download_progress(&**observer, name));
         path.map_err(|error| hub_error(&format!("{self}/{name}:"), &error))
     }
 }
@@ -414,13 +429,13 @@ fn hub_model(name: &str, revision: Option<&str>) -> Option<HubModel> {
     Some(HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model })
 }
 
-/// Lists the top-level files of a repository. The list is empty if the Hub does not provide one.
+/// Lists the files of a repository and of its direct subdirectories. The list is empty if the Hub does not provide one.
 fn hub_files(model: &HubModel) -> Vec<String> {
     let info = Hub::from_environment().model_info(model);
     let info: Value = info.and_then(|json| json.parse().ok()).unwrap_or_default();
     let files = info["siblings"].as_array().into_iter().flatten();
     let names = files.filter_map(|file| file["rfilename"].as_str());
-    names.filter(|name| is_plain(name)).map(str::to_owned).collect()
+    names.filter(|name| name.splitn(2, '/').all(is_plain)).map(str::to_owned).collect()
 }
 
 /// Fails if `files` has GGUF files and no safetensors files, and says how to name one of them.
@@ -443,11 +458,5 @@ fn refuse_only_gguf(location: impl fmt::Display, mut files: Vec<String>) -> Resu
 }
 
 fn hub_error(subject: &str, error: &HubError) -> Error {
-    let code = match error {
-        _ if error.is_local() => ErrorKind::Local,
-        HubError::Unreachable(_) => ErrorKind::Unreachable,
-        HubError::HashMismatch => ErrorKind::Refused,
-        _ => ErrorKind::Usage,
-    };
-    Error::new(code, format!("{subject} {error}"))
+    Error::new(hub_error_kind(error), format!("{subject} {error}"))
 }
