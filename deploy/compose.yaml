@@ -114,7 +114,7 @@ services:
     restart: unless-stopped
     # A stop waits for running requests and for the last checks.
     stop_grace_period: 3m
-    depends_on: {found: {condition: service_completed_successfully}}
+    depends_on: {offers: {condition: service_completed_successfully}}
     command: [gateway, --listen, "gateway:7650", --tls-cert, /data/tls/cert.pem, --tls-key, /data/tls/key.pem]
     environment: {<<: *cluster, MATRIXAI_GATEWAY_DATA: /data/gateway, TMPDIR: /tmp}
     volumes: ["gateway:/data", "public:/public:ro"]

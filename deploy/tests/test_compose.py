@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 import yaml
-from engine import USER, Container, Engine, until
+from engine import DEADLINE_S, USER, Container, Engine, until
 
 DEPLOY = Path(__file__).parents[1]
 SERVICES: dict[str, Any] = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
@@ -149,6 +149,11 @@ def test_the_gateway_rents_a_worker_and_has_valid_metrics(cluster: Engine) -> No
 
     assert json.loads(fetch("v1/completions", b'{"model": "model", "prompt": "a"}'))["choices"]
     subprocess.run(["promtool", "check", "metrics"], input=fetch("metrics"), check=True)
+    # Compose stops the gateway before the workers, whose tasks it must release.
+    gateway = cluster.processes.pop("gateway")
+    gateway.terminate()
+    assert gateway.wait(DEADLINE_S) == 0
+    assert json.loads(matrixai("gateway list --output json"))["models"][0]["checks"]["confirmed"] == 1
 
 
 def test_it_comes_back_as_the_same_cluster_with_the_same_offers(cluster: Engine) -> None:
