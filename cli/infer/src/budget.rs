@@ -27,6 +27,9 @@ pub(crate) struct Budget {
     /// The amount that rentals must leave for a training's royalties.
     #[serde(skip)]
     pub(crate) set_aside: u128,
+    /// The amount that the serving machines must leave for a verifier.
+    #[serde(skip)]
+    pub(crate) check_reserve: u128,
     /// The reason why no allowance can be raised any more, so that renting is useless too.
     #[serde(skip)]
     pub(crate) end: Option<Error>,
@@ -100,7 +103,8 @@ impl Budget {
     pub(crate) fn left_for_rent(&self) -> u128 {
         let royalties =
             self.jobs.iter().map(|of| of.royalty).sum::<u128>() + self.retired_royalties;
-        self.left_for_royalties().saturating_sub(self.set_aside.saturating_sub(royalties))
+        self.left_for_royalties()
+            .saturating_sub(self.set_aside.saturating_sub(royalties) + self.check_reserve)
     }
 
     pub(crate) fn set_total(&mut self, total: u128) {

@@ -94,6 +94,8 @@ pub(crate) struct Fleet {
     template: (v1::SubmitArray, Instant),
     batch: u32,
     fee_bp: u32,
+    /// The highest price per hour of a machine that the fleet has rented.
+    price_max: u128,
     events: mpsc::UnboundedSender<FleetEvent>,
     status: watch::Sender<FleetStatus>,
     /// The store, with the record that it has.
@@ -156,6 +158,7 @@ impl Fleet {
             pinned,
             batch,
             fee_bp,
+            price_max: 0,
             events,
             status,
             may_have_unknown_jobs: store.is_some(),
@@ -210,6 +213,7 @@ impl Fleet {
                 },
                 _ = ticks.tick() => self.settle_released().await.and(self.advance_checks().await),
             };
+            self.reserve_for_checks();
             // The store reports its own failures, and a lasting failure of the cluster is reported once.
             self.save().ok();
             if let Err(error) = handled.as_ref().map_err(ToString::to_string)

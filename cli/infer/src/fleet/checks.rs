@@ -5,9 +5,11 @@ use crate::{
     fleet_store::{CheckCounts, Rental},
     market::checks_of,
     pipeline::Sample,
+    plan::BILLED_S_MIN,
 };
 use matrixai_client::{ErrorKind, JobState, Result, format::short_id};
 use matrixai_proto::v1::command::Kind;
+use matrixai_protocol::money::reserved_amount;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
@@ -25,7 +27,8 @@ impl Fleet {
             since.elapsed() > HELD_FOR
                 || !self.checks.jobs.contains_key(&hex::encode(&sample.command.job))
         };
-        if owners.len() > 1
+        // Without a machine, no further sample is coming to share a verifier's rent.
+        if owners.len() != 1
             || !self.settling.is_empty()
             || self.held.len() >= HELD_MAX
             || self.held.iter().any(is_due)
@@ -55,6 +58,21 @@ impl Fleet {
             self.settling.drain(..).for_each(|reply| reply.send(()).unwrap_or(()));
         }
         Ok(())
+    }
+
+    /// Keeps a lasting fleet from spending the end of its budget on answers that it could then not have
+    /// checked. The reserve pays for the shortest rental at twice the highest price so far.
+    pub(super) fn reserve_for_checks(&mut self) {
+        self.price_max =
+            self.open.values().map(|rental| rental.price).fold(self.price_max, u128::max);
+        let is_waiting =
+            self.spare.is_empty() && self.checks.jobs.values().any(|of| of.counts.pending > 0);
+        let is_needed = self.store.is_some() && (is_waiting || !self.held.is_empty());
+        self.budget.borrow_mut().check_reserve = if is_needed {
+            reserved_amount(2 * self.price_max, BILLED_S_MIN, self.fee_bp)
+        } else {
+            0
+        };
     }
 
     /// Submits all held samples. A sample stays held until the ledger has accepted or refused it.
@@ -140,6 +158,7 @@ impl Fleet {
         // Without a verifier the check ends as unchecked, which the ledger records.
         let mut candidates = self.buyer.offered(&[&query], memory_bytes).await?;
         candidates.retain(|machine| !involved.contains(&machine.owner));
+        self.budget.borrow_mut().check_reserve = 0;
         if let Ok((job, requests)) = self.rent(candidates, memory_bytes, None).await
             && let Some(rental) = self.open.get_mut(&job)
         {
