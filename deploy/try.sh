@@ -12,7 +12,7 @@ trap 'rm -rf --one-file-system "$work"' EXIT
 root=$(realpath -m "${2:-$work/debian}")
 # With apparmor, as on an ordinary installation: its profile restricts what pasta may open.
 if [ ! -e "$root/etc/debian_version" ]; then
-    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64,apparmor,crun,passt,nftables,iproute2,busybox-static bookworm "$root"
+    debootstrap --variant=minbase --include=ca-certificates,systemd,udev,linux-image-cloud-amd64,apparmor,crun,passt,nftables,iproute2,busybox-static bookworm "$root"
 fi
 cp "$package" "$root/root/matrixai.deb"
 cp "$home/package/services.sh" "$root/root/"
