@@ -327,3 +327,26 @@ fn rentals_spending_and_checks_survive_kill_9() {
     server.stop("-TERM");
     cluster.assert_conserved();
 }
+
+#[test]
+fn models_that_want_the_same_offer_each_get_a_machine() {
+    let cluster = market(&["0.2"; 2], 2);
+    let site = Site::on(&cluster);
+    for name in ["a", "b"] {
+        site.run(&format!(
+            "add --model model.gguf --name {name} --daily-budget 1 --min-replicas 1 --yes"
+        ))
+        .unwrap();
+    }
+    let server = site.start();
+    until("both models are ready", || {
+        site.run("list").unwrap()["models"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|model| model["state"] == "ready")
+    });
+    let log = server.stop("-TERM");
+    assert!(!log.contains("did not start"), "{log}");
+    cluster.assert_conserved();
+}

@@ -420,7 +420,23 @@ impl Fleet {
             self.resolve_claim(&submitted);
         }
         self.jobs.extend(submitted.iter().filter(|_| self.store.is_none()).map(Vec::from));
-        submitted.inspect(|job| self.budget.borrow_mut().discover(*job, u64::MAX))
+        let job = submitted.inspect(|job| self.budget.borrow_mut().discover(*job, u64::MAX))?;
+        // Another buyer may have taken the offer meanwhile. A job that is not connected gets cancelled.
+        if machine.offer.is_some() && self.has_lapsed(&job).await.unwrap_or(false) {
+            self.failed.insert(machine.id.clone());
+            self.settle_released().await.ok();
+            return Err(no_machines());
+        }
+        Ok(job)
+    }
+
+    /// Returns whether a job's order has ended without a rental.
+    async fn has_lapsed(&self, job: &[u8; 20]) -> Result<bool> {
+        // A coordinator that has the job has also matched its order.
+        self.buyer.client.job(job).await?;
+        let open = self.buyer.client.list_orders(self.buyer.account.clone(), false).await?;
+        Ok(open.agreements.iter().all(|of| of.order != job)
+            && open.orders.iter().all(|of| of.id != job))
     }
 
     fn connect(&mut self, rental: Rental) -> Requests {
