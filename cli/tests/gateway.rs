@@ -310,13 +310,15 @@ fn rentals_spending_and_checks_survive_kill_9() {
     let confirmed = model["checks"]["confirmed"].as_u64().unwrap().clamp(4, 7);
     let checks = json!({ "pending": 0, "confirmed": confirmed, "contradicted": 0, "unchecked": 0 });
     assert_eq!(model["checks"], checks, "{model}");
+    // A claim whose command a kill has interrupted counts until that command has expired.
+    let (spent, recorded) = (before - funds(), minor(&model["committed_today"]));
     assert!(
-        model["machines"] == json!([]) && minor(&model["committed_today"]) == before - funds(),
-        "{model}"
+        model["machines"] == json!([]) && (spent..=minor(&json!("1"))).contains(&recorded),
+        "{spent}: {model}"
     );
 
-    site.run(&format!("set m --daily-budget {}", model["committed_ever"].as_str().unwrap()))
-        .unwrap();
+    // This budget would pay for a minute of either machine, if the earlier spending were forgotten.
+    site.run("set m --daily-budget 0.015").unwrap();
     server = site.start();
     assert_eq!(
         [(); 2].map(|()| refusal(&server, &key)),
@@ -331,7 +333,9 @@ fn rentals_spending_and_checks_survive_kill_9() {
 #[test]
 fn models_that_want_the_same_offer_each_get_a_machine() {
     let cluster = market(&["0.2"; 2], 2);
-    let site = Site::on(&cluster);
+    let (site, funds) =
+        (Site::on(&cluster), || minor(&buyer(&cluster, "account show").unwrap()["balance"]));
+    let before = funds();
     for name in ["a", "b"] {
         site.run(&format!(
             "add --model model.gguf --name {name} --daily-budget 1 --min-replicas 1 --yes"
@@ -348,5 +352,9 @@ fn models_that_want_the_same_offer_each_get_a_machine() {
     });
     let log = server.stop("-TERM");
     assert!(!log.contains("did not start"), "{log}");
+    let models = site.run("list").unwrap()["models"].take();
+    let recorded: i128 =
+        models.as_array().unwrap().iter().map(|of| minor(&of["committed_today"])).sum();
+    assert_eq!(recorded, before - funds(), "{models}");
     cluster.assert_conserved();
 }

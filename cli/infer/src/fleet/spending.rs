@@ -99,7 +99,7 @@ impl Fleet {
                 }
                 Some(job) if JobState::of(&job).is_open() => continue,
                 Some(job) => {
-                    // A rental outlasts its job by a moment, and holds its whole reservation until then.
+                    // The cost is final only once the agreement has closed too.
                     if self.count_rent().await?.iter().any(|rented| *rented == id) {
                         continue;
                     }
