@@ -75,6 +75,15 @@ install_nextest() {
     env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --no-default-features --root "$cache" "cargo-nextest@$nextest_version"
 }
 
+# Debian has no S3 server. Without micromamba, the tests that need a bucket are skipped.
+install_s3_server() {
+    command -v weed > /dev/null || ! command -v micromamba > /dev/null && return
+    echo "Installing SeaweedFS from conda-forge into $cache/s3"
+    micromamba create --quiet --yes --prefix "$cache/s3" --channel conda-forge seaweedfs > /dev/null
+    mkdir -p "$cache/bin"
+    ln -sf "$cache/s3/bin/weed" "$cache/bin/weed"
+}
+
 # Cargo judges the project's own packages by modification times, which say nothing about files of another clone.
 forget_other_checkout() {
     [ "$PWD" = "$(cat "$CARGO_TARGET_DIR/checkout" 2> /dev/null)" ] && return
@@ -99,6 +108,7 @@ prepare() {
     install_system_packages
     install_python_packages
     install_nextest
+    install_s3_server
     forget_other_checkout
 }
 

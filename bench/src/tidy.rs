@@ -322,7 +322,7 @@ const CIRCLES: [(&str, usize); 14] = [
     ("proto/src", 3),
     ("proto/gradients/src", 2),
     ("proto/protocol/src", 3),
-    ("worker/src", 5),
+    ("worker/src", 4),
     ("worker/answers/src", 3),
     ("worker/container/src", 22),
 ];

@@ -28,6 +28,7 @@ mod serve;
 pub(crate) mod shape;
 mod share;
 mod ssh;
+mod storage;
 mod table;
 mod train;
 mod train_market;
@@ -61,6 +62,7 @@ pub(crate) use rent::RentArgs;
 pub(crate) use serve::{ServeArgs, ServedModelArgs};
 pub(crate) use share::ShareArgs;
 pub(crate) use ssh::{PortArgs, PortPair, SshArgs, TaskArgs};
+pub(crate) use storage::{StorageCommand, VolumeCommand};
 pub(crate) use table::{TableArgs, date_order};
 pub(crate) use train::{GenerateArgs, SyncArg, TrainArgs, TrainOptions};
 
@@ -235,6 +237,12 @@ pub(crate) enum Subcommands {
     /// Browse available machines, offers and past trades.
     #[command(subcommand)]
     Market(MarketCommand),
+    /// Show what the coordinators store for you, and your quota.
+    #[command(subcommand)]
+    Storage(StorageCommand),
+    /// Manage volumes, which are directories that outlive jobs and move between machines.
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Sell and buy models, data sets and applications.
     #[command(subcommand)]
     Catalog(CatalogSubcommand),

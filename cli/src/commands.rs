@@ -57,9 +57,11 @@ pub(crate) mod serve_rented;
 pub(crate) mod snapshot;
 pub(crate) mod spot_check;
 pub(crate) mod ssh;
+pub(crate) mod storage;
 pub(crate) mod top;
 pub(crate) mod train;
 pub(crate) mod verify;
+pub(crate) mod volume;
 mod waiting;
 mod workspace;
 

@@ -218,6 +218,8 @@ async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCo
         Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
         Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,
         Subcommands::Pool(subcommand) => commands::pool::run(&context, subcommand).await,
+        Subcommands::Storage(args::StorageCommand::List) => commands::storage::list(&context).await,
+        Subcommands::Volume(subcommand) => commands::volume::run(&context, subcommand).await,
         Subcommands::Catalog(subcommand) => commands::catalog::run(&context, subcommand).await,
         Subcommands::Order(subcommand) => commands::order::run(&context, subcommand).await,
         Subcommands::Market(subcommand) => commands::market::run(&context, subcommand).await,

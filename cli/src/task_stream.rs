@@ -152,6 +152,7 @@ impl RemoteTask {
     async fn link(&self, id: [u8; 16], resumes: bool) -> Result<Result<Link, StreamRefusal>> {
         let key = EndpointKey::generate();
         let claim = v1::StreamClaim {
+            peer: Vec::new(),
             job: self.job.clone(),
             task: self.task,
             endpoint: key.public().into(),

@@ -66,22 +66,29 @@ impl Observer for Terminal {
     }
 
     fn transfer(&self, direction: TransferDirection, bytes: u64) -> Box<dyn TransferObserver> {
-        if bytes < BAR_BYTES_MIN {
-            return Box::new(TransferBar(ProgressBar::hidden()));
+        match direction {
+            TransferDirection::Upload => labelled_bar("sending", bytes),
+            TransferDirection::Download => labelled_bar("fetching", bytes),
         }
-        let style = ProgressStyle::with_template(
-            "{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}",
-        );
-        let label = match direction {
-            TransferDirection::Upload => "sending",
-            TransferDirection::Download => "fetching",
-        };
-        let bar = ProgressBar::new(bytes)
-            .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
-            .with_message(label)
-            .with_finish(ProgressFinish::AndClear);
-        Box::new(TransferBar(bar))
     }
+
+    fn tokenization(&self, bytes: u64) -> Box<dyn TransferObserver> {
+        labelled_bar("tokenizing", bytes)
+    }
+}
+
+fn labelled_bar(label: &'static str, bytes: u64) -> Box<dyn TransferObserver> {
+    if bytes < BAR_BYTES_MIN {
+        return Box::new(TransferBar(ProgressBar::hidden()));
+    }
+    let style = ProgressStyle::with_template(
+        "{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}",
+    );
+    let bar = ProgressBar::new(bytes)
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        .with_message(label)
+        .with_finish(ProgressFinish::AndClear);
+    Box::new(TransferBar(bar))
 }
 
 impl TransferObserver for TransferBar {

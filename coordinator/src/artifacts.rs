@@ -7,9 +7,13 @@
 //! connections.
 
 pub(crate) mod audiences;
+mod billing;
 mod checkpoints;
+mod chunks;
+mod deletion;
 pub(crate) mod disk;
 mod error;
+pub(crate) mod inventory;
 mod local;
 pub(crate) mod peers;
 pub(crate) mod quota;
@@ -18,6 +22,7 @@ pub(crate) mod retention;
 mod transient;
 mod upload;
 
+use chunks::{IDLE_TIMEOUT, drain, next, verify_possession};
 pub(crate) use error::ArtifactError;
 
 use crate::telemetry::Metrics;
@@ -27,7 +32,7 @@ use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, Sha256};
 use peers::{PeerError, Peers};
-use quota::Quota;
+use quota::{Holder, Quota};
 use reader::ArtifactReader;
 use std::{
     collections::BTreeMap,
@@ -42,9 +47,6 @@ use tokio::{
     time::timeout,
 };
 use upload::Upload;
-
-/// The maximum payload of one upload or download message, in bytes.
-pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// The number of chunks read ahead of the receiver of a download.
 const READ_AHEAD: usize = 4;
@@ -70,9 +72,6 @@ const TRANSIENT_DIR: &str = "passing";
 /// The maximum number of artifacts that are fetched from other coordinators at the same time.
 const FETCHES_MAX: usize = 32;
 
-/// The idle timeout of a transfer. An upload that times out keeps the data received so far.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The maximum time that `put` waits for replication to a quorum, in addition to the transfer time.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -81,6 +80,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct UploadSource {
     /// The readers for whom the artifact is uploaded.
     pub(crate) audience: Audience,
+    /// The account and the job or vault that the artifact counts against, if any.
+    pub(crate) holder: Option<Holder>,
     /// Whether the artifact is already stored here and the uploader may read it.
     pub(crate) can_read: bool,
     /// The name under which this uploader's partial upload is kept. See
@@ -121,19 +122,20 @@ impl ArtifactStore {
         metrics: Arc<Metrics>,
     ) -> Result<Self, DiskError> {
         let disk = DiskStore::open(root, bytes_max)?;
-        let quota = Quota::open(&root.join(USAGE_FILE), |hash| {
-            matches!(disk.presence(hash), Ok(Presence::Complete(_)))
-        });
         let transient = DiskStore::open(&root.join(TRANSIENT_DIR), bytes_max / 2)?;
         let audiences = Audiences::open(&root.join(AUDIENCES_FILE), |hash| {
             is_stored(&[&disk, &transient], hash).unwrap_or(true)
         });
+        let audiences = audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?;
+        let size_of = |hash: &Hash| match disk.presence(hash) {
+            Ok(Presence::Complete(size)) => Some(size),
+            Ok(Presence::Partial(_)) | Err(_) => None,
+        };
+        let quota = Quota::open(&root.join(USAGE_FILE), size_of, audiences.holders());
         let artifacts = Self {
             disk,
             transient,
-            audiences: Arc::new(
-                audiences.map_err(DiskError::io("read", &root.join(AUDIENCES_FILE)))?,
-            ),
+            audiences: Arc::new(audiences),
             quota: quota.map_err(DiskError::io("read", &root.join(USAGE_FILE)))?,
             peers,
             metrics,
@@ -187,15 +189,15 @@ impl ArtifactStore {
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let permit = try_acquire(&self.uploads, "uploads")?;
-        let audiences = [from.audience];
+        let (audiences, holders) = ([from.audience], from.holder.as_slice());
         match self.stat(hash).await? {
             Presence::Complete(_) if !from.can_read => {
                 verify_possession(chunks, hash, size).await?;
-                self.renew(hash, &audiences).await?;
+                self.renew((hash, size), &audiences, holders).await?;
             }
             Presence::Complete(held) if held == size => {
                 drain(chunks, size, |_| ()).await?;
-                self.renew(hash, &audiences).await?;
+                self.renew((hash, size), &audiences, holders).await?;
             }
             Presence::Complete(_) => {
                 return Err(ArtifactError::Protocol(
@@ -209,11 +211,12 @@ impl ArtifactStore {
                     if public { [hash, from.partial_name] } else { [from.partial_name, hash] };
                 let upload = blocking(move || disk.upload_as(names, hash, size, offset)).await?;
                 self.write_upload(upload, chunks, &audiences).await?;
+                self.hold((hash, size), holders, false).await?;
             }
         }
         // The local write is finished, so waiting for peers does not need an upload slot.
         drop(permit);
-        self.replicate(hash, size, from.audience).await
+        self.replicate(hash, size, (from.audience, from.holder)).await
     }
 
     /// Receives a copy from another coordinator, as the server side of `Peer.Store`. The caller has
@@ -225,7 +228,7 @@ impl ArtifactStore {
         &self,
         hash: Hash,
         size: u64,
-        audience: Audience,
+        (audience, holder): (Audience, Option<Holder>),
         chunks: S,
     ) -> Result<(), ArtifactError>
     where
@@ -239,11 +242,12 @@ impl ArtifactStore {
                 ));
             }
             drain(chunks, size, |_| ()).await?;
-            return self.renew(hash, &[audience]).await;
+            return self.renew((hash, size), &[audience], holder.as_slice()).await;
         }
         let disk = Arc::clone(&self.disk);
         let upload = blocking(move || disk.upload_temporary(hash, size)).await?;
-        self.write_upload(upload, chunks, &[audience]).await
+        self.write_upload(upload, chunks, &[audience]).await?;
+        self.hold((hash, size), holder.as_slice(), false).await
     }
 
     /// Returns the artifact's total size and a stream of its chunks from `offset`. If `fetch` is
@@ -300,11 +304,38 @@ impl ArtifactStore {
         blocking(move || this.audiences.add(&hash, &learnt, || Ok(true), || Ok(()))).await
     }
 
-    /// Refreshes the storage time of a local artifact and adds the given readers.
-    async fn renew(&self, hash: Hash, audiences: &[Audience]) -> Result<(), ArtifactError> {
+    /// Refreshes the storage time of a local artifact, and adds the given readers and holders.
+    async fn renew(
+        &self,
+        (hash, size): (Hash, u64),
+        audiences: &[Audience],
+        holders: &[Holder],
+    ) -> Result<(), ArtifactError> {
         let (this, audiences) = (self.clone(), audiences.to_vec());
         blocking(move || {
             this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.touch(&hash))
+        })
+        .await?;
+        // A deletion spares a file that has just been touched, but may have come before the touch.
+        if let Presence::Partial(_) = self.stat(hash).await? {
+            return Err(ArtifactError::Interrupted(
+                "the artifact was deleted meanwhile".to_owned(),
+            ));
+        }
+        self.hold((hash, size), holders, true).await
+    }
+
+    async fn hold(
+        &self,
+        (hash, size): (Hash, u64),
+        holders: &[Holder],
+        was_stored: bool,
+    ) -> Result<(), ArtifactError> {
+        let (this, holders) = (self.clone(), holders.to_vec());
+        blocking(move || {
+            this.quota
+                .hold(hash, size, &holders, was_stored)
+                .map_err(DiskError::io("write", &this.disk.root().join(USAGE_FILE)))
         })
         .await
     }
@@ -346,7 +377,7 @@ impl ArtifactStore {
         &self,
         hash: Hash,
         size: u64,
-        audience: Audience,
+        stored_for: (Audience, Option<Holder>),
     ) -> Result<u32, ArtifactError> {
         let quorum = self.peers.quorum();
         let mut replicas = 1;
@@ -359,7 +390,7 @@ impl ArtifactStore {
                 let this = self.clone();
                 // Each copy runs in its own task, so that it continues after the quorum is reached
                 // and the client is answered.
-                tokio::spawn(async move { peers::store(&this, peer, hash, size, audience).await })
+                tokio::spawn(async move { peers::store(&this, peer, hash, size, stored_for).await })
             })
             .collect();
         let all = async {
@@ -498,66 +529,6 @@ where
         Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
     });
     futures::stream::iter((!first.is_empty()).then_some(Ok(first))).chain(rest)
-}
-
-async fn next<S>(chunks: &mut std::pin::Pin<&mut S>) -> Result<Option<Vec<u8>>, ArtifactError>
-where
-    S: Stream<Item = Result<Vec<u8>, ArtifactError>>,
-{
-    match timeout(IDLE_TIMEOUT, chunks.next()).await {
-        Err(_) => Err(ArtifactError::Interrupted(format!(
-            "no data arrived for {} s",
-            IDLE_TIMEOUT.as_secs()
-        ))),
-        Ok(Some(Ok(chunk))) if chunk.len() > CHUNK_BYTES_MAX => {
-            Err(ArtifactError::Protocol("a message may carry at most 1 MiB of data"))
-        }
-        Ok(Some(chunk)) => chunk.map(Some),
-        Ok(None) => Ok(None),
-    }
-}
-
-/// Reads a stream to its end without storing it. Some clients treat a response that arrives before
-/// they finish sending as a broken connection.
-async fn drain<S>(
-    chunks: S,
-    size: u64,
-    mut on_chunk: impl FnMut(&[u8]) + Send,
-) -> Result<(), ArtifactError>
-where
-    S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
-{
-    let mut chunks = std::pin::pin!(chunks);
-    let mut seen = 0;
-    while let Some(chunk) = next(&mut chunks).await? {
-        seen += chunk.len() as u64;
-        if seen > size {
-            return Err(DiskError::ExceedsDeclaredSize { size }.into());
-        }
-        on_chunk(&chunk);
-    }
-    Ok(())
-}
-
-/// Reads a stream and verifies that it contains the complete artifact, as proof that the sender
-/// possesses it.
-async fn verify_possession<S>(chunks: S, hash: Hash, size: u64) -> Result<(), ArtifactError>
-where
-    S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
-{
-    let (mut hasher, mut received) = (Sha256::new(), 0);
-    drain(chunks, size, |chunk| {
-        hasher.update(chunk);
-        received += chunk.len() as u64;
-    })
-    .await?;
-    match hasher.finish() {
-        _ if received < size => Err(DiskError::Incomplete { received, size }.into()),
-        got if got != hash => {
-            Err(DiskError::WrongHash { wanted: hex::encode(hash), got: hex::encode(got) }.into())
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Whether any of these stores holds the complete artifact.

@@ -81,10 +81,15 @@ pub(crate) async fn run<Q: Question>(shared: Shared) {
 }
 
 async fn report(shared: &Shared, state: &State, due: &impl Question) -> Result<(), Unavailable> {
-    let commands = vec![v1::Command { kind: Some(due.answer(shared, state).await?) }];
+    submit(shared, due.answer(shared, state).await?).await
+}
+
+/// Signs a command with this coordinator's key, and submits it.
+pub(crate) async fn submit(shared: &Shared, command: Kind) -> Result<(), Unavailable> {
+    let (state, commands) = (shared.stale_view()?, vec![v1::Command { kind: Some(command) }]);
     let payload = v1::Batch { commands, linked: false }.encode_to_vec();
     let id = random().map_err(|_| Unavailable("the random source failed".to_owned()))?;
-    let expires_ms = shared.ledger_ms(&*shared.stale_view()?) + ENVELOPE_TTL_MS;
+    let expires_ms = shared.ledger_ms(&state) + ENVELOPE_TTL_MS;
     let envelope =
         shared.node_signer().seal(*state.cluster_id(), COMMANDS, id, expires_ms, payload);
     Ok(shared.submit_anywhere(envelope).await.map(drop)?)

@@ -30,6 +30,7 @@ mod sharing;
 pub(crate) mod snapshots;
 mod stdin;
 mod stopping;
+mod storage;
 mod streams;
 mod transfer_slot;
 mod witness;
@@ -37,6 +38,7 @@ mod witness;
 pub(crate) use convert::dispute as wire_dispute;
 
 use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
+use matrixai_proto::v1::storage_server::StorageServer;
 use matrixai_proto::{
     DESCRIPTORS,
     v1::{
@@ -122,7 +124,8 @@ pub(crate) fn services(shared: &Shared, relay: Option<Relay>) -> Result<Routes, 
         .add(service!(JobsServer, jobs::JobsService, REQUEST_BYTES_MAX))
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
-        .add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
+        .add(service!(StorageServer, storage::StorageService, REQUEST_BYTES_MAX, listing: Arc::new(tokio::sync::Semaphore::new(1))))
+.add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
         .add(service!(StreamsServer, streams::StreamsService, REQUEST_BYTES_MAX, relay: relay))
         .add(service!(GradientsServer, gradients::GradientsService, gradients::MESSAGE_BYTES_MAX))
         .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, pending: Mutex::default()))

@@ -18,11 +18,13 @@ which install packages or name an image on Docker Hub, are not run.
 """
 
 import contextlib
+import json
 import os
 import re
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -112,6 +114,18 @@ def require_containers() -> None:
         pytest.skip("this machine does not allow the namespaces of a container")
 
 
+def start_bucket(directory: Path, cleanup: contextlib.ExitStack) -> dict[str, str]:
+    """Starts an S3 server that stops when the stack is closed, and returns the variables for it."""
+    if not shutil.which("weed"):
+        pytest.skip("SeaweedFS is not installed")
+    command = [sys.executable, str(TUTORIALS.parents[1] / ".ci/bucket.py"), str(directory)]
+    server = cleanup.enter_context(
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    )
+    assert server.stdout
+    return dict(json.loads(server.stdout.readline()))
+
+
 @pytest.mark.parametrize("page", sorted(TUTORIALS.glob("*.md")), ids=lambda page: page.stem)
 def test_a_reader_can_complete_the_tutorial(page: Path, environment: dict[str, str]) -> None:
     text, home = page.read_text(), Path(environment["HOME"])
@@ -120,6 +134,8 @@ def test_a_reader_can_complete_the_tutorial(page: Path, environment: dict[str, s
     if HUB_MODEL in text:
         text = with_tiny_model(text, environment)
     with contextlib.ExitStack() as cleanup:
+        if "s3://" in text:
+            environment |= start_bucket(home.parent / "s3", cleanup)
         steps = parse(with_free_ports(with_short_self_test(text, home), cleanup))
         assert sum(step.action != "file" for step in steps) == len(
             re.findall(r"^\$ |^<!-- test: interrupt", text, re.MULTILINE)

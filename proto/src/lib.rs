@@ -80,6 +80,7 @@ impl v1::Bundle {
         parts
             .map(|part| part.sha256.as_slice())
             .chain(Some(self.secrets.as_slice()).filter(|hash| !hash.is_empty()))
+            .chain(self.buckets.iter().map(|of| of.signatures.as_slice()))
     }
 }
 

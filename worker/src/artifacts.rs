@@ -20,6 +20,7 @@ use matrixai_proto::{
     envelope::SignatureError,
     v1::{Envelope, PutHeader, StatRequest},
 };
+use matrixai_protocol::array::Vault;
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::{fs::OpenOptions, io::AsyncWriteExt as _, time::timeout};
@@ -57,6 +58,8 @@ pub(crate) struct Artifacts {
     /// The job on whose behalf artifacts are read and stored, and the tenant that owns the cached
     /// files. `None` for public artifacts.
     client: Option<([u8; 20], [u8; 20])>,
+    /// Whether the uploads are output files, which a coordinator refuses far beyond their owner's quota.
+    stores_outputs: bool,
     /// Per-artifact locks, because concurrent downloads of one artifact would write to the same
     /// file.
     downloads: Arc<KeyedLocks<Hash, ()>>,
@@ -76,6 +79,8 @@ pub(crate) type Lease = ([u8; 20], u32);
 enum Purpose {
     /// Store the artifact with a quorum. A checkpoint is stored under the given lease.
     Storing(Option<Lease>),
+    /// Store the artifact with a quorum, in the vault of a volume that the lease writes to.
+    Volume(Lease, Vault),
     /// Ensure that a quorum holds an artifact that another machine has probably stored already.
     Delivering,
     /// Store the artifact with one coordinator, from which other machines fetch it.
@@ -131,7 +136,16 @@ impl Artifacts {
         timeout: Duration,
     ) -> Self {
         let (downloads, models) = (Arc::default(), Arc::clone(&cache));
-        Self { client: None, downloads, cache, models, coordinators, sealer, timeout }
+        Self {
+            client: None,
+            stores_outputs: false,
+            downloads,
+            cache,
+            models,
+            coordinators,
+            sealer,
+            timeout,
+        }
     }
 
     /// Gives base models a cache of their own.
@@ -148,6 +162,23 @@ impl Artifacts {
     /// as private as the job.
     pub(crate) fn for_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
         Self { client: Some((job, tenant)), ..self.clone() }
+    }
+
+    /// Returns a client that uploads the output files of tasks.
+    pub(crate) fn for_outputs(&self) -> Self {
+        Self { stores_outputs: true, ..self.clone() }
+    }
+
+    /// Returns an artifact if it is in the local cache.
+    pub(crate) async fn cached(&self, hash: &Hash) -> Option<Arc<[u8]>> {
+        let (cache, cache_key) = (Arc::clone(&self.cache), self.cache_key(hash));
+        blocking(move || cache.read(&cache_key, cache::read_shared)).await.ok()?
+    }
+
+    /// Adds bytes to the local cache. The caller has verified their hash.
+    pub(crate) async fn keep(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
+        let (cache, cache_key) = (Arc::clone(&self.cache), self.cache_key(hash));
+        Ok(blocking(move || cache.write(&cache_key, &bytes)).await?)
     }
 
     fn job(&self) -> Vec<u8> {
@@ -305,9 +336,7 @@ impl Artifacts {
     /// Caches an artifact locally and stores it with a quorum of coordinators. Returns once they
     /// have it on disk.
     pub(crate) async fn put(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        let (cache, cache_key, cached) =
-            (Arc::clone(&self.cache), self.cache_key(hash), Arc::clone(&bytes));
-        blocking(move || cache.write(&cache_key, &cached)).await?;
+        self.keep(hash, Arc::clone(&bytes)).await?;
         self.send(hash, bytes).await
     }
 
@@ -326,6 +355,17 @@ impl Artifacts {
         lease: Option<Lease>,
     ) -> Result<(), ArtifactError> {
         self.send_as(hash, bytes, Purpose::Storing(lease)).await
+    }
+
+    /// Stores a part of a volume with a quorum.
+    pub(crate) async fn send_to_volume(
+        &self,
+        hash: &Hash,
+        bytes: Arc<[u8]>,
+        lease: Lease,
+        vault: Vault,
+    ) -> Result<(), ArtifactError> {
+        self.send_as(hash, bytes, Purpose::Volume(lease, vault)).await
     }
 
     /// Ensures that a quorum holds an artifact, without resending the bytes to a coordinator that
@@ -384,10 +424,15 @@ impl Artifacts {
         // quorum.
         let received = match purpose {
             Purpose::Delivering if stat.complete => bytes.len() as u64,
-            Purpose::Storing(_) | Purpose::Delivering if stat.received <= bytes.len() as u64 => {
+            Purpose::Storing(_) | Purpose::Volume(..) | Purpose::Delivering
+                if stat.received <= bytes.len() as u64 =>
+            {
                 stat.received
             }
-            Purpose::Storing(_) | Purpose::Delivering | Purpose::Transient => 0,
+            Purpose::Storing(_)
+            | Purpose::Volume(..)
+            | Purpose::Delivering
+            | Purpose::Transient => 0,
         };
         match self.upload(channel.clone(), hash, bytes, received, purpose).await {
             // A concurrent upload may have changed the resume offset, so retry from the start.
@@ -407,10 +452,14 @@ impl Artifacts {
         purpose: Purpose,
     ) -> Result<(), AttemptError> {
         let size = bytes.len() as u64;
-        let lease = if let Purpose::Storing(lease) = purpose { lease } else { None };
+        let (lease, vault) = match purpose {
+            Purpose::Storing(lease) => (lease, None),
+            Purpose::Volume(lease, vault) => (Some(lease), Some(vault)),
+            Purpose::Delivering | Purpose::Transient => (None, None),
+        };
         let claim = self
             .sealer
-            .put(hash, size, lease)
+            .put(hash, size, lease, vault)
             .map_err(|error| AttemptError::Fatal(error.into()))?;
         let header = PutHeader {
             sha256: hash.to_vec(),
@@ -420,6 +469,7 @@ impl Artifacts {
             passing: purpose == Purpose::Transient,
             made_for: self.job(),
             renews: false,
+            output: self.stores_outputs,
         };
         let upload = artifacts::upload(channel, header, Arc::clone(bytes), CHUNK_BYTES, drop);
         let upload_timeout = self.timeout + Duration::from_secs(size / SPEED_MIN);

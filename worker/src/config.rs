@@ -113,6 +113,8 @@ pub struct Config {
     pub models: Models,
     /// The container settings.
     pub containers: Containers,
+    /// The settings for transfers from and to buyers' buckets.
+    pub buckets: Buckets,
 }
 
 /// A machine's custom resources besides cores, memory and GPUs, such as `licence=2`.
@@ -278,6 +280,17 @@ pub struct Artifacts {
     pub bytes_max: u64,
     /// The maximum number of concurrent uploads.
     pub uploads_max: usize,
+    /// Whether the machine exchanges a job's files with the job's other machines.
+    pub share: bool,
+}
+
+/// The settings for transfers from and to buyers' buckets.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Buckets {
+    /// The private endpoints, as `host:port`, that jobs may reach.
+    #[serde(deserialize_with = "list_or_csv")]
+    pub endpoints: Vec<String>,
 }
 
 /// The settings for downloading and caching base models.
@@ -461,6 +474,14 @@ impl Config {
             return invalid("artifacts.uploads_max", format!("must be 1 to {UPLOADS_MAX}"));
         }
         self.telemetry.validate()?;
+        if let Some(endpoint) =
+            self.buckets.endpoints.iter().find(|of| matrixai_buckets::parse_endpoint(of).is_none())
+        {
+            return Err(ConfigError::Value {
+                key: "buckets.endpoints",
+                what: format!("write HOST:PORT instead of {endpoint:?}"),
+            });
+        }
         self.containers.validate()
     }
 }

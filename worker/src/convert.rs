@@ -318,6 +318,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         replaces: wire.replaces,
         accepts_cannot_start: wire.accepts_cannot_start,
         verified: wire.verified,
+        volumes: wire.volumes.clone(),
         listings: wire.listings.iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         hosts,
         mesh,

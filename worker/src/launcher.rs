@@ -44,8 +44,9 @@ use std::{
 use task::TaskExecutor;
 
 pub(crate) use contained::WORK_UPPER_DIR;
-pub(crate) use files::{ALL_CREATED, open, staged_path};
+pub(crate) use files::{ALL_CREATED, staged_path};
 pub(crate) use interaction::{HOLDER_SUBCOMMAND, run_holder};
+pub(crate) use matrixai_saves::files::{NOBODY, open_regular as open};
 pub(crate) use selection::{OUTPUT_FILES_MAX, matches_pattern};
 pub(crate) use task::{
     EXITED, FINAL_OUTCOMES, HANDED_BACK, INCOMPLETE, NOT_STARTED, PREEMPTED, SIGNALLED, SPENT,
@@ -62,8 +63,6 @@ pub(crate) const GUEST: &str = "guest";
 pub(crate) const CONTAINED: &str = "contained";
 pub(crate) const IN_ENGINE: &str = "in-engine";
 
-/// The UID and GID of `nobody`, as which programs run if the worker can change users.
-pub(crate) const NOBODY: u32 = 65_534;
 /// The maximum time for which a finished task's record is buffered while further tasks run.
 const SEND_INTERVAL: Duration = Duration::from_millis(5);
 /// Buffered task records are sent to the worker immediately once they reach this many bytes.

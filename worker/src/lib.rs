@@ -44,6 +44,7 @@ mod shell;
 mod shutdown;
 mod streams;
 mod submit;
+mod swarm;
 
 #[cfg(test)]
 mod tests;
@@ -305,7 +306,8 @@ async fn run_worker(
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
     let meshes = mesh::Meshes::new(Arc::clone(&coordinators), Arc::clone(&sealer));
-    let arrays = Arc::new(ArrayEnv::new(containers, meshes));
+    let swarms = swarm::Swarms::new(config.artifacts.share, &coordinators, &sealer);
+    let arrays = Arc::new(ArrayEnv::new(containers, meshes, swarms, run::bucket_rules(&config)));
     let owner_check = (config.programs == config::Programs::Owner)
         .then(|| owner::OwnerCheck::start(&coordinators, &sealer, &data));
     let env = Arc::new(RunnerEnv {
@@ -398,7 +400,12 @@ async fn run_worker(
     metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(v1::Welcome::default());
     let (tasks, meshes) = (env.workspace.running_tasks(), Arc::clone(&arrays.meshes));
-    let streams = TaskStreams::new(tasks, meshes, coordinators.dialer().clone(), owner_check);
+    let streams = TaskStreams::new(
+        tasks,
+        (meshes, Arc::clone(&arrays.swarms)),
+        coordinators.dialer().clone(),
+        owner_check,
+    );
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
     // as offline.
@@ -460,6 +467,8 @@ async fn run_worker(
                         models_on_gpu,
                         disputes,
                         training_options: disputes,
+                        storage: disputes,
+                        shares_inputs: disputes && config.artifacts.share,
                         ..arrays.containers.features()
                     };
                     declaration.set_features(takes_features.then(features));

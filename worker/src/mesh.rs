@@ -11,11 +11,12 @@ mod reachability;
 mod switch;
 
 pub(crate) use choice::{Announcement, ChosenNetwork};
+pub(crate) use links::Caller;
 pub use links::relay_route;
 
 use crate::{agent::Array, coordinators::Coordinators, sealer::Sealer};
 use futures::future::{join_all, try_join_all};
-use links::{Caller, LinkSource, Peer, PeerStatus};
+use links::{LinkSource, Peer, PeerStatus};
 use matrixai_streams::Link;
 use reachability::Responder;
 use std::{
@@ -84,6 +85,7 @@ impl Meshes {
                     job: array.job,
                     attempt: array.attempt,
                     task: range.end - 1,
+                    peer: None,
                 })
             } else {
                 let (inbox, links) = mpsc::channel(1);

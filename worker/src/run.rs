@@ -4,6 +4,7 @@
 //! milliseconds.
 
 mod array;
+pub(crate) use array::buckets::rules as bucket_rules;
 mod blocks;
 mod dispute;
 mod drill;
@@ -106,6 +107,7 @@ impl Runners {
         let job = Job {
             env: Arc::clone(&self.env),
             artifacts,
+            swarm: None,
             tenant,
             mailbox: self.mailbox.clone(),
             key: assignment.key.as_str().into(),

@@ -89,10 +89,18 @@ impl Sealer {
         hash: &Hash,
         size: u64,
         lease: Option<Lease>,
+        vault: Option<matrixai_protocol::array::Vault>,
     ) -> Result<Envelope, SignatureError> {
         let (job, attempt) =
             lease.map(|(job, attempt)| (job.to_vec(), attempt)).unwrap_or_default();
-        let claim = PutClaim { sha256: hash.to_vec(), size, job, attempt, ..PutClaim::default() };
+        let claim = PutClaim {
+            sha256: hash.to_vec(),
+            size,
+            job,
+            attempt,
+            vault: vault.map(Vec::from).unwrap_or_default(),
+            secret: false,
+        };
         Ok(self.signer.seal(
             self.cluster_id,
             ARTIFACT_PUT,

@@ -6,6 +6,7 @@
 //! sandbox. The worker only copies those bytes. A task that serves a model takes the whole stream
 //! instead.
 
+use crate::swarm::{Swarm, Swarms};
 use crate::{
     mesh::{LinkInbox, Meshes, relay_route},
     owner::OwnerCheck,
@@ -44,6 +45,7 @@ type StreamKey = (TaskKey, Vec<u8>);
 pub(crate) struct TaskStreams {
     tasks: RunningTasks,
     meshes: Arc<Meshes>,
+    swarms: Arc<Swarms>,
     dialer: Dialer,
     owner_check: Option<Arc<OwnerCheck>>,
     /// The channel through which each open stream gets its next link.
@@ -51,17 +53,19 @@ pub(crate) struct TaskStreams {
     waiting_endpoints: Arc<Semaphore>,
 }
 
-/// The use of an accepted link: a new stream to a task, a stream that resumes, or a gang's mesh.
+/// The use of an accepted link: a new stream to a task, a stream that resumes, a gang's mesh, or
+/// the exchange of a job's files.
 enum LinkTarget {
     New(Arc<TaskAccess>, OwnedSemaphorePermit),
     Existing(mpsc::Sender<Link>),
     Gang(LinkInbox),
+    Peer(std::sync::Weak<Swarm>),
 }
 
 impl TaskStreams {
     pub(crate) fn new(
         tasks: RunningTasks,
-        meshes: Arc<Meshes>,
+        (meshes, swarms): (Arc<Meshes>, Arc<Swarms>),
         dialer: Dialer,
         owner_check: Option<Arc<OwnerCheck>>,
     ) -> Arc<Self> {
@@ -69,6 +73,7 @@ impl TaskStreams {
         Arc::new(Self {
             tasks,
             meshes,
+            swarms,
             dialer,
             owner_check,
             open: Mutex::default(),
@@ -90,9 +95,12 @@ impl TaskStreams {
     async fn listen(self: Arc<Self>, offer: StreamOffer) -> Result<StreamAnswer, StreamRefusal> {
         let (claim, relay) =
             offer.claim.clone().zip(offer.relay.clone()).ok_or(StreamRefusal::Failed)?;
-        let StreamClaim { job, task, endpoint: client, stream, resumes, .. } = claim;
+        let StreamClaim { job, task, endpoint: client, stream, resumes, peer, .. } = claim;
         let key: StreamKey = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
         let target = match offer.gang {
+            _ if !peer.is_empty() => {
+                LinkTarget::Peer(self.swarms.find(&key.0.0).ok_or(StreamRefusal::NotRunning)?)
+            }
             Some(caller) => {
                 let inbox = self.meshes.inbox(&(key.0.0, caller.attempt, caller.end));
                 LinkTarget::Gang(inbox.ok_or(StreamRefusal::NotRunning)?)
@@ -101,6 +109,7 @@ impl TaskStreams {
         };
         // A task that takes its streams itself serves a model, which renters may use too.
         let is_shell = offer.gang.is_none()
+            && peer.is_empty()
             && self.tasks.find(&key.0).is_none_or(|task| task.own_streams().is_none());
         if let Some(check) = self.owner_check.as_ref().filter(|_| is_shell)
             && !check.admits(&offer).await
@@ -124,6 +133,7 @@ impl TaskStreams {
             match (accepted, target) {
                 (accepted, LinkTarget::Gang(inbox)) => drop(inbox.send(accepted).await),
                 (Ok(link), LinkTarget::New(task, _permit)) => self.serve(key, &task, link).await,
+                (Ok(link), LinkTarget::Peer(swarm)) => Swarm::serve(swarm, link).await,
                 (Ok(link), LinkTarget::Existing(links)) => drop(links.send(link).await),
                 (Err(error), _) => {
                     tracing::debug!(%error, "the client of a stream did not connect")

@@ -29,7 +29,8 @@ static ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| variants("AdminAction")
 
 /// The commands that no simulated party sends, each with the reason. The report names them, and a
 /// long campaign fails if it never sends any other command.
-const NOT_SIMULATED: [(&str, &str); 0] = [];
+const NOT_SIMULATED: [(&str, &str); 1] =
+    [("ReportStorage", "simulated coordinators have no artifact store to measure")];
 
 /// A situation that a campaign must reach, because a check of jobs, disputes or pools would otherwise
 /// pass without having tested anything.

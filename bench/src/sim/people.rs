@@ -12,6 +12,7 @@ mod keys;
 mod models;
 mod pools;
 mod renting;
+mod storage;
 
 pub use admins::ADMINS;
 
@@ -220,6 +221,7 @@ impl SimulatedUsers {
             69..72 => self.wandering(state),
             72 => self.pooling(state),
             73 => self.trading_listings(state),
+            74 => self.managing_storage(state),
             _ => self.random_request(state, newest),
         }
     }

@@ -13,6 +13,7 @@
 //!    results.
 
 mod append;
+mod bucket_inputs;
 mod budget;
 mod bundle;
 mod bundling;
@@ -26,6 +27,7 @@ mod job_file;
 mod lines;
 mod listings;
 mod model_jobs;
+mod mounts;
 mod offers;
 mod omitted;
 mod output;
@@ -48,6 +50,7 @@ pub use bundle::{bundle_hash, has_outputs};
 pub use directory::BACKUP_DIR;
 pub use dry_run::{DryRun, UploadSummary};
 pub use fetch::FetchedOutputs;
+pub(crate) use fetch::fetch_save;
 pub use forecast::{ArrayForecast, DurationEstimate};
 pub use job_file::{is_array_job_file, read_job_file};
 pub use model_jobs::refuse_model_job;

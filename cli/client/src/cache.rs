@@ -1,6 +1,13 @@
 //! The location of disposable cached data, such as which coordinator answered last.
 
+use crate::{Error, Result};
+use matrixai_protocol::Hash;
 use std::path::PathBuf;
+use std::{
+    fs::{self, DirBuilder, File},
+    os::unix::fs::DirBuilderExt as _,
+    time::{Duration, SystemTime},
+};
 
 /// Returns the user's cache directory for `matrixai`.
 pub(crate) fn cache_dir() -> Option<PathBuf> {
@@ -8,4 +15,49 @@ pub(crate) fn cache_dir() -> Option<PathBuf> {
         |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?;
     Some(cache.join("matrixai"))
+}
+
+/// The time after its last use at which a large cache entry is deleted.
+const UNUSED_MAX: Duration = Duration::from_secs(7 * 86_400);
+
+/// A private directory for large cached data, which no other process uses while this value lives.
+#[derive(Debug)]
+pub(crate) struct CacheEntry {
+    pub(crate) path: PathBuf,
+    _lock: File,
+}
+
+impl CacheEntry {
+    /// Opens the entry `key` among those of one `kind`, and waits while another process has it.
+    pub(crate) fn open(kind: &str, key: &Hash) -> Result<Self> {
+        let parent = cache_dir()
+            .ok_or_else(|| Error::local("find a cache directory", "set HOME or XDG_CACHE_HOME"))?
+            .join(kind);
+        let path = parent.join(hex::encode(key));
+        let opened = DirBuilder::new().recursive(true).mode(0o700).create(&path).and_then(|()| {
+            let lock = File::open(&path)?;
+            lock.lock().and_then(|()| lock.set_modified(SystemTime::now())).map(|()| lock)
+        });
+        Ok(Self {
+            _lock: opened
+                .map_err(|error| Error::local(&format!("create {}", path.display()), error))?,
+            path,
+        })
+    }
+
+    /// Deletes the entries of one kind that have not been used for a week.
+    pub(crate) fn prune(kind: &str) {
+        for entry in cache_dir()
+            .and_then(|dir| fs::read_dir(dir.join(kind)).ok())
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let age =
+                entry.metadata().and_then(|of| of.modified()).ok().and_then(|at| at.elapsed().ok());
+            if age.is_some_and(|age| age > UNUSED_MAX) {
+                fs::remove_dir_all(entry.path()).ok();
+            }
+        }
+    }
 }

@@ -32,6 +32,7 @@
 #![doc = concat!("```no_run\n", include_str!("../examples/run_array.rs"), "```")]
 
 pub mod array;
+pub mod buckets;
 mod cache;
 pub mod catalog;
 mod client;
@@ -54,9 +55,11 @@ pub mod query;
 pub mod receipt;
 pub mod sizes;
 mod state;
+pub mod storage;
 pub mod text;
 pub mod training;
 pub mod transfer;
+pub mod volumes;
 
 pub use client::{Client, ClientBuilder, acknowledgements, rpc};
 pub use error::{Error, ErrorKind, Result};

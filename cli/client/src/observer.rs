@@ -17,6 +17,11 @@ pub trait Observer: fmt::Debug + Send + Sync {
         Box::new(Silent)
     }
 
+    /// Announces the tokenization of data files that have this many bytes.
+    fn tokenization(&self, _bytes: u64) -> Box<dyn TransferObserver> {
+        Box::new(Silent)
+    }
+
     /// Announces the download of a model's file from the Hugging Face Hub. `present` of its `bytes`
     /// are already in the cache. The returned observer receives the progress, and is dropped when
     /// the download ends.
@@ -142,6 +147,8 @@ pub enum Notice {
     },
     /// A job whose standard input was a pipe will be rerun with an empty one.
     StdinNotStored,
+    /// A job's presigned URLs could not be renewed, and that is tried again.
+    UrlsNotRenewed(Error),
     /// The cluster's rules are too old to restrict a job's verifiers to a query.
     VerifiersUnrestricted,
     /// A file of the project directory was not uploaded, because it could no longer be opened.
@@ -169,6 +176,9 @@ impl fmt::Display for Notice {
                 write!(f, "Using the cached copy of {model} without contacting the Hub.")
             }
             Self::SettingsNotApplied { description } => f.write_str(description),
+            Self::UrlsNotRenewed(error) => {
+                write!(f, "the job's bucket URLs were not renewed: {error}")
+            }
             Self::Reconnected => f.write_str("The cluster answers again."),
             Self::AcknowledgementNotSaved { index, file, reason } => write!(
                 f,

@@ -15,13 +15,14 @@
 
 mod data_file;
 mod data_source;
+mod data_stream;
 mod input;
 pub mod language;
 mod options;
 pub mod table;
 
 pub use data_file::{DecodedFile, extension};
-pub use data_source::is_hub_url;
+pub use data_source::{is_hub_url, is_remote_url};
 pub use input::{AmbiguityResolver, InputReader, TableDecoder};
 pub use matrixai_texts::report::InputSummary;
 pub use options::RentalOptions;

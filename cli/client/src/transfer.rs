@@ -128,6 +128,16 @@ impl Uploader<'_> {
         self.put_hashed(model.sha256, Content::File { file, size }, &transfer).await
     }
 
+    /// Stores an artifact whose hash the caller has computed, and reports its bytes to `transfer`.
+    pub(crate) async fn put_part(
+        &self,
+        hash: Hash,
+        bytes: Vec<u8>,
+        transfer: &TransferProgress,
+    ) -> Result<()> {
+        self.put_hashed(hash, Content::Memory(Arc::new(bytes)), transfer).await
+    }
+
     async fn put_hashed(
         &self,
         hash: Hash,
@@ -243,6 +253,32 @@ impl Client {
         self.download_at_most(hash, MODEL_BYTES_MAX).await
     }
 
+    /// Downloads an artifact of at most `bytes_max` bytes into a file, and returns its size. The file
+    /// appears once its hash is verified, and an interrupted download resumes.
+    ///
+    /// # Errors
+    /// Fails like [`Self::download`], or if the file cannot be written.
+    pub async fn download_to(&self, hash: &[u8], bytes_max: u64, path: &Path) -> Result<u64> {
+        let mut probe = FailoverDownload::new(self, hash, Download::new(hash, bytes_max));
+        probe.next_chunk().await?;
+        let bytes = probe.inner.size();
+        drop(probe);
+        let file = v1::OutputFile {
+            path: path.display().to_string(),
+            bytes,
+            sha256: hash.to_vec(),
+            ..Default::default()
+        };
+        saving::save(
+            self,
+            &file,
+            path,
+            &TransferProgress::start(self, TransferDirection::Download, bytes),
+        )
+        .await
+        .map(|()| bytes)
+    }
+
     /// Downloads an artifact of an array job. A machine chooses its content, so the limit is lower
     /// than that of a model.
     ///
@@ -312,7 +348,7 @@ impl<'a> FailoverDownload<'a> {
 
     /// Creates a download that starts at `offset`, for a caller that verifies the hash itself.
     fn unverified(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
-        Self::new(client, hash, Download::new(hash, ARTIFACT_BYTES_MAX).unverified_from(offset))
+        Self::new(client, hash, Download::new(hash, MODEL_BYTES_MAX).unverified_from(offset))
     }
 
     async fn next_chunk(&mut self) -> Result<Received> {

@@ -59,6 +59,11 @@ pub(crate) enum AdminCommand {
         /// Stake in MAI; 0 requires none.
         amount: String,
     },
+    /// Set the price that accounts pay for the data that the coordinators store for them.
+    StoragePrice {
+        /// Price in MAI per GiB and day; 0 makes storage free.
+        amount: String,
+    },
     /// Raise the number of dishonest coordinators against which the ledger stays correct.
     ///
     /// F needs 3F + 1 voters and a threshold of at least two administrators. It cannot be lowered

@@ -207,6 +207,10 @@ pub(crate) struct InitArgs {
     /// the machine cheats.
     #[arg(long, default_value = "5", help_heading = PAYMENTS)]
     pub(crate) stake: String,
+    /// Storage that each account may use on the coordinators; 0 sets no limit. `admin limits` changes it,
+    /// and `admin storage-price` sets a price.
+    #[arg(long, value_name = "SIZE", default_value = "32GiB", value_parser = matrixai_client::sizes::bytes, help_heading = PAYMENTS)]
+    pub(crate) storage_quota: u64,
     /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none,
     /// "wrong_lose" credits the correct ones.
     #[arg(long, default_value = "all_lose", help_heading = DRILLING)]

@@ -7,8 +7,8 @@ use super::{
     CoordinatorArgs, CoordinatorCommand as Coordinator, DisputeCommand as Dispute,
     DrillCommand as Drill, GatewayCommand as Gateway, JobCommand as Job, MachineCommand as Machine,
     MarketCommand as Market, OfferCommand as Offer, OrderCommand as Order, PoolCommand as Pool,
-    PowerCommand as Power, ProofCommand as Proof, SnapshotCommand as Snapshot, Subcommands as S,
-    WorkerCommand as Worker,
+    PowerCommand as Power, ProofCommand as Proof, SnapshotCommand as Snapshot,
+    StorageCommand as Storage, Subcommands as S, VolumeCommand as Volume, WorkerCommand as Worker,
 };
 
 /// The requirements of a subcommand.
@@ -119,8 +119,13 @@ describe! {
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
             | Job::Events { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
-            | Job::Verify { .. } | Job::List { .. }
+            | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. }
         ) => CONNECTS,
+        "volume": S::Volume(
+            Volume::Create { .. } | Volume::List { .. } | Volume::Put { .. } | Volume::Get { .. }
+            | Volume::Delete { .. }
+        ) => CONNECTS,
+        "storage": S::Storage(Storage::List) => CONNECTS,
         "artifact": S::Artifact(Artifact::Put { .. } | Artifact::Get { .. }) => CONNECTS,
     }
     "Models" {
@@ -232,7 +237,7 @@ describe! {
             Admin::List | Admin::Approve { .. } | Admin::Withdraw { .. } | Admin::Fee { .. }
             | Admin::Role { .. } | Admin::Threshold { .. } | Admin::Limits(_)
             | Admin::Minimum { .. } | Admin::Power(_) | Admin::Disagreement { .. }
-            | Admin::Stake { .. } | Admin::Tolerate { .. }
+            | Admin::Stake { .. } | Admin::StoragePrice { .. } | Admin::Tolerate { .. }
             | Admin::Outage { .. } | Admin::Blocks { .. } | Admin::Rules { .. } | Admin::Issue(_)
             | Admin::Redeem(_) | Admin::Grant { .. }
         ) => CONNECTS,

@@ -65,6 +65,22 @@ pub(crate) enum JobCommand {
     /// Download the output files (`run --keep`) of an array job, into one subdirectory per task if
     /// there are several.
     Fetch(FetchArgs),
+    /// Delete the inputs, outputs, logs and checkpoints of jobs that have ended, on every coordinator.
+    ///
+    /// The data stays for as long as a job's pay can be disputed, or a listing or an open job needs it.
+    Delete {
+        /// Jobs, each by its name or its id.
+        #[arg(required = true, value_name = "JOB")]
+        jobs: Vec<String>,
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Give a detached or recurring job new presigned URLs for its buckets.
+    RenewUrls {
+        /// Job name or id.
+        job: String,
+    },
     /// Upload the data of a job file and submit it: a training job, an inference batch, an array
     /// job or a pipeline of array jobs.
     Submit {
@@ -357,7 +373,8 @@ pub(crate) struct RunArgs {
     pub(crate) yes: bool,
     /// Upload a file or directory and place it in each task's working directory; may be repeated.
     /// Tasks on one machine share the same copy, so it is read-only outside containers; to modify
-    /// it, copy it first (`cp data.db own.db`).
+    /// it, copy it first (`cp data.db own.db`). Machines download s3://BUCKET/KEY, an object or a
+    /// prefix, directly from your bucket.
     #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) input: Vec<PathBuf>,
     /// Do not read standard input. Otherwise `run` forwards piped input to a single foreground
@@ -369,6 +386,17 @@ pub(crate) struct RunArgs {
     /// matches.
     #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) keep: Vec<String>,
+    /// Upload the outputs that --keep names to this prefix in your bucket, directly from the machines.
+    #[arg(long, value_name = "s3://BUCKET/PREFIX", help_heading = FILES_HEADING)]
+    pub(crate) upload_to: Option<String>,
+    /// Time for which the machines' presigned bucket URLs are valid, at most 7d, which is the default.
+    /// Temporary credentials have a default of 1h.
+    #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = FILES_HEADING)]
+    pub(crate) url_lifetime: Option<u32>,
+    /// Mount a volume in the tasks' containers; may be repeated. It is saved when the task ends. With
+    /// :ro at the end it is read-only, and many tasks and jobs can share it.
+    #[arg(long, value_name = "NAME:/PATH", help_heading = FILES_HEADING)]
+    pub(crate) volume: Vec<matrixai_client::volumes::VolumeMount>,
     /// Checkpoint directory inside each task's working directory, whose files are uploaded while
     /// the task runs. If the task restarts, on any machine, the files are restored to
     /// $MATRIXAI_CHECKPOINT.

@@ -39,6 +39,10 @@ pub(crate) struct RentArgs {
     /// Upload a file or directory and place it in the working directory; may be repeated.
     #[arg(long, value_name = "PATH")]
     pub(crate) input: Vec<PathBuf>,
+    /// Mount a volume; may be repeated. It is saved every 20 s and when the workspace ends, unless :ro
+    /// at the end makes it read-only.
+    #[arg(long, value_name = "NAME:/PATH")]
+    pub(crate) volume: Vec<matrixai_client::volumes::VolumeMount>,
     /// Give the workspace internet access, on machines that allow it.
     #[arg(long)]
     pub(crate) internet: bool,

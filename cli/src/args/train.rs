@@ -137,6 +137,10 @@ pub(crate) struct TrainOptions {
     /// Never recompute activations.
     #[arg(long, overrides_with = "recompute", help_heading = MODEL)]
     pub(crate) no_recompute: bool,
+    /// Divide the tokens into shards of this size, which machines fetch as they need them. Data of more than
+    /// 256 MiB is always divided [default: 8MiB].
+    #[arg(long, value_name = "SIZE", value_parser = matrixai_client::sizes::bytes, conflicts_with = "tokens", help_heading = DATA)]
+    pub(crate) shard_size: Option<u64>,
 
     /// Train on given texts and answers (sft), on pairs of a chosen and a rejected answer (dpo), or on
     /// the rewards of the model's own completions (grpo) [default: grpo with --reward, dpo if the data
@@ -293,6 +297,7 @@ impl From<TrainOptions> for LanguageOptions {
             precision,
             recompute,
             no_recompute,
+            shard_size,
             objective,
             beta,
             reward,
@@ -335,6 +340,7 @@ impl From<TrainOptions> for LanguageOptions {
         Self {
             data: data.next(),
             more_data: data.collect(),
+            shard_size,
             tokens,
             sequence,
             validation_fraction,

@@ -84,6 +84,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: AdminCommand) -> Resul
             propose(context, admin_action::Kind::SetPowerPolicy(v1::SetPowerPolicy { policy }))
                 .await
         }
+        AdminCommand::StoragePrice { amount } => {
+            let amount = parse_mai(&amount)?.to_string();
+            propose(context, admin_action::Kind::SetStoragePrice(v1::SetStoragePrice { amount }))
+                .await
+        }
         AdminCommand::Stake { amount } => {
             let amount = parse_mai(&amount)?.to_string();
             propose(context, admin_action::Kind::SetStake(v1::SetStake { amount })).await
@@ -239,6 +244,7 @@ async fn list(context: &CliContext) -> Result<()> {
         "on_disagreement": policy.on_disagreement,
         "stake": policy.stake,
         "dispute_outage_s": policy.dispute_outage_s,
+        "storage_price": policy.storage_price,
         "limits": limits_value(&policy.limits.unwrap_or_default()), "rules_version": policy.rules_version,
         "power": power::describe(policy.power.as_ref()),
         "nodes": policy.nodes.iter().map(node_value).collect::<Vec<_>>(),
@@ -252,7 +258,7 @@ async fn list(context: &CliContext) -> Result<()> {
         let mut text = format!(
             "{} of {} admins must approve; {} operators, {} auditors\nfee {} basis points, \
              minimum balance {} MAI, stake per machine {} MAI, rules version {}\nlimits: \
-             {}\npower: {}\noutage allowed in a dispute: {}\n\n",
+             {}\npower: {}\noutage allowed in a dispute: {}\nstorage: {} MAI per GiB and day\n\n",
             policy.admin_threshold,
             policy.admins.len(),
             policy.operators.len(),
@@ -264,6 +270,7 @@ async fn list(context: &CliContext) -> Result<()> {
             describe_limits(&limits),
             power::describe(policy.power.as_ref()),
             format_exact(policy.dispute_outage_s.into()),
+            wire_mai(if policy.storage_price.is_empty() { "0" } else { &policy.storage_price }),
         );
         let nodes: Vec<Vec<String>> = policy
             .nodes
@@ -392,6 +399,9 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         }
         Some(Action::RaiseTolerance(c)) => {
             format!("tolerate {}", count(c.tolerates.into(), "dishonest coordinator"))
+        }
+        Some(Action::SetStoragePrice(c)) => {
+            format!("storage at {} MAI per GiB and day", wire_mai(&c.amount))
         }
         Some(Action::SetStake(c)) => {
             format!("stake of {} MAI for each offered machine", wire_mai(&c.amount))

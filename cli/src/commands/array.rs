@@ -84,6 +84,11 @@ async fn submit_as(
     no_stdin: bool,
 ) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
+    arrays
+        .iter()
+        .find_map(PreparedArray::url_warning)
+        .filter(|_| !wait)
+        .inspect(|warning| output::note(warning));
     let (arrays, ids) = confirm_and_submit(&client, &signer, arrays, yes).await?;
     if !no_stdin {
         stdin::note_unread(
@@ -101,6 +106,7 @@ async fn submit_as(
         return Ok(());
     }
     output::hint("Ctrl-C stops waiting; the job keeps running.");
+    keep_urls_valid(context, &client, &arrays, &ids)?;
     let waiting = async {
         let mut jobs = Vec::with_capacity(ids.len());
         for (id, array) in ids.iter().zip(&arrays) {
@@ -125,6 +131,9 @@ async fn submit_as(
         Ok::<_, Error>(jobs)
     };
     let jobs = waiting::interruptible(context, &client, &ids, waiting, async {}).await?;
+    for (job, _) in jobs.iter().zip(&arrays).filter(|(_, array)| uploads_outputs(array)) {
+        super::fetch::copy_to_bucket(&client, job).await?;
+    }
     // Print the results of all jobs before the first failure ends the process.
     let checked = || jobs.iter().zip(&arrays).try_for_each(|(job, array)| judge_checks(job, array));
     let verdict = jobs.iter().try_for_each(check_succeeded).and_then(|()| checked());
@@ -146,6 +155,28 @@ async fn submit_as(
         }
     }
     verdict
+}
+
+/// Whether a job's outputs go to a bucket.
+pub(super) fn uploads_outputs(array: &PreparedArray) -> bool {
+    array.bundle().and_then(|bundle| bundle.buckets.as_ref()).is_some_and(|of| of.output.is_some())
+}
+
+/// Keeps the bucket URLs of submitted jobs valid for as long as this process runs. A retry has the
+/// bundle of an earlier job, which may have some.
+pub(super) fn keep_urls_valid(
+    context: &CliContext,
+    client: &Client,
+    arrays: &[PreparedArray],
+    ids: &[Vec<u8>],
+) -> Result<()> {
+    let may_have_urls = |array: &PreparedArray| {
+        array.bundle().map_or(!array.command.again.is_empty(), |bundle| bundle.buckets.is_some())
+    };
+    for (_, id) in arrays.iter().zip(ids).filter(|(array, _)| may_have_urls(array)) {
+        super::storage::renew_in_background(client, context.signer()?, id);
+    }
+    Ok(())
 }
 
 /// Prints the cost of the machines rented for an array job. The job's order has the same id as the
@@ -228,7 +259,13 @@ pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
     let verifiers =
         verifiers.map(|_| format!("Verifiers must match `{}`.", command.verifier_query));
     let vote = reruns.as_ref().and_then(|_| program_vote_text(command));
-    reruns.into_iter().chain(verifiers).chain(vote).chain(royalties).collect()
+    reruns
+        .into_iter()
+        .chain(verifiers)
+        .chain(vote)
+        .chain(royalties)
+        .chain(array.url_warning())
+        .collect()
 }
 
 /// Describes how machines are billed when a rental ends early.

@@ -20,17 +20,16 @@ pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Re
                 hash.clone()
             });
         }
-        ArtifactCommand::Get { sha256, to } => {
-            let bytes = client.download(&convert::hash(&sha256)?).await?;
-            if let Some(path) = &to {
-                write(path, &bytes)?;
+        ArtifactCommand::Get { sha256, to: Some(to) } => {
+            let bytes = client.download_to(&convert::hash(&sha256)?, u64::MAX, &to).await?;
+            if context.format == Format::Json {
+                output::json(&json!({ "sha256": sha256, "bytes": bytes, "file": to }));
             }
+        }
+        ArtifactCommand::Get { sha256, to: None } => {
+            let bytes = client.download(&convert::hash(&sha256)?).await?;
             match (context.format, std::str::from_utf8(&bytes)) {
-                (Format::Table, _) if to.is_some() => {}
                 (Format::Table, _) => output::raw(&bytes),
-                (Format::Json, _) if to.is_some() => {
-                    output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "file": to }));
-                }
                 (Format::Json, Ok(text)) => {
                     output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "text": text }));
                 }

@@ -161,7 +161,7 @@ fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
         epoch_beats: EPOCH_BEATS,
         created_ms: created.map_or(0, |elapsed| elapsed.as_millis() as u64),
         admin_threshold: args.admin_threshold,
-        limits: None,
+        limits: Some(v1::Limits { storage_bytes: args.storage_quota, ..Default::default() }),
         minimum_balance: matrixai_client::money::parse_mai(&args.minimum_balance)?.to_string(),
         economy: super::economy::of_genesis(&args.economy)?,
         power: Some(super::power::policy(&args.power)),

@@ -23,6 +23,13 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let directory = args.to.clone().unwrap_or_default();
     let mut job = client.job(&id).await?;
+    matrixai_client::storage::refuse_deleted(&job)?;
+    if args.to.is_none()
+        && args.task.is_none()
+        && let Some(files) = copy_to_bucket(&client, &job).await?
+    {
+        return context.print_result(files, Ok(()), String::new);
+    }
     let kept = saves::kept_directory(&client, &job).await?;
     if kept.is_some() {
         job = saves::wait(&client, &id).await?;
@@ -31,17 +38,59 @@ pub(crate) async fn run(context: &CliContext, args: &FetchArgs) -> Result<()> {
     if let Some(kept) = kept {
         output::note(&saves::describe(&job, &kept));
     }
-    note_omitted(&fetched);
+    show(context, &fetched)
+}
+
+/// Copies the outputs that the coordinators have to the job's bucket, if it has one, and returns them
+/// as JSON.
+pub(super) async fn copy_to_bucket(client: &Client, job: &v1::Job) -> Result<Option<Value>> {
+    let hint = format!(
+        ". The outputs stay with the coordinators: `matrixai fetch {}` tries again, and saves them here with -o",
+        short_id(&job.id)
+    );
+    let copied = client
+        .copy_outputs_to_bucket(job)
+        .await
+        .map_err(|error| if error.name() == "bucket" { error.with_hint(hint) } else { error })?;
+    let Some(copied) = copied else { return Ok(None) };
+    let through_here = if copied.files.is_empty() {
+        String::new()
+    } else {
+        format!(", {} of them through this computer", copied.files.len())
+    };
+    output::note(&format!(
+        "uploaded to the bucket: {}{through_here}",
+        count(copied.in_bucket + copied.files.len() as u64, "file")
+    ));
+    if copied.links + copied.folders > 0 {
+        output::note(&format!(
+            "left out: {} (a bucket has only files)",
+            entries(0, copied.links, copied.folders)
+        ));
+    }
+    note_omitted(&copied);
+    copied.check_complete().map(|()| Some(files_json(&copied)))
+}
+
+/// Prints the result of a download into a directory.
+pub(super) fn show(context: &CliContext, fetched: &FetchedOutputs) -> Result<()> {
+    if fetched.in_bucket > 0 {
+        output::note(&format!(
+            "left out: {} (they are in the job's bucket)",
+            count(fetched.in_bucket, "file")
+        ));
+    }
+    note_omitted(fetched);
     for group in fetched.stale.groups() {
         output::note(&output::one_line(&format!(
             "not deleted here: {group}. For an exact copy, fetch into an empty directory."
         )));
     }
-    context.print_result(files_json(&fetched), fetched.check_complete(), || {
+    context.print_result(files_json(fetched), fetched.check_complete(), || {
         let shown = if fetched.files.len() > NAMED_MAX { &[] } else { fetched.files.as_slice() };
         let lines = shown.iter().map(|(path, _)| path.display().to_string());
         lines
-            .chain([format!("{}, {} bytes", counts(&fetched), fetched.bytes())])
+            .chain([format!("{}, {} bytes", counts(fetched), fetched.bytes())])
             .collect::<Vec<_>>()
             .join("\n")
     })

@@ -1,6 +1,7 @@
 //! The `run` subcommand: runs a program on a remote machine as if it ran locally, forwarding its
 //! output and exit status.
 
+use super::array::uploads_outputs;
 use super::{
     CliContext, array, dry_run, fetch, outputs, port,
     progress::describe_end,
@@ -77,6 +78,8 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let needs_setup = container
         .is_some_and(|container| container.image.is_some() || container.environment.is_some());
     let downloads_outputs = container.is_some() && prepared.bundle().is_some_and(has_outputs);
+    let uploads = uploads_outputs(&prepared);
+    prepared.url_warning().filter(|_| detach).inspect(|warning| output::note(warning));
     let (client, signer) = (context.client().await?, context.signer()?);
     let mut is_streamed = false;
     if let Some((spool, input)) = spool.as_mut().zip(prepared.stdin_mut()) {
@@ -95,6 +98,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         return Ok(ExitCode::SUCCESS);
     }
     output::hint(&format!("job {}; Ctrl-C leaves it running", short_id(id)));
+    array::keep_urls_valid(context, &client, &arrays, &ids)?;
     if needs_setup {
         output::hint(
             "A machine that lacks the image or the packages downloads them first, which can take \
@@ -158,7 +162,9 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
         }
     }
     let checked = array::judge_checks(&job, &arrays[0]);
-    let fetched = if downloads_outputs {
+    let fetched = if uploads {
+        fetch::copy_to_bucket(&client, &job).await?
+    } else if downloads_outputs {
         Some(fetch::download_outputs(context, &client, &job).await?)
     } else {
         None
@@ -263,6 +269,13 @@ fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<St
             let cut_off = || {
                 if task.stdin_bytes > 0 {
                     "got only a part of its standard input".to_owned()
+                } else if job
+                    .array
+                    .as_ref()
+                    .and_then(|of| of.again.as_ref())
+                    .is_some_and(|of| !of.volumes.is_empty())
+                {
+                    "ended, but its volume could not be saved".to_owned()
                 } else {
                     task.end.clone()
                 }

@@ -181,7 +181,7 @@ pub(crate) fn open(
         return Ok((Batch::read(&args.out)?, None));
     };
     // A mistyped file is reported before gigabytes of weights are downloaded.
-    if !matrixai_client::training::is_hub_url(input) {
+    if !matrixai_client::training::is_remote_url(input) {
         std::fs::metadata(input)
             .map_err(|error| Error::local(&format!("read {}", input.display()), error))?;
     }

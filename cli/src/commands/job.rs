@@ -46,6 +46,8 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Append(args) => array::append(context, &args).await,
         JobCommand::Output(args) => outputs::run(context, &args).await,
+        JobCommand::Delete { jobs, yes } => super::storage::delete_jobs(context, &jobs, yes).await,
+        JobCommand::RenewUrls { job } => super::storage::renew_urls(context, &job).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
         JobCommand::Share { job, account, end } => {
             let (job, account) = (
@@ -137,8 +139,11 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Watch { job } => {
             let client = context.client().await?;
-            let job =
-                watch_progress(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            let id = context.resolve_id(IdKind::Job, &job).await?;
+            if let Ok(signer) = context.signer() {
+                super::storage::renew_in_background(&client, signer, &id);
+            }
+            let job = watch_progress(&client, &id).await?;
             print_receipt(context, &client, &job).await
         }
         JobCommand::Explain { job } => plan::explain(context, &job).await,

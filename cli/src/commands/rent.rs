@@ -114,6 +114,7 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
         entrypoint: Some(Entrypoint::Words(Vec::new())),
         interaction: Some(v1::Interaction { idle_s: args.idle, runs_command: false }),
         no_folder: true,
+        volumes: args.volume.clone(),
         inputs: args.input.clone(),
         internet: args.internet,
         secrets: args.secret.clone(),

@@ -108,6 +108,8 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
 
     let context = context(&prepared);
     let training_run = TrainingRun::new(&context, prepared.tokens());
+    let training_run =
+        prepared.shards().map_or(training_run, |store| training_run.with_shard_source(store));
     let may_recompute = options.recompute.is_none() && !training_run.language.options.recompute;
     let mut model = resources::on_device(args.device, |device| {
         let load = || prepared.load_model(&training_run.weights_seed(), args.threads);
@@ -126,6 +128,9 @@ pub(crate) fn train(args: &TrainArgs) -> Result<LocalOutcome> {
     let mut source = LocalSteps { training_run, trainer, model, checkpoints };
     let steps = start.run(training_run, &mut source, &Interrupt::catch()?);
 
+    if let Some(error) = prepared.shards().and_then(|store| store.take_failure()) {
+        return Err(error);
+    }
     let LocalSteps { model, checkpoints, .. } = source;
     let ended = (&steps, checkpoints.exists());
     let directory = if steps.interrupted { out.path_if_interrupted() } else { directory };

@@ -119,7 +119,8 @@ impl TrainingProgress {
         let (mut evaluation_time, mut evaluated_at) = (started.elapsed(), steps.time);
         let (mut has_failed, mut failed_in_a_row) = (false, 0);
         for step in first..=total_steps {
-            let batch = sampler.batch((step - 1).into(), 0);
+            // The owner of the shards has the reason why one is lacking.
+            let Ok(batch) = sampler.try_batch((step - 1).into(), 0) else { break };
             let started = Instant::now();
             let Some(outcome) = steps.unless_failed(source.step(step - 1, &batch)) else { break };
             steps.time += started.elapsed();

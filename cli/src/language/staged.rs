@@ -128,6 +128,11 @@ async fn plan(
 ) -> Result<(InferenceSource, PinnedBundle, Plan)> {
     let job = local::context(prepared);
     let run = TrainingRun::new(&job, prepared.tokens());
+    if run.language.options.sharded {
+        return Err(Error::usage(
+            "a training on a listed or split model reads at most 256 MiB of data, and uses no shards",
+        ));
+    }
     if !run.language.options.is_default() {
         terms.require(TRAINING_OPTIONS_QUERY);
     }

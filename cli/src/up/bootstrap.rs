@@ -83,6 +83,7 @@ pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) 
         None => {
             let args = InitArgs {
                 data: None,
+                storage_quota: 32 << 30,
                 nodes: members
                     .iter()
                     .map(|member| format!("{}@{}@{}", member.node_key, member.grpc, member.web))

@@ -110,7 +110,12 @@ impl Children {
         let is_worker = args.first().is_some_and(|subcommand| subcommand == "worker");
         let cache = std::path::absolute(matrixai_hub::user_cache()).ok().filter(|_| is_worker);
         let models = cache.map(|cache| ("MATRIXAI__MODELS__FOLDER", cache));
-        let mut child = Command::new(program)
+        let mut command = Command::new(program);
+        if !is_worker {
+            // A coordinator would refuse this setting, which the user gives for the workers.
+            command.env_remove("MATRIXAI__BUCKETS__ENDPOINTS");
+        }
+        let mut child = command
             .args(args)
             .arg("--exit-with-parent")
             .current_dir(folder)

@@ -51,16 +51,22 @@ impl Person {
 
     /// Starts a worker owned by this user with the given settings, and returns its data directory.
     pub fn add_worker(&self, cluster: &mut Cluster, settings: &str) -> PathBuf {
+        let join = cluster.addresses().join(",");
+        self.add_worker_joining(cluster, &join, settings)
+    }
+
+    /// Works like [`Person::add_worker`], with other addresses of the coordinators.
+    pub fn add_worker_joining(&self, cluster: &mut Cluster, join: &str, settings: &str) -> PathBuf {
         let directory = cluster.home.path().join(format!("worker-{}", cluster.workers.len() + 1));
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("worker.toml"), settings).unwrap();
-        let (join, key) = (cluster.addresses().join(","), self.key.display().to_string());
+        let key = self.key.display().to_string();
         cluster.workers.push(Process::start(
             &directory,
             &[
                 "worker",
                 "--join",
-                &join,
+                join,
                 "--data",
                 "data",
                 "--owner",

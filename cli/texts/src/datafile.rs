@@ -30,6 +30,14 @@ impl DataFile {
     /// Names the line or row that is malformed or not an example, and fails if no example has
     /// anything to learn.
     pub fn of(content: &DataContent) -> Result<Self> {
+        Self::of_part(content)?.finish(SUPPORTED_FIELDS)
+    }
+
+    /// Works like [`DataFile::of`] for a part of a file, in which every example may be left out.
+    ///
+    /// # Errors
+    /// Names the line or row that is malformed or not an example.
+    pub fn of_part(content: &DataContent) -> Result<Self> {
         let mut file = Self::default();
         let Self { records, report, first_left_out, .. } = &mut file;
         content.for_each_file(report, &mut |content, locate, report| {
@@ -56,7 +64,7 @@ impl DataFile {
                 Ok(())
             })
         })?;
-        file.finish(SUPPORTED_FIELDS)
+        Ok(file)
     }
 
     /// Whether most of the first examples of a file have a chosen and a rejected answer.

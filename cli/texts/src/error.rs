@@ -31,7 +31,7 @@ impl TextError {
 }
 
 /// A position in a data file. All numbers count from 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum ExamplePosition {
     Line(usize),
     /// A row of a Parquet file or a spreadsheet.
@@ -45,12 +45,24 @@ pub enum ExamplePosition {
     /// A line, a row or an example in one of several files.
     InFile {
         file: usize,
+        #[serde(skip)]
         unit: &'static str,
         number: usize,
     },
 }
 
 impl ExamplePosition {
+    /// Returns the position in a whole file, and in the file with this number, given the one in a part of it.
+    pub(crate) fn shifted(self, offset: usize, file: Option<usize>) -> Self {
+        let position = match self {
+            Self::Line(line) => Self::Line(line + offset),
+            Self::Row(row) => Self::Row(row + offset),
+            Self::Item { line, number } => Self::Item { line: line + offset, number },
+            Self::InFile { .. } => self,
+        };
+        file.map_or(position, |file| position.in_file(file))
+    }
+
     /// Returns the same position in the file with this number.
     pub(crate) const fn in_file(self, file: usize) -> Self {
         let (unit, number) = match self {

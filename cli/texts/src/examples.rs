@@ -14,8 +14,9 @@ use matrixai_protocol::{Hash, philox::Draw, sha256};
 
 /// The tokenized examples in file order, with statistics on how they were fitted to the sequence
 /// length.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Tokenized {
+    #[serde(skip)]
     pub(crate) examples: Vec<(Vec<u32>, Vec<bool>)>,
     /// The number of training examples that were truncated because they were too long.
     pub truncated: usize,
@@ -159,6 +160,19 @@ impl Tokenized {
         let mut all = Self::default();
         all.push_pieces(&ids[..needed], sequence);
         Ok((all, found - needed))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Example<'_>> {
+        self.examples.iter().map(|(ids, loss_mask)| Example { ids, loss_mask })
+    }
+
+    /// Adds the statistics of a later part of the data, but not its examples.
+    pub fn merge_statistics(&mut self, part: &Self, place: crate::report::PartPlace) {
+        self.truncated += part.truncated;
+        self.split += part.split;
+        self.left_out.merge(&part.left_out, place);
+        self.verbatim.merge(&part.verbatim, place);
+        self.rewritten.merge(&part.rewritten, place);
     }
 
     #[must_use]

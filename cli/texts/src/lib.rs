@@ -23,6 +23,7 @@ mod jinja;
 mod json;
 mod messages;
 mod pairs;
+pub mod parts;
 pub mod prompts;
 pub mod reasoning;
 pub mod records;

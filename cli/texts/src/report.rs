@@ -60,13 +60,40 @@ pub struct Names {
 }
 
 /// A count of training examples, with the positions of the first few in the data file.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     count: usize,
     first: Vec<ExamplePosition>,
 }
 
+/// The place of a part in the data: the number of lines or rows before it, and the number of its file if there are several.
+pub type PartPlace = (usize, Option<usize>);
+
 impl DataReport {
+    /// Adds the report on a later part of the data.
+    pub fn merge(&mut self, part: &Self, place: PartPlace) {
+        self.format = if ["", part.format].contains(&self.format) { part.format } else { "mixed" };
+        for (all, names) in [
+            (&mut self.used, &part.used),
+            (&mut self.unread, &part.unread),
+            (&mut self.as_json, &part.as_json),
+        ] {
+            names.names.iter().for_each(|name| all.add(name));
+            all.has_more |= names.has_more;
+        }
+        for (reason, tally) in &part.left_out {
+            let position =
+                self.left_out.iter().position(|(known, _)| known == reason).unwrap_or_else(|| {
+                    self.left_out.push((reason, Tally::default()));
+                    self.left_out.len() - 1
+                });
+            self.left_out[position].1.merge(tally, place);
+        }
+        self.shortened.merge(&part.shortened, place);
+        self.with_empty_message.merge(&part.with_empty_message, place);
+        part.notes.iter().for_each(|note| self.note(note));
+    }
+
     /// Adds a sentence about the reading of the file, unless the report has it already.
     pub fn note(&mut self, sentence: &str) {
         if !self.notes.iter().any(|note| note == sentence) {
@@ -145,6 +172,13 @@ impl fmt::Display for Names {
 }
 
 impl Tally {
+    pub(crate) fn merge(&mut self, part: &Self, (offset, file): PartPlace) {
+        self.count += part.count;
+        let room = POSITIONS_MAX.saturating_sub(self.first.len());
+        self.first
+            .extend(part.first.iter().take(room).map(|position| position.shifted(offset, file)));
+    }
+
     pub(crate) fn add(&mut self, position: ExamplePosition) {
         self.count += 1;
         if self.first.len() < POSITIONS_MAX {

@@ -42,6 +42,13 @@ pub(crate) fn is_table(text: &str, column: Option<&str>) -> bool {
     })
 }
 
+/// Returns the separator of a table whose first line names known columns.
+pub(crate) fn leading_header(text: &str) -> Option<u8> {
+    named_header(&samples(text), None)
+        .filter(|(sample, found)| sample.rows[found.index].number == 1)
+        .map(|(sample, _)| sample.separator)
+}
+
 /// Reads a table that is separated by commas, semicolons, tabs or vertical bars.
 pub(crate) fn read_delimited(
     text: &str,

@@ -42,7 +42,7 @@ pub type ModelTextFiles = BTreeMap<String, String>;
 /// A token id and the byte offset at which the token ends.
 pub(crate) type TokenWithOffset = (u32, usize);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ModelTokenizer {
     pub(crate) tokenizer: Tokenizer,
     /// The tokens, such as BOS, that the tokenizer puts before a plain text.

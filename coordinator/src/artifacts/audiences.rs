@@ -6,7 +6,7 @@
 //! form `artifact owner vault contents`, `artifact everybody` or `artifact gone`; the last cancels
 //! the artifact's earlier lines. Start-up drops the lines of deleted artifacts.
 
-use super::disk::DiskError;
+use super::{disk::DiskError, quota::Holder};
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
 use matrixai_state::{
@@ -121,6 +121,18 @@ impl Audiences {
                 Audience::Of(drawer) => opens(drawer),
             })
         })
+    }
+
+    /// Returns the holders that the readers of each artifact imply, unless it is public.
+    pub(super) fn holders(&self) -> Vec<(Hash, Vec<Holder>)> {
+        let holder = |audience: &Audience| match audience {
+            Audience::Everybody => None,
+            Audience::Of(scope) => Some(Holder::of_vault(scope.owner, scope.vault)),
+        };
+        self.read()
+            .iter()
+            .filter_map(|(hash, all)| Some((*hash, all.iter().map(holder).collect::<Option<_>>()?)))
+            .collect()
     }
 
     /// Returns an artifact's audiences for sending to a peer. The list is empty for a public

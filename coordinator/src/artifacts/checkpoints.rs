@@ -7,7 +7,7 @@
 //! task's checkpoints need checking, and a manifest cannot cause the deletion of an artifact stored
 //! for another purpose. If a live manifest cannot be read locally, none of its task's parts are
 //! deleted. A workspace keeps the header of the save from which it started, so here a chain of
-//! workspaces counts as one task.
+//! workspaces counts as one task, and so does a volume.
 
 use super::{
     ArtifactError, ArtifactStore, blocking,
@@ -54,17 +54,25 @@ struct LiveCheckpoints {
 }
 
 impl LiveCheckpoints {
-    /// Collects the checkpoints in the ledger, except those of jobs that closed before
+    /// Collects the checkpoints and volumes in the ledger, except those of jobs that were deleted or closed before
     /// `closed_before_ms`.
     fn from_state(state: &State, closed_before_ms: u64) -> Self {
         let mut live = Self::default();
         for ((job, task), set) in state.checkpoints() {
-            let stays = |row: &ArrayRow| !row.state.closed() || row.closed_ms >= closed_before_ms;
+            let stays = |row: &ArrayRow| {
+                !row.state.closed()
+                    || row.closed_ms >= closed_before_ms && state.deletion(job.0).is_none()
+            };
             let Some(row) = state.array(job).filter(|row| stays(row)) else { continue };
             live.manifests.insert(set.manifest, (job.0, task));
             if !row.state.closed() || state.array_leases(job).next().is_some() {
                 live.latest.insert((job.0, task), (set.manifest, set.saved_ms));
             }
+        }
+        for (row, manifest) in state.volumes().filter_map(|row| Some((row, row.manifest?))) {
+            let origin = matrixai_protocol::storage::origin(row.id.0);
+            live.manifests.insert(manifest, origin);
+            live.latest.insert(origin, (manifest, row.updated_ms));
         }
         live
     }
@@ -299,15 +307,18 @@ mod tests {
     }
 
     impl Store {
-        /// Stores an artifact at a given ledger time, for an account with a quota of 1,000 bytes.
+        /// Stores an artifact at a given ledger time.
         fn put(&self, bytes: &[u8], at_ms: u64) -> Hash {
             let hash = sha256(&[bytes]);
             let size = bytes.len() as u64;
-            let place = self.artifacts.quota().reserve(AccountId([9; 20]), size, 1_000).unwrap();
+
             let mut upload = self.artifacts.disk.upload(hash, size, 0).unwrap();
             upload.write(bytes).unwrap();
             upload.commit().unwrap();
-            place.commit(hash).unwrap();
+            self.artifacts
+                .quota
+                .hold(hash, size, &[super::super::quota::Holder::loose(AccountId([9; 20]))], false)
+                .unwrap();
             let file = File::options().write(true).open(self.artifacts.disk.path(&hash)).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms)).unwrap();
             hash
@@ -400,7 +411,7 @@ mod tests {
             .unwrap();
         assert!(!store.has(&again) && !store.has(&others) && store.has(&data));
         assert!(
-            store.artifacts.quota().reserve(AccountId([9; 20]), 996, 1_000).is_ok(),
+            store.artifacts.quota().reserve(AccountId([9; 20]), (&[0; 32], 996), 1_000).is_ok(),
             "the quota was not released"
         );
     }

@@ -1,6 +1,7 @@
 //! Copies artifacts to and from other coordinators. Data from a peer is accepted only if it matches
 //! the artifact's hash.
 
+use super::quota::Holder;
 use super::{ArtifactError, ArtifactStore, audiences::Audience, blocking, disk::DiskError};
 use futures::StreamExt as _;
 use matrixai_proto::{
@@ -85,7 +86,7 @@ pub(super) async fn store(
     peer: PeerLink,
     hash: Hash,
     size: u64,
-    audience: Audience,
+    (audience, holder): (Audience, Option<Holder>),
 ) -> Result<(), PeerError> {
     let known = stat(artifacts, &peer, hash).await?;
     // An artifact that is public here is public on the peer too, whichever audience the latest
@@ -105,6 +106,7 @@ pub(super) async fn store(
         size,
         data: Vec::new(),
         audience,
+        holder: holder.map(Holder::to_wire),
     };
     // A chunk that cannot be read ends the stream early; the peer then sees too few bytes and keeps
     // nothing.
@@ -167,15 +169,18 @@ pub(super) async fn fetch(
     let mut download =
         Download::new(&hash, MODEL_BYTES_MAX).unverified_from(0).with_metadata(LOCAL_ONLY, "1");
     let opening = async {
-        download.connect(peer.channel, Some(artifacts.peers.claim(peer.id))).await?;
+        download.connect(peer.channel.clone(), Some(artifacts.peers.claim(peer.id))).await?;
         download.next_chunk().await?.ok_or(PeerError::Size)
     };
     let first =
         tokio::time::timeout(COPY_TIMEOUT, opening).await.map_err(|_| PeerError::Timeout)??;
-    let wait = copy_timeout(download.size());
+    let (size, wait) = (download.size(), copy_timeout(download.size()));
+    let holders: Vec<Holder> =
+        stat(artifacts, &peer, hash).await?.holders.iter().filter_map(Holder::from_wire).collect();
     tokio::time::timeout(wait, receive(artifacts, peer.id, hash, first, download))
         .await
-        .map_err(|_| PeerError::Timeout)?
+        .map_err(|_| PeerError::Timeout)??;
+    Ok(artifacts.hold((hash, size), &holders, false).await?)
 }
 
 const fn copy_timeout(size: u64) -> Duration {

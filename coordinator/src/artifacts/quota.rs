@@ -1,36 +1,72 @@
-//! Tracks the artifact bytes that this coordinator holds for each account. The limit comes from the
-//! replicated state, but usage is counted locally. A copy from a peer counts on that peer, and
-//! uploading an artifact that is already stored is free. Deleting an expired artifact releases its
-//! quota.
+//! Records for whom this coordinator stores each artifact, and counts each account's bytes. The
+//! limit comes from the replicated state. An artifact counts once for every account that holds it.
 //!
-//! Usage is kept in a file with lines of the form `account artifact bytes`, which start-up rewrites
-//! without the deleted artifacts. Lines are not synced, so after a power failure an account may be
-//! able to exceed its quota slightly.
+//! The file has lines of the form `account artifact bytes subject`, `artifact released account
+//! subject` and `artifact gone`, and start-up compacts it. Earlier releases wrote no subject.
 
-use matrixai_protocol::Hash;
+use matrixai_proto::v1;
+use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::ids::AccountId;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The storage usage of each account, shared through an `Arc`.
-#[derive(Debug)]
-pub(crate) struct Quota(Mutex<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    file: File,
-    /// The account that is charged for each artifact, and the artifact's size.
-    charges: BTreeMap<Hash, (AccountId, u64)>,
-    /// The bytes used by each account, including uploads in progress.
-    usage: BTreeMap<AccountId, u64>,
+/// An account for which an artifact is stored, and the job or vault that needs it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Holder {
+    pub(crate) account: AccountId,
+    pub(crate) subject: [u8; 20],
 }
 
-/// Quota reserved for an upload. The reservation is released on drop unless it is committed.
+impl Holder {
+    /// The holder of an artifact whose first uploader is unknown. Nobody can release it.
+    const UNKNOWN: Self = Self::loose(AccountId([0; 20]));
+
+    /// Returns the holder of an account's uploads that name no vault.
+    pub(crate) const fn loose(account: AccountId) -> Self {
+        Self { account, subject: [0; 20] }
+    }
+
+    /// Returns the holder of a vault's inputs and checkpoints.
+    pub(crate) fn of_vault(account: AccountId, vault: Vault) -> Self {
+        let mut subject = [0; 20];
+        subject[..vault.len()].copy_from_slice(&vault);
+        Self { account, subject }
+    }
+
+    pub(crate) fn from_wire(wire: &v1::Holder) -> Option<Self> {
+        let account = AccountId(wire.account.as_slice().try_into().ok()?);
+        Some(Self { account, subject: wire.subject.as_slice().try_into().ok()? })
+    }
+
+    pub(crate) fn to_wire(self) -> v1::Holder {
+        v1::Holder { account: self.account.0.into(), subject: self.subject.into() }
+    }
+}
+
+/// The holders of all artifacts and the usage of each account, shared through an `Arc`.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    /// The append-only file. Its lock serialises changes, so readers never wait for the disk.
+    file: Mutex<File>,
+    index: Mutex<Index>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    /// The size and the holders of each artifact.
+    artifacts: BTreeMap<Hash, (u64, BTreeSet<Holder>)>,
+    held: BTreeMap<Holder, BTreeSet<Hash>>,
+    /// The bytes that each account holds, and those of its uploads in progress.
+    usage: BTreeMap<AccountId, u64>,
+    reserved: BTreeMap<AccountId, u64>,
+}
+
+/// Quota that is reserved for an upload until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     quota: Arc<Quota>,
@@ -39,112 +75,252 @@ pub(crate) struct Reservation {
 }
 
 impl Quota {
-    /// Loads the recorded usage for the artifacts that are still stored.
+    /// Loads the holders of the artifacts for which `size_of` finds a file. An artifact for which
+    /// none is recorded gets those that `inferred` derives from its readers.
     ///
     /// # Errors
     /// Fails on file system errors. Invalid lines, including one truncated by a crash, are skipped.
-    pub(crate) fn open(path: &Path, held: impl Fn(&Hash) -> bool) -> io::Result<Arc<Self>> {
-        let mut charges = BTreeMap::new();
-        match fs::read(path) {
-            Ok(bytes) => {
-                let text = String::from_utf8_lossy(&bytes);
-                charges.extend(text.lines().filter_map(parse_line).filter(|(hash, _)| held(hash)));
+    pub(crate) fn open(
+        path: &Path,
+        size_of: impl Fn(&Hash) -> Option<u64>,
+        inferred: Vec<(Hash, Vec<Holder>)>,
+    ) -> io::Result<Arc<Self>> {
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        let (mut index, mut earlier) = (Index::default(), Vec::new());
+        for line in String::from_utf8_lossy(&bytes).lines() {
+            index.replay(line, &mut earlier);
+        }
+        for hash in index
+            .artifacts
+            .keys()
+            .copied()
+            .filter(|hash| size_of(hash).is_none())
+            .collect::<Vec<_>>()
+        {
+            index.forget(&hash);
+        }
+        for (hash, holders) in inferred.into_iter().chain(earlier) {
+            if let Some(size) =
+                (!index.artifacts.contains_key(&hash)).then(|| size_of(&hash)).flatten()
+            {
+                holders.into_iter().for_each(|holder| index.add(hash, size, holder));
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
         }
         let new = path.with_extension("new");
         let mut file = io::BufWriter::new(File::create(&new)?);
-        let mut usage: BTreeMap<AccountId, u64> = BTreeMap::new();
-        for (hash, (account, bytes)) in &charges {
-            let sum = usage.entry(*account).or_default();
-            *sum = sum.saturating_add(*bytes);
-            writeln!(file, "{account} {} {bytes}", hex::encode(hash))?;
+        for (hash, (size, holders)) in &index.artifacts {
+            holders
+                .iter()
+                .try_for_each(|holder| file.write_all(line(hash, *size, *holder).as_bytes()))?;
         }
         file.into_inner()?.sync_all()?;
         fs::rename(&new, path)?;
-        let file = OpenOptions::new().append(true).open(path)?;
-        Ok(Arc::new(Self(Mutex::new(Inner { file, charges, usage }))))
+        let file = Mutex::new(OpenOptions::new().append(true).open(path)?);
+        Ok(Arc::new(Self { file, index: Mutex::new(index) }))
     }
 
-    /// Releases the quota of a deleted artifact to the account that stored it.
-    pub(crate) fn removed(&self, hash: &Hash) {
-        let mut inner = self.lock();
-        let Some((account, bytes)) = inner.charges.remove(hash) else { return };
-        inner.release(account, bytes);
+    /// Adds holders to a stored artifact. `was_stored` says that others have uploaded it before, and
+    /// the record is then synced, because their deletion must not take it from the new holders.
+    /// Blocks on disk I/O.
+    pub(super) fn hold(
+        &self,
+        hash: Hash,
+        size: u64,
+        holders: &[Holder],
+        was_stored: bool,
+    ) -> io::Result<()> {
+        let mut file = lock(&self.file);
+        let mut index = lock(&self.index);
+        let known = index.artifacts.get(&hash).map(|(_, holders)| holders);
+        let mut new: Vec<Holder> = holders
+            .iter()
+            .copied()
+            .filter(|of| known.is_none_or(|known| !known.contains(of)))
+            .collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        new.extend((was_stored && known.is_none()).then_some(Holder::UNKNOWN));
+        new.iter().for_each(|holder| index.add(hash, size, *holder));
+        drop(index);
+        // The leading newline ends any partial line left by a failed write.
+        let lines: String = new.iter().map(|holder| line(&hash, size, *holder)).collect();
+        file.write_all(format!("\n{lines}").as_bytes())?;
+        if was_stored { file.sync_data() } else { Ok(()) }
     }
 
-    /// Reserves `bytes` for an upload by an account whose total limit is `limit` (0 means
-    /// unlimited).
+    /// Takes one holder from an artifact that stays stored.
+    pub(super) fn release(&self, hash: &Hash, holder: Holder) {
+        let mut file = lock(&self.file);
+        lock(&self.index).remove(hash, holder);
+        // A lost line only makes the holder count until it is released again.
+        writeln!(
+            file,
+            "\n{} released {} {}",
+            hex::encode(hash),
+            holder.account,
+            hex::encode(holder.subject)
+        )
+        .ok();
+    }
+
+    /// Forgets an artifact that has been deleted.
+    pub(super) fn removed(&self, hash: &Hash) {
+        let mut file = lock(&self.file);
+        if lock(&self.index).forget(hash) {
+            writeln!(file, "\n{} gone", hex::encode(hash)).ok();
+        }
+    }
+
+    /// Reserves room for an artifact that an account uploads, unless it holds that one already. A
+    /// `limit` of 0 means unlimited.
     ///
     /// # Errors
     /// Returns the account's current usage if the upload would exceed the limit.
     pub(crate) fn reserve(
         self: &Arc<Self>,
         account: AccountId,
-        bytes: u64,
+        (hash, size): (&Hash, u64),
         limit: u64,
     ) -> Result<Reservation, u64> {
-        let mut inner = self.lock();
-        let used = inner.usage.get(&account).copied().unwrap_or(0);
-        let sum = used.saturating_add(bytes);
-        if limit != 0 && sum > limit {
+        let mut index = lock(&self.index);
+        let bytes = if index.is_held_by(hash, account) { 0 } else { size };
+        let used = [&index.usage, &index.reserved]
+            .into_iter()
+            .filter_map(|of| of.get(&account))
+            .fold(0, |sum: u64, of| sum.saturating_add(*of));
+        if limit != 0 && bytes > 0 && used.saturating_add(bytes) > limit {
             return Err(used);
         }
-        inner.usage.insert(account, sum);
+        let reserved = index.reserved.entry(account).or_default();
+        *reserved = reserved.saturating_add(bytes);
         Ok(Reservation { quota: Arc::clone(self), account, bytes })
     }
 
-    /// Locks the counters, ignoring poisoning, because every sum is consistent at all times.
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns the total size of the distinct artifacts that an account holds.
+    pub(crate) fn usage(&self, account: AccountId) -> u64 {
+        lock(&self.index).usage.get(&account).copied().unwrap_or(0)
     }
-}
 
-impl Reservation {
-    /// Commits the reservation to a stored artifact, which counts towards the quota until it is
-    /// deleted.
-    ///
-    /// # Errors
-    /// Fails if the usage file cannot be written. The bytes still count until the next restart.
-    pub(crate) fn commit(mut self, hash: Hash) -> io::Result<()> {
-        let mut inner = self.quota.lock();
-        // If the same artifact was uploaded twice concurrently, only the first upload is charged.
-        if inner.charges.contains_key(&hash) {
-            return Ok(());
-        }
-        let (account, bytes) = (self.account, std::mem::take(&mut self.bytes));
-        inner.charges.insert(hash, (account, bytes));
-        writeln!(inner.file, "{account} {} {bytes}", hex::encode(hash))
+    /// Returns the accounts that hold anything.
+    pub(super) fn accounts(&self) -> Vec<AccountId> {
+        lock(&self.index).usage.keys().copied().collect()
+    }
+
+    pub(crate) fn holders(&self, hash: &Hash) -> Vec<Holder> {
+        lock(&self.index)
+            .artifacts
+            .get(hash)
+            .into_iter()
+            .flat_map(|(_, holders)| holders)
+            .copied()
+            .collect()
+    }
+
+    pub(super) fn held_by(&self, holder: Holder) -> BTreeSet<Hash> {
+        lock(&self.index).held.get(&holder).cloned().unwrap_or_default()
+    }
+
+    /// Returns the bytes that each of an account's holders has.
+    pub(super) fn sizes(&self, account: AccountId) -> BTreeMap<Holder, u64> {
+        let index = lock(&self.index);
+        let size = |hash| index.artifacts.get(hash).map_or(0, |(size, _)| *size);
+        index
+            .held
+            .range(holders_of(account))
+            .map(|(holder, all)| (*holder, all.iter().map(size).sum()))
+            .collect()
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.quota.lock().release(self.account, self.bytes);
-        }
+        subtract(&mut lock(&self.quota.index).reserved, self.account, self.bytes);
     }
 }
 
-impl Inner {
-    fn release(&mut self, account: AccountId, bytes: u64) {
-        let left = self.usage.get(&account).map_or(0, |sum| sum.saturating_sub(bytes));
-        if left == 0 {
-            self.usage.remove(&account);
-        } else {
-            self.usage.insert(account, left);
+impl Index {
+    fn is_held_by(&self, hash: &Hash, account: AccountId) -> bool {
+        self.artifacts
+            .get(hash)
+            .is_some_and(|(_, holders)| holders.range(holders_of(account)).next().is_some())
+    }
+
+    fn add(&mut self, hash: Hash, size: u64, holder: Holder) {
+        if !self.is_held_by(&hash, holder.account) {
+            *self.usage.entry(holder.account).or_default() += size;
         }
+        self.artifacts.entry(hash).or_insert((size, BTreeSet::new())).1.insert(holder);
+        self.held.entry(holder).or_default().insert(hash);
+    }
+
+    fn remove(&mut self, hash: &Hash, holder: Holder) {
+        let Some((size, holders)) = self.artifacts.get_mut(hash) else { return };
+        let (size, was_held) = (*size, holders.remove(&holder));
+
+        if was_held && !self.is_held_by(hash, holder.account) {
+            subtract(&mut self.usage, holder.account, size);
+        }
+        if self.held.get_mut(&holder).is_some_and(|all| all.remove(hash) && all.is_empty()) {
+            self.held.remove(&holder);
+        }
+    }
+
+    /// Removes an artifact with all its holders, and returns whether it was known.
+    fn forget(&mut self, hash: &Hash) -> bool {
+        let holders = self.artifacts.get(hash).map(|(_, holders)| holders.clone());
+        holders.into_iter().flatten().for_each(|holder| self.remove(hash, holder));
+        self.artifacts.remove(hash).is_some()
+    }
+
+    /// Applies a line of the file. A line of an earlier release is added to `earlier` instead.
+    fn replay(&mut self, line: &str, earlier: &mut Vec<(Hash, Vec<Holder>)>) -> Option<()> {
+        let holder = |account, subject| {
+            Some(Holder { account: AccountId(parse(account)?), subject: parse(subject)? })
+        };
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            [hash, "gone"] => drop(self.forget(&parse(hash)?)),
+            [hash, "released", account, subject] => {
+                self.remove(&parse(hash)?, holder(account, subject)?)
+            }
+            [account, hash, size, subject] => {
+                self.add(parse(hash)?, size.parse().ok()?, holder(account, subject)?)
+            }
+            [account, hash, _] => earlier.push((
+                parse(hash)?,
+                vec![Holder::loose(AccountId(parse(account)?)), Holder::UNKNOWN],
+            )),
+            _ => {}
+        }
+        Some(())
     }
 }
 
-fn parse_line(text: &str) -> Option<(Hash, (AccountId, u64))> {
-    let mut words = text.split(' ');
-    let (account, hash, bytes) = (words.next()?, words.next()?, words.next()?);
-    let (mut id, mut artifact) = ([0; 20], [0; 32]);
-    hex::decode_to_slice(account, &mut id).ok()?;
-    hex::decode_to_slice(hash, &mut artifact).ok()?;
-    Some((artifact, (AccountId(id), bytes.parse().ok()?)))
+const fn holders_of(account: AccountId) -> std::ops::RangeInclusive<Holder> {
+    Holder::loose(account)..=Holder { account, subject: [0xff; 20] }
+}
+
+fn subtract(sums: &mut BTreeMap<AccountId, u64>, account: AccountId, bytes: u64) {
+    match sums.get(&account).map_or(0, |sum| sum.saturating_sub(bytes)) {
+        0 => sums.remove(&account),
+        left => sums.insert(account, left),
+    };
+}
+
+fn parse<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
+    hex::decode(text).ok()?.try_into().ok()
+}
+
+fn line(hash: &Hash, size: u64, Holder { account, subject }: Holder) -> String {
+    format!("{account} {} {size} {}\n", hex::encode(hash), hex::encode(subject))
+}
+
+/// Locks a mutex, ignoring poisoning, because a panic can leave only a count inaccurate.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -152,45 +328,45 @@ fn parse_line(text: &str) -> Option<(Hash, (AccountId, u64))> {
 mod tests {
     use super::*;
 
+    const ALICE: AccountId = AccountId([1; 20]);
+    const BOB: AccountId = AccountId([2; 20]);
+
     #[test]
-    fn committed_usage_survives_restarts_until_the_artifact_is_removed() {
+    fn an_artifact_counts_once_for_each_account_until_its_last_holder_goes() {
+        let temp = tempfile::tempdir().unwrap();
+        let open = || Quota::open(&temp.path().join("taken"), |_| Some(60), Vec::new()).unwrap();
+        let [first, second] = [1, 2].map(|vault| Holder::of_vault(ALICE, [vault; 16]));
+        let quota = open();
+        quota.hold([1; 32], 60, &[first], false).unwrap();
+        quota.hold([1; 32], 60, &[second, Holder::loose(BOB)], true).unwrap();
+        let uploading = quota.reserve(ALICE, (&[2; 32], 30), 100).unwrap();
+        assert_eq!(quota.reserve(ALICE, (&[3; 32], 11), 100).unwrap_err(), 90);
+        assert!(quota.reserve(ALICE, (&[1; 32], 60), 10).is_ok(), "she holds it already");
+        drop(uploading);
+        quota.release(&[1; 32], first);
+        write!(lock(&quota.file), "0101 not a whole line").unwrap();
+
+        let quota = open();
+        assert_eq!(quota.holders(&[1; 32]), [second, Holder::loose(BOB)]);
+        quota.release(&[1; 32], second);
+        assert_eq!([ALICE, BOB].map(|account| quota.usage(account)), [0, 60]);
+        quota.removed(&[1; 32]);
+        assert_eq!(open().usage(BOB), 0, "bytes that are stored again have no former holders");
+    }
+
+    #[test]
+    fn artifacts_of_earlier_releases_get_holders() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("taken");
-        let (alice, bob) = (AccountId([1; 20]), AccountId([2; 20]));
-        let quota = Quota::open(&path, |_| true).unwrap();
-        quota.reserve(alice, 60, 100).unwrap().commit([1; 32]).unwrap();
-        drop(quota.reserve(alice, 40, 100).unwrap());
-        let in_progress = quota.reserve(alice, 30, 100).unwrap();
-        assert_eq!(quota.reserve(alice, 11, 100).unwrap_err(), 90, "uploads in progress count");
-        in_progress.commit([2; 32]).unwrap();
-        quota.reserve(bob, 60, 0).unwrap().commit([1; 32]).unwrap();
-        quota.reserve(bob, 1 << 40, 0).unwrap().commit([3; 32]).unwrap();
-        assert_eq!(
-            quota.reserve(bob, 1, 1 << 40).unwrap_err(),
-            1 << 40,
-            "an artifact that another account stored is free"
-        );
-        drop(quota);
-
-        let mut file = OpenOptions::new().append(true).open(&path).unwrap();
-        file.write_all(b"\xff\xfe no text\n0101 not a whole line").unwrap();
-        let quota = Quota::open(&path, |_| true).unwrap();
-        assert_eq!(quota.reserve(alice, 11, 100).unwrap_err(), 90);
-        quota.removed(&[1; 32]);
-        assert_eq!(quota.reserve(alice, 71, 100).unwrap_err(), 30);
-        assert_eq!(quota.reserve(bob, 1, 1 << 40).unwrap_err(), 1 << 40);
-        drop(quota);
-
-        let quota = Quota::open(&path, |hash| *hash != [3; 32]).unwrap();
-        assert_eq!(
-            quota.reserve(bob, 1 << 40, 1 << 40).unwrap().bytes,
-            1 << 40,
-            "its artifact is gone"
-        );
-        assert_eq!(
-            fs::read_to_string(&path).unwrap().lines().count(),
-            2,
-            "start-up leaves one line per artifact"
-        );
+        let old = [1, 2, 3].map(|hash| format!("{ALICE} {} 60\n", hex::encode([hash; 32])));
+        fs::write(&path, old.concat()).unwrap();
+        let private = Holder::of_vault(ALICE, [7; 16]);
+        let size_of = |hash: &Hash| (*hash != [3; 32]).then_some(60);
+        let quota = Quota::open(&path, size_of, vec![([1; 32], vec![private])]).unwrap();
+        assert_eq!(quota.usage(ALICE), 120);
+        assert_eq!(quota.holders(&[1; 32]), [private]);
+        // Others may rely on a public artifact whose uploads were not all recorded.
+        quota.hold([4; 32], 60, &[private], true).unwrap();
+        assert!([2, 4].iter().all(|hash| quota.holders(&[*hash; 32]).contains(&Holder::UNKNOWN)));
     }
 }

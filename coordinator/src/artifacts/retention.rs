@@ -1,5 +1,6 @@
 //! Artifact retention. An artifact is kept if it was stored recently, or if an open or recently
-//! closed job or drilling campaign, or a current or recently withdrawn listing, references it.
+//! closed job or drilling campaign, a volume, or a current or recently withdrawn listing, holds or
+//! references it.
 //! Other artifacts are deleted, which releases their quota. Job rows keep the hashes permanently,
 //! so anyone who has the data can still prove that it is the original.
 //!
@@ -8,6 +9,7 @@
 //! No coordination is needed, and the replicas of an artifact are deleted within hours of each
 //! other.
 
+use super::{ArtifactError, billing, deletion, inventory::Inventory};
 use super::{ArtifactStore, blocking, checkpoints, disk::DiskStore, is_stored};
 use crate::shared::Shared;
 use matrixai_proto::{
@@ -15,6 +17,7 @@ use matrixai_proto::{
     v1::{Bundle, ListingManifest},
 };
 use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX};
+use matrixai_state::ids::JobId;
 use matrixai_state::{
     State,
     admin::Action,
@@ -37,6 +40,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
     shared.initialised().await;
     let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
     tokio::spawn(checkpoints::collect_garbage(shared.clone(), kept_ms));
+    tokio::spawn(deletion::run(shared.clone(), kept_ms));
     let mut rounds = 0_u64;
     let mut ticks = tokio::time::interval(TICK_INTERVAL);
     loop {
@@ -52,6 +56,7 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         if let Err(error) = shared.artifacts().drop_checked_rows(&state).await {
             tracing::warn!(%error, "could not delete the result rows of verified work units");
         }
+        billing::report(&shared, &state).await;
         // Counting from 1 avoids a full pass at start-up, when the state may be far behind and the
         // disk is busy.
         rounds += 1;
@@ -65,21 +70,16 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
             tokio::task::spawn_blocking(tidy).await.ok();
         }
         if keep_days != 0 && hourly {
-            let disk = Arc::clone(&shared.artifacts().disk);
-            let bundles = bundles(&state, before_ms);
-            let manifests = manifests(&state, before_ms);
-            let all_here = shared.artifacts().fetch_bundles(&(&bundles | &manifests)).await;
+            if let Err(error) = fetch_descriptions(shared.artifacts(), &state, before_ms).await {
+                tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact retention pass");
+                continue;
+            }
+            let ArtifactStore { disk, quota, .. } = shared.artifacts().clone();
             let named = move |old: &mut BTreeSet<Hash>| {
-                if !all_here {
-                    return old.clear();
-                }
-                bundles.iter().for_each(|bundle| exclude_bundle(&disk, bundle, old));
-                manifests.iter().for_each(|manifest| exclude_listing(&disk, manifest, old));
-                state.jobs().for_each(|row| exclude_training_job(&state, row, before_ms, old));
-                let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
-                arrays.for_each(|row| exclude_array_job(&state, row, before_ms, old));
-                exclude_programs(&state, before_ms, old);
-                exclude_evidence(&state, before_ms, old);
+                let inventory = Inventory::new(&state, before_ms);
+                let live = inventory.live_holders();
+                old.retain(|hash| !quota.holders(hash).iter().any(|holder| live.contains(holder)));
+                exclude_named(&disk, &inventory, old);
             };
             match shared.artifacts().prune(before_ms, named).await {
                 Ok(0) => {}
@@ -92,27 +92,86 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
     }
 }
 
-impl ArtifactStore {
-    /// Fetches the job bundles that this coordinator lacks, because it may still hold artifacts
-    /// that they reference. Returns whether each bundle is now stored locally or exists nowhere.
-    async fn fetch_bundles(&self, bundles: &BTreeSet<Hash>) -> bool {
-        for bundle in bundles {
-            match self.fetch(*bundle).await {
-                Ok(()) | Err(super::ArtifactError::Unknown(_)) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "could not fetch a job bundle; skipping this artifact \
-                        retention pass");
-                    return false;
-                }
-            }
+/// Fetches the bundles and manifests of kept jobs and listings that this coordinator lacks, because
+/// it may still hold artifacts that they reference.
+///
+/// # Errors
+/// Fails unless each of them is now stored locally or exists nowhere.
+pub(super) async fn fetch_descriptions(
+    store: &ArtifactStore,
+    state: &Arc<State>,
+    before_ms: u64,
+) -> Result<(), ArtifactError> {
+    let state = Arc::clone(state);
+    let wanted = blocking(move || {
+        let inventory = Inventory::new(&state, before_ms);
+        let kept = state.newest_job_ids().filter(|job| inventory.keeps(*job));
+        Ok(kept
+            .filter_map(|job| state.custody(job)?.bundle)
+            .chain(manifests(&state, before_ms))
+            .collect::<BTreeSet<_>>())
+    });
+    for hash in wanted.await? {
+        match store.fetch(hash).await {
+            Ok(()) | Err(ArtifactError::Unknown(_)) => {}
+            Err(error) => return Err(error),
         }
-        true
     }
+    Ok(())
+}
 
+/// Removes everything that the kept jobs, listings, campaigns and disputes name from the deletion set.
+pub(super) fn exclude_named(
+    disk: &DiskStore,
+    inventory: &Inventory<'_>,
+    from: &mut BTreeSet<Hash>,
+) {
+    let Inventory { state, before_ms, .. } = *inventory;
+    state
+        .newest_job_ids()
+        .filter(|job| inventory.keeps(*job))
+        .for_each(|job| exclude_job(disk, state, job, from));
+    manifests(state, before_ms).iter().for_each(|manifest| exclude_listing(disk, manifest, from));
+    exclude_programs(state, before_ms, from);
+    exclude_evidence(state, before_ms, from);
+}
+
+/// Removes the artifacts that a job names from the deletion set.
+pub(super) fn exclude_job(disk: &DiskStore, state: &State, job: JobId, from: &mut BTreeSet<Hash>) {
+    if let Some(bundle) = state.custody(job).and_then(|of| of.bundle) {
+        exclude_bundle(disk, &bundle, from);
+    }
+    if let Some(row) = state.array(job) {
+        exclude_array_job(state, row, from);
+    }
+    if let Some(row) = state.job(job) {
+        exclude_training_job(state, row, from);
+        if row.spec.language().is_some_and(|of| of.options.sharded) {
+            exclude_shards(disk, &row.spec.dataset, from);
+        }
+    }
+}
+
+/// Removes the shards that a dataset's index lists (protocol.md §2.8) from the deletion set.
+fn exclude_shards(disk: &DiskStore, index: &Hash, from: &mut BTreeSet<Hash>) -> Option<()> {
+    // The library accepts headers whose parsing takes gigabytes.
+    let is_small = |length: &[u8; 8]| u64::from_le_bytes(*length) <= 1 << 20;
+    let ((file, _), mut bytes) = (disk.read(index).ok()??, Vec::new());
+    file.take(matrixai_protocol::spec::DATASET_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    bytes.first_chunk().filter(|length| is_small(length))?;
+    let hashes =
+        safetensors::SafeTensors::deserialize(&bytes).ok()?.tensor("shard_hashes").ok()?.data();
+    for hash in hashes.as_chunks::<32>().0 {
+        from.remove(hash);
+    }
+    Some(())
+}
+
+impl ArtifactStore {
     /// Deletes the row lists of machines' solo work units that were verified as correct, because
     /// two lists per second would fill any disk. Only a verified list is safe to delete, since a
     /// machine can claim any artifact's hash as its row list.
-    async fn drop_checked_rows(&self, state: &State) -> Result<(), super::ArtifactError> {
+    async fn drop_checked_rows(&self, state: &State) -> Result<(), ArtifactError> {
         let (disk, state) = (Arc::clone(&self.disk), state.clone());
         let remove = move || {
             state
@@ -133,7 +192,7 @@ impl ArtifactStore {
         &self,
         before_ms: u64,
         named: impl FnOnce(&mut BTreeSet<Hash>) + Send + 'static,
-    ) -> Result<u64, super::ArtifactError> {
+    ) -> Result<u64, ArtifactError> {
         let (disk, quota) = (Arc::clone(&self.disk), Arc::clone(&self.quota));
         let bytes = blocking(move || {
             let mut old = disk.stored_before(before_ms)?;
@@ -157,12 +216,8 @@ impl ArtifactStore {
     }
 }
 
-/// Removes a training job's dataset, deltas and models from the deletion set, unless the job closed
-/// before `before_ms`.
-fn exclude_training_job(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
-    if row.state.closed() && row.closed_ms < before_ms {
-        return;
-    }
+/// Removes a training job's dataset, deltas and models from the deletion set.
+fn exclude_training_job(state: &State, row: &JobRow, from: &mut BTreeSet<Hash>) {
     from.remove(&row.spec.dataset);
     if let Some(language) = row.spec.language() {
         for named in language.buyers_files().map(|file| &file.sha256).chain(&language.papers) {
@@ -187,12 +242,8 @@ fn exclude_training_job(state: &State, row: &JobRow, before_ms: u64, from: &mut 
     }
 }
 
-/// Removes an array job's inputs and task records from the deletion set, unless the job closed
-/// before `before_ms`.
-fn exclude_array_job(state: &State, row: &ArrayRow, before_ms: u64, from: &mut BTreeSet<Hash>) {
-    if row.state.closed() && row.closed_ms < before_ms {
-        return;
-    }
+/// Removes an array job's inputs and task records from the deletion set.
+fn exclude_array_job(state: &State, row: &ArrayRow, from: &mut BTreeSet<Hash>) {
     if let Some(program) = state.program(row.id) {
         for named in program.inputs.iter().map(|input| &input.sha256).chain(&program.lines) {
             from.remove(named);
@@ -204,14 +255,6 @@ fn exclude_array_job(state: &State, row: &ArrayRow, before_ms: u64, from: &mut B
     {
         from.remove(&named);
     }
-}
-
-/// Returns the bundles of array jobs that did not close before `before_ms`. Scheduled runs and
-/// retries of a job share its bundle.
-fn bundles(state: &State, before_ms: u64) -> BTreeSet<Hash> {
-    let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
-    let kept = arrays.filter(|row| !row.state.closed() || row.closed_ms >= before_ms);
-    kept.filter_map(|row| state.custody(row.id)?.bundle).collect()
 }
 
 /// Removes a bundle and all the artifacts that it references from the deletion set.
@@ -243,9 +286,12 @@ fn exclude_listing(disk: &DiskStore, manifest: &Hash, from: &mut BTreeSet<Hash>)
 
 /// Decodes a bundle or a manifest that this coordinator stores.
 fn read_stored<M: Described>(disk: &DiskStore, hash: &Hash) -> Option<M> {
+    bounded::decode(&read_bytes(disk, hash)?).ok()
+}
+
+fn read_bytes(disk: &DiskStore, hash: &Hash) -> Option<Vec<u8>> {
     let ((file, _), mut bytes) = (disk.read(hash).ok()??, Vec::new());
-    file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    bounded::decode(&bytes).ok()
+    file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok().map(|_| bytes)
 }
 
 /// Removes the programs of recent or proposed benchmark (drilling) campaigns from the set of
@@ -285,10 +331,7 @@ mod tests {
         },
     };
     use matrixai_protocol::{drilling::Workload, sha256};
-    use matrixai_state::{
-        ids::AccountId,
-        jobs::{JobState, Made},
-    };
+    use matrixai_state::{ids::AccountId, jobs::Made};
     use matrixai_transport::Dialer;
     use prost::Message as _;
     use std::{fs::File, time::SystemTime};
@@ -310,10 +353,13 @@ mod tests {
             upload.write(bytes).unwrap();
             upload.commit().unwrap();
             artifacts
-                .quota()
-                .reserve(alice, bytes.len() as u64, 0)
-                .unwrap()
-                .commit(sha256(&[bytes]))
+                .quota
+                .hold(
+                    sha256(&[bytes]),
+                    bytes.len() as u64,
+                    &[super::super::quota::Holder::loose(alice)],
+                    false,
+                )
                 .unwrap();
             let file =
                 File::options().write(true).open(artifacts.disk.path(&sha256(&[bytes]))).unwrap();
@@ -325,11 +371,7 @@ mod tests {
         let named = |old: &mut BTreeSet<Hash>| assert!(old.remove(&sha256(&[b"named"])));
         assert_eq!(artifacts.prune(BEFORE_MS, named).await.unwrap(), 3);
         assert!(!held(b"old") && held(b"named") && held(b"stored again"));
-        assert_eq!(
-            artifacts.quota().reserve(alice, 984, 1_000).unwrap_err(),
-            17,
-            "bytes of the two that are left"
-        );
+        assert_eq!(artifacts.quota().usage(alice), 17, "bytes of the two that are left");
         assert_eq!(artifacts.prune(BEFORE_MS, |_| {}).await.unwrap(), 5);
         assert_eq!(artifacts.usage().0, 12);
     }
@@ -371,9 +413,7 @@ mod tests {
                 Kind::SubmitArray(Box::new(array)),
             ]);
             let mut old = BTreeSet::from([hash, [1; 32], [2; 32], [3; 32], [4; 32]]);
-            bundles(&state, u64::MAX)
-                .iter()
-                .for_each(|bundle| exclude_bundle(&disk, bundle, &mut old));
+            exclude_named(&disk, &Inventory::new(&state, u64::MAX), &mut old);
             assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
         }
     }
@@ -446,21 +486,42 @@ mod tests {
     }
 
     #[test]
-    fn a_job_retains_its_artifacts_while_open_and_for_a_period_after_closing() {
+    fn a_training_names_its_data_and_its_results() {
         let state = rows::state(vec![Kind::CreateAccount(CreateAccount::default())]);
         let mut row = rows::settled();
         let made = Made { weights: [5; 32], momentum: [6; 32], watch_correct: 0, watch_total: 0 };
         row.members[0].vote = Some(Vote::Made(made));
-        let left = |row: &JobRow| {
-            let mut old = BTreeSet::from([row.spec.dataset, [5; 32], [6; 32], [7; 32]]);
-            exclude_training_job(&state, row, BEFORE_MS, &mut old);
-            old.len()
+        let mut old = BTreeSet::from([row.spec.dataset, [5; 32], [6; 32], [7; 32]]);
+        exclude_training_job(&state, &row, &mut old);
+        assert_eq!(old, BTreeSet::from([[7; 32]]));
+    }
+
+    #[test]
+    fn a_job_is_kept_while_open_and_for_a_period_after_closing() {
+        let submit = v1::SubmitArray {
+            name: "a".to_owned(),
+            tasks: 1,
+            cores: 1,
+            held: true,
+            program: Some(v1::Program::default()),
+            ..Default::default()
         };
-        row.closed_ms = BEFORE_MS;
-        assert_eq!(left(&row), 1);
-        row.closed_ms -= 1;
-        assert_eq!(left(&row), 4);
-        (row.state, row.closed_ms) = (JobState::Training, 0);
-        assert_eq!(left(&row), 1);
+        let mut commands = vec![
+            Kind::CreateAccount(CreateAccount::default()),
+            Kind::SubmitArray(Box::new(submit)),
+        ];
+        let open = rows::state(commands.clone());
+        let job = open.newest_job_ids().next().unwrap();
+        assert!(Inventory::new(&open, u64::MAX).keeps(job));
+        commands.push(Kind::CancelJob(v1::CancelJob { job: job.0.into() }));
+        let closed = rows::state(commands.clone());
+        let closed_ms = closed.closed_ms(job).unwrap();
+        assert_eq!(
+            [closed_ms, closed_ms + 1]
+                .map(|before_ms| Inventory::new(&closed, before_ms).keeps(job)),
+            [true, false]
+        );
+        commands.push(Kind::DeleteJob(v1::DeleteJob { job: job.0.into() }));
+        assert!(!Inventory::new(&rows::state(commands), 0).keeps(job));
     }
 }

@@ -9,7 +9,7 @@ use crate::{
         disk::{DiskError, Presence, private_partial_name},
         hash,
         peers::LOCAL_ONLY,
-        quota::Reservation,
+        quota::{Holder, Reservation},
         store_chunks,
     },
     ingress,
@@ -23,12 +23,13 @@ use matrixai_proto::{
         StatRequest, StoreReply, StoreRequest, artifacts_server::Artifacts, put_request::Part,
     },
 };
+use matrixai_protocol::storage;
 use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::{
     Signer, State,
     custody::{AccessScope, Contents},
     disputes::Player,
-    ids::{AccountId, DisputeId, JobId, Key},
+    ids::{DisputeId, JobId, Key},
 };
 use matrixai_transport::Caller;
 use std::{cell::Cell, pin::Pin, time::Duration};
@@ -37,6 +38,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 /// The time within which an upload must send its header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most holders of one artifact that a peer is told about. Each takes 46 bytes of a message.
+const HOLDERS_SENT_MAX: usize = 16_384;
+/// The outputs of running jobs may exceed a quota by this fraction of it, so that work is not lost
+/// as soon as the quota is full.
+const OVERDRAFT_DIVISOR: u64 = 4;
 
 /// The implementation of the `Artifacts` gRPC service.
 #[derive(Debug)]
@@ -69,7 +76,7 @@ impl Artifacts for ArtifactsService {
             Err(status) => Err(ArtifactError::Interrupted(status.message().to_owned())),
         });
         if header.passing {
-            if from.account.is_some() {
+            if !from.is_training {
                 return Err(Status::permission_denied(
                     "only a machine that is working on a job may upload transient artifacts",
                 ));
@@ -81,15 +88,10 @@ impl Artifacts for ArtifactsService {
                 .map_err(status)?;
             return Ok(Response::new(PutReply { replicas: 1 }));
         }
-        let reservation = self.reserve_quota(&from, sha256, header.size).await?;
+        let _reservation = self.reserve_quota(&from, sha256, header.size)?;
         let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
         let replicas = put.await.map_err(status)?;
-        if let Some(reservation) = reservation
-            && let Err(error) = reservation.commit(sha256)
-        {
-            tracing::warn!(%error, "could not record an account's artifact storage usage");
-        }
         Ok(Response::new(PutReply { replicas }))
     }
 
@@ -137,6 +139,15 @@ impl Artifacts for ArtifactsService {
                 size,
                 received: 0,
                 audiences: self.shared.artifacts().audiences().for_peer(&sha256),
+                holders: self
+                    .shared
+                    .artifacts()
+                    .quota()
+                    .holders(&sha256)
+                    .into_iter()
+                    .take(HOLDERS_SENT_MAX)
+                    .map(Holder::to_wire)
+                    .collect(),
             },
             Presence::Complete(size)
                 if read_access::may_read_locally(&self.shared, claim.as_ref(), &sha256) =>
@@ -152,12 +163,16 @@ impl Artifacts for ArtifactsService {
     }
 }
 
-/// An authorised uploader, with the account to charge and its quota. A machine that is working on a
-/// job has no account to charge.
+/// An authorised uploader.
 #[derive(Debug)]
 struct Uploader {
-    account: Option<AccountId>,
+    holder: Option<Holder>,
+    /// The most bytes that the holder's account may have with this upload, or 0 for no limit.
     bytes_max: u64,
+    /// Whether the uploader is an account that has failed to pay for its storage.
+    is_overdue: bool,
+    /// Whether the uploader is a machine that works for a training or plays in a dispute.
+    is_training: bool,
     signer: Signer,
     /// The readers for whom the artifact is stored.
     audience: Audience,
@@ -177,6 +192,7 @@ impl ArtifactsService {
         // check.
         if let Presence::Partial(_) = self.shared.artifacts().stat(*sha256).await.map_err(status)? {
             return Ok(UploadSource {
+                holder: from.holder,
                 audience: from.audience,
                 can_read: false,
                 partial_name: own_name,
@@ -189,7 +205,9 @@ impl ArtifactsService {
             opened.get().is_some()
         });
         let audience = opened.get().filter(|_| header.renews).map_or(from.audience, Audience::Of);
-        Ok(UploadSource { audience, can_read: reads, partial_name: own_name })
+        // A renewal adds no holder, or it would keep a private artifact after its job is deleted.
+        let holder = from.holder.filter(|_| audience == from.audience);
+        Ok(UploadSource { audience, holder, can_read: reads, partial_name: own_name })
     }
 
     /// Returns the number of bytes received so far of an interrupted private upload by the key that
@@ -214,25 +232,27 @@ impl ArtifactsService {
         )
     }
 
-    /// Reserves quota for an upload, unless the artifact is already stored.
-    async fn reserve_quota(
+    /// Reserves quota for an upload, unless it counts against nobody.
+    fn reserve_quota(
         &self,
         from: &Uploader,
         sha256: Hash,
         size: u64,
     ) -> Result<Option<Reservation>, Status> {
-        let artifacts = self.shared.artifacts();
-        let Some(account) = from.account else { return Ok(None) };
-        if let Presence::Complete(_) = artifacts.stat(sha256).await.map_err(status)? {
-            return Ok(None);
+        let Some(Holder { account, .. }) = from.holder else { return Ok(None) };
+        if from.is_overdue {
+            return Err(Status::permission_denied(format!(
+                "storage_unpaid: account {account} owes money for its storage, and can store more within a minute of getting funds"
+            )));
         }
-        artifacts.quota().reserve(account, size, from.bytes_max).map(Some).map_err(|used| {
-            Status::permission_denied(format!(
-                "storage_exceeded: account {account} has {used} bytes at this coordinator, and \
-                 {size} more would exceed its limit of {}, which the cluster's operator can raise",
-                from.bytes_max
-            ))
-        })
+        self.shared.artifacts().quota().reserve(account, (&sha256, size), from.bytes_max).map(Some).map_err(|used| {
+Status::permission_denied(format!(
+"storage_exceeded: account {account} stores {used} bytes, and {size} more would exceed \
+                 its limit of {}. `matrixai storage list` shows what can be deleted, and the \
+                 cluster's operator can raise the limit",
+from.bytes_max
+))
+})
     }
 }
 
@@ -247,14 +267,20 @@ pub(super) async fn store(
 ) -> Result<StoreReply, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     let mut messages = request.into_inner();
-    let StoreRequest { claim, sha256, size, data, audience } = first_message(&mut messages).await?;
+    let StoreRequest { claim, sha256, size, data, audience, holder } =
+        first_message(&mut messages).await?;
     shared.check_peer_claim(claim.as_ref(), caller.as_ref())?;
     let sha256 = hash(&sha256).map_err(status)?;
     let audience = Audience::from_wire(&audience.unwrap_or_default())
         .ok_or_else(|| Status::invalid_argument("the artifact's audience is invalid"))?;
     shared
         .artifacts()
-        .receive(sha256, size, audience, store_chunks(data, messages))
+        .receive(
+            sha256,
+            size,
+            (audience, holder.as_ref().and_then(Holder::from_wire)),
+            store_chunks(data, messages),
+        )
         .await
         .map_err(status)?;
     Ok(StoreReply {})
@@ -290,8 +316,12 @@ async fn authorise(shared: &Shared, header: &PutHeader) -> Result<Uploader, Stat
             "the claim is for a different artifact than the header",
         ));
     }
+    // A stale view may lack the machine's lease, and would count a job's results against the machine's owner.
+    let is_unattributed = |from: &Uploader| {
+        !header.made_for.is_empty() && from.holder.is_none_or(|of| of == Holder::loose(of.account))
+    };
     if let Some(from) = may_store(header, claim, &claimed, &state)
-        .filter(|_| ingress::check_lifetime(claim, &state).is_ok())
+        .filter(|from| !is_unattributed(from) && ingress::check_lifetime(claim, &state).is_ok())
     {
         return Ok(from);
     }
@@ -322,7 +352,14 @@ fn may_store(
         let audience = state.evidence_scope(dispute.job).map_or(Audience::Everybody, Audience::Of);
         let is_turn =
             dispute.side_of(Player::Machine(machine)).is_some_and(|side| dispute.is_turn(side));
-        return is_turn.then_some(Uploader { account: None, bytes_max: 0, signer, audience });
+        return is_turn.then_some(Uploader {
+            holder: None,
+            bytes_max: 0,
+            is_overdue: false,
+            is_training: true,
+            signer,
+            audience,
+        });
     }
     let scope = match signer {
         // The owner of a training job does not know the job's vault, which its evidence needs.
@@ -339,6 +376,18 @@ fn may_store(
                 contents,
             })
         }
+        Signer::Machine(machine, _) if !claimed.vault.is_empty() => {
+            let lease = (JobId(claimed.job.as_slice().try_into().ok()?), claimed.attempt);
+            let mut volumes = state.mounts(lease.0).iter().map(|of| of.volume);
+            let volume = volumes
+                .find(|id| storage::vault(&id.0)[..] == claimed.vault)
+                .filter(|id| state.writes_volume(machine, lease, *id))?;
+            Some(AccessScope {
+                owner: state.owner_of(lease.0)?,
+                vault: storage::vault(&volume.0),
+                contents: Contents::Given,
+            })
+        }
         Signer::Machine(machine, _) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
             // A job that this view does not know yet might be private, so the upload is not
@@ -348,33 +397,51 @@ fn may_store(
         }
         Signer::Machine(..) | Signer::Node(_) => None,
     };
-    let account = match signer {
-        // A checkpoint is charged to the job's owner, wherever the job runs.
+    let job = header.made_for.as_slice().try_into().ok().map(JobId);
+    let of_job = |job: JobId| Some(Holder { account: state.owner_of(job)?, subject: job.0 });
+    let of_vault = scope.map(|of| Holder::of_vault(of.owner, of.vault));
+    let is_training = matches!(signer, Signer::Machine(machine, _) if state.machine(machine).is_some_and(|row| row.job.is_some()));
+    let (holder, allowance) = match signer {
+        // Checkpoints and volumes count against the job's owner, wherever the job runs.
         Signer::Machine(machine, _) if !claimed.job.is_empty() => {
             let job = JobId(claimed.job.as_slice().try_into().ok()?);
-            let mut leases = state.array_leases(job);
-            let holds = leases
-                .any(|(attempt, lease)| attempt == claimed.attempt && lease.machine == machine);
-            Some(state.array(job).filter(|_| holds)?.owner)
+            state
+                .array_leases(job)
+                .find(|(attempt, lease)| *attempt == claimed.attempt && lease.machine == machine)?;
+            (of_vault.or(of_job(job)), Allowance::Overdraft)
         }
-        Signer::Account(account) => Some(account),
-        // A machine's owner is not charged for the artifacts that a job requires the machine to
-        // store.
-        Signer::Machine(machine, _)
-            if state.machine(machine).is_some_and(|row| row.job.is_some()) =>
-        {
-            None
-        }
-        Signer::Machine(_, owner) => Some(owner),
+        Signer::Account(account) => (of_vault.or(Some(Holder::loose(account))), Allowance::Quota),
+        // Records and verified results are never refused, because their machine would lose its pay.
+        Signer::Machine(machine, owner) => match job.filter(|job| state.works_for(machine, *job)) {
+            Some(job) if header.output && state.verification(job).is_none() => {
+                (of_job(job), Allowance::Overdraft)
+            }
+            Some(job) => (of_job(job), Allowance::Unlimited),
+            None if is_training => (None, Allowance::Unlimited),
+            None => (Some(Holder::loose(owner)), Allowance::Overdraft),
+        },
         Signer::Node(_) => return None,
     };
-    let bytes_max = account.map_or(0, |account| state.limits_of(account).storage_bytes);
+    let quota = holder.map_or(0, |of| state.limits_of(of.account).storage_bytes);
     Some(Uploader {
-        account,
-        bytes_max,
+        holder,
+        bytes_max: match allowance {
+            Allowance::Quota => quota,
+            Allowance::Overdraft => quota.saturating_add(quota / OVERDRAFT_DIVISOR),
+            Allowance::Unlimited => 0,
+        },
+        is_overdue: matches!(signer, Signer::Account(account) if job.is_none() && state.storage_bill(account).is_some_and(|of| of.overdue_ms.is_some())),
+        is_training,
         signer,
         audience: scope.map_or(Audience::Everybody, Audience::Of),
     })
+}
+
+/// The amount up to which an upload may raise an account's usage.
+enum Allowance {
+    Quota,
+    Overdraft,
+    Unlimited,
 }
 
 fn status(error: ArtifactError) -> Status {

@@ -96,8 +96,17 @@ fn wire_task(task: Task) -> Wire {
             agreement,
             verified,
             listings,
+            volumes,
         } => Wire::Array(v1::ArrayTask {
             listings: listings.into_iter().map(Into::into).collect(),
+            volumes: volumes
+                .into_iter()
+                .map(|(of, manifest)| v1::VolumeGrant {
+                    volume: of.volume.0.into(),
+                    writable: of.writable,
+                    manifest: manifest.map(Vec::from).unwrap_or_default(),
+                })
+                .collect(),
             verified,
             job: job.0.to_vec(),
             attempt,

@@ -63,10 +63,34 @@ pub(super) async fn check_artifact(
 /// # Errors
 /// Fails like [`check_artifact`].
 pub(super) fn check_job(state: &State, claim: Option<&Envelope>, job: JobId) -> Result<(), Status> {
+    if state.deletion(job.0).is_some() {
+        return Err(Status::failed_precondition(format!(
+            "job_deleted: {}",
+            matrixai_state::Refusal::JobDeleted
+        )));
+    }
     let Some(scope) = state.output_scope(job) else { return Ok(()) };
     let allowed = signer(state, claim, &job.0)?
         .is_some_and(|(signer, job)| state.readable_for(signer, job)(&scope));
     if allowed { Ok(()) } else { Err(private()) }
+}
+
+/// Checks that an account has signed a claim for its own id.
+///
+/// # Errors
+/// Fails like [`check_artifact`].
+pub(super) fn check_account(
+    state: &State,
+    claim: Option<&Envelope>,
+    account: matrixai_state::ids::AccountId,
+) -> Result<(), Status> {
+    let is_own = signer(state, claim, &account.0)?
+        .is_some_and(|(signer, _)| signer == Signer::Account(account));
+    if is_own {
+        Ok(())
+    } else {
+        Err(Status::permission_denied("only an account itself can list its storage"))
+    }
 }
 
 fn may_read(

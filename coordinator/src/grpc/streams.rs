@@ -1,8 +1,9 @@
-//! The `Streams` service. It checks that the caller owns the job or is a machine of the gang, and
+//! The `Streams` service. It checks that the caller owns the job or is one of its machines, and
 //! introduces the caller to the machine that runs the task.
 
 use super::{convert, forwarding};
 use crate::{ingress, shared::Shared, streams};
+use matrixai_proto::v1::ListPeersReply;
 use matrixai_proto::{
     envelope::STREAM_OPEN,
     v1::{
@@ -11,12 +12,14 @@ use matrixai_proto::{
         streams_server::Streams,
     },
 };
+use matrixai_state::command::Abilities;
 use matrixai_state::{
     Signer, State,
     arrays::ArrayRow,
     ids::{JobId, Key, MachineId},
 };
 use matrixai_streams::Relay;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
@@ -40,11 +43,11 @@ impl Streams for StreamsService {
     ) -> Result<Response<OpenStreamReply>, Status> {
         // A stale view could admit a key that has been replaced, or a rental that has ended.
         let state = self.shared.view().await?;
-        let (claim, job, caller_end) = authorise(&state, request.get_ref().claim.as_ref())?;
+        let (claim, job, caller) = authorise(&state, request.get_ref().claim.as_ref())?;
         if claim.task >= job.spec.tasks {
             return Err(Status::invalid_argument(format!("the job has no task {}", claim.task)));
         }
-        let (machine, gang) = match destination(&state, job, claim.task, caller_end) {
+        let (machine, gang) = match destination(&state, job, &claim, caller) {
             Ok(destination) => destination,
             Err(refusal) => return Ok(refuse(refusal)),
         };
@@ -66,6 +69,17 @@ impl Streams for StreamsService {
         };
         let relay = (answer.refusal() == StreamRefusal::None).then_some(relay);
         Ok(Response::new(OpenStreamReply { answer: Some(answer), relay }))
+    }
+
+    async fn list_peers(
+        &self,
+        request: Request<OpenStreamRequest>,
+    ) -> Result<Response<ListPeersReply>, Status> {
+        let state = self.shared.view().await?;
+        let (_, job, _) = authorise(&state, request.get_ref().claim.as_ref())?;
+        Ok(Response::new(ListPeersReply {
+            machines: peers(&state, job).into_iter().map(|machine| machine.0.into()).collect(),
+        }))
     }
 }
 
@@ -89,12 +103,17 @@ impl StreamsService {
 fn destination(
     state: &State,
     job: &ArrayRow,
-    task: u64,
+    claim: &StreamClaim,
     caller_end: Option<u32>,
 ) -> Result<(MachineId, Option<GangCaller>), StreamRefusal> {
     if job.state.closed() {
         return Err(StreamRefusal::Ended);
     }
+    if !claim.peer.is_empty() {
+        let peer = peers(state, job).into_iter().find(|machine| machine.0[..] == claim.peer);
+        return Ok((peer.ok_or(StreamRefusal::Ended)?, None));
+    }
+    let task = claim.task;
     let Some(end) = caller_end else {
         return Ok((state.machine_of(job, task).ok_or(StreamRefusal::NotRunning)?, None));
     };
@@ -107,7 +126,7 @@ fn destination(
 pub(super) fn grant(state: &State, claim: &Envelope) -> Option<StreamGrant> {
     let (claim, job, caller_end) =
         authorise(state, Some(claim)).ok().filter(|(claim, job, _)| claim.task < job.spec.tasks)?;
-    let (machine, gang) = destination(state, job, claim.task, caller_end).ok()?;
+    let (machine, gang) = destination(state, job, &claim, caller_end).ok()?;
     let GangCaller { attempt, end } = gang.unwrap_or_default();
     Some(StreamGrant { machine_key: state.machine(machine)?.key.to_vec(), attempt, end })
 }
@@ -128,12 +147,18 @@ fn authorise<'a>(
     }
     let id = JobId(convert::id("job", &claim.job)?);
     let job = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
+    let signer = Key::try_from(envelope.key.as_slice()).ok().and_then(|key| state.key_role(&key));
+    if !claim.peer.is_empty() {
+        let is_peer = matches!(signer, Some(Signer::Machine(machine, _)) if peers(state, job).contains(&machine));
+        let refusal =
+            || Status::permission_denied("only the job's machines may exchange its files");
+        return is_peer.then_some((claim, job, None)).ok_or_else(refusal);
+    }
     if state.reruns(id).is_some() {
         return Err(Status::permission_denied(
             "nobody may connect to a verified program, because its results are withheld",
         ));
     }
-    let signer = Key::try_from(envelope.key.as_slice()).ok().and_then(|key| state.key_role(&key));
     match signer {
         Some(Signer::Account(account)) if account == job.owner => Ok((claim, job, None)),
         Some(Signer::Machine(machine, _)) => match state.gang_member(id, claim.attempt, machine) {
@@ -142,6 +167,14 @@ fn authorise<'a>(
         },
         _ => Err(Status::permission_denied("only the owner of a job may connect to its tasks")),
     }
+}
+
+/// Returns the machines that have a lease of a job, and whose owners let them exchange its files.
+fn peers(state: &State, job: &ArrayRow) -> BTreeSet<MachineId> {
+    let machines = state.array_leases(job.id).map(|(_, lease)| lease.machine);
+    machines
+        .filter(|machine| state.abilities(*machine).contains(Abilities::SHARES_INPUTS))
+        .collect()
 }
 
 fn refuse(refusal: StreamRefusal) -> Response<OpenStreamReply> {

@@ -5,6 +5,7 @@
 //! command is checked separately, in this order: whether this kind of key may sign it, whether it
 //! is well formed, and its handler's own preconditions. A refused command changes nothing.
 
+use crate::storage;
 use crate::{
     accounts,
     admin::{self, rights::Right},
@@ -296,6 +297,15 @@ impl State {
                     participant()
                 };
                 catalog::commands::apply(self, ctx, signer?, c).into()
+            }
+            Command::Storage(c) => {
+                let signer = storage::Roles {
+                    account: account(),
+                    participant: participant(),
+                    machine: machine(),
+                    node: node(),
+                };
+                storage::apply(self, ctx, signer, c).into()
             }
             Command::Step(c) => steps::commands::report(self, ctx, machine()?, *c),
             Command::SampleAnswer(c) => arrays::verifiers::sample(self, ctx, account()?, &c),

@@ -226,6 +226,8 @@ pub enum Task {
         verified: bool,
         /// The listings of the catalog that the job uses.
         listings: Vec<GrantedListing>,
+        /// The volumes that the tasks mount, each with its current manifest.
+        volumes: Vec<(crate::rows::storage::VolumeUse, Option<Hash>)>,
     },
     /// Return the unstarted chunks of an array lease, from a given chunk onwards.
     ReturnBlocks {

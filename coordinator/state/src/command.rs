@@ -13,6 +13,7 @@ pub(crate) mod keys;
 pub(crate) mod market;
 pub(crate) mod pools;
 pub(crate) mod steps;
+pub(crate) mod storage;
 pub(crate) mod verification;
 
 pub use arrays::{
@@ -31,6 +32,7 @@ pub use market::{
 };
 pub use pools::{CreatePool, JoinPool, PoolCommand, UpdatePool};
 pub use steps::{MemberReport, StepCommand};
+pub use storage::{CommitVolume, StorageCommand};
 pub use verification::{AnswerChecked, AnswerFinding, RerunCompared, RerunFinding, SampleAnswer};
 
 use crate::{
@@ -182,6 +184,8 @@ pub enum Command {
     Pool(Box<PoolCommand>),
     /// Publishes, withdraws or buys a listing of the catalog.
     Catalog(CatalogCommand),
+    /// Commands 180 to 185 concern stored data.
+    Storage(StorageCommand),
 }
 
 impl Command {
@@ -248,6 +252,7 @@ impl Command {
             Command::Block(command) => command.number(),
             Command::Step(command) => command.number(),
             Command::Catalog(command) => command.number(),
+            Command::Storage(command) => command.number(),
             Command::Pool(command) => command.number(),
             Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,

@@ -13,6 +13,8 @@
 //! The outputs of a verified program are `withheld`, in one scope for each machine. Nobody reads them
 //! until they are released, and then they count as `made`.
 //!
+//! A volume's contents are `given` in its own vault, and the machines of a job that mounts it read them.
+//!
 //! The contents of a listing are `given`. Its buyers may read them, and so may its hosts while they
 //! work for a job that uses it. A host must ask in the listing's name instead of the job's, so that
 //! a hash in a buyer's bundle never opens them.
@@ -25,7 +27,10 @@ use crate::{
     disputes,
     ids::{AccountId, JobId, ListingId, MachineId},
     outcome::{Detail, Outcome, Refusal},
-    rows::{catalog::ListingRow, machines::Lease},
+    rows::{
+        catalog::ListingRow,
+        machines::{Lease, MachineRow},
+    },
     state::{Signer, State},
 };
 use matrixai_protocol::array::{Custody, Vault};
@@ -172,18 +177,27 @@ impl State {
         }
     }
 
-    /// Returns the access scopes of all jobs that a machine works for, or of only one of them.
-    fn scopes_of(&self, machine: MachineId, only: Option<JobId>) -> Vec<AccessScope> {
-        let Some(row) = self.machines.get(&machine) else { return Vec::new() };
+    /// Returns whether a machine computes, checks or disputes anything of a job now.
+    pub fn works_for(&self, machine: MachineId, job: JobId) -> bool {
+        self.machines.get(&machine).is_some_and(|row| self.jobs_of(row).contains(&job))
+    }
+
+    fn jobs_of(&self, row: &MachineRow) -> Vec<JobId> {
         let replayed = row.slot.and_then(|slot| match slot.lease {
             Lease::Replay { job, .. } => Some(job),
             Lease::Drill { .. } | Lease::Train { .. } | Lease::Array { .. } => None,
         });
-        let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
+        let arrays = parallel_leases::leases_of(self, row.id).map(|(job, _)| job);
         let checked: BTreeSet<JobId> =
-            verification::elected(self, machine).map(|(job, _)| job).collect();
-        let played = disputes::views::turns_of(self, machine).map(|dispute| dispute.job);
-        let mut jobs = arrays.chain(row.job).chain(replayed).chain(checked).chain(played);
+            verification::elected(self, row.id).map(|(job, _)| job).collect();
+        let played = disputes::views::turns_of(self, row.id).map(|dispute| dispute.job);
+        arrays.chain(row.job).chain(replayed).chain(checked).chain(played).collect()
+    }
+
+    /// Returns the access scopes of all jobs that a machine works for, or of only one of them.
+    fn scopes_of(&self, machine: MachineId, only: Option<JobId>) -> Vec<AccessScope> {
+        let Some(row) = self.machines.get(&machine) else { return Vec::new() };
+        let mut jobs = self.jobs_of(row).into_iter();
         if let Some(listing) = only.and_then(|id| self.catalog_entry(ListingId(id.0))) {
             let is_hosted = jobs.any(|job| {
                 self.listings_of(job).any(|of| of.id == listing.id) && self.may_host(row, job)
@@ -203,6 +217,12 @@ impl State {
                         .map(|contents| AccessScope { owner, vault: custody.vault, contents }),
                 );
             }
+            let volumes = self.mounts(job).iter().filter_map(|of| self.volume(of.volume));
+            scopes.extend(volumes.map(|row| AccessScope {
+                owner: row.owner,
+                vault: matrixai_protocol::storage::vault(&row.id.0),
+                contents: Contents::Given,
+            }));
             let dependencies =
                 self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));
             scopes.extend(dependencies.filter_map(|of| self.output_scope(JobId(of.job))));

@@ -11,6 +11,7 @@ mod disputes;
 mod orders;
 mod pools;
 mod steps;
+mod storage;
 pub(crate) mod typed;
 mod values;
 mod verification;

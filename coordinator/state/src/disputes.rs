@@ -23,7 +23,7 @@
 
 pub(crate) mod challenges;
 pub(crate) mod claims;
-mod funds;
+pub(crate) mod funds;
 pub(crate) mod hearings;
 pub(crate) mod opening;
 pub(crate) mod quorum;

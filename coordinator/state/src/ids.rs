@@ -111,6 +111,11 @@ id!(
 );
 
 id!(
+    /// The id of a volume.
+    VolumeId
+);
+
+id!(
     /// The id of a dispute: SHA-256("MatrixAI/dispute/v1" || job || number of earlier disputes
     /// LE64)[..20].
     DisputeId

@@ -99,6 +99,7 @@ mod splitting;
 pub mod stakes;
 mod state;
 pub mod steps;
+pub mod storage;
 pub mod table;
 mod timers;
 pub mod unknown_signers;

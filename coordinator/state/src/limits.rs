@@ -5,7 +5,7 @@
 //! |---|---|
 //! | commands per second | Enforced exactly here, by a token bucket in ledger time for each key of the account (its own and each machine's). Ingress validation applies it first, with two extra seconds of refill, so that a flood does not reach the log. |
 //! | open offers, orders and jobs | Enforced exactly here. |
-//! | artifact bytes | Enforced at each coordinator's ingress, which counts what it has accepted from the account and from its machines that are not rented out. The limit is read from this state. |
+//! | artifact bytes | Enforced at each coordinator's ingress, which counts the artifacts that it stores for the account and its jobs. The limit is read from this state. |
 //! | minimum balance | Enforced exactly here. Opening an account requires it, so the number of accounts is at most the money supply divided by the minimum. |
 //!
 //! Unregistered keys belong to no account. `unknown_signers.rs` defines what they may send, and

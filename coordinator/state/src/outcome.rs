@@ -100,7 +100,8 @@ macro_rules! refusals {
         /// list, whatever their number.
         ///
         /// A recurring job stores the sentence of its last refusal in its row
-        /// (`arrays/schedule.rs`). The sentences of `IdReused`, `TooManyOpen`, `InsufficientFunds`
+        /// (`arrays/schedule.rs`). The sentences of `IdReused`, `TooManyOpen`, `InsufficientFunds`,
+        /// `UnknownVolume`, `VolumeInUse`
         /// and the refusals of `PlaceOrder` therefore affect the state root, and may change only
         /// with new rules.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -429,6 +430,15 @@ refusals! {
     CannotDispute(detail) = 303, "cannot_dispute", "this result cannot be challenged";
     BondLimit(detail) = 304, "bond_limit", "the bond exceeds the stated limit";
     CannotTolerate(detail) = 310, "cannot_tolerate", "the cluster could not tolerate a dishonest coordinator";
+    // Refusals 320–329 concern stored data.
+    BadVolume(detail) = 320, "bad_volume", "the volume or its use is not valid";
+    UnknownVolume = 321, "unknown_volume", "the account has no such volume";
+    VolumeExists = 322, "volume_exists", "the account already has a volume of this name";
+    VolumeInUse(detail) = 323, "volume_in_use", "a volume has one writer or many readers, and \
+        another job uses this one";
+    VolumeChanged = 324, "volume_changed", "the volume has changed meanwhile; try again";
+    JobOpen = 325, "job_open", "the job has not ended; stop it first";
+    JobDeleted = 326, "job_deleted", "the job's owner has deleted its data";
 }
 
 /// Formats the sentence that explains why a command was refused, followed by any detail about this

@@ -21,5 +21,6 @@ pub(crate) mod reliability;
 pub(crate) mod replays;
 pub(crate) mod reruns;
 pub(crate) mod steps;
+pub(crate) mod storage;
 pub(crate) mod time;
 pub(crate) mod verification;

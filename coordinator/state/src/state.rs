@@ -5,6 +5,7 @@
 //! its own module modifies them. This file defines the order of all parts in the root and in
 //! snapshots.
 
+use crate::storage::tables::Storage;
 use crate::{
     accounts::tables::Accounts,
     admin::tables::Administration,
@@ -57,7 +58,7 @@ pub enum Signer {
 /// The stored names of all parts, in the order in which they appear in the root and in snapshots:
 /// singletons first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 157] = [
+const ORDER: [&str; 165] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -85,6 +86,8 @@ const ORDER: [&str; 157] = [
     "claimed_tokens", "deliveries", "objections",
     "tolerates", "promotions", "handover_tolerances", "observations", "kept_envelopes",
     "envelope_uses",
+    "volumes", "volume_names", "mounts", "volume_users", "deletions", "bucket_urls", "storage_price",
+    "storage_bills",
 ];
 /// The number of parts that every root includes. Later tables are included only once they have a
 /// row, so that a state without such rows keeps the root that was attested before those tables
@@ -200,6 +203,7 @@ state! {
         disputes: Disputes,
         custodies: Custodies,
         catalog: Catalog,
+        storage: Storage,
         timers: Timers,
     }
     parts {

@@ -105,6 +105,13 @@ const COMMANDS: &[&str] = &[
     "buy listing=a",
     "allow job=a tokens=7",
     "allow job=a tokens=7 delivered=5",
+    "create_volume name=home",
+    "commit_volume volume=v manifest=a bytes=9 version=2",
+    "commit_volume volume=v manifest=a job=j attempt=2",
+    "delete_volume volume=v",
+    "delete_job job=j",
+    "renew_urls job=j signatures=s",
+    "report_storage of=alice mib=5",
 ];
 
 /// One example of each administrative action, in order of field number.
@@ -128,6 +135,7 @@ const ACTIONS: &[&str] = &[
     "disagreement policy=wrong_lose",
     "blocks bp=5000 epochs=75",
     "outage seconds=7200",
+    "storage_price amount=5MAI",
 ];
 
 #[test]

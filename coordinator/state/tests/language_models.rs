@@ -172,6 +172,7 @@ fn with_adapter(language: &mut LanguageSpec) {
 #[test]
 fn training_options_are_stored_and_cannot_be_ignored() {
     let options = TrainingOptions {
+        sharded: false,
         precision: Precision::Int8,
         recompute: true,
         objective: Default::default(),
@@ -221,7 +222,7 @@ fn options_and_little_memory_keep_earlier_workers_out_of_the_job_and_its_replays
 fn recomputation_is_paid_for_and_int8_costs_less() {
     let ops = |precision, recompute| {
         let spec = changed(spec(1, 1, 0), with_adapter);
-        let options = TrainingOptions { precision, recompute, objective: Default::default() };
+        let options = TrainingOptions { precision, recompute, ..Default::default() };
         LanguageSpec { options, ..spec.language().unwrap().clone() }.example_ops() / 16
     };
     // The block has 10,240 weights, of which its last projection has 2,048, as does the head. The

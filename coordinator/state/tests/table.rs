@@ -85,6 +85,8 @@ scenarios![
     pool_rentals,
     pool_rewards,
     pool_verifiers,
+    storage,
+    storage_bills,
     pools,
     power,
     preferences,

@@ -234,6 +234,7 @@ fn money_and_artifacts_move_through_tls() {
         let header = PutHeader {
             sha256: sha256.clone(),
             size,
+            output: false,
             offset: 0,
             claim: Some(claim),
             passing: false,

@@ -66,6 +66,7 @@ fn common_fields(job: &v1::Job) -> Value {
         "closed_ms": job.closed_ms,
         "seconds": seconds(job),
         "private": job.private,
+        "deleted": job.deleted_ms > 0,
         "readers": job.readers.iter().map(hex::encode).collect::<Vec<_>>(),
         "array": array,
     })

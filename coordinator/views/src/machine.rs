@@ -26,6 +26,8 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "inference": of.inference, "models_on_gpu": of.models_on_gpu,
             "verified_programs": of.verified_programs, "disputes": of.disputes,
             "training_options": of.training_options,
+            "storage": of.storage,
+            "shares_inputs": of.shares_inputs,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

@@ -173,6 +173,10 @@ impl LanguageSpec {
             self.lora.is_some() || self.options.precision == Precision::F32,
             "the precision int8 applies only to LoRA",
         )?;
+        require(
+            !self.options.sharded || self.options.objective.is_sft(),
+            "DPO and GRPO cannot use a sharded dataset",
+        )?;
         check("beta1_e12", optimiser.beta1_e12, 0, E12 - 1)?;
         check("beta2_e12", optimiser.beta2_e12, 0, E12 - 1)?;
         check("epsilon_e12", optimiser.epsilon_e12, 1, E12)?;

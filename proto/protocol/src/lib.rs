@@ -31,6 +31,7 @@ pub mod reruns;
 pub mod spec;
 pub mod split;
 pub mod steps;
+pub mod storage;
 pub mod training;
 pub mod verification;
 pub mod vrf;

@@ -96,12 +96,13 @@ impl TryFrom<v1::LanguageSpec> for LanguageSpec {
         )?;
         let (mut decoder, mut options) =
             (wire.decoder.unwrap_or_default(), TrainingOptions::default());
-        if let Some(v1::TrainingOptions { precision, recompute, objective }) = wire.options {
+        if let Some(v1::TrainingOptions { precision, recompute, objective, sharded }) = wire.options
+        {
             let precision = named("precision", &Precision::ALL, Precision::as_str, &precision)?;
             let family = decoder.family.strip_suffix(OPTIONS_SUFFIX);
             decoder.family = family.ok_or(BadMessage::Unknown("family"))?.to_owned();
             let objective = objective.map_or(Objective::Sft, Into::into);
-            options = TrainingOptions { precision, recompute, objective };
+            options = TrainingOptions { precision, recompute, objective, sharded };
         }
         Ok(Self {
             decoder: decoder.try_into()?,
@@ -136,6 +137,7 @@ impl From<&LanguageSpec> for v1::LanguageSpec {
         let options = (!spec.options.is_default()).then(|| v1::TrainingOptions {
             precision: spec.options.precision.as_str().to_owned(),
             recompute: spec.options.recompute,
+            sharded: spec.options.sharded,
             objective: match spec.options.objective {
                 Objective::Sft => None,
                 Objective::Dpo { beta_e12 } => {

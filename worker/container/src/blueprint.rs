@@ -84,8 +84,7 @@ pub struct ContainerUser {
 pub struct Bind {
     /// The source path of the bind mount on the host.
     pub source: PathBuf,
-    /// The path in the container. It is under [`RESERVED_DIR`] unless the container has no image
-    /// layers.
+    /// The path in the container. Any absolute path outside [`RESERVED_DIR`] is that of a volume.
     pub target: String,
     /// Whether the container may write to the mount.
     pub writable: bool,
@@ -95,6 +94,12 @@ pub struct Bind {
 }
 
 impl Bind {
+    /// Whether a job has chosen the target, which an image's symlinks could then redirect.
+    pub(crate) fn is_volume(&self) -> bool {
+        self.target.starts_with('/')
+            && !std::path::Path::new(&self.target).starts_with(RESERVED_DIR)
+    }
+
     /// Returns a read-only bind mount that keeps the host's file ownership.
     pub fn read_only(source: impl Into<PathBuf>, target: impl Into<String>) -> Self {
         Self { source: source.into(), target: target.into(), writable: false, shifted: false }

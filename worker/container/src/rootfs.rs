@@ -61,7 +61,9 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
     };
     let layer_shift = shift.as_ref().filter(|_| matches!(blueprint.ids, IdMap::Shifted(_)));
     let container_root_ids = blueprint.ids.on_host(&crate::ContainerUser::default());
-    let (upper, mut binds) = (blueprint.scratch.join("upper"), blueprint.binds.clone());
+    let upper = blueprint.scratch.join("upper");
+    let (mut binds, volumes): (Vec<Bind>, Vec<Bind>) =
+        blueprint.binds.iter().cloned().partition(|bind| !bind.is_volume());
     binds.push(Bind::read_only(&upper, format!("{RESERVED_DIR}/upper")));
     for dir in ["upper", "upper-work", "made-work"] {
         fs::create_dir(blueprint.scratch.join(dir))?;
@@ -118,6 +120,20 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
             &target,
             bind.writable,
             shift.as_ref().filter(|_| bind.shifted),
+        )?;
+    }
+    for volume in volumes {
+        let at = points.resolve_dir(Path::new(&volume.target)).and_then(|at| {
+            at.parent()
+                .map(|_| points.on_host(&at))
+                .ok_or_else(|| io::Error::other("it is a symlink to the root directory"))
+        });
+        let at = at.map_err(error_context(format!("create the mount point {}", volume.target)));
+        idmap::bind_mount(
+            &volume.source,
+            &at.map_err(blame_image(blueprint))?,
+            volume.writable,
+            None,
         )?;
     }
     Ok(points)

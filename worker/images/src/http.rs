@@ -26,6 +26,7 @@ use ureq::{
 };
 
 const REDIRECTS_MAX: usize = 5;
+const IDLE_CONNECTIONS_MAX: usize = 32;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -223,10 +224,37 @@ fn host(url: &Uri) -> &str {
     url.host().unwrap_or_default()
 }
 
+/// Returns a client for URLs that an untrusted job has chosen. It reaches public addresses, the `open`
+/// networks and the `exempt` pairs of host and port, and follows no redirect.
+pub fn guarded_agent(open: &[Network], exempt: Vec<(String, u16)>) -> Agent {
+    Http::guarded(AddressGuard { open: open.to_vec(), exempt }).agent
+}
+
+/// Returns a client for a user's own requests to the host of `url`, through the proxy that the
+/// environment names for it. It follows no redirect.
+///
+/// # Errors
+/// Fails if that proxy is invalid.
+pub fn user_agent(url: &Uri) -> Result<Agent, ImageError> {
+    let proxy = proxy_for_url(url).map_err(|error| ImageError(error.to_string()))?;
+    let proxy = proxy
+        .map(|url| Proxy::new(&url))
+        .transpose()
+        .map_err(|error| ImageError(error.to_string()))?;
+    Ok(config_with(proxy).into())
+}
+
 fn config() -> Config {
+    config_with(None)
+}
+
+fn config_with(proxy: Option<Proxy>) -> Config {
     Agent::config_builder()
         .tls_config(TLS.clone())
-        .proxy(None)
+        .proxy(proxy)
+        .max_idle_connections(IDLE_CONNECTIONS_MAX)
+        .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
+        .timeout_per_write(Some(IO_TIMEOUT))
         .user_agent(concat!("matrixai/", env!("CARGO_PKG_VERSION")))
         .accept_encoding("identity")
         .http_status_as_error(false)

@@ -26,6 +26,7 @@ mod unpack;
 pub use digest::Digest;
 pub use error::ImageError;
 pub use found::FoundImage;
+pub use http::{guarded_agent, user_agent};
 pub use lookup::Lookup;
 pub use manifest::{ImageDefaults, LayerDescriptor};
 pub use name::Repository;

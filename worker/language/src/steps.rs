@@ -56,7 +56,7 @@ impl<'a> LocalTrainer<'a> {
         step: u32,
         throttle: &mut dyn Throttle,
     ) -> Result<StepOutcome, Stopped> {
-        let batch = self.sampler.batch(step.into(), 0);
+        let batch = self.sampler.try_batch(step.into(), 0)?;
         let rate = self.training_run.rate(0, step);
         let batch: Vec<_> =
             (0..batch.len() as u32).map(|position| batch.placed(position)).collect();

@@ -3,13 +3,19 @@
 //! The dataset is a safetensors file with the tensors `ids` (u32) and `mask` (u8) of all examples
 //! concatenated, `ends` (u32, the end offset of each example), `validation_len` (one u32, the
 //! number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the
-//! original data file). The dataset of GRPO has further tensors, which [`RewardData`] describes.
+//! original data file). The dataset of GRPO has further tensors, which [`RewardData`] describes. The index of
+//! a sharded dataset has `shard_hashes` and `shard_sizes` too, and calls its ids `sample_ids`, so that
+//! nothing can mistake its sample for the training set.
 
 mod error;
+mod example;
 mod rewards;
+mod shards;
 
 pub use error::TokenDatasetError;
+pub use example::Example;
 pub use rewards::{PromptRecord, RewardData, TOKEN_BYTES_MAX};
+pub use shards::{SHARD_BYTES_MAX, SHARDS_MAX, Shard, ShardEntry, ShardSource, Shards};
 
 use crate::tree::TokenTree;
 use matrixai_protocol::{
@@ -17,51 +23,6 @@ use matrixai_protocol::{
     language::{LanguageSpec, Objective},
 };
 use safetensors::{Dtype, SafeTensors, tensor::TensorView};
-
-/// One sequence of n + 1 token ids, of which the first n are the input. If `loss_mask[i]` is true,
-/// the prediction of `ids[i]` from the preceding tokens contributes to the loss. `loss_mask[0]` is
-/// false, and at least one other entry is true.
-///
-/// A pair of DPO consists of the prompt, the chosen answer, the prompt's last token again and the
-/// rejected answer. A prompt of GRPO is followed by one placeholder. Only those answers and that
-/// placeholder are unmasked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Example<'a> {
-    pub ids: &'a [u32],
-    pub loss_mask: &'a [bool],
-}
-
-impl<'a> Example<'a> {
-    /// Returns the number of input tokens.
-    #[must_use]
-    pub const fn tokens(&self) -> usize {
-        self.ids.len().saturating_sub(1)
-    }
-
-    /// Returns the number of tokens that contribute to the loss.
-    #[must_use]
-    pub fn loss_tokens(&self) -> usize {
-        self.loss_mask.iter().skip(1).filter(|&&counts| counts).count()
-    }
-
-    /// Returns the tokens before the first unmasked one.
-    #[must_use]
-    pub fn prompt(&self) -> &'a [u32] {
-        &self.ids[..self.loss_mask.iter().take_while(|counts| !**counts).count()]
-    }
-
-    /// Returns the prompt with the chosen and the rejected answer, if the example has the form of a pair.
-    #[must_use]
-    pub fn pair(&self) -> Option<TokenTree<'a>> {
-        let mut rest = self.ids;
-        let runs = self.loss_mask.chunk_by(bool::eq).map(|run| rest.split_off(..run.len()));
-        let [prompt, chosen, repeated, rejected] = runs.collect::<Option<Vec<_>>>()?[..] else {
-            return None;
-        };
-        let is_valid = !self.loss_mask[0] && repeated == &prompt[prompt.len() - 1..];
-        is_valid.then(|| TokenTree { prompt, answers: vec![chosen, rejected] })
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenDataset {
@@ -71,6 +32,7 @@ pub struct TokenDataset {
     validation_len: usize,
     source: Hash,
     reward_data: Option<RewardData>,
+    shards: Shards,
 }
 
 impl TokenDataset {
@@ -91,6 +53,7 @@ impl TokenDataset {
             validation_len: validation,
             source,
             reward_data: None,
+            shards: Shards::default(),
         };
         for example in examples {
             if example.ids.len() != example.loss_mask.len() {
@@ -126,15 +89,7 @@ impl TokenDataset {
     /// Fails if the file is malformed, and in the same cases as [`TokenDataset::new`] and
     /// [`TokenDataset::check_against`].
     pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenDatasetError> {
-        // The header names a few tensors. The library accepts 100 MB, and parsing that would take
-        // gigabytes.
-        const HEADER_BYTES_MAX: u64 = 1 << 20;
-        if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX)
-        {
-            return Err(TokenDatasetError::File("its header is longer than 1 MiB".to_owned()));
-        }
-        let file = SafeTensors::deserialize(bytes)
-            .map_err(|error| TokenDatasetError::File(error.to_string()))?;
+        let file = tensors_of(bytes)?;
         let tensor = |name: &'static str, dtype: Dtype| {
             let found = file.tensor(name).ok().filter(|tensor| tensor.dtype() == dtype);
             found.map(|tensor| tensor.data()).ok_or(TokenDatasetError::Tensor(name))
@@ -152,7 +107,7 @@ impl TokenDataset {
             return Err(TokenDatasetError::Tensor("held_back"));
         };
         let set = Self {
-            ids: words("ids")?,
+            ids: words(ids_name(spec.options.sharded))?,
             loss_mask: tensor("mask", Dtype::U8)?.iter().map(|&byte| byte != 0).collect(),
             ends: words("ends")?,
             validation_len: validation as usize,
@@ -160,12 +115,20 @@ impl TokenDataset {
                 .try_into()
                 .map_err(|_| TokenDatasetError::Tensor("source"))?,
             reward_data: None,
+            shards: Shards::default(),
         }
         .checked()?;
         let set = match spec.options.objective {
             Objective::Grpo(_) => {
                 set.with_reward_data(RewardData::parse(&|name| tensor(name, Dtype::U8), &words)?)?
             }
+            Objective::Sft if spec.options.sharded => Self {
+                shards: Shards::of_tensors(
+                    tensor("shard_hashes", Dtype::U8)?,
+                    &words("shard_sizes")?,
+                )?,
+                ..set
+            },
             Objective::Sft | Objective::Dpo { .. } => set,
         };
         set.check_against(spec)?;
@@ -229,7 +192,7 @@ impl TokenDataset {
             )
         };
         let mut tensors = vec![
-            ("ids", words(&self.ids)),
+            (ids_name(self.is_sharded()), words(&self.ids)),
             ("ends", words(&self.ends)),
             ("held_back", words(&[self.validation_len as u32])),
             (
@@ -242,6 +205,13 @@ impl TokenDataset {
             ),
             ("source", (Dtype::U8, self.source.len(), self.source.to_vec())),
         ];
+        if self.is_sharded() {
+            let (hashes, sizes) = self.shards.tensors();
+            tensors.extend([
+                ("shard_hashes", (Dtype::U8, hashes.len(), hashes)),
+                ("shard_sizes", words(&sizes)),
+            ]);
+        }
         if let Some(data) = &self.reward_data {
             let (bytes, lists) = data.tensors();
             tensors.extend(bytes.map(|(name, bytes)| (name, (Dtype::U8, bytes.len(), bytes))));
@@ -257,9 +227,34 @@ impl TokenDataset {
         safetensors::serialize(views, None).expect("a few tensors make a small header")
     }
 
-    /// Returns the number of training examples, which come first.
+    /// Turns the dataset into the index of these shards. Its own training examples become a sample of theirs.
+    ///
+    /// # Errors
+    /// Fails if the number or a size of the shards is impossible.
+    pub fn with_shards(self, entries: Vec<ShardEntry>) -> Result<Self, TokenDatasetError> {
+        Ok(Self { shards: Shards::new(entries)?, ..self })
+    }
+
+    #[must_use]
+    pub const fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
+    #[must_use]
+    pub const fn is_sharded(&self) -> bool {
+        self.shards.examples > 0
+    }
+
+    /// Returns the number of training examples.
     #[must_use]
     pub fn training_len(&self) -> usize {
+        if self.is_sharded() { self.shards.examples } else { self.sample_len() }
+    }
+
+    /// Returns the number of training examples that [`TokenDataset::example`] has, which come first. They are
+    /// all of them, unless the dataset is sharded.
+    #[must_use]
+    pub fn sample_len(&self) -> usize {
         self.ends.len() - self.validation_len
     }
 
@@ -277,7 +272,13 @@ impl TokenDataset {
     /// Returns the total number of input tokens in the training examples.
     #[must_use]
     pub fn tokens(&self) -> u64 {
-        u64::from(self.ends[self.training_len() - 1]) - self.training_len() as u64
+        if self.is_sharded() { self.shards.tokens } else { self.sample_tokens() }
+    }
+
+    /// Returns the number of input tokens in the examples that [`TokenDataset::sample_len`] counts.
+    #[must_use]
+    pub fn sample_tokens(&self) -> u64 {
+        u64::from(self.ends[self.sample_len() - 1]) - self.sample_len() as u64
     }
 
     /// Returns the mean number of input tokens per training example, rounded down.
@@ -327,4 +328,25 @@ impl TokenDataset {
         let wrong = (0..self.ends.len()).find(|&index| is_wrong(self.example(index)));
         wrong.map_or(Ok(()), |example| Err(TokenDatasetError::Example { example, what }))
     }
+}
+
+const fn ids_name(is_sharded: bool) -> &'static str {
+    if is_sharded { "sample_ids" } else { "ids" }
+}
+
+fn tensors_of(bytes: &[u8]) -> Result<SafeTensors<'_>, TokenDatasetError> {
+    // The header names a few tensors. The library accepts 100 MB, and parsing that would take
+    // gigabytes.
+    const HEADER_BYTES_MAX: u64 = 1 << 20;
+    if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX) {
+        return Err(TokenDatasetError::File("its header is longer than 1 MiB".to_owned()));
+    }
+    SafeTensors::deserialize(bytes).map_err(|error| TokenDatasetError::File(error.to_string()))
+}
+
+/// Returns the hashes of the shards that a dataset's artifact lists, without checking its examples.
+#[must_use]
+pub fn shards_of(index: &[u8]) -> Option<Vec<Hash>> {
+    let hashes = tensors_of(index).ok()?.tensor("shard_hashes").ok()?.data().as_chunks().0;
+    (hashes.len() <= SHARDS_MAX).then(|| hashes.to_vec())
 }

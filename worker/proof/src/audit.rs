@@ -36,11 +36,14 @@ pub fn evidence_files(
     if spec.language().is_none() {
         rounds.extend(PerceptronAuditor::new(transcript, evidence)?.rounds_read());
     }
+    let is_sharded = spec.language().is_some_and(|of| of.options.sharded);
+    let shards = if is_sharded { language::shards(transcript, evidence)? } else { Vec::new() };
     Ok(rounds
         .into_iter()
         .map(|round| transcript.weights(round))
         .chain(optimisers.map(|&round| transcript.optimiser(round)))
         .chain(transcript.excerpts())
+        .chain(shards)
         .collect())
 }
 

@@ -32,4 +32,5 @@ pub use evidence::EVIDENCE_BYTES_MAX;
 pub use halt::Interruption;
 pub use host::{Computer, Input, Inputs, RefereeLimits, TextRules};
 pub use judge::judge;
+
 pub use player::{Move, Player};

@@ -293,6 +293,8 @@ pub struct Array {
     pub verified: bool,
     /// The listings of the catalog that the job uses.
     pub listings: Vec<GrantedListing>,
+    /// The volumes that the tasks mount.
+    pub volumes: Vec<matrixai_proto::v1::VolumeGrant>,
     /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
     /// For a gang whose machines connect to each other first, the network that it asks for and the

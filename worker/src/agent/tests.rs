@@ -77,6 +77,7 @@ fn array(key: &str) -> Assignment {
         accepts_cannot_start: false,
         verified: false,
         listings: Vec::new(),
+        volumes: Vec::new(),
         mesh: None,
         any_order: true,
         spec,

@@ -9,12 +9,13 @@ use super::{
 use matrixai_images::symlinks::{destination_of, portable_target};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::{SAVED_BYTES_MAX, is_contained_path};
-use rustix::fs::OFlags;
+use matrixai_saves::files::open_regular as open;
+
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
+    fs,
     io::{self, Read as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::Path,
 };
 
@@ -184,14 +185,6 @@ impl<'a> OutputCollector<'a> {
         self.inline_budget -= found.len();
         Ok(())
     }
-}
-
-/// Opens a regular file that a program left. Symlinks, which could point to other users' files, and
-/// FIFOs, which could block, are refused.
-pub(crate) fn open(path: &Path) -> io::Result<File> {
-    let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
 }
 
 #[cfg(test)]

@@ -66,18 +66,20 @@ impl LinkSource {
 
 /// The means to call the machine whose last task is `task`.
 #[derive(Debug)]
-pub(super) struct Caller {
-    pub(super) coordinators: Arc<Coordinators>,
-    pub(super) sealer: Arc<Sealer>,
-    pub(super) job: [u8; 20],
-    pub(super) attempt: u32,
-    pub(super) task: u32,
+pub(crate) struct Caller {
+    pub(crate) coordinators: Arc<Coordinators>,
+    pub(crate) sealer: Arc<Sealer>,
+    pub(crate) job: [u8; 20],
+    pub(crate) attempt: u32,
+    pub(crate) task: u32,
+    /// The machine to call instead, for the exchange of the job's files.
+    pub(crate) peer: Option<[u8; 20]>,
 }
 
 impl Caller {
     /// Opens a link. This waits for as long as the other machine is fetching the job's files, or no
     /// coordinator answers.
-    async fn call(&self) -> io::Result<Link> {
+    pub(crate) async fn call(&self) -> io::Result<Link> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             let key = EndpointKey::generate();
@@ -103,6 +105,7 @@ impl Caller {
             task: self.task.into(),
             endpoint: key.public().into(),
             attempt: self.attempt,
+            peer: self.peer.map(Vec::from).unwrap_or_default(),
             ..StreamClaim::default()
         };
         let claim = self.sealer.stream(&claim).map_err(io::Error::other)?;

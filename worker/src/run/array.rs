@@ -15,12 +15,13 @@
 //! launchers   launcher_pool  slot  task_dir  prepared  container/{instance, plan}
 //!               |    Controls one launcher process, on the host or in a container.
 //! job data    inputs  outputs  checkpoint  pack  sources  parts  texts  container/layers
+//!             buckets  volumes
 //!               |    Downloads and uploads on behalf of one assignment.
 //! (run/job)     |    `Job` and `RunnerEnv`, which all runners use, contain the layer below.
 //! machine     workspace  leases  pending  records  cores  gpu_pool  limits  live_output
 //!             access  container/{resources, public_addresses}
 //!               |    Shares the machine's resources among leases, and knows no `Job`.
-//! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_files  task_start
+//! leaves      dirs  process  prepare_error  outcome  stdin  stop  trial  task_start
 //!             gpu_activity
 //! ```
 //!
@@ -28,6 +29,7 @@
 //! [`ArrayEnv`] otherwise. A feature that acts on running programs builds on the launcher layer.
 
 pub(super) mod access;
+pub(super) mod buckets;
 mod bundle;
 mod checkpoint;
 pub(super) mod container;
@@ -65,11 +67,11 @@ mod sources;
 mod stdin;
 mod stop;
 mod task_dir;
-mod task_files;
 mod task_start;
 mod tasks;
 mod texts;
 mod trial;
+mod volumes;
 mod wasm;
 pub(super) mod workspace;
 

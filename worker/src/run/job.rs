@@ -107,6 +107,8 @@ pub(super) struct Job {
     pub(super) env: Arc<RunnerEnv>,
     /// The artifact client that reads and stores on behalf of the assignment's job.
     pub(super) artifacts: Artifacts,
+    /// The job's other machines, from which its files may come.
+    pub(super) swarm: Option<Arc<crate::swarm::Swarm>>,
     /// The tenant that the work belongs to, or `None` for benchmarks (drilling).
     pub(super) tenant: Option<Arc<Tenant>>,
     pub(super) mailbox: Mailbox,
@@ -130,6 +132,11 @@ impl Job {
     }
 
     pub(super) async fn fetch(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, Failure> {
+        if let Some(swarm) = &self.swarm
+            && let Some(bytes) = swarm.fetch(hash).await
+        {
+            return Ok(bytes);
+        }
         self.artifacts.get(hash, bytes_max).await.map_err(Failure::from_download)
     }
 

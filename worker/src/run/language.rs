@@ -6,6 +6,7 @@
 
 pub(super) mod disputed;
 mod recovery;
+mod shards;
 pub(super) mod steps;
 mod store;
 mod trainer;

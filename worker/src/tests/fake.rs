@@ -386,6 +386,7 @@ impl Artifacts for Service {
             self.store.partial.lock().unwrap().get(&hash[..]).map_or(0, |bytes| bytes.len() as u64);
         Ok(Response::new(StatReply {
             audiences: Vec::new(),
+            holders: Vec::new(),
             complete: size.is_some(),
             size: size.unwrap_or(0),
             received,

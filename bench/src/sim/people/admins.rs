@@ -215,6 +215,9 @@ impl SimulatedUsers {
             16 => Action::SetDisputeOutage(v1::SetDisputeOutage {
                 outage_s: *self.rng.pick(&[0, 0, 10, 3_600, 700_000]),
             }),
+            11 if self.rng.one_in(3) => {
+                Action::SetStoragePrice(v1::SetStoragePrice { amount: MAI.to_string() })
+            }
             11 => Action::SetStake(v1::SetStake {
                 amount: self.rng.pick(&[0, 1, MAI, 50 * MAI]).to_string(),
             }),

@@ -87,6 +87,10 @@ pub(super) async fn upload(
         try_join3(packing::files(&store, &pending.files, &bar), layers, secrets).await?;
     files.folders.extend(pending.adds_tmp.then(|| TEMPORARY_DIRECTORY.to_owned()));
     let mut bundle = v1::Bundle { files: Some(files), secrets, ..pending.bundle.clone() };
+    if let Some(transfers) = &mut bundle.buckets {
+        transfers.expires_s = crate::buckets::now_s() + u64::from(transfers.lifetime_s);
+        transfers.signatures = client.store_signatures(signer, custody, transfers).await?.into();
+    }
     let image = bundle.container.as_mut().and_then(|container| container.image.as_mut());
     for (layer, parts) in image.into_iter().flat_map(|image| &mut image.layers).zip(layers) {
         layer.parts = parts;
@@ -169,4 +173,18 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// Fills in the ids of a new job's volumes.
+pub(super) async fn resolve_volumes(
+    client: &Client,
+    signer: &Signer,
+    array: &mut PreparedArray,
+) -> Result<()> {
+    let mounts = array.unsent.iter_mut().flat_map(|pending| &mut pending.bundle.volumes);
+    for (mount, used) in mounts.zip(&mut array.command.volumes) {
+        mount.volume = client.volume(signer, &mount.name).await?.id;
+        used.volume.clone_from(&mount.volume);
+    }
+    Ok(())
 }

@@ -1,12 +1,14 @@
 //! Moves the parts of a job that must stay off the ledger (command line, environment, files, image
 //! and secrets) into a bundle.
 
+use super::{bucket_inputs, mounts};
 use super::{
     directory::{self, parent_dirs},
     environment,
     spec::{ArraySpec, Layers, Network},
     verified,
 };
+use crate::buckets::is_bucket_url;
 use crate::{
     Error, Notice, Observer, Result,
     catalog::lookup::is_reference,
@@ -78,13 +80,18 @@ pub(super) fn split_off_bundle(
     observer: &Arc<dyn Observer>,
 ) -> Result<(Option<v1::Custody>, Option<PendingBundle>)> {
     check_options(spec)?;
+    mounts::check(spec, tasks)?;
     let inputs = spec
         .inputs
         .iter()
-        .filter(|path| !is_reference(path))
+        .filter(|path| !is_reference(path) && !is_bucket_url(path))
         .map(|path| directory::input(path, base, observer.as_ref()))
         .collect::<Result<Vec<_>>>()?;
     let mut files: Vec<UploadEntry> = inputs.into_iter().flatten().collect();
+    if spec.wasm.is_some() {
+        files.extend(bucket_inputs::downloaded(spec, observer.as_ref())?);
+    }
+    let buckets = bucket_inputs::transfers(spec, (tasks, &program.outputs), observer.as_ref())?;
     let virtual_machine = verified::add_module(spec, base, &mut program.argv, &mut files)?;
     if virtual_machine.is_some() {
         // The kind was derived before the module's name became the first argument.
@@ -93,12 +100,16 @@ pub(super) fn split_off_bundle(
     let in_container = spec.image.is_some()
         || spec.has_environment()
         || spec.internet
+        || !spec.volumes.is_empty()
         || spec.network == Some(Network::Private);
     let plain = spec.inputs.iter().all(|path| !base.join(path).is_dir())
         && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
     let takes_stdin = spec.offers_stdin && tasks == 1 && !spec.open && spec.runs_program();
-    let needs_bundle =
-        in_container || takes_stdin || spec.interaction.is_some() || !spec.secrets.is_empty();
+    let needs_bundle = in_container
+        || takes_stdin
+        || spec.interaction.is_some()
+        || !spec.secrets.is_empty()
+        || buckets.is_some();
     if spec.public && plain && !needs_bundle {
         for UploadEntry { path, source, executable, .. } in files {
             let bytes = match source {
@@ -117,6 +128,14 @@ pub(super) fn split_off_bundle(
         }
         return Ok((None, None));
     }
+    // These entries only reserve the paths of the objects, which the machines download themselves.
+    let objects = buckets.iter().flat_map(|of| &of.inputs).map(|of| UploadEntry {
+        path: of.path.clone(),
+        source: Source::Link(String::new()),
+        bytes: 0,
+        executable: false,
+    });
+    files.extend(objects);
     check_program(&spec.name, program, &files)?;
     let mut custody = v1::Custody {
         vault: transfer::random()?.to_vec(),
@@ -155,9 +174,10 @@ pub(super) fn split_off_bundle(
         omitted.report(observer.as_ref());
         files = overlay(files, project_files);
     }
-    let files = overlay(needed.unwrap_or_default(), files);
+    let mut files = overlay(needed.unwrap_or_default(), files);
     directory::check_count(files.len(), "pack some of them into an archive (`tar`)")?;
 
+    files.retain(|file| !matches!(&file.source, Source::Link(target) if target.is_empty()));
     let adds_tmp = virtual_machine.is_some() && verified::has_room_for_tmp(&files);
 
     // This is a placeholder: the bundle's hash is known only after its parts are uploaded, but
@@ -184,6 +204,8 @@ pub(super) fn split_off_bundle(
         container,
         interaction,
         virtual_machine,
+        volumes: mounts::of(spec),
+        buckets,
         ..v1::Bundle::default()
     };
     let copied =

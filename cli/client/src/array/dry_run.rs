@@ -47,6 +47,7 @@ impl Client {
         let (mut offers, mut shortage) = (None, None);
         let placement: Result<v1::ExplainArrayReply> = async {
             listings::apply_terms(self, &mut array).await?;
+            super::bundle::resolve_volumes(self, signer, &mut array).await?;
             verifiers::diversify(self, &account, &mut array).await?;
             if let Some(order) = &mut array.command.rent {
                 complete_order(self, &account, order)

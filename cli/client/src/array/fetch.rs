@@ -4,6 +4,8 @@
 mod destination;
 mod save;
 
+pub(crate) use save::fetch_save;
+
 use super::{
     bundle::has_outputs, omitted::OmittedPaths, output::must_exist, records::task_index,
     workspace::is_workspace,
@@ -41,6 +43,8 @@ pub struct FetchedOutputs {
     pub replaced: u64,
     /// The local entries in a workspace's directory that its save does not have. They are not deleted.
     pub stale: OmittedPaths,
+    /// The number of output files that machines have stored in the job's bucket.
+    pub in_bucket: u64,
 }
 
 impl Client {
@@ -66,6 +70,7 @@ impl Client {
                 .with_hint(": `job result --model` fetches a model"));
         };
         super::refuse_model_job(array, "it has no output files")?;
+        crate::storage::refuse_deleted(job)?;
         if let Some(task) = task {
             must_exist(self, array, task).await?;
         }
@@ -90,6 +95,36 @@ impl Client {
             &mut Destination::new(directory.to_owned(), None),
             wanted,
         )
+        .await
+    }
+
+    /// Copies the output files that the coordinators have to the job's bucket. Machines leave there the
+    /// results of a verified program, and the files that they could not upload. Returns `None` if the
+    /// job has no bucket for its outputs. The paths of the returned files are `s3://` URLs.
+    ///
+    /// # Errors
+    /// Fails if a download fails, or if the bucket refuses a file.
+    pub async fn copy_outputs_to_bucket(&self, job: &v1::Job) -> Result<Option<FetchedOutputs>> {
+        crate::storage::refuse_deleted(job)?;
+        let Some(array) = job.array.as_ref().filter(|array| array.verification.is_none()) else {
+            return Ok(None);
+        };
+        let Some(v1::BucketOutput { prefix: Some(prefix), by_task, .. }) =
+            self.fetch_bundle(array).await?.buckets.and_then(|of| of.output)
+        else {
+            return Ok(None);
+        };
+        let entry =
+            crate::cache::CacheEntry::open("outputs", &matrixai_protocol::sha256(&[&job.id]))?;
+        let layout = (&job.id[..], if by_task { u64::MAX } else { 1 });
+        let mut fetched =
+            write(self, layout, &mut Destination::new(entry.path.clone(), None), |_| true).await?;
+        let observer = std::sync::Arc::clone(self.observer());
+        transfer::packing::run_blocking(move || {
+            crate::buckets::upload(&prefix, &entry.path, &mut fetched.files, &*observer)?;
+            fs::remove_dir_all(&entry.path).ok();
+            Ok(Some(fetched))
+        })
         .await
     }
 
@@ -128,6 +163,7 @@ async fn write(
             let has_failed = task.code != 0;
             for file in task.outputs.iter().filter(|file| !(has_failed && file.is_missing())) {
                 match (file.kind.as_str(), local_path(tasks, task, file)) {
+                    _ if file.in_bucket => fetched.in_bucket += 1,
                     ("", Ok(path)) if file.problem.is_empty() => files.push((file, path)),
                     (OutputFile::FOLDER, Ok(path)) => fetched.make_folder(destination, &path)?,
                     (OutputFile::LINK, Ok(path))

@@ -44,6 +44,10 @@ impl Client {
         bundle::check_cluster(self, &arrays).await?;
         for array in &mut arrays {
             listings::apply_terms(self, array).await?;
+            super::bundle::resolve_volumes(self, signer, array).await?;
+        }
+        if arrays.iter().any(|array| array.command.rent.is_some() || array.royalty_limit > 0) {
+            self.check_quota(signer).await?;
         }
         for array in &mut arrays {
             if array.command.rent.is_none() && array.command.reruns.is_none() {

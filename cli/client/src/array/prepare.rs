@@ -148,6 +148,18 @@ impl PreparedArray {
         self.royalty_limit
     }
 
+    /// Returns a warning for a job that nobody waits for, if it may outlive its presigned URLs.
+    pub fn url_warning(&self) -> Option<String> {
+        let lifetime_s = self.bundle()?.buckets.as_ref()?.lifetime_s;
+        let ends_in_time =
+            self.command.every.is_empty() && (1..=lifetime_s).contains(&self.command.within_s);
+        (!ends_in_time).then(|| format!(
+"The job's bucket URLs expire after {}, or sooner with temporary credentials. They are renewed only while \
+                 a client waits for the job, and by `matrixai job renew-urls JOB`.",
+crate::duration::format_approx(lifetime_s.into())
+))
+    }
+
     /// Returns an upper bound on the number of bytes to upload.
     pub fn upload_bytes(&self) -> u64 {
         self.artifacts
@@ -268,7 +280,15 @@ pub(super) fn assemble(
         each_of_command: each_of_commands.first().copied(),
         rent,
         held: spec.held,
-        no_copies: spec.no_copies || spec.interaction.is_some() || reruns.is_some(),
+        volumes: spec
+            .volumes
+            .iter()
+            .map(|of| v1::VolumeUse { volume: Vec::new(), writable: of.writable })
+            .collect(),
+        no_copies: spec.no_copies
+            || spec.volumes.iter().any(|of| of.writable)
+            || spec.interaction.is_some()
+            || reruns.is_some(),
         away_s: spec.away,
         every: schedule::to_numeric(&spec.every)?,
         open: spec.open,

@@ -60,6 +60,12 @@ impl Requirements {
         for_all.extend(command.interactive.then(|| "streams == \"yes\"".to_owned()));
         // Older coordinators refuse this condition, and would otherwise run the job unverified.
         for_all.extend(command.reruns.map(|_| VERIFIES.to_owned()));
+        let uses_bucket =
+            spec.upload_to.is_some() || spec.inputs.iter().any(crate::buckets::is_bucket_url);
+        for_all.extend(
+            (uses_bucket && spec.wasm.is_none() || !spec.volumes.is_empty())
+                .then(|| "storage == \"yes\"".to_owned()),
+        );
         Ok(Self::with(for_all, command))
     }
 

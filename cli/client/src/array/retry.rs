@@ -26,6 +26,7 @@ impl Client {
         };
         super::refuse_model_job(array, "its tasks cannot be retried on their own")?;
         self.check_repeatable(job, &self.own_account(signer).await?).await?;
+        crate::storage::refuse_deleted(job)?;
         let positions = unsuccessful(self, job, array.tasks).await?;
         if positions.is_empty() {
             let yet = if JobState::of(job).is_open() { " so far" } else { "" };
@@ -35,6 +36,10 @@ impl Client {
             .prepare_subset(&job.id, job.name.clone(), array.clone(), positions.clone())
             .await?;
         retry.command.again.clone_from(&job.id);
+        // The URLs may still be valid, and a task says so clearly if they are not.
+        if let Err(error) = self.renew_urls(signer, job).await {
+            self.observer().notice(Notice::UrlsNotRenewed(error));
+        }
         // The ledger returns the query that bound the original's verifiers.
         retry.set_verifiers(&retry.command.verifier_query.clone());
         if array.checkpoint.is_some() {

@@ -105,9 +105,19 @@ pub struct ArraySpec {
     pub no_folder: bool,
     /// Files and directories, relative to the job file, to place in each task's working directory.
     /// An entry that another job of the file lists in its `outputs` is taken from that job, which
-    /// becomes a dependency.
+    /// becomes a dependency. An `s3://` URL names an object or a prefix in a bucket.
     #[serde(default)]
     pub inputs: Vec<PathBuf>,
+    /// An `s3://` prefix to which the machines upload the outputs, instead of storing them with the
+    /// coordinators.
+    pub upload_to: Option<String>,
+    /// The time for which presigned URLs are valid, in seconds or as text such as `"12h"`. The default is
+    /// 7 days, or an hour with temporary credentials.
+    #[serde(default, deserialize_with = "optional_short_time")]
+    pub url_lifetime: Option<u32>,
+    /// The volumes to mount in the tasks' containers, each as `"NAME:/path"` or `"NAME:/path:ro"`.
+    #[serde(default)]
+    pub volumes: Vec<crate::volumes::VolumeMount>,
     /// The files, directories or patterns to save from each task's working directory. `keep` is an
     /// alias.
     #[serde(default, alias = "keep")]

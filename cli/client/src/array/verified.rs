@@ -81,6 +81,7 @@ fn check_options(spec: &ArraySpec) -> Result<()> {
             "--requirements or --uv",
             "they need the internet; put the packages into an image",
         ),
+        (!spec.volumes.is_empty(), "--volume", "a rerun must see the same files; use --input"),
         (spec.gang, "--gang", ALONE),
         (spec.open, "--open", ALONE),
         (!spec.every.is_empty(), "--every", ALONE),

@@ -82,7 +82,7 @@ impl InferenceFile {
         let directory = path.parent().unwrap_or(Path::new(""));
         let InferenceOptions { model, input, out, .. } = &mut file.inference;
         *out = directory.join(&out);
-        if !crate::training::is_hub_url(input) {
+        if !crate::training::is_remote_url(input) {
             *input = directory.join(&input);
         }
         let local = directory.join(&model);

@@ -70,6 +70,7 @@ pub async fn make_with_local_weights(
         );
         return Err(Error::refused(reason).named("no_proof"));
     }
+    crate::storage::refuse_deleted(job)?;
     let (directory, signed) = (
         ModelDirectory(directory.to_owned()),
         SignedRecord::collect(client, &job.id, RecordKind::Training).await?,
@@ -86,11 +87,18 @@ pub async fn make_with_local_weights(
     fetch(client, &directory, &transcript.data()).await?;
     let mut evidence_files = audit::evidence_files(&transcript, &directory.evidence())?;
     evidence_files.extend(language.and_then(metadata_evidence));
-    let fetches: Vec<_> = evidence_files
-        .iter()
+    // Files with the same hash share their partial download, so repetitions wait for the first.
+    let mut hashes = std::collections::BTreeSet::new();
+    let (distinct, repeated): (Vec<_>, Vec<_>) =
+        evidence_files.iter().partition(|file| hashes.insert(file.sha256));
+    let fetches: Vec<_> = distinct
+        .into_iter()
         .map(|evidence_file| fetch(client, &directory, evidence_file))
         .collect();
     stream::iter(fetches).buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
+    for evidence_file in repeated {
+        fetch(client, &directory, evidence_file).await?;
+    }
     if let Some(language) = language {
         initial_weights::store(client, &directory, language, local_weights).await?;
     }
@@ -117,8 +125,8 @@ async fn fetch(
     if evidence_file.read(&directory.evidence()).is_ok() {
         return Ok(());
     }
-    let bytes = client.download_at_most(&evidence_file.sha256, evidence_file.bytes_max).await?;
-    directory.write(&evidence_path(evidence_file), &bytes)
+    let path = directory.0.join(evidence_path(evidence_file));
+    client.download_to(&evidence_file.sha256, evidence_file.bytes_max, &path).await.map(drop)
 }
 
 /// Writes the model, its README and the plot. Returns the receipt and the evaluation.

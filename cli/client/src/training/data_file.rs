@@ -11,7 +11,7 @@ use matrixai_tables::{TEXT_BYTES_MAX, TableText};
 use matrixai_texts::content::DataContent;
 use std::path::Path;
 
-const GZIP: &[u8] = &[0x1f, 0x8b];
+pub(super) const GZIP: &[u8] = &[0x1f, 0x8b];
 
 /// A data file whose format has been recognised.
 #[derive(Debug)]
@@ -39,37 +39,54 @@ impl InputReader {
         self.decode(&self.single_file(path, bytes_max)?, bytes_max, column)
     }
 
-    /// Reads the examples of all files that these arguments stand for, and returns notes on their
-    /// selection too. The hash of a single file is that file's own.
-    pub(super) fn training_data(&self, arguments: &[&Path]) -> Result<(DecodedFile, Vec<String>)> {
+    /// Returns all files that these arguments stand for, and downloads at most `bytes` for each argument.
+    pub(super) fn training_files(&self, arguments: &[&Path], bytes: u64) -> Result<SourceFiles> {
         let (limits, mut all) =
-            (SourceLimits { bytes: TEXT_BYTES_MAX, is_single_file: false }, SourceFiles::default());
+            (SourceLimits { bytes, is_single_file: false }, SourceFiles::default());
         for argument in arguments {
             let SourceFiles { files, notes } = self.source_files(argument, limits)?;
             all.files.extend(files);
             all.notes.extend(notes);
         }
-        let SourceFiles { files, mut notes } = all;
-        if files.len() > FILES_MAX {
+        if all.files.len() > FILES_MAX {
             return Err(Error::usage(format!("the data has more than {FILES_MAX} files")));
         }
+        if all.files.len() > 1 {
+            let names: Vec<String> =
+                all.files.iter().map(|file| file.name.display().to_string()).collect();
+            all.notes.insert(
+                0,
+                format!("{} files are read in this order: {}.", names.len(), some_of(&names)),
+            );
+        }
+        Ok(all)
+    }
+
+    pub(super) fn training_file(&self, file: &SourceFile) -> Result<DecodedFile> {
+        let decoded = self.decode(file, TEXT_BYTES_MAX, None)?;
+        // Spreadsheet programs save tables in Windows-1252, whereas other files may be damaged.
+        match decoded
+            .encoding_error
+            .clone()
+            .filter(|_| !matches!(decoded.content, DataContent::Table(_)))
+        {
+            Some(reason) => Err(Error::usage(reason).context(file.name.display())),
+            None => Ok(decoded),
+        }
+    }
+
+    /// Reads the examples of all files into memory. The hash of a single file is that file's own.
+    pub(super) fn training_data(&self, files: &[SourceFile]) -> Result<DecodedFile> {
         let (mut hashes, mut parts, mut bytes) = (Vec::new(), Vec::new(), 0);
-        let sizes = files.iter().map(|file| file.path.metadata().map_or(0, |of| of.len()));
-        if files.len() > 1 && sizes.sum::<u64>() > TEXT_BYTES_MAX {
+        if files.len() > 1
+            && files.iter().map(SourceFile::stored_bytes).sum::<u64>() > TEXT_BYTES_MAX
+        {
             return Err(too_large(TEXT_BYTES_MAX));
         }
-        for file in &files {
-            let decoded = self.decode(file, TEXT_BYTES_MAX, None)?;
-            // Spreadsheet programs save tables in Windows-1252, whereas other files may be damaged.
-            if let Some(reason) = decoded
-                .encoding_error
-                .clone()
-                .filter(|_| !matches!(decoded.content, DataContent::Table(_)))
-            {
-                return Err(Error::usage(reason).context(file.name.display()));
-            }
+        for file in files {
+            let decoded = self.training_file(file)?;
             if files.len() == 1 {
-                return Ok((decoded, notes));
+                return Ok(decoded);
             }
             bytes += decoded.content.bytes() as u64;
             if bytes > TEXT_BYTES_MAX {
@@ -78,19 +95,11 @@ impl InputReader {
             hashes.extend(decoded.hash);
             parts.push((file.name.display().to_string(), decoded.content));
         }
-        let names: Vec<&String> = parts.iter().map(|(name, _)| name).collect();
-        notes.insert(
-            0,
-            format!("{} files are read in this order: {}.", names.len(), some_of(&names)),
-        );
-        Ok((
-            DecodedFile {
-                hash: sha256(&[&hashes]),
-                content: DataContent::Files(parts),
-                encoding_error: None,
-            },
-            notes,
-        ))
+        Ok(DecodedFile {
+            hash: sha256(&[&hashes]),
+            content: DataContent::Files(parts),
+            encoding_error: None,
+        })
     }
 
     fn decode(

@@ -1,7 +1,8 @@
 //! Finds the files that a data argument stands for: a file, a directory, a pattern, or any of these in a
-//! data set on the Hugging Face Hub.
+//! data set on the Hugging Face Hub or in a bucket.
 
 use super::{InputReader, extension};
+use crate::buckets::{NamedObjects, is_bucket_url};
 use crate::{Error, ErrorKind, Notice, Observer, Result};
 use globset::{GlobBuilder, GlobMatcher};
 use ignore::WalkBuilder;
@@ -56,6 +57,12 @@ pub fn is_hub_url(path: &Path) -> bool {
     path.to_str().is_some_and(|text| text.starts_with(HUB_SCHEME))
 }
 
+/// Whether a data argument names something on the Hub or in a bucket.
+#[must_use]
+pub fn is_remote_url(path: &Path) -> bool {
+    is_hub_url(path) || is_bucket_url(path)
+}
+
 impl InputReader {
     /// Returns the files of a data argument in the order of their paths, and downloads those on the Hub.
     pub(super) fn source_files(
@@ -66,6 +73,8 @@ impl InputReader {
         let (text, path) = (argument.to_string_lossy(), self.resolve(argument));
         let found = if is_hub_url(argument) {
             self.hub_files(&text, limits)
+        } else if is_bucket_url(argument) {
+            self.bucket_files(&text, limits)
         } else if !limits.is_single_file
             && (path.is_dir() || !path.exists() && text.contains(WILDCARDS))
         {
@@ -131,6 +140,44 @@ impl InputReader {
         Ok(SourceFiles { files: chosen.into_iter().map(file).collect(), notes })
     }
 
+    fn bucket_files(&self, url: &str, limits: SourceLimits) -> Result<SourceFiles> {
+        // A key may have wildcards in its own name.
+        let directory =
+            url.find(WILDCARDS).and_then(|at| url[..at].rfind('/')).map(|at| url.split_at(at + 1));
+        let (mut found, (root, pattern)) = match (NamedObjects::find(url), directory) {
+            (Err(_), Some(split)) => (NamedObjects::find(split.0)?, split),
+            (found, _) => (found?, (url, "")),
+        };
+        let mut notes = Vec::new();
+        if found.is_prefix() {
+            let (chosen, remarks) =
+                select(found.objects.iter().map(|of| found.relative(of)), pattern)?;
+            if limits.is_single_file && chosen.len() > 1 {
+                return Err(several_match(&chosen));
+            }
+            let objects = found
+                .objects
+                .iter()
+                .filter(|of| chosen.binary_search(&found.relative(of)).is_ok())
+                .cloned()
+                .collect();
+            (found.objects, notes) = (objects, remarks);
+        }
+        if found.objects.iter().fold(0, |sum: u64, of| sum.saturating_add(of.bytes)) > limits.bytes
+        {
+            return Err(too_large(limits.bytes));
+        }
+        let directory = found.download(&*self.observer)?;
+        let file = |object| {
+            let relative = found.relative(object);
+            let name = if found.is_prefix() { Path::new(root).join(relative) } else { url.into() };
+            SourceFile { name, path: directory.join(relative) }
+        };
+        let mut files: Vec<SourceFile> = found.objects.iter().map(file).collect();
+        files.sort_by(|one, other| one.name.as_os_str().cmp(other.name.as_os_str()));
+        Ok(SourceFiles { files, notes })
+    }
+
     fn hub_files(&self, url: &str, limits: SourceLimits) -> Result<SourceFiles> {
         let (name, revision, pattern) = parse_url(url).ok_or_else(|| {
             Error::usage(format!(
@@ -144,11 +191,7 @@ impl InputReader {
         let (chosen, mut notes) =
             select(dataset.files().iter().map(|file| file.path.as_str()), pattern)?;
         if limits.is_single_file && chosen.len() > 1 {
-            return Err(Error::usage(format!(
-                "only one file can be read here, but {} match: {}",
-                chosen.len(),
-                some_of(&chosen)
-            )));
+            return Err(several_match(&chosen));
         }
         let sizes =
             dataset.files().iter().filter(|file| chosen.binary_search(&file.path.as_str()).is_ok());
@@ -209,6 +252,14 @@ fn dataset_error(error: HubError) -> Error {
         error => printable(&error.to_string()),
     };
     Error::new(hub_error_kind(&error), text)
+}
+
+fn several_match(paths: &[&str]) -> Error {
+    Error::usage(format!(
+        "only one file can be read here, but {} match: {}",
+        paths.len(),
+        some_of(paths)
+    ))
 }
 
 pub(super) fn too_large(bytes_max: u64) -> Error {

@@ -251,7 +251,7 @@ fn bytes_in(parts: &[v1::PackPart]) -> u64 {
 }
 
 /// Runs reading or hashing on a blocking thread, concurrently with the uploads.
-async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     spawn_blocking(work).await.map_err(|error| Error::local("read the files to upload", error))?

@@ -23,7 +23,7 @@ impl TransferProgress {
         self.0.transferred(bytes);
     }
 
-    pub(super) fn skipped(&self, bytes: u64) {
+    pub(crate) fn skipped(&self, bytes: u64) {
         self.0.skipped(bytes);
     }
 }

@@ -34,6 +34,7 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
         minimum_balance: policy.minimum_balance.to_string(),
         stake: policy.stake.to_string(),
         dispute_outage_s: state.dispute_outage_s(),
+        storage_price: state.storage_price().to_string(),
         rules_version: state.rules_version(),
         nodes: state.nodes().map(node).collect(),
         proposals: state.proposals().map(proposal).collect(),
@@ -133,6 +134,9 @@ fn action(action: &Action) -> Kind {
         }),
         Action::RaiseTolerance(tolerates) => {
             Kind::RaiseTolerance(v1::RaiseTolerance { tolerates: *tolerates })
+        }
+        Action::SetStoragePrice(price) => {
+            Kind::SetStoragePrice(v1::SetStoragePrice { amount: price.to_string() })
         }
         Action::SetDisputeOutage(outage_s) => {
             Kind::SetDisputeOutage(v1::SetDisputeOutage { outage_s: *outage_s })

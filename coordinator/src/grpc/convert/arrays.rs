@@ -43,6 +43,7 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         closed: closed.to_owned(),
         fault: fault.to_owned(),
         private: state.output_scope(row.id).is_some(),
+        deleted_ms: state.deletion(row.id.0).map_or(0, |of| of.at_ms),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         array: Some(array_details(state, row, whole || is_interactive_container(state, row))),
         ..v1::Job::default()

@@ -113,6 +113,8 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         training_options: state.abilities(row.id).contains(Abilities::TRAINING_OPTIONS),
         step_sync: state.supports_step_sync(row.id),
         streams: state.abilities(row.id).contains(Abilities::STREAMS),
+        storage: state.abilities(row.id).contains(Abilities::STORAGE),
+        shares_inputs: state.abilities(row.id).contains(Abilities::SHARES_INPUTS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),
         models_on_gpu: state.abilities(row.id).contains(Abilities::MODELS_ON_GPU),

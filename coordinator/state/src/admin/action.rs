@@ -41,6 +41,7 @@ impl Action {
             | Action::SetBlocks(_)
             | Action::RaiseTolerance(_)
             | Action::SetDisputeOutage(_)
+            | Action::SetStoragePrice(_)
             | Action::SetPowerPolicy(_)
             | Action::Money { .. }
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
@@ -73,6 +74,7 @@ impl Action {
             | Action::SetStake(_)
             | Action::SetPowerPolicy(_)
             | Action::SetDisputeOutage(_)
+            | Action::SetStoragePrice(_)
             | Action::SetDisagreement { .. } => Ok(()),
             Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
             Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
@@ -171,6 +173,11 @@ impl Action {
                     [0; 20],
                     format!("Each offered machine requires a deposit of {} MAI.", InMai(*amount)),
                 );
+            }
+            Action::SetStoragePrice(price) => {
+                state.storage.set_price(*price);
+                let text = format!("Storage costs {} MAI per GiB and day.", InMai(*price));
+                ctx.event("policy.storage_price", [0; 20], text);
             }
             Action::SetDisputeOutage(outage_s) => {
                 state.disputes.set_outage_s(*outage_s);

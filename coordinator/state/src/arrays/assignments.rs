@@ -38,6 +38,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
     let task = Task::Array {
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
+        volumes: state.granted_volumes(job),
         agreement: state
             .machines
             .get(&lease.machine)
@@ -77,6 +78,7 @@ pub(super) fn rerun_assignment(
     let task = Task::Array {
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
+        volumes: state.granted_volumes(job),
         agreement: verifier.agreement,
         job,
         owner: row.owner,

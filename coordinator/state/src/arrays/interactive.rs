@@ -19,6 +19,7 @@ impl State {
     /// outage even after the job has closed, because the machine has the only copy of the newest work.
     pub(super) fn has_final_save(&self, job: JobId) -> bool {
         self.is_interactive(job) && self.arrays.checkpoint_directories.contains(&job)
+            || self.mounts(job).iter().any(|of| of.writable)
     }
 }
 

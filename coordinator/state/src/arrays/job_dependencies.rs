@@ -157,3 +157,24 @@ pub(crate) fn hold(
     ctx.schedule_array(cmd.job);
     Outcome::DONE
 }
+
+/// Returns whether `job` is among `dependencies`, or one of them waits for it. Only a bounded number
+/// of its dependents is examined.
+pub(super) fn precedes(state: &State, job: JobId, dependencies: &[JobId]) -> bool {
+    const EXAMINED_MAX: usize = 256;
+    let mut found = vec![job];
+    for position in 0..EXAMINED_MAX {
+        let Some(&next) = found.get(position) else { break };
+        if dependencies.contains(&next) {
+            return true;
+        }
+        let dependents =
+            state.arrays.after.range((next, JobId([0; 20]))..=(next, JobId([0xff; 20])));
+        found.extend(
+            dependents
+                .map(|((_, later), ())| *later)
+                .take(EXAMINED_MAX.saturating_sub(found.len())),
+        );
+    }
+    false
+}

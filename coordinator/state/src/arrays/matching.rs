@@ -155,6 +155,11 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     // A worker that declares no features would treat a bundle as no-op tasks, and would publish
     // their outputs.
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
+    if !state.mounts(needs.job).is_empty()
+        && !state.abilities(machine.id).contains(Abilities::STORAGE)
+    {
+        return false;
+    }
     if state.verification(needs.job).is_some() {
         let is_program = state.reruns(needs.job).is_some();
         let needed = if is_program { Abilities::VERIFIED_PROGRAMS } else { Abilities::INFERENCE };

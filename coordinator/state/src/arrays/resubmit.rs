@@ -49,6 +49,11 @@ impl State {
                 listings: row.listings.iter().map(|id| id.0.into()).collect(),
                 tokens_max: if program.work.runs_model() { row.units_max } else { 0 },
             }),
+            volumes: self
+                .mounts(*id)
+                .iter()
+                .map(|of| v1::VolumeUse { volume: of.volume.0.into(), writable: of.writable })
+                .collect(),
             urgent: *urgent,
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),

@@ -6,6 +6,7 @@
 //! in a single run.
 
 use super::{authorisations, checkpoints, gang_networks, outages, submit};
+use crate::storage::volumes;
 use crate::{
     command::market::PlaceOrder,
     context::Context,
@@ -114,6 +115,15 @@ fn submit_next(
     let directory = state.arrays.checkpoint_directories.get(&row.id).cloned().unwrap_or_default();
     let (custody, away_s) = (state.custodies.get(&row.id).cloned(), state.away_s(row.id));
     let (network, template) = (state.gang_network(row.id), row.id);
+    let mounts = state.mounts(template).to_vec();
+    // The detail is dropped, because the sentence of the refusal becomes a part of the state.
+    volumes::check_available(state, row.owner, &mounts, |_| false).map_err(|refusal| {
+        if matches!(refusal, Refusal::UnknownVolume) {
+            refusal
+        } else {
+            Refusal::VolumeInUse(Detail::default())
+        }
+    })?;
     submit::open(
         state,
         ctx,
@@ -125,6 +135,7 @@ fn submit_next(
     checkpoints::open(state, id, directory, None);
     authorisations::inherit(state, template, id);
     state.custodies.open(id, custody);
+    volumes::mount(state, id, mounts, false);
     outages::configure(state, id, away_s);
     gang_networks::configure(state, id, network);
     Ok(id)

@@ -4,6 +4,7 @@ use super::{
     checkpoints, gang_networks, job_dependencies, outages, renting, reruns, run_queue, schedule,
     task_dependencies, trials, verification,
 };
+use crate::storage::volumes;
 use crate::{
     catalog::royalties,
     command::{
@@ -30,7 +31,7 @@ use std::collections::BTreeSet;
 pub(super) const ARCH_BYTES_MAX: usize = 32;
 
 /// Submits an array job. The checks are, in order: its name, its parameters, its program, its
-/// dependencies, incompatible options, its listings, a reused id and the limit on open jobs.
+/// dependencies, incompatible options, its volumes, its listings, a reused id and the limit on open jobs.
 pub(crate) fn submit(
     state: &mut State,
     ctx: &mut Context,
@@ -39,6 +40,7 @@ pub(crate) fn submit(
 ) -> Outcome {
     let rerun_terms = reruns::validate(&cmd).map(|()| cmd.reruns);
     let quote = royalties::quote(state, owner, &cmd);
+    let mounts = volumes::validate(&cmd).map(|()| cmd.volumes.clone());
     let SubmitArray {
         name,
         spec,
@@ -169,6 +171,23 @@ pub(crate) fn submit(
     program.files_of =
         files_of.into_iter().map(|job| FilesOf { job: job.0, tasks: tasks(job) }).collect();
     let each_of = each_of.or(each_of_command.map(job_at));
+    let sources = program.files_of.iter().map(|of| JobId(of.job)).chain(each_of);
+    if sources
+        .chain(checkpoints_of.as_ref().map(|(of, _)| *of))
+        .chain(again)
+        .any(|job| state.deletion(job.0).is_some())
+    {
+        return Refusal::JobDeleted.into();
+    }
+    // Each run of a recurring job is checked for conflicts when it is due.
+    let is_template = !every.is_empty();
+    let is_ordered = |job| is_template || job_dependencies::precedes(state, job, &after);
+    let mounts = match mounts
+        .and_then(|of| volumes::check_available(state, owner, &of, is_ordered).map(|()| of))
+    {
+        Ok(mounts) => mounts,
+        Err(refusal) => return refusal.into(),
+    };
     let id = JobId(ctx.new_id("job"));
     let mut row = ArrayRow {
         id,
@@ -235,6 +254,7 @@ pub(crate) fn submit(
         }
         ctx.keep_envelope(id.0, true);
         state.custodies.open(id, custody);
+        volumes::mount(state, id, mounts, is_template);
         outages::configure(state, id, away_s);
         gang_networks::configure(state, id, network);
         if interactive {

@@ -78,7 +78,7 @@ pub(super) fn configure(state: &mut State, job: JobId, terms: VerificationTerms,
 
 /// Returns whether a job has answers that may still be sampled, or checks or disputes without a
 /// verdict.
-pub(super) fn is_pending(state: &State, job: JobId) -> bool {
+pub(crate) fn is_pending(state: &State, job: JobId) -> bool {
     state.verification(job).is_some_and(|row| {
         let mut unsampled = state.arrays.unsampled.range((job, 0, 0)..=(job, u64::MAX, u32::MAX));
         row.open > 0 || unsampled.next().is_some() || state.disputes.delay(job)

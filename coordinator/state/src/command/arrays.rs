@@ -78,6 +78,8 @@ pub struct SubmitArray {
     pub reruns: Option<RerunTerms>,
     /// The listings of the catalog for whose use the job pays.
     pub listings: Option<RequestedListings>,
+    /// The volumes that the tasks mount.
+    pub volumes: Vec<crate::rows::storage::VolumeUse>,
     /// The condition for the job's verifiers. With `None`, they must satisfy `query`, unless the job
     /// serves a model.
     pub verifier_query: Option<Query>,
@@ -350,6 +352,10 @@ impl Abilities {
     pub const DISPUTES: Self = Self(32);
     /// The worker trains in int8 and with recomputation, and needs less memory than earlier ones.
     pub const TRAINING_OPTIONS: Self = Self(64);
+    /// The worker mounts volumes, and transfers files from and to buckets.
+    pub const STORAGE: Self = Self(128);
+    /// The worker exchanges a job's files with the job's other machines.
+    pub const SHARES_INPUTS: Self = Self(256);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -73,6 +73,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         verification: c.verification.map(Into::into),
         reruns: c.reruns.map(Into::into),
         listings: c.listings.as_ref().map(super::catalog::requested).transpose()?,
+        volumes: super::storage::mounts(&c.volumes)?,
         verifier_query: optional_query(&c.verifier_query)?,
     })
 }
@@ -201,6 +202,8 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::VERIFIED_PROGRAMS, c.verified_programs)
         .with(Abilities::DISPUTES, c.disputes)
         .with(Abilities::TRAINING_OPTIONS, c.training_options)
+        .with(Abilities::STORAGE, c.storage)
+        .with(Abilities::SHARES_INPUTS, c.streams && c.shares_inputs)
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {

@@ -248,6 +248,12 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::WithdrawListing(c) => Command::Catalog(super::catalog::withdraw(c)?),
         Kind::BuyListing(c) => Command::Catalog(super::catalog::buy(&c)?),
         Kind::ReserveTokens(c) => Command::Catalog(super::catalog::reserve_tokens(&c)?),
+        Kind::CreateVolume(c) => Command::Storage(super::storage::create(c)?),
+        Kind::CommitVolume(c) => Command::Storage(super::storage::commit(&c)?),
+        Kind::DeleteVolume(c) => Command::Storage(super::storage::delete_volume(&c)?),
+        Kind::DeleteJob(c) => Command::Storage(super::storage::delete_job(&c)?),
+        Kind::RenewUrls(c) => Command::Storage(super::storage::renew(&c)?),
+        Kind::ReportStorage(c) => Command::Storage(super::storage::report(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => {
             Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })
@@ -379,6 +385,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
         Kind::RaiseTolerance(c) => Action::RaiseTolerance(c.tolerates),
+        Kind::SetStoragePrice(c) => Action::SetStoragePrice(money("amount", &c.amount)?),
         Kind::SetDisputeOutage(c) => Action::SetDisputeOutage(super::disputes::outage_s(c)?),
         Kind::SetBlocks(c) => {
             Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs })

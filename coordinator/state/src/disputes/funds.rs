@@ -42,7 +42,7 @@ pub(super) fn cost(state: &State, job: JobId, defender: MachineId, work_ms: u64)
 }
 
 /// Returns a machine's rentals with locked pay under which it may have worked for an array job.
-pub(super) fn rentals(
+pub(crate) fn rentals(
     state: &State,
     job: JobId,
     machine: MachineId,

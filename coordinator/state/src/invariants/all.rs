@@ -44,6 +44,7 @@ impl State {
         steps::invariants::check(self)?;
         disputes::views::check(self)?;
         catalog::invariants::check(self)?;
+        crate::storage::volumes::check(self)?;
         arrays::invariants::check(self)
     }
 

@@ -1,4 +1,4 @@
-//! The payment for a listing that is sold for download.
+//! Payments without a hold: for a listing that is sold for download, and for storage.
 
 use super::supply;
 use crate::{
@@ -39,4 +39,25 @@ pub(crate) fn pay(
     }
     supply::burn_share(state, ctx, fee, None);
     Ok(())
+}
+
+/// Pays as much of a storage charge to the treasury as the account can spend, and returns that amount.
+pub(crate) fn pay_for_storage(
+    state: &mut State,
+    ctx: &mut Context,
+    account: AccountId,
+    charge: Money,
+) -> Money {
+    let (amount, memo) = (charge.at_most(limits::spendable(state, account)), Memo::of("storage"));
+    if !amount.is_zero() {
+        let details = MovementDetails {
+            cause: Cause::Fee,
+            counterparty: None,
+            reference: None,
+            memo: memo.as_ref(),
+        };
+        ledger::pay(state, ctx, account, AccountId::TREASURY, amount, details);
+        supply::burn_share(state, ctx, amount, None);
+    }
+    amount
 }

@@ -195,6 +195,8 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Inference => self.has(Abilities::INFERENCE),
             TextAttribute::VerifiedPrograms => self.has(Abilities::VERIFIED_PROGRAMS),
             TextAttribute::Disputes => self.has(Abilities::DISPUTES),
+            TextAttribute::Storage => self.has(Abilities::STORAGE),
+            TextAttribute::SharesInputs => self.has(Abilities::SHARES_INPUTS),
             TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
             TextAttribute::Device => {
                 let abilities = self.abilities.get(&self.machine?.id);
@@ -380,6 +382,8 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::Disputes
             | TextAttribute::TrainingOptions
             | TextAttribute::VerifiedPrograms
+            | TextAttribute::Storage
+            | TextAttribute::SharesInputs
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
@@ -423,6 +427,8 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::Disputes
         | TextAttribute::TrainingOptions
         | TextAttribute::VerifiedPrograms
+        | TextAttribute::Storage
+        | TextAttribute::SharesInputs
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os

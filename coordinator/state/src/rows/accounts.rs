@@ -145,7 +145,7 @@ pub struct Limits {
     pub burst: u32,
     /// The maximum number of open offers, orders and jobs.
     pub open_max: u32,
-    /// The number of artifact bytes that one coordinator accepts from the account.
+    /// The number of artifact bytes that each coordinator stores for the account.
     pub storage_bytes: u64,
 }
 

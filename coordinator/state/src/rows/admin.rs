@@ -147,4 +147,6 @@ pub enum Action {
     SetDisputeOutage(u32),
     /// Action 110 raises the number of dishonest coordinators that the cluster tolerates.
     RaiseTolerance(u32),
+    /// Action 120 sets the price of storing one GiB for one day.
+    SetStoragePrice(Money),
 }

@@ -38,6 +38,7 @@ mod market;
 mod pools;
 mod reruns;
 pub mod steps;
+mod storage;
 pub mod verification;
 mod words;
 

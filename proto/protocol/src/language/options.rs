@@ -24,6 +24,10 @@ pub struct TrainingOptions {
     /// The encoding of a [`crate::spec::TrainingSpec`] stores the objective beside this struct.
     #[serde(skip)]
     pub objective: Objective,
+    /// Whether the job's dataset is an index whose training examples are in further artifacts. The encoding
+    /// stores this beside the struct too.
+    #[serde(skip)]
+    pub sharded: bool,
 }
 
 impl Precision {

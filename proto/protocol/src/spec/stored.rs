@@ -61,6 +61,11 @@ enum StoredModel {
         options: TrainingOptions,
         objective: Objective,
     },
+    Sharded {
+        language: Box<LanguageSpec>,
+        seeded: Option<bool>,
+        options: TrainingOptions,
+    },
 }
 
 impl From<StoredSpec> for TrainingSpec {
@@ -80,6 +85,9 @@ impl From<StoredSpec> for TrainingSpec {
             }
             StoredModel::WithOptions { language, seeded, options } => {
                 with_options(language, seeded, options)
+            }
+            StoredModel::Sharded { language, seeded, options } => {
+                with_options(language, seeded, TrainingOptions { sharded: true, ..options })
             }
             StoredModel::WithObjective { language, seeded, options, objective } => {
                 with_options(language, seeded, TrainingOptions { objective, ..options })
@@ -127,6 +135,9 @@ impl From<TrainingSpec> for StoredSpec {
                 match (seeded, language.options) {
                     (_, options @ TrainingOptions { objective, .. }) if !objective.is_sft() => {
                         StoredModel::WithObjective { language, seeded, options, objective }
+                    }
+                    (_, options) if options.sharded => {
+                        StoredModel::Sharded { language, seeded, options }
                     }
                     (_, options) if !options.is_default() => {
                         StoredModel::WithOptions { language, seeded, options }

@@ -26,6 +26,7 @@ from ._options import Duration, JobOptions, Money
 from ._pools import Pool, PoolMember, Pools
 from ._records import Agreement, KeptFile, Reruns, Status, Task
 from ._rent import Rent
+from ._storage import Storage, StoredItem, Volume
 from ._training import Evaluation, Examples, TrainedModel, TrainingOptions
 
 __all__ = [
@@ -60,6 +61,8 @@ __all__ = [
     "Requests",
     "Reruns",
     "Status",
+    "Storage",
+    "StoredItem",
     "Task",
     "Timeout",
     "TrainedModel",
@@ -68,4 +71,5 @@ __all__ = [
     "UnsafeResult",
     "UsageError",
     "Verification",
+    "Volume",
 ]

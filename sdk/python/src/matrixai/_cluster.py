@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from . import _batch, _infer_options, _map, _options, _program, _training
+from . import _batch, _infer_options, _map, _options, _program, _storage, _training
 from ._answers import InferencePlan, plan_of
 from ._batch import Batch, BatchStatus
 from ._catalog import Catalog
@@ -20,6 +20,7 @@ from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
 from ._pools import Pools
 from ._rent import Rent, rented
+from ._storage import Storage, Volume
 from ._training import Examples, TrainedModel, TrainingOptions
 
 if TYPE_CHECKING:
@@ -114,6 +115,23 @@ class Cluster:
         args += ["--", *words] if words else []
         submitted = self._program.ask(*args, stdin=lines, secrets=_options.secret_values(options), remarks=True)
         return Job(submitted["job"], self._program, bool(options.get("require_check")))
+
+    def storage(self) -> Storage:
+        """Returns what the coordinators store for this account. `Job.delete` and `Volume.delete` free it."""
+        return _storage.storage(self._program)
+
+    def volumes(self) -> dict[str, Volume]:
+        """Returns the account's volumes by name."""
+        return {of["name"]: Volume(of["name"], self._program) for of in self._program.ask("volume", "list")}
+
+    def create_volume(self, name: str) -> Volume:
+        """Creates an empty volume, whose name is public.
+
+        Raises:
+            Refused: The account has a volume of this name ("volume_exists").
+        """
+        self._program.ask("volume", "create", "--", name)
+        return Volume(name, self._program)
 
     def job(self, id_or_name: str) -> Job:
         """Returns the job with this id or id prefix, or the account's newest job with this name.

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, TypeAlias, TypedDict
 
 from ._errors import UsageError
-from ._options import FilePath, Money, money
+from ._options import FilePath, Money, location, money
 
 Requests: TypeAlias = FilePath | Iterable[str] | Iterable[Mapping[str, Any]]
 """The path of an input file, a list of prompts, or a list of requests in OpenAI's format."""
@@ -84,7 +84,7 @@ def names_machines(options: MachineOptions) -> bool:
 def input_file(requests: Requests) -> Iterator[str]:
     """Yields the path of a file with the requests. A list is written to a private temporary directory."""
     if isinstance(requests, str | os.PathLike):
-        yield os.path.abspath(requests)
+        yield location(requests)
         return
     if isinstance(requests, Mapping):
         raise UsageError("requests must be a list, not a single request")

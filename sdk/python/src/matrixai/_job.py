@@ -113,6 +113,18 @@ class Job:
             if error.code != "job_closed":
                 raise
 
+    def delete(self) -> None:
+        """Deletes the inputs, outputs, logs and checkpoints of a job that has ended, as soon as no dispute needs them.
+
+        Raises:
+            Refused: The job has not ended ("job_open").
+        """
+        self._program.ask("job", "delete", "--yes", self.id)
+
+    def renew_urls(self) -> None:
+        """Gives the job new presigned URLs for its buckets. `wait` does so by itself while it runs."""
+        self._program.ask("job", "renew-urls", self.id)
+
     def share(self, account: str, *, end: bool = False) -> None:
         """Lets an account read this private job, except for its secrets. With `end`, it revokes that access."""
         self._program.ask("job", "share", *(["--end"] if end else []), "--", self.id, account)

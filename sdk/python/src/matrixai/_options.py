@@ -27,7 +27,13 @@ class JobOptions(TypedDict, total=False):
     secrets: Sequence[str] | Mapping[str, str]
     """Names of this process's environment variables, or a mapping of names to values. No command line shows them."""
     inputs: Sequence[FilePath]
-    """Files and directories to copy into each task's working directory."""
+    """Files and directories to copy into each task's working directory. Machines download an `s3://` URL directly."""
+    upload_to: str
+    """An `s3://` prefix to which the machines upload the files that `keep` names."""
+    url_lifetime: Duration
+    """How long the machines' presigned bucket URLs are valid."""
+    volumes: Sequence[str]
+    """The volumes to mount in the tasks' containers, each as "NAME:/path" or "NAME:/path:ro"."""
     image: FilePath
     layers: Literal["pull", "copy"]
     platform: str
@@ -103,6 +109,11 @@ def listed(name: str, values: Iterable[FilePath]) -> list[str]:
     return [os.fspath(value) for value in values]
 
 
+def location(data: FilePath) -> str:
+    """Returns a URL of a bucket or of the Hub unchanged, and makes a path absolute."""
+    return data if isinstance(data, str) and data.startswith(("s3://", "hf://")) else os.path.abspath(data)
+
+
 def arguments(options: JobOptions) -> list[str]:
     """Returns the options for `job run`, each as `--name=value`, so that no value is mistaken for an option."""
     args = []
@@ -150,11 +161,11 @@ def _path(value: object) -> str:
     return str(os.fspath(value))
 
 
-_RENAMED = {"secrets": "secret", "inputs": "input", "rent_for": "for"}
+_RENAMED = {"secrets": "secret", "inputs": "input", "volumes": "volume", "rent_for": "for"}
 _SWITCHES = {"public", "uv", "internet", "no_folder", "no_copies", "require_check"}
-_LISTS = {"inputs", "after", "files_of"}
+_LISTS = {"inputs", "volumes", "after", "files_of"}
 _WRITERS: dict[str, Callable[[Any], str]] = {
     **dict.fromkeys(["budget", "price", "total"], money),
-    **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], duration),
+    **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away", "url_lifetime"], duration),
     **dict.fromkeys(["image", "requirements", "wasm"], _path),
 }

@@ -14,7 +14,7 @@ from . import _infer_options
 from ._answers import InputSummary, Verification, input_of, verification_of
 from ._errors import UsageError
 from ._job import Job
-from ._options import FilePath, Money
+from ._options import FilePath, Money, location
 from ._program import Program
 
 Examples: TypeAlias = FilePath | Iterable[Mapping[str, Any]]
@@ -61,6 +61,7 @@ class TrainingOptions(TypedDict, total=False):
     recompute: bool
 
     sequence: int
+    shard_size: int | str
     validation_fraction: float
     seed: int
     sync: Literal["step", "rounds"]
@@ -162,7 +163,7 @@ def run(
 def _data_file(data: Examples) -> Iterator[str]:
     """Yields the path of a data file. Rows are written to a private temporary directory."""
     if isinstance(data, str | os.PathLike):
-        yield data if isinstance(data, str) and data.startswith("hf://") else os.path.abspath(data)
+        yield location(data)
         return
     with tempfile.TemporaryDirectory() as directory:
         path, size = Path(directory, "examples.jsonl"), 0

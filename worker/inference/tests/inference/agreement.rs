@@ -78,7 +78,7 @@ fn transformer_on(
         watched: 1,
         patience: 0,
         papers: None,
-        options: TrainingOptions { precision, recompute: false, objective: Default::default() },
+        options: TrainingOptions { precision, ..Default::default() },
     };
     let adapter = lora.map(|lora| random_file(decoder, Some(lora)));
     Transformer::from_files(&spec, &[base], adapter.as_ref(), &[0; 32], 1).unwrap()

@@ -4,9 +4,10 @@
 use super::{merkle::LEAF_VALUES, schedule};
 use crate::{
     objective::ObjectiveExample,
-    tokens::{Example, TokenDataset},
+    tokens::{Example, Shard, ShardSource, TokenDataset},
     transformer::{ExamplePlace, PlacedExample},
 };
+use matrixai_kernels::Stopped;
 use matrixai_protocol::{
     Hash,
     language::LanguageSpec,
@@ -17,6 +18,7 @@ use matrixai_protocol::{
     training::{SIGMA_INIT, sigma},
 };
 use matrixai_training::Context;
+use std::collections::BTreeSet;
 use std::ops::{Deref, Range};
 
 /// The number of chunks of each checkpoint that are sampled for the proof's six statistical
@@ -32,6 +34,8 @@ pub struct TrainingRun<'a> {
     /// The seed derived from the buyer's seed and the job's sigma, which nobody can choose. A
     /// seeded step-synchronous job has no sigma.
     seed: Hash,
+    /// The supplier of the shards that have not been attached to the dataset.
+    source: Option<&'a dyn ShardSource>,
 }
 
 /// Selects the examples of each step, and keeps the order of the epoch that it used last.
@@ -39,7 +43,12 @@ pub struct TrainingRun<'a> {
 pub struct BatchSampler<'a> {
     training_run: TrainingRun<'a>,
     epoch: Option<u64>,
+    /// The order of the epoch's examples or, in a sharded dataset, of its shards.
     order: Vec<u32>,
+    /// The number of the epoch's examples up to the end of each shard in `order`.
+    ends: Vec<u64>,
+    /// The shard that was used last in this epoch, and the order of its examples.
+    within: Option<(u32, Vec<u32>)>,
 }
 
 /// The examples of one step.
@@ -47,7 +56,7 @@ pub struct BatchSampler<'a> {
 pub struct ExampleBatch<'a> {
     training_run: TrainingRun<'a>,
     step: u64,
-    /// The index of each example in the dataset.
+    /// The index of each example in the dataset, unless that is sharded.
     indices: Vec<u32>,
     examples: Vec<Example<'a>>,
 }
@@ -67,7 +76,46 @@ impl<'a> TrainingRun<'a> {
             }
         };
         let seed = sha256(&[b"MatrixAI/PoT/language/v1", &sigma, &spec.seed.to_le_bytes()]);
-        Self { spec, language: spec.language().expect("a language model's context"), tokens, seed }
+        Self {
+            spec,
+            language: spec.language().expect("a language model's context"),
+            tokens,
+            seed,
+            source: None,
+        }
+    }
+
+    /// Lets the run's samplers fetch the shards that they need.
+    #[must_use]
+    pub const fn with_shard_source(self, source: &'a dyn ShardSource) -> Self {
+        Self { source: Some(source), ..self }
+    }
+
+    /// Returns the positions of the shards from which any virtual worker takes examples in these steps.
+    #[must_use]
+    pub fn shards_of(self, steps: Range<u64>) -> BTreeSet<usize> {
+        let (count, mut positions) = (self.tokens.shards().entries().len(), BTreeSet::new());
+        let per_step = u64::from(self.spec.virtual_workers) * u64::from(self.spec.batch);
+        let (mut sampler, mut taken) = (self.sampler(), steps.start * per_step);
+        while taken < steps.end * per_step && positions.len() < count {
+            let (position, index) = sampler.locate(taken);
+            positions.insert(position as usize);
+            taken += u64::from(self.tokens.shards().entries()[position as usize].examples - index);
+        }
+        positions
+    }
+
+    fn shard(&self, position: usize) -> Result<&'a Shard, Stopped> {
+        let shards = self.tokens.shards();
+        if let Some(shard) = shards.get(position) {
+            return Ok(shard);
+        }
+        let source = self.source.ok_or(Stopped)?;
+        let file = source.fetch(&shards.entries()[position]).ok_or(Stopped)?;
+        shards.attach(position, file, self.language).map_err(|error| {
+            source.reject(error);
+            Stopped
+        })
     }
 
     /// Returns the random seed for the model's initial weights.
@@ -96,7 +144,13 @@ impl<'a> TrainingRun<'a> {
     /// Returns a sampler for the batches of any steps.
     #[must_use]
     pub const fn sampler(self) -> BatchSampler<'a> {
-        BatchSampler { training_run: self, epoch: None, order: Vec::new() }
+        BatchSampler {
+            training_run: self,
+            epoch: None,
+            order: Vec::new(),
+            ends: Vec::new(),
+            within: None,
+        }
     }
 
     /// Returns the samples of the training set and of the validation set on which each checkpoint's
@@ -130,7 +184,7 @@ impl<'a> TrainingRun<'a> {
                 self.sample_indices(b"watched", among.len(), self.language.watched as usize);
             indices.into_iter().map(|index| among.start + index).collect()
         };
-        let training_len = self.tokens.training_len();
+        let training_len = self.tokens.sample_len();
         [drawn(0..training_len), drawn(training_len..training_len + self.tokens.validation_len())]
     }
 
@@ -148,9 +202,9 @@ impl<'a> TrainingRun<'a> {
         u64::from(round) * u64::from(self.spec.steps_per_round)
     }
 
-    fn shuffled(&self, epoch: u64) -> Vec<u32> {
-        let mut order: Vec<u32> = (0..self.tokens.training_len() as u32).collect();
-        Draw::new(&self.seed_of(b"pass", epoch), 0).shuffle(&mut order);
+    fn shuffled(&self, count: usize, purpose: &[u8], epoch: u64) -> Vec<u32> {
+        let mut order: Vec<u32> = (0..count as u32).collect();
+        Draw::new(&self.seed_of(purpose, epoch), 0).shuffle(&mut order);
         order
     }
 
@@ -171,21 +225,94 @@ impl<'a> BatchSampler<'a> {
     /// Returns a virtual worker's batch for a step of the job, counted from 0. The examples form a
     /// sequence of independently shuffled epochs, from which the virtual workers take their batches
     /// in turn at each step. Within a batch, the examples are in dataset order.
+    ///
+    /// An epoch of a sharded dataset takes the shards in a shuffled order, and shuffles each one's examples.
+    ///
+    /// # Panics
+    /// Panics where [`BatchSampler::try_batch`] fails.
     pub fn batch(&mut self, step: u64, virtual_worker: u32) -> ExampleBatch<'a> {
+        self.try_batch(step, virtual_worker).expect("the batch's shards are attached")
+    }
+
+    /// Works like [`BatchSampler::batch`], and blocks while a shard is fetched.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if a shard is unavailable or invalid. The run's [`ShardSource`] has the reason.
+    pub fn try_batch(
+        &mut self,
+        step: u64,
+        virtual_worker: u32,
+    ) -> Result<ExampleBatch<'a>, Stopped> {
         let TrainingRun { spec, tokens, .. } = self.training_run;
         let (count, batch) = (tokens.training_len() as u64, u64::from(spec.batch));
         let first = (step * u64::from(spec.virtual_workers) + u64::from(virtual_worker)) * batch;
+        if tokens.is_sharded() {
+            let mut places: Vec<(u32, u32)> =
+                (first..first + batch).map(|taken| self.place(taken)).collect();
+            places.sort_unstable();
+            let example = |&(shard, index): &(u32, u32)| {
+                Ok(self.training_run.shard(shard as usize)?.example(index as usize))
+            };
+            let examples = places.iter().map(example).collect::<Result<_, Stopped>>()?;
+            return Ok(ExampleBatch {
+                training_run: self.training_run,
+                step,
+                indices: Vec::new(),
+                examples,
+            });
+        }
         let mut indices: Vec<u32> = Vec::with_capacity(batch as usize);
         for taken in first..first + batch {
             if self.epoch != Some(taken / count) {
-                self.order = self.training_run.shuffled(taken / count);
+                self.order = self.training_run.shuffled(count as usize, b"pass", taken / count);
                 self.epoch = Some(taken / count);
             }
             indices.push(self.order[(taken % count) as usize]);
         }
         indices.sort_unstable();
         let examples = indices.iter().map(|index| tokens.example(*index as usize)).collect();
-        ExampleBatch { training_run: self.training_run, step, indices, examples }
+        Ok(ExampleBatch { training_run: self.training_run, step, indices, examples })
+    }
+
+    /// Returns the shard of the example that follows `taken` others, and how many of these came from it in this epoch.
+    fn locate(&mut self, taken: u64) -> (u32, u32) {
+        let (entries, count) = (
+            self.training_run.tokens.shards().entries(),
+            self.training_run.tokens.training_len() as u64,
+        );
+        if self.epoch.replace(taken / count) != Some(taken / count) {
+            self.order = self.training_run.shuffled(entries.len(), b"shards", taken / count);
+            let mut end = 0;
+            self.ends = self
+                .order
+                .iter()
+                .map(|shard| {
+                    end += u64::from(entries[*shard as usize].examples);
+                    end
+                })
+                .collect();
+            self.within = None;
+        }
+        let turn = self.ends.partition_point(|end| *end <= taken % count);
+        let start = turn.checked_sub(1).map_or(0, |before| self.ends[before]);
+        (self.order[turn], (taken % count - start) as u32)
+    }
+
+    /// Returns the shard of the example that follows `taken` others, and its index in that shard.
+    fn place(&mut self, taken: u64) -> (u32, u32) {
+        let ((shard, turn), run) = (self.locate(taken), self.training_run);
+        self.within.take_if(|(known, _)| *known != shard);
+        let (_, order) = self.within.get_or_insert_with(|| {
+            let (count, purpose) = (
+                run.tokens.shards().entries()[shard as usize].examples,
+                [&b"shard"[..], &shard.to_le_bytes()].concat(),
+            );
+            (
+                shard,
+                run.shuffled(count as usize, &purpose, taken / run.tokens.training_len() as u64),
+            )
+        });
+        (shard, order[turn as usize])
     }
 }
 

@@ -28,7 +28,10 @@ pub fn run(
     let steps = training_run.spec.steps_per_round;
     let (mut trace, mut diverged_at) = (Vec::new(), None);
     model.restart(start);
-    for (done, batch) in (0..).zip(training_run.batches(round, virtual_worker)) {
+    let mut sampler = training_run.sampler();
+    for done in 0..steps {
+        let batch = sampler
+            .try_batch(u64::from(round) * u64::from(steps) + u64::from(done), virtual_worker)?;
         if !model.step(&batch, training_run.rate(round, done), throttle)?.finite {
             trace.push(trace_leaf(done.into(), &[0; 32], &[0; 32]));
             diverged_at = Some(done);

@@ -9,6 +9,8 @@ pub enum TokenDatasetError {
     Tensor(&'static str),
     #[error("example {example} {what}")]
     Example { example: usize, what: &'static str },
+    #[error("shard {shard} of the dataset {what}")]
+    Shard { shard: usize, what: &'static str },
     #[error("no example is left to train on")]
     Empty,
     #[error("examples have {found} tokens on average, but the job's spec says {ordered}")]

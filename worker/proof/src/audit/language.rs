@@ -1,5 +1,6 @@
 //! The auditor for language model training jobs.
 
+use super::EvidenceFile;
 use super::{
     auditor::ProofAuditor,
     error::ProofError,
@@ -23,6 +24,7 @@ use matrixai_model::WeightFile;
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{segment::Segment, weights::Weights};
 use std::fmt;
+use std::ops::Range;
 
 const UNTHROTTLED: &str = "an unthrottled computation cannot be cancelled";
 
@@ -108,6 +110,19 @@ impl<'a> LanguageAuditor<'a> {
         TrainingRun::new(&self.transcript.context, &self.tokens)
     }
 
+    /// Reads the shards from which these rounds take their examples.
+    fn attach_shards(&self, rounds: Range<u32>) -> Result<(), ProofError> {
+        let (run, shards) = (self.training_run(), self.tokens.shards());
+        for (position, file) in
+            shard_files(run, rounds).filter(|(position, _)| shards.get(*position).is_none())
+        {
+            shards
+                .attach(position, file.read(self.evidence)?.into(), run.language)
+                .map_err(|error| file.unusable(error))?;
+        }
+        Ok(())
+    }
+
     fn train(&mut self, start: &Weights, coordinates: (u32, u32)) -> Segment {
         let training_run = TrainingRun::new(&self.transcript.context, &self.tokens);
         segment::run(
@@ -160,6 +175,7 @@ impl<'a> LanguageAuditor<'a> {
 
     fn recompute_rounds(&mut self, mut kept: Option<&mut Vec<Vec<u8>>>) -> Result<(), ProofError> {
         let spec = &self.transcript.context.spec;
+        self.attach_shards(0..spec.rounds)?;
         if spec.sync.is_step() {
             return self.step_replayer().recompute();
         }
@@ -224,10 +240,12 @@ impl ProofAuditor for LanguageAuditor<'_> {
     }
 
     fn segment(&mut self, coordinates: (u32, u32)) -> Result<Segment, ProofError> {
+        self.attach_shards(coordinates.0..coordinates.0 + 1)?;
         Ok(self.train(&self.weights(coordinates.0)?, coordinates))
     }
 
     fn replay_steps(&mut self, round: u32) -> Result<(), ProofError> {
+        self.attach_shards(round..round + 1)?;
         let evidence = self.evidence;
         self.step_replayer().replay(round, evidence)
     }
@@ -254,6 +272,36 @@ pub(super) fn curves(
     let tokens = tokens(transcript, evidence)?;
     let training_run = TrainingRun::new(&transcript.context, &tokens);
     Ok(language::curves(&training_run, &excerpts(transcript, evidence, &training_run)?))
+}
+
+/// Returns the shards on which a job was trained.
+pub(super) fn shards(
+    transcript: &Transcript,
+    evidence: &EvidenceReader<'_>,
+) -> Result<Vec<EvidenceFile>, ProofError> {
+    let (tokens, context) = (tokens(transcript, evidence)?, &transcript.context);
+    Ok(shard_files(TrainingRun::new(context, &tokens), 0..context.spec.rounds)
+        .map(|(_, file)| file)
+        .collect())
+}
+
+fn shard_files(
+    run: TrainingRun<'_>,
+    rounds: Range<u32>,
+) -> impl Iterator<Item = (usize, EvidenceFile)> {
+    let [first, end] = [rounds.start, rounds.end]
+        .map(|round| u64::from(round) * u64::from(run.spec.steps_per_round));
+    run.shards_of(first..end).into_iter().map(move |position| {
+        let entry = run.tokens.shards().entries()[position];
+        (
+            position,
+            EvidenceFile {
+                name: format!("shard-{position}"),
+                sha256: entry.hash,
+                bytes_max: entry.bytes.into(),
+            },
+        )
+    })
 }
 
 fn tokens(

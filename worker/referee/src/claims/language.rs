@@ -24,6 +24,7 @@ use matrixai_language::{
 use matrixai_model::plan::Plan;
 use matrixai_protocol::{Hash, language::LanguageSpec, reading::CheckpointReading};
 use matrixai_training::Context;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 pub(super) struct Language<'a> {
@@ -153,16 +154,70 @@ impl<'a> Language<'a> {
         exactly(outputs).map(|[weights]| weights)
     }
 
-    /// Returns the examples that `select` takes from the dataset.
-    pub(super) fn examples(
+    /// Returns the dataset, followed by the shards from which these steps take examples.
+    pub(super) fn data(&self, t: &mut Tracer<'_>, steps: &Range<u64>) -> Computed<Vec<Value>> {
+        let mut data = vec![self.dataset.clone()];
+        if self.spec.options.sharded && !steps.is_empty() {
+            let listed =
+                t.unit(format_args!("the choice of shards"), (&data, 0), &|host, bytes| {
+                    let tokens = self.tokens(host, &bytes[0])?;
+                    let positions =
+                        TrainingRun::new(self.context, &tokens).shards_of(steps.clone());
+                    Ok(vec![
+                        positions
+                            .into_iter()
+                            .flat_map(|of| tokens.shards().entries()[of].hash)
+                            .collect(),
+                    ])
+                })?;
+            for hash in hashes(&t.read(listed.first().or_failed()?)?) {
+                data.push(t.open(hash)?);
+            }
+        }
+        Ok(data)
+    }
+
+    /// Returns the dataset with the examples of these steps, given the contents of [`Language::data`].
+    pub(super) fn tokens_of(
+        &self,
+        host: &mut Host<'_>,
+        data: &[Bytes],
+        steps: &Range<u64>,
+    ) -> Computed<Arc<TokenDataset>> {
+        let tokens = self.tokens(host, &data[0])?;
+        for (position, file) in TrainingRun::new(self.context, &tokens)
+            .shards_of(steps.clone())
+            .into_iter()
+            .zip(&data[1..])
+        {
+            tokens.shards().attach(position, file.clone(), self.spec).or_failed()?;
+        }
+        Ok(tokens)
+    }
+
+    /// Returns the examples of a virtual worker's step.
+    pub(super) fn batch(
         &self,
         t: &mut Tracer<'_>,
-        name: &str,
+        step: u64,
+        virtual_worker: u32,
+    ) -> Computed<Vec<Sequence>> {
+        self.examples(t, ("the batch", step..step + 1), &|run| {
+            run.sampler().batch(step, virtual_worker).to_vec()
+        })
+    }
+
+    /// Returns the examples that `select` takes from the dataset and from the shards of these steps.
+    fn examples(
+        &self,
+        t: &mut Tracer<'_>,
+        (name, steps): (&str, Range<u64>),
         select: &dyn for<'r> Fn(TrainingRun<'r>) -> Vec<Example<'r>>,
     ) -> Computed<Vec<Sequence>> {
+        let data = self.data(t, &steps)?;
         let name = format_args!("the choice of {name} from the dataset");
-        let outputs = t.unit(name, (std::slice::from_ref(&self.dataset), 0), &|host, bytes| {
-            let tokens = self.tokens(host, &bytes[0])?;
+        let outputs = t.unit(name, (&data, 0), &|host, bytes| {
+            let tokens = self.tokens_of(host, bytes, &steps)?;
             let encode = |example: &Example<'_>| {
                 let Sequence { tokens, targets } = example.into();
                 encoded(&[tokens, targets].concat(), u32::to_le_bytes)
@@ -268,7 +323,7 @@ impl<'a> Language<'a> {
     ) -> Computed<Option<u32>> {
         let name = ["the evaluated training examples", "the validation examples"][set];
         let examples =
-            self.examples(t, name, &|run| std::mem::take(&mut run.eval_examples()[set]))?;
+            self.examples(t, (name, 0..0), &|run| std::mem::take(&mut run.eval_examples()[set]))?;
         let mut total = 0.0;
         for (position, example) in examples.iter().enumerate() {
             let [loss] = exactly(t.group(

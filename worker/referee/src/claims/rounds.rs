@@ -85,8 +85,13 @@ impl InnerStep<'_> {
     /// Returns the outputs of `Layout::update`.
     fn take(&self, t: &mut Tracer<'_>) -> Computed<[Value; 3]> {
         let model = self.model;
-        let inputs: Vec<Value> =
-            self.state.iter().chain([&model.dataset]).chain(model.files()).cloned().collect();
+        let inputs: Vec<Value> = self
+            .state
+            .iter()
+            .chain(model.files())
+            .cloned()
+            .chain(model.data(t, &(self.number()..self.number() + 1))?)
+            .collect();
         let shortcut =
             Unit { inputs: &inputs, ops: 0, run: &|host, bytes| self.at_once(host, bytes) };
         exactly(t.step(
@@ -107,9 +112,7 @@ impl InnerStep<'_> {
 
     fn by_example(&self, t: &mut Tracer<'_>) -> Computed<Vec<Value>> {
         let (model, layout) = (self.model, &self.model.layout);
-        let batch = model.examples(t, "the batch", &|run| {
-            run.sampler().batch(self.number(), self.claim.virtual_worker).to_vec()
-        })?;
+        let batch = model.batch(t, self.number(), self.claim.virtual_worker)?;
         let weights = layout.split(t, "the weights", &self.state[0])?;
         let (decoder, share) = (model.decoder(&weights), 1.0 / loss_tokens(&batch) as f32);
         let mut gradients = layout.no_gradients(&model.plan);
@@ -135,8 +138,9 @@ impl InnerStep<'_> {
 
     /// Takes the step with the code and on the device of an undisputed training.
     fn at_once(&self, host: &mut Host<'_>, bytes: &[Bytes]) -> Computed<Vec<Vec<u8>>> {
-        let (model, tokens) = (self.model, self.model.tokens(host, &bytes[2])?);
-        let transformer = model.transformer(host, &bytes[3..])?;
+        let (model, (files, data)) = (self.model, bytes[2..].split_at(self.model.files().count()));
+        let tokens = model.tokens_of(host, data, &(self.number()..self.number() + 1))?;
+        let transformer = model.transformer(host, files)?;
         let transformer = &mut *transformer.lock().unwrap_or_else(PoisonError::into_inner);
         transformer.restore(bytes[0].bytes(), bytes[1].bytes()).or_failed()?;
         let batch = TrainingRun::new(model.context, &tokens)

@@ -143,17 +143,19 @@ fn describe(
     model: &Language<'_>,
     records: &[StepRecord],
 ) -> Computed<(bool, Vec<u32>)> {
-    let name = format_args!("the lengths of the examples");
-    let [lengths] =
-        exactly(t.unit(name, (std::slice::from_ref(&model.dataset), 0), &|host, bytes| {
-            let tokens = model.tokens(host, &bytes[0])?;
-            let mut sampler = TrainingRun::new(model.context, &tokens).sampler();
-            let examples = records.iter().flat_map(|record| sampler.batch(record.step.into(), 0));
-            let lengths = examples
-                .map(|example| example.tokens() as u32)
-                .chain([tokens.validation_len() as u32]);
-            Ok(vec![lengths.flat_map(u32::to_le_bytes).collect()])
-        })?)?;
+    let steps = records
+        .first()
+        .zip(records.last())
+        .map_or(0..0, |(first, last)| first.step.into()..u64::from(last.step) + 1);
+    let (data, name) = (model.data(t, &steps)?, format_args!("the lengths of the examples"));
+    let [lengths] = exactly(t.unit(name, (&data, 0), &|host, bytes| {
+        let tokens = model.tokens_of(host, bytes, &steps)?;
+        let mut sampler = TrainingRun::new(model.context, &tokens).sampler();
+        let examples = records.iter().flat_map(|record| sampler.batch(record.step.into(), 0));
+        let lengths =
+            examples.map(|example| example.tokens() as u32).chain([tokens.validation_len() as u32]);
+        Ok(vec![lengths.flat_map(u32::to_le_bytes).collect()])
+    })?)?;
     let mut lengths = numbers(t.read(&lengths)?, u32::from_le_bytes);
     Ok((lengths.pop().or_failed()? > 0, lengths))
 }
@@ -302,8 +304,7 @@ fn share(
         Computed::Ok(())
     };
     if model.spec.options.objective.is_sft() {
-        let batch =
-            model.examples(t, "the batch", &|run| run.sampler().batch(step.into(), 0).to_vec())?;
+        let batch = model.batch(t, step.into(), 0)?;
         let decoder = model.decoder(&layout.split(t, "the weights", &state[0])?);
         let moments = layout.moments(t, &state[1])?;
         for &position in &claimed.examples {

@@ -56,6 +56,7 @@ impl Model {
     /// Makes the model train in int8, with recomputation.
     pub(super) fn with_options(self) -> Self {
         let options = TrainingOptions {
+            sharded: false,
             precision: Precision::Int8,
             recompute: true,
             objective: Default::default(),

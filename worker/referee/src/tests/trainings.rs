@@ -14,7 +14,7 @@ use matrixai_language::{
         run::TrainingRun,
     },
     steps::{self, checkpoint::StepCheckpoint, share::Share},
-    tokens::{Example, TokenDataset},
+    tokens::{Example, Shard, ShardEntry, TokenDataset},
     transformer::{PlacedExample, Transformer},
 };
 use matrixai_proto::v1::{self, dispute_case::Claim};
@@ -60,6 +60,10 @@ pub(super) fn all() -> Vec<Work> {
     let mut tied = Model::untrained("gpt2 file", gpt2()).saved().with_options();
     let adapter = Some(tied.adapter(2));
     all.extend(in_rounds(&tied, adapter, 270, false));
+    let mut sharded = Model::untrained("sharded", llama(32));
+    sharded.options.sharded = true;
+    all.extend(in_rounds(&sharded, None, 9, true));
+    all.extend(in_steps(&sharded, None, 9));
     all
 }
 
@@ -202,8 +206,24 @@ fn job(
         (0..length).map(|index| index % 5 != 0 && index + 30 > length).collect::<Vec<_>>()
     });
     let examples = ids.iter().zip(&masks).map(|(ids, loss_mask)| Example { ids, loss_mask });
-    let (tokens, mut files) =
+    let (mut tokens, mut files) =
         (TokenDataset::new(examples, 1, [0; 32]).unwrap(), model.files.clone());
+    if model.options.sharded {
+        let shard = |indices: &[usize]| {
+            let mut bytes = Vec::new();
+            Shard::encode(
+                &indices.iter().map(|index| tokens.example(*index)).collect::<Vec<_>>(),
+                &mut bytes,
+            );
+            ShardEntry {
+                examples: indices.len() as u32,
+                bytes: bytes.len() as u32,
+                hash: files.add(bytes),
+            }
+        };
+        let entries = [&[0, 1, 2][..], &[3], &[4, 1]].map(shard).into();
+        tokens = tokens.with_shards(entries).unwrap();
+    }
     let mut language = LanguageSpec {
         base: model.base.clone(),
         mean_tokens: tokens.mean_tokens(),
@@ -213,6 +233,9 @@ fn job(
     };
     (language.schedule.peak_e12, language.schedule.steps) = (E12 / 100, 4);
     (language.optimiser.clip_norm_e12, language.optimiser.weight_decay_e12) = (E12 / 10, E12 / 100);
+    for (position, entry) in tokens.shards().entries().iter().enumerate() {
+        tokens.shards().attach(position, files.by_hash[&entry.hash].clone(), &language).unwrap();
+    }
     let adapter = language.adapter().map(|file| files.by_hash[&file.sha256].clone());
     files.add(tokens.to_bytes());
     let spec = adapt(TrainingSpec::of_language(language, &tokens.to_bytes(), 2, 11));

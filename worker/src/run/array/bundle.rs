@@ -1,6 +1,7 @@
 //! Prepares what a job needs besides the program in the ledger, once for all of its leases: its
 //! bundle, secrets, files and container.
 
+use super::{buckets::BucketAccess, volumes};
 use super::{
     container::{ContainerHost, planning},
     env::ArrayEnv,
@@ -58,7 +59,9 @@ pub(super) async fn acquire(
     let Some(hash) = array.custody.as_ref().and_then(|custody| custody.bundle) else {
         return Ok(PreparedJobGuard { prepared: Arc::default(), entry: None });
     };
-    let entry = env.prepared_jobs.get(array.job);
+    // Another machine may have changed a writable volume since an earlier lease.
+    let is_shared = array.volumes.iter().all(|of| !of.writable);
+    let entry = if is_shared { env.prepared_jobs.get(array.job) } else { KeyedLock::default() };
     let mut cached = entry.lock().await;
     let prepared = match &*cached {
         Some(prepared) => Arc::clone(prepared),
@@ -67,27 +70,26 @@ pub(super) async fn acquire(
             let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
                 .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
             let salt = bundle.salt.clone();
-            Arc::clone(cached.insert(Arc::new(
-                match prepare(job, &env.containers, array, bundle).await {
-                    Ok(prepared) => prepared,
-                    Err(PrepareError::Tasks(reason)) => {
-                        PreparedJob { salt, obstacle: Some(reason), ..PreparedJob::default() }
-                    }
-                    Err(PrepareError::Lease(failure)) => return Err(failure),
-                },
-            )))
+            Arc::clone(cached.insert(Arc::new(match prepare(job, env, array, bundle).await {
+                Ok(prepared) => prepared,
+                Err(PrepareError::Tasks(reason)) => {
+                    PreparedJob { salt, obstacle: Some(reason), ..PreparedJob::default() }
+                }
+                Err(PrepareError::Lease(failure)) => return Err(failure),
+            })))
         }
     };
     drop(cached);
-    Ok(PreparedJobGuard { prepared, entry: Some(entry) })
+    Ok(PreparedJobGuard { prepared, entry: is_shared.then_some(entry) })
 }
 
 async fn prepare(
     job: &Job,
-    host: &ContainerHost,
+    env: &ArrayEnv,
     array: &Array,
     bundle: v1::Bundle,
 ) -> Result<PreparedJob, PrepareError> {
+    let host: &ContainerHost = &env.containers;
     // Check the bundle's requirements here, because the ledger knows only what the submitter
     // declared about them.
     host.admit(array, bundle.container.as_ref()).map_err(PrepareError::Tasks)?;
@@ -101,16 +103,37 @@ async fn prepare(
     }
     let program = program(&bundle).map_err(PrepareError::Tasks)?;
     let secrets = secrets(job, &bundle.secrets).await?;
-    let v1::Bundle { salt, checkpoint, files, container, stdin, interaction, .. } = bundle;
+    let swarm = env.swarms.join(array, &bundle, &job.artifacts);
+    let job = &Job { swarm: swarm.clone(), ..job.clone() };
+    let v1::Bundle {
+        salt, checkpoint, files, container, stdin, interaction, volumes, buckets, ..
+    } = bundle;
+    let bucket =
+        buckets.map(|transfers| BucketAccess::new(job, array, &env.bucket_rules, transfers));
+    // The results of a verified program are withheld, so its owner's client copies them later.
+    let output_bucket = bucket.clone().filter(|of| of.has_output() && !array.verified);
+    let bucket = bucket.filter(|of| !of.inputs().is_empty());
     let stdin = stdin
         .filter(|_| array.spec.tasks == 1)
         .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
     let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
-    let prepared =
-        PreparedJob { salt, secrets, collects_all, stdin, interaction, ..PreparedJob::default() };
-    let (files, meter) = (files.filter(|pack| pack.entries() > 0), DownloadMeter::start(job));
+    let prepared = PreparedJob {
+        salt,
+        secrets,
+        collects_all,
+        stdin,
+        interaction,
+        output_bucket,
+        _swarm: swarm,
+        ..PreparedJob::default()
+    };
+    let files =
+        Some(files.unwrap_or_default()).filter(|pack| pack.entries() > 0 || bucket.is_some());
+    let meter = DownloadMeter::start(job);
     let packed =
         files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
+    let packed = packed.saturating_add(bucket.as_ref().map_or(0, |of| of.input_bytes()));
+    let files = files.map(|pack| (pack, bucket));
     let prepared = match container {
         None => {
             let files = pack::unpack(job, files, pack::FileAccess::Linked).await?;
@@ -131,9 +154,11 @@ async fn prepare(
                 }
                 Some(_) | None => None,
             };
-            meter.report(job, array, packed + pulled);
+            meter.report(job, array, packed.saturating_add(pulled));
+            let mut plan = planning::complete(plan, job, &container).await?;
             PreparedJob {
-                container: Some(planning::complete(plan, job, &container).await?),
+                volumes: volumes::mount(job, array, volumes, Arc::make_mut(&mut plan)).await?,
+                container: Some(plan),
                 kept_inputs,
                 ..prepared
             }

@@ -15,18 +15,20 @@ mod completeness;
 pub(super) mod kept;
 mod lease;
 mod listing;
-mod restoring;
-mod storing;
+pub(super) mod restoring;
+pub(super) mod storing;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod watching;
 
+use super::volumes::MountedVolume;
 use super::{
     dirs::{OwnedDir, Owner},
     outcome::succeeded,
     prepared::PreparedJob,
 };
+use crate::artifacts::Lease;
 use crate::{
     agent::Array,
     launcher::{SIGNALLED, wire::TaskNotice},
@@ -56,6 +58,11 @@ pub(super) struct Checkpoints {
     watches: Watches,
     /// The uploaded files that belong into a workspace's kept directory.
     kept_inputs: Option<PathBuf>,
+    /// The volumes that the job's only task writes to, and their savers while that task runs.
+    volumes: Vec<Arc<MountedVolume>>,
+    volume_saves: Mutex<Vec<SaveHandle>>,
+    under: (Job, Lease),
+    is_interactive: bool,
 }
 
 /// The watchers of the running tasks' checkpoint directories, by task index.
@@ -94,16 +101,40 @@ impl Checkpoints {
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
         });
         let kept_inputs = prepared.kept_inputs.clone();
-        Self { lease: lease.map(Arc::new), watches: Watches::default(), kept_inputs }
+        Self {
+            lease: lease.map(Arc::new),
+            watches: Watches::default(),
+            kept_inputs,
+            volumes: prepared.volumes.iter().filter(|of| of.writable).cloned().collect(),
+            volume_saves: Mutex::default(),
+            under: (job.clone(), (array.job, array.attempt)),
+            is_interactive: prepared.interaction.is_some(),
+        }
     }
 
-    /// Downloads the checkpoint from which a task resumes, if it has one. Returns `None` if the job
+    /// Downloads the checkpoint from which a task resumes, if it has one, and starts to save its volumes. Returns `None` if the job
     /// does not use checkpoints. Lines for the task's log are sent to `notices`.
     pub(super) async fn begin(
         &self,
         task: u64,
         notices: &mpsc::Sender<TaskNotice>,
     ) -> Result<Option<PendingCheckpoint>, Failure> {
+        if lock(&self.volume_saves).is_empty() {
+            let start = |volume| {
+                SaveHandle::of_volume(
+                    volume,
+                    self.under.clone(),
+                    self.is_interactive,
+                    notices.clone(),
+                )
+            };
+            *lock(&self.volume_saves) = self
+                .volumes
+                .iter()
+                .map(start)
+                .collect::<io::Result<_>>()
+                .map_err(Failure::internal)?;
+        }
         let Some(lease) = &self.lease else { return Ok(None) };
         let newest = lock(&lease.newest).get(&task).copied();
         let entries_max = if lease.is_workspace { kept::ENTRIES_MAX } else { FILES_MAX };
@@ -123,9 +154,13 @@ impl Checkpoints {
         }))
     }
 
-    /// Handles the end of a task. A workspace is saved however it ended. A program's final
+    /// Handles the end of a task. Volumes and a workspace are saved however it ended. A program's final
     /// checkpoint is uploaded if it is complete and still needed.
     pub(super) async fn end(&self, task: u64, record: &mut TaskRecord) {
+        let volumes = std::mem::take(&mut *lock(&self.volume_saves));
+        for saving in volumes {
+            saving.end(record).await;
+        }
         let Some(lease) = &self.lease else { return };
         let watch = lock(&self.watches).remove(&task);
         // A successful task is resumed only if its gang restarts, or by the next workspace.

@@ -47,6 +47,7 @@ pub(crate) struct ContainerHost {
     /// probe).
     features: v1::Features,
     resources: Option<Arc<ContainerResources>>,
+    public_addresses: std::sync::Mutex<public_addresses::PublicAddresses>,
     workspace: Workspace,
 }
 
@@ -104,7 +105,18 @@ impl ContainerHost {
                 && has_tun_devices(),
             ..v1::Features::default()
         };
+        let file = resources.as_ref().map(|of| of.dir.0.join(resources::BLOCKED_NETWORKS_FILE));
+        let public_addresses =
+            public_addresses::PublicAddresses::new(file, &config.containers.closed_networks);
+        // No container may start without the list of the networks that are closed to it.
+        let resources = resources.filter(|_| {
+            public_addresses
+                .publish()
+                .inspect_err(|error| tracing::error!(%error, "failed to write the closed networks"))
+                .is_ok()
+        });
         let host = Arc::new(Self {
+            public_addresses: public_addresses.into(),
             programs,
             allowed,
             working: watch::Sender::new(working),
@@ -165,15 +177,10 @@ impl ContainerHost {
     /// Blocks the public address from which a coordinator sees this worker connect, including for
     /// containers that are already running.
     pub(crate) fn block_public_address(&self, address: IpAddr) {
-        let Some(resources) = self.resources.as_ref().filter(|_| !address.is_loopback()) else {
+        if address.is_loopback() {
             return;
-        };
-        match resources
-            .public_addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .block(address)
-        {
+        }
+        match self.public_addresses.lock().unwrap_or_else(PoisonError::into_inner).block(address) {
             Ok(true) => {
                 tracing::info!(%address, "blocked containers from reaching this machine's public \
                     address, as reported by a coordinator")

@@ -5,7 +5,9 @@ use super::{
     container::ContainerHost, inputs::LatestInputs, launcher_pool::LauncherPool,
     prepared::PreparedJob,
 };
+use crate::swarm::Swarms;
 use crate::{keyed_locks::KeyedLocks, mesh::Meshes, run::models::LoadedModels};
+use matrixai_buckets::Transport;
 use std::{fmt, sync::Arc};
 
 /// The container runtime and the caches that outlive an array lease.
@@ -14,6 +16,9 @@ pub(crate) struct ArrayEnv {
     pub(crate) containers: Arc<ContainerHost>,
     /// The links to the other machines of the gangs that run here.
     pub(crate) meshes: Arc<Meshes>,
+    pub(crate) swarms: Arc<Swarms>,
+    /// The HTTP client for buckets, which reaches only the addresses that jobs may reach.
+    pub(super) bucket_rules: Transport,
     pub(in crate::run) models: LoadedModels,
     pub(super) launchers: LauncherPool,
     pub(super) inputs: LatestInputs,
@@ -22,10 +27,17 @@ pub(crate) struct ArrayEnv {
 }
 
 impl ArrayEnv {
-    pub(crate) fn new(containers: Arc<ContainerHost>, meshes: Arc<Meshes>) -> Self {
+    pub(crate) fn new(
+        containers: Arc<ContainerHost>,
+        meshes: Arc<Meshes>,
+        swarms: Arc<Swarms>,
+        bucket_rules: Transport,
+    ) -> Self {
         Self {
             containers,
             meshes,
+            swarms,
+            bucket_rules,
             models: LoadedModels::default(),
             launchers: LauncherPool::default(),
             inputs: LatestInputs::default(),

@@ -188,6 +188,7 @@ mod tests {
         let program = Arc::new(Program::default());
         Array {
             listings: Vec::new(),
+            volumes: Vec::new(),
             job: JOB,
             owner: [2; 20],
             attempt,

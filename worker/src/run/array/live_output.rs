@@ -3,9 +3,9 @@
 //! Only the beginning of each output is held here, as launchers report it every second. The rest
 //! stays in the launchers' files and is read only on request, so a task may write any amount.
 
-use super::task_files::open_task_file;
 use crate::artifacts::blocking;
 use matrixai_proto::v1::{OutputPart, TaskRecord};
+use matrixai_saves::files::open_task_file;
 use std::{
     collections::BTreeMap,
     io::{self, Read as _, Seek as _, SeekFrom},

@@ -1,7 +1,8 @@
 //! Tasks' output files. They are moved out of the launcher's directory immediately, and uploaded
 //! before their task is reported.
 
-use super::{outcome::succeeded, task_files::open_task_file, workspace::Workspace};
+use super::outcome::append_stderr;
+use super::{buckets::BucketAccess, outcome::succeeded, workspace::Workspace};
 use crate::{
     artifacts::{ArtifactError, blocking},
     launcher::{
@@ -11,6 +12,7 @@ use crate::{
     run::{failure::Failure, job::Job},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
+use matrixai_buckets::UploadBody;
 use matrixai_container::remove;
 use matrixai_proto::v1::{OutputFile, TaskRecord};
 use matrixai_protocol::{
@@ -18,6 +20,7 @@ use matrixai_protocol::{
     array::{OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, SAVED_BYTES_MAX, is_contained_path},
     sha256,
 };
+use matrixai_saves::files::open_task_file;
 use std::{
     fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
@@ -32,6 +35,8 @@ pub(super) const RECORDS_WAITING_MAX: usize = 4_096;
 /// task's files are uploaded one task at a time. Files are held in memory during upload.
 const CONCURRENT_UPLOADS: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
+/// The number of one task's files that are streamed to a bucket concurrently.
+const CONCURRENT_BUCKET_UPLOADS: usize = 8;
 
 /// Uploads the files of finished tasks, and forwards each record as soon as its own files are
 /// stored. Small uploads never wait for large ones.
@@ -46,7 +51,7 @@ pub(super) async fn store_all(
         let record = tokio::select! {
             Some(record) = storing.next() => record?,
             finished = done.recv(), if more && storing.len() < RECORDS_WAITING_MAX => match finished {
-                Some(finished) if finished.files.is_empty() => finished.store(job).await?,
+                Some(finished) if finished.files.is_empty() && finished.bucket.is_none() => finished.store(job).await?,
                 Some(finished) => {
                     let limiter = if finished.bytes() > LARGE_BYTES { &large } else { &small };
                     storing.push(finished.store_limited(job, limiter));
@@ -74,6 +79,8 @@ const FAILURE_TAIL_BYTES: u64 = 64 << 10;
 pub(super) struct FinishedTask {
     pub(super) record: TaskRecord,
     files: Vec<PendingFile>,
+    /// The bucket that receives the task's output files.
+    pub(super) bucket: Option<Arc<BucketAccess>>,
     /// Whether the task succeeds even if an output cannot be saved.
     optional: bool,
     /// The share of the worker's budget for pending uploads that this task's output files hold.
@@ -174,7 +181,7 @@ impl FinishedTask {
                 }
             }
         }
-        let mut finished = Self { record, files, optional, _budget: budget };
+        let mut finished = Self { record, files, bucket: None, optional, _budget: budget };
         finished.check_outputs(names.len());
         finished
     }
@@ -232,8 +239,63 @@ impl FinishedTask {
         }
     }
 
+    /// Stores the output files in the owner's bucket. Those that it does not accept stay pending.
+    async fn store_in_bucket(
+        &mut self,
+        job: &Job,
+        bucket: &Arc<BucketAccess>,
+    ) -> Result<(), Failure> {
+        let task = self.record.stands_for.unwrap_or(self.record.index);
+        let is_staged = |pending: &PendingFile, position| matches!(pending.which, FileRef::Output(of) if of == position);
+        let regular = self
+            .record
+            .outputs
+            .iter()
+            .enumerate()
+            .filter(|(_, file)| file.kind.is_empty() && file.problem.is_empty());
+        let sources: Vec<_> = regular
+            .map(|(position, file)| {
+                let staged = self.files.iter().find(|pending| is_staged(pending, position));
+                (
+                    position,
+                    file.path.clone(),
+                    staged.map(|pending| pending.path.clone()).ok_or_else(|| file.data.clone()),
+                )
+            })
+            .collect();
+        let uploads = futures::stream::iter(sources).map(|(position, path, source)| async move {
+            let body = match source.map(|staged| open_task_file(&staged, job.as_nobody)) {
+                Err(data) => UploadBody::Bytes(data),
+                Ok(Ok((file, found))) => UploadBody::File(file, found.len()),
+                // Storing the file with the coordinators fails too, and reports the problem.
+                Ok(Err(_)) => return Ok(None),
+            };
+            let bytes = body.bytes();
+            Ok::<_, Failure>(Some((position, bytes, bucket.upload(task, path, body).await?)))
+        });
+        let (results, mut refusal): (Vec<_>, _) =
+            (uploads.buffer_unordered(CONCURRENT_BUCKET_UPLOADS).try_collect().await?, None);
+        for (position, bytes, result) in results.into_iter().flatten() {
+            let Ok(url) = result.map_err(|error| refusal = Some(error)) else { continue };
+            let file = &mut self.record.outputs[position];
+            (file.kind, file.problem) = (OutputFile::SKIPPED.to_owned(), format!("it is in {url}"));
+            (file.bytes, file.data, file.in_bucket) = (bytes, Vec::new(), true);
+            self.files.retain(|pending| !is_staged(pending, position));
+        }
+        if let Some(error) = refusal {
+            append_stderr(
+                &mut self.record,
+                &format!("Outputs go to the coordinators instead of the bucket: {error}"),
+            );
+        }
+        Ok(())
+    }
+
     /// Uploads the task's files, and returns the record that refers to them.
     pub(super) async fn store(mut self, job: &Job) -> Result<TaskRecord, Failure> {
+        if let Some(bucket) = self.bucket.take() {
+            self.store_in_bucket(job, &bucket).await?;
+        }
         for pending in std::mem::take(&mut self.files) {
             let Some(file) = pending.which.entry(&mut self.record) else { continue };
             match pending.store(job, file).await {
@@ -293,11 +355,12 @@ impl PendingFile {
             return Err(StoreError::File(format!("the file has more than {maximum} bytes")));
         }
         let mut file = file.take(found.len());
+        let artifacts = &job.artifacts.for_outputs();
         if found.len() <= OUTPUT_BYTES_MAX {
             let (hash, bytes) = blocking(move || part(&mut file, OUTPUT_BYTES_MAX)).await?;
             (entry.sha256, entry.bytes, entry.parts) =
                 (hash.to_vec(), bytes.len() as u64, Vec::new());
-            return Ok(job.artifacts.put(&hash, bytes).await?);
+            return Ok(artifacts.put(&hash, bytes).await?);
         }
         let (mut whole, mut sending) = (Sha256::new(), FuturesUnordered::new());
         (entry.bytes, entry.parts) = (0, Vec::new());
@@ -314,7 +377,7 @@ impl PendingFile {
             }
             entry.bytes += bytes.len() as u64;
             entry.parts.push(hash.to_vec());
-            sending.push(async move { job.artifacts.send(&hash, bytes).await });
+            sending.push(async move { artifacts.send(&hash, bytes).await });
             if sending.len() >= CONCURRENT_UPLOADS {
                 sending.next().await.transpose()?;
             }

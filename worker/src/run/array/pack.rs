@@ -1,6 +1,7 @@
 //! Unpacks a bundle's files into one directory while their parts are downloaded. Symlinks are
 //! created last and only in their portable form, so no path leads out of the directory.
 
+use super::buckets::BucketAccess;
 use super::{
     dirs::{OwnedDir, Owner, create_dirs},
     prepare_error::PrepareError,
@@ -11,6 +12,7 @@ use crate::{
 };
 use futures::{StreamExt as _, stream};
 use matrixai_images::symlinks::destination_of;
+use matrixai_proto::v1::BucketInput;
 use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
 use matrixai_protocol::{
     Hash,
@@ -53,19 +55,28 @@ pub(super) struct Unpacked {
     pub(super) digest: Hash,
 }
 
+/// A job's uploaded files, and the bucket that has its other inputs.
+pub(super) type JobFiles = (Pack, Option<Arc<BucketAccess>>);
+
 pub(super) async fn unpack(
     job: &Job,
-    pack: Option<Pack>,
+    files: Option<JobFiles>,
     access: FileAccess,
 ) -> Result<Option<Arc<Unpacked>>, PrepareError> {
-    let Some(pack) = pack else { return Ok(None) };
-    let (digest, entries) = (sha256(&[&pack.encode_to_vec()]), pack.entries());
+    let Some((pack, bucket)) = files else { return Ok(None) };
+    let objects = bucket.as_ref().map_or(&[][..], |of| of.inputs());
+    let encoded: Vec<u8> = objects.iter().fold(pack.encode_to_vec(), |mut all, object| {
+        all.extend(object.encode_length_delimited_to_vec());
+        all
+    });
+    let (digest, entries) = (sha256(&[&encoded]), pack.entries() + objects.len());
     let Pack { files, parts, folders: dirs, links } = pack;
     let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.bytes));
     if entries > PACK_FILES_MAX
         || bytes != parts.iter().map(|part| u64::from(part.bytes)).sum::<u64>()
         || !files.iter().all(|file| is_contained_path(&file.path))
         || !dirs.iter().all(|dir| is_contained_path(dir))
+        || !objects.iter().all(|object| is_contained_path(&object.path))
         || !links.iter().all(|link| destination_of(&link.path, &link.target).is_some())
     {
         return Err(Failure::bad_data(
@@ -74,6 +85,7 @@ pub(super) async fn unpack(
         )
         .into());
     }
+    let bytes = bytes.saturating_add(bucket.as_ref().map_or(0, |of| of.input_bytes()));
     let dir = job.env.workspace.create_private_dir('p')?;
     let free = rustix::fs::statvfs(&dir.0)
         .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -85,7 +97,11 @@ pub(super) async fn unpack(
             free >> 20
         )));
     }
-    let paths = files.iter().map(|file| &file.path).chain(links.iter().map(|link| &link.path));
+    let paths = files
+        .iter()
+        .map(|file| &file.path)
+        .chain(links.iter().map(|link| &link.path))
+        .chain(objects.iter().map(|object| &object.path));
     let (paths, dirs) =
         (paths.map(PathBuf::from).collect(), dirs.into_iter().map(PathBuf::from).collect());
     let root = dir.0.join("files");
@@ -111,7 +127,24 @@ pub(super) async fn unpack(
         writer = blocking(move || writer.write(&part)).await?;
     }
     // The final empty write creates any remaining empty files.
-    Ok(Some(Arc::new(blocking(move || writer.write(&[])?.finish(&links)).await?)))
+    let mut writer = blocking(move || writer.write(&[])).await?;
+    if let Some(bucket) = bucket {
+        let objects = Arc::clone(&bucket);
+        let create = move || {
+            let file =
+                |of: &BucketInput| PackedFile { path: of.path.clone(), ..PackedFile::default() };
+            objects
+                .inputs()
+                .iter()
+                .try_for_each(|of| {
+                    writer.create_file(&file(of))?.set_permissions(Permissions::from_mode(0o644))
+                })
+                .map(|()| writer)
+        };
+        writer = blocking(create).await?;
+        bucket.download(&writer.unpacked.root, matches!(access, FileAccess::Linked)).await?;
+    }
+    Ok(Some(Arc::new(blocking(move || writer.finish(&links)).await?)))
 }
 
 /// Returns the artifact hash of one part of a job's packed files, after validating the part.

@@ -1,8 +1,10 @@
 //! The resources that have been prepared from a job's bundle, which all of its leases share.
 
+use super::{buckets::BucketAccess, volumes::MountedVolume};
 use super::{
     container::plan::ContainerPlan, pack::Unpacked, stdin::StdinSource, stop::GRACE_S_MAX,
 };
+use crate::swarm::Swarm;
 use crate::{
     agent::Array,
     launcher::wire::{JobSetup, Secrets},
@@ -27,6 +29,11 @@ pub(super) struct PreparedJob {
     /// The directory with the uploaded files that belong into a workspace's kept directory.
     pub(super) kept_inputs: Option<PathBuf>,
     pub(super) container: Option<Arc<ContainerPlan>>,
+    pub(super) volumes: Vec<Arc<MountedVolume>>,
+    /// The access to the bucket that receives the tasks' outputs.
+    pub(super) output_bucket: Option<Arc<BucketAccess>>,
+    /// The exchange of the job's files with its other machines, which lasts as long as this value.
+    pub(super) _swarm: Option<Arc<Swarm>>,
     /// Whether everything that tasks create is saved as output, so that no output can be missing.
     pub(super) collects_all: bool,
     pub(super) stdin: Option<StdinSource>,

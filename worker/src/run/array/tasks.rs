@@ -106,7 +106,9 @@ impl<'a> TaskDispatcher<'a> {
     ) -> Self {
         // Dispatch one task at a time for a gang, whose tasks must not queue, and with checkpoints,
         // which are downloaded when a task starts.
-        let alone = array.spec.gang || array.checkpoint.is_some();
+        let alone = array.spec.gang
+            || array.checkpoint.is_some()
+            || array.volumes.iter().any(|of| of.writable);
         let mut pending = PendingTasks::for_lease(array, known);
         (pending.alone, pending.trial) = (alone, Trial::of(array));
         let pending = Arc::new(Mutex::new(pending));
@@ -470,6 +472,7 @@ impl<'a> TaskDispatcher<'a> {
 
     async fn forward(&self, request: &LaunchRequest, mut finished: FinishedTask) {
         finished.record.stands_for = request.stands_for;
+        finished.bucket.clone_from(&self.prepared.output_bucket);
         finished.record.last_failed = self.pending().failed.remove(&request.index).map(Box::new);
         // Ignore a failed send, because the receiver of finished tasks is gone if the lease has
         // ended.

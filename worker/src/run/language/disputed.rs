@@ -1,6 +1,7 @@
 //! Gathers the inputs from which a disputed part of a training is computed again. An MLP needs only
 //! the first steps of this, because the coordinators store all its checkpoints and deltas.
 
+use super::shards::ShardFetcher;
 use super::{
     recovery,
     steps::board::Board,
@@ -10,6 +11,7 @@ use crate::{
     agent::TrainingState,
     run::{failure::Failure, job::Job},
 };
+use matrixai_language::tokens::{SHARD_BYTES_MAX, shards_of};
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{self, dispute_case::Claim};
 use matrixai_protocol::{Hash, MODEL_BYTES_MAX};
@@ -23,12 +25,20 @@ pub(in crate::run) struct TrainingInputs {
     files: BTreeMap<Hash, WeightFile>,
     /// For a step-synchronous job, the board that has the disputed segment, and that segment.
     steps: Option<(Arc<Board>, u32)>,
+    /// The shards of the training set, which are fetched when the game reaches them.
+    shards: Option<(Vec<Hash>, ShardFetcher)>,
 }
 
 impl Inputs for TrainingInputs {
     fn get(&self, input: Input) -> Option<WeightFile> {
         match input {
-            Input::File(hash) => self.files.get(&hash).cloned(),
+            Input::File(hash) => self.files.get(&hash).cloned().or_else(|| {
+                self.shards
+                    .as_ref()
+                    .filter(|(listed, _)| listed.contains(&hash))?
+                    .1
+                    .download(&hash, SHARD_BYTES_MAX)
+            }),
             Input::Records => self
                 .steps
                 .as_ref()
@@ -72,6 +82,7 @@ pub(in crate::run) async fn inputs(
         .map(&spec.dataset, spec.dataset_bytes)
         .await
         .map_err(Failure::from_download)?;
+    inputs.shards = shards_of(dataset.bytes()).map(|listed| (listed, ShardFetcher::new(job)));
     inputs.files.insert(spec.dataset, dataset);
     if let Some(language) = spec.language() {
         let names = language.base.iter().flat_map(|base| &base.files).map(|file| file.sha256);

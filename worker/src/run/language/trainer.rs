@@ -1,6 +1,7 @@
 //! A task's handle to a language model. The model is loaded once per training job, and all
 //! computation on it goes through this handle.
 
+use super::shards::ShardFetcher;
 use super::store::{LoadedModel, ledger_job};
 use crate::{
     artifacts::blocking,
@@ -63,7 +64,7 @@ impl<'a> ModelHandle<'a> {
     }
 
     /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer
-    /// signals a stop or its device fails. A GPU's result is returned only if that GPU is sound.
+    /// signals a stop, its device fails or a shard is lacking. A GPU's result is returned only if that GPU is sound.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&TrainingRun<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T>
@@ -72,12 +73,20 @@ impl<'a> ModelHandle<'a> {
     ) -> Result<T, Failure> {
         let (context, loaded, cores) =
             (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
+        let shards = Arc::new(ShardFetcher::new(self.job));
+        let source = Arc::clone(&shards);
         let working = cores.acquire_exclusive().await.run(&self.job.cancel, move |pacer| {
             let model = &mut *loaded.model.lock().unwrap_or_else(PoisonError::into_inner);
-            let result = work(&TrainingRun::new(&context, &loaded.tokens), model, pacer);
+            let result = work(
+                &TrainingRun::new(&context, &loaded.tokens).with_shard_source(&*source),
+                model,
+                pacer,
+            );
             model.confirm().map(|()| result).transpose()
         });
-        let (result, cpu_time) = working.await?;
+        let ended = working.await;
+        shards.check()?;
+        let (result, cpu_time) = ended?;
         // Estimate the total CPU time, since the other threads run and pause along with the
         // measured one.
         self.cpu_us.fetch_add(micros(cpu_time * cores.concurrency()), Ordering::Relaxed);
@@ -90,11 +99,15 @@ impl<'a> ModelHandle<'a> {
         work: impl FnOnce(&TrainingRun<'_>, &mut Pacer<'_>) -> Option<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let (context, loaded) = (Arc::clone(&self.context), Arc::clone(&self.loaded));
+        let shards = Arc::new(ShardFetcher::new(self.job));
+        let source = Arc::clone(&shards);
         let working =
             self.job.env.compute.alongside_exclusive().run(&self.job.cancel, move |pacer| {
-                work(&TrainingRun::new(&context, &loaded.tokens), pacer)
+                work(&TrainingRun::new(&context, &loaded.tokens).with_shard_source(&*source), pacer)
             });
-        Ok(working.await?.0)
+        let ended = working.await;
+        shards.check()?;
+        Ok(ended?.0)
     }
 
     /// Returns and resets the accumulated CPU time in microseconds.

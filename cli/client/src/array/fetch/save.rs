@@ -1,10 +1,11 @@
-//! Downloads the newest save of a workspace's kept directory.
+//! Downloads a volume, or the newest save of a workspace's kept directory.
 //!
 //! A running workspace replaces its save every 20 s, and the coordinators then delete the parts that
 //! have changed. All parts are therefore collected in a staging directory first. If one is gone, the
 //! download continues with the next save, of which it already has most parts.
 
 use super::{FetchedOutputs, destination::Destination, write_error};
+use crate::volumes::manifest::{self, PartSlices};
 use crate::{
     Client, Error, Result, TransferDirection,
     array::{OmittedPaths, workspace::newest_save},
@@ -18,6 +19,7 @@ use matrixai_protocol::{
     checkpoint::{HEAD_BYTES, PART_BYTES_MAX, is_inside},
     sha256,
 };
+use std::collections::VecDeque;
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -25,7 +27,6 @@ use std::{
     io::{self, Read, Seek as _, SeekFrom},
     os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
-    slice,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -46,47 +47,65 @@ pub(super) async fn fetch(
     root: &Path,
 ) -> Result<FetchedOutputs> {
     let short = short_id(&job.id);
-    let mut save = newest_save(job).cloned().ok_or_else(|| {
-        Error::refused(format!("workspace {short} has no saved files in {kept}"))
-            .with_hint(format!(": `matrixai logs {short}` shows whether a save has failed"))
-    })?;
-    let (staging, mut tried) = (root.join(format!(".matrixai-{short}.parts")), 1);
-    let manifest = loop {
-        let error = match download(client, &save, &staging).await {
-            Ok(manifest) => break manifest,
-            Err(error) => error,
+    let newest = async || {
+        let missing = || {
+            Error::refused(format!("workspace {short} has no saved files in {kept}"))
+                .with_hint(format!(": `matrixai logs {short}` shows whether a save has failed"))
         };
-        match newest_save(&client.job(&job.id).await?) {
-            Some(newer) if newer.manifest != save.manifest && tried < SAVES_MAX => {
-                (save, tried) = (newer.clone(), tried + 1);
-            }
+        client.fetch_manifest(newest_save(&client.job(&job.id).await?).ok_or_else(missing)?).await
+    };
+    fetch_save(client, (&short, newest), b"", (root, kept)).await
+}
+
+/// Downloads the entries at or below `path` of the save that `newest` returns, to the path `kept` below
+/// `root`. `name` tells its staging directory from others. `kept` is empty for a volume.
+pub(crate) async fn fetch_save(
+    client: &Client,
+    (name, newest): (&str, impl AsyncFn() -> Result<Checkpoint>),
+    path: &[u8],
+    (root, kept): (&Path, &str),
+) -> Result<FetchedOutputs> {
+    let (staging, mut tried, mut save) =
+        (root.join(format!(".matrixai-{name}.parts")), 1, newest().await?);
+    let (selected, slices) = loop {
+        let (selected, slices) = manifest::select(&save, |of| manifest::is_within(of, path));
+        let Err(error) = download(client, &slices, &staging).await else {
+            break (selected, slices);
+        };
+        match newest().await? {
+            newer if newer != save && tried < SAVES_MAX => (save, tried) = (newer, tried + 1),
             _ => return Err(error),
         }
     };
-    let mut data = StagedParts { staging: &staging, unread: manifest.parts.iter(), open: None };
-    let fetched = unpack(&manifest, &mut data, kept, root)?;
+    let unread = slices.iter().flat_map(|(part, ranges)| {
+        ranges.iter().map(|range| (staging.join(hex::encode(&part.sha256)), range.clone()))
+    });
+    let fetched =
+        unpack(&selected, &mut StagedParts { unread: unread.collect(), open: None }, kept, root)?;
     fs::remove_dir_all(&staging).map_err(|error| staging_error(&staging, error))?;
     Ok(fetched)
 }
 
-/// Downloads the parts of a save that the staging directory lacks, and returns its manifest.
-async fn download(
-    client: &Client,
-    save: &v1::CheckpointFigures,
-    staging: &Path,
-) -> Result<Checkpoint> {
-    let manifest = client.fetch_manifest(save).await?;
+/// Downloads the parts that the staging directory lacks.
+async fn download(client: &Client, slices: &[PartSlices], staging: &Path) -> Result<()> {
     fs::create_dir_all(staging)
         .and_then(|()| fs::set_permissions(staging, Permissions::from_mode(OWNER_BITS)))
         .map_err(|error| staging_error(staging, error))?;
-    let progress = TransferProgress::start(client, TransferDirection::Download, save.bytes);
-    let mut downloads = stream::iter(manifest.parts.clone())
+    let mut parts: Vec<CheckpointPart> = slices.iter().map(|(part, _)| part.clone()).collect();
+    let mut seen = BTreeSet::new();
+    parts.retain(|part| seen.insert((part.sha256.clone(), part.bytes)));
+    let progress = TransferProgress::start(
+        client,
+        TransferDirection::Download,
+        parts.iter().map(|part| u64::from(part.bytes)).sum(),
+    );
+    let mut downloads = stream::iter(parts)
         .map(|part| download_part(client, part, staging))
         .buffer_unordered(CONCURRENT_DOWNLOADS);
     while let Some(bytes) = downloads.next().await {
         progress.transferred(bytes?);
     }
-    Ok(manifest)
+    Ok(())
 }
 
 /// Stores one part in the staging directory, and returns the size of its data in bytes.
@@ -113,23 +132,22 @@ fn staging_error(staging: &Path, error: io::Error) -> Error {
 }
 
 /// A reader of the concatenated data of a save's parts.
-struct StagedParts<'a> {
-    staging: &'a Path,
-    unread: slice::Iter<'a, CheckpointPart>,
-    open: Option<File>,
+struct StagedParts {
+    unread: VecDeque<(PathBuf, std::ops::Range<usize>)>,
+    open: Option<io::Take<File>>,
 }
 
-impl Read for StagedParts<'_> {
+impl Read for StagedParts {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.open.as_mut().map_or(Ok(0), |file| file.read(buffer))?;
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
             }
-            let Some(part) = self.unread.next() else { return Ok(0) };
-            let mut file = File::open(self.staging.join(hex::encode(&part.sha256)))?;
-            file.seek(SeekFrom::Start(HEAD_BYTES as u64))?;
-            self.open = Some(file);
+            let Some((path, range)) = self.unread.pop_front() else { return Ok(0) };
+            let mut file = File::open(path)?;
+            file.seek(SeekFrom::Start((HEAD_BYTES + range.start) as u64))?;
+            self.open = Some(file.take(range.len() as u64));
         }
     }
 }
@@ -144,12 +162,13 @@ fn unpack(
 ) -> Result<FetchedOutputs> {
     let mut destination = Destination::new(root.to_owned(), None);
     let mut fetched = FetchedOutputs::default();
+    let prefix = if kept.is_empty() { String::new() } else { format!("{kept}/") };
     let local_path = |path: &[u8]| match str::from_utf8(path) {
-        Ok(text) if is_inside(path) => Ok(format!("{kept}/{text}")),
+        Ok(text) if is_inside(path) => Ok(format!("{prefix}{text}")),
         Ok(_) => Err("its path leaves the folder"),
         Err(_) => Err("its name is not valid UTF-8"),
     };
-    let shown = |path: &[u8]| format!("{kept}/{}", String::from_utf8_lossy(path));
+    let shown = |path: &[u8]| format!("{prefix}{}", String::from_utf8_lossy(path));
     for dir in &manifest.directories {
         let checked =
             local_path(&dir.path).and_then(|path| destination.check_folder(&path).map(|_| path));
@@ -178,19 +197,31 @@ fn unpack(
             }
         }
     }
-    let mut links = Vec::new();
+    let (mut links, mut outward) = (Vec::new(), Vec::new());
     for link in &manifest.links {
         match (local_path(&link.path), str::from_utf8(&link.target)) {
             (Ok(path), Ok(target)) if destination_of(&path, target).is_some() => {
                 links.push((path, target));
             }
+            // A volume is copied as it is. Nothing is written after its links, or through an earlier one.
+            (Ok(path), Ok(target)) if kept.is_empty() => outward.push((path, target)),
             (Ok(path), _) => fetched.omitted.add(path, "it is a link that leads out of the folder"),
             (Err(refusal), _) => fetched.omitted.add(shown(&link.path), refusal),
         }
     }
     // A dangling link was saved as the user left it, so nothing is missing.
     fetched.make_links(&mut destination, &links)?;
-    let stale = stale_entries(manifest, kept, root);
+    for (path, target) in outward {
+        let parent = path.rsplit_once('/').map(|(parent, _)| parent);
+        match parent.map_or(Ok(true), |parent| destination.check_folder(parent)) {
+            Ok(_) => super::replace_with_link(&root.join(&path), target)
+                .map(|()| fetched.links += 1)
+                .map_err(|error| write_error(&path, error))?,
+            Err(refusal) => fetched.omitted.add(path, refusal),
+        }
+    }
+    let stale =
+        if kept.is_empty() { OmittedPaths::default() } else { stale_entries(manifest, kept, root) };
     Ok(FetchedOutputs { folders: count_empty_directories(manifest), stale, ..fetched })
 }
 

@@ -1,9 +1,14 @@
 //! Reads the training data of a language model.
 
+use super::shards;
 use super::{
     objective,
     options::{EXAMPLE_DATA, LanguageOptions, ObjectiveChoice},
     rewards,
+};
+use crate::training::{
+    data_source::{SourceFile, SourceFiles},
+    data_stream::{DataStream, is_large},
 };
 use crate::{
     Error, Result, text,
@@ -51,6 +56,8 @@ pub(super) struct Corpus {
     pub(super) hash: Hash,
     pub(super) content: CorpusContent,
     pub(super) report: DataReport,
+    /// The files of data that is tokenized as a stream. `content` then has only its first examples.
+    pub(super) streamed: Option<Vec<SourceFile>>,
 }
 
 impl Corpus {
@@ -69,7 +76,7 @@ impl Corpus {
                 reader.single_file(path, TEXT_BYTES_MAX)?.decompressed(TEXT_BYTES_MAX)?;
             let content = CorpusContent::Ids(unicode_text(bytes).map_err(usage_error)?);
             let report = DataReport { format: "token ids", ..DataReport::default() };
-            return Ok(Self { title, hash, content, report });
+            return Ok(Self { title, hash, content, report, streamed: None });
         }
         let (origin, (DecodedFile { hash, content, .. }, notes)) = match title
             .strip_prefix(EXAMPLE_DATA)
@@ -85,7 +92,18 @@ impl Corpus {
                     "there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"
                 )));
             }
-            None => ("", reader.training_data(&paths)?),
+            None => {
+                let is_supervised =
+                    objective::requested(options).is_none_or(|of| of == ObjectiveChoice::Sft);
+                let found = reader.training_files(
+                    &paths,
+                    if is_supervised { shards::DATA_BYTES_MAX } else { TEXT_BYTES_MAX },
+                )?;
+                if options.shard_size.is_some() || is_large(&found.files) {
+                    return Self::streamed(title, found, options, reader);
+                }
+                ("", (reader.training_data(&found.files)?, found.notes))
+            }
         };
         let is_table = matches!(content, DataContent::Table(_) | DataContent::Rows(_));
         let hint =
@@ -113,7 +131,51 @@ impl Corpus {
             }
         };
         report.notes.splice(..0, notes);
-        Ok(Self { title: title + origin, hash, content, report })
+        Ok(Self { title: title + origin, hash, content, report, streamed: None })
+    }
+
+    /// Reads the beginning of large data, from which a new model's tokenizer learns.
+    fn streamed(
+        title: String,
+        SourceFiles { files, notes }: SourceFiles,
+        options: &LanguageOptions,
+        reader: &InputReader,
+    ) -> Result<Self> {
+        const BYTES: usize = 8 << 20;
+        let (mut records, mut bytes, mut first_prompt) = (Vec::new(), 0, None);
+        for part in DataStream::new(&files) {
+            let part = part?;
+            let file = &files[part.file];
+            let (content, _, offset) = reader.decode_part(&part, file)?;
+            let detected =
+                || (bytes == 0 && DataFile::has_pairs(&content)).then_some(ObjectiveChoice::Dpo);
+            if objective::requested(options)
+                .or_else(detected)
+                .is_some_and(|of| of != ObjectiveChoice::Sft)
+            {
+                return Err(Error::usage(format!(
+                    "{title}: DPO and GRPO read at most {} MiB of data, and use no shards",
+                    TEXT_BYTES_MAX >> 20
+                )));
+            }
+            bytes += content.bytes();
+            let read = if records.is_empty() { DataFile::of } else { DataFile::of_part };
+            let read = matrixai_texts::parts::read_part(content, offset, read)
+                .map_err(|error| Error::usage(error.to_string()).context(file.name.display()))?;
+            first_prompt = first_prompt.or(read.report.first_prompt);
+            records.extend(read.records);
+            if bytes >= BYTES || options.has_base_model() && !records.is_empty() {
+                break;
+            }
+        }
+        let report = DataReport { notes, first_prompt, ..DataReport::default() };
+        Ok(Self {
+            title,
+            hash: [0; 32],
+            content: CorpusContent::Records(records),
+            report,
+            streamed: Some(files),
+        })
     }
 
     /// Returns the objective for which the data was read.

@@ -1,7 +1,7 @@
 //! The options of training a language model, which are also the `[language]` section of a job file.
 
 use super::reward_syntax;
-use crate::training::{InputReader, is_hub_url};
+use crate::training::{InputReader, is_remote_url};
 pub use matrixai_protocol::language::Precision;
 use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
@@ -68,6 +68,10 @@ pub struct LanguageOptions {
     pub more_data: Vec<PathBuf>,
     /// A file with one fixed batch of token ids, one per line, which replaces `data`.
     pub tokens: Option<PathBuf>,
+    /// The size of the shards into which the tokens are divided, such as `8MiB`. By default, only data of more
+    /// than 256 MiB is divided.
+    #[serde(alias = "shard-size", deserialize_with = "size")]
+    pub shard_size: Option<u64>,
     /// The maximum sequence length in tokens. The default is 512, 1,024 in DPO and GRPO, and 128
     /// without a base model. In GRPO it limits the prompt.
     pub sequence: Option<u32>,
@@ -189,7 +193,7 @@ impl LanguageOptions {
     /// is left as a Hugging Face name.
     pub(super) fn relative_to(self, directory: &Path, reader: &InputReader) -> Self {
         let resolve = |path: PathBuf| {
-            if path.to_string_lossy().starts_with(EXAMPLE_DATA) || is_hub_url(&path) {
+            if path.to_string_lossy().starts_with(EXAMPLE_DATA) || is_remote_url(&path) {
                 path
             } else {
                 directory.join(path)
@@ -232,4 +236,17 @@ fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Err
         Texts::One(text) => vec![text],
         Texts::Several(texts) => texts,
     })
+}
+
+fn size<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "a size such as \"8MiB\"")]
+    enum Size {
+        Bytes(u64),
+        Text(String),
+    }
+    match Size::deserialize(deserializer)? {
+        Size::Bytes(bytes) => Ok(Some(bytes)),
+        Size::Text(text) => crate::sizes::bytes(&text).map(Some).map_err(serde::de::Error::custom),
+    }
 }

@@ -209,7 +209,7 @@ impl LanguageJob {
             ))
             .with_hint(": use --sync rounds, or ask the operator to upgrade the cluster"));
         }
-        let lengths: Vec<usize> = (0..self.tokens.training_len())
+        let lengths: Vec<usize> = (0..self.tokens.sample_len())
             .map(|index| self.tokens.example(index).ids.len())
             .collect();
         StepPlanner::new(spec?, (work, &lengths), options.machines, options.link_mbit)

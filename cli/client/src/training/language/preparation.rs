@@ -1,6 +1,7 @@
 //! Turns training options into everything that a local or cluster training job needs. This step
 //! writes no output and spends no money.
 
+use super::ShardStore;
 use super::{
     corpus::Corpus,
     hyperparameters,
@@ -53,6 +54,7 @@ pub struct LanguageJob {
     /// Whether the user left the choice of recomputation open.
     pub(super) may_recompute: bool,
     pub(super) tokens: TokenDataset,
+    pub(super) shards: Option<ShardStore>,
     /// The local paths of the spec's `buyers_files`, in the same order.
     pub(super) uploads: Vec<PathBuf>,
     /// All initial weight files, including those available on the Hub.
@@ -88,7 +90,7 @@ impl LanguageJob {
         objective::requested(given)
             .map(|objective| objective::resolve(given, objective))
             .transpose()?;
-        let corpus = Corpus::read(options, reader)?;
+        let mut corpus = Corpus::read(options, reader)?;
         let options = &objective::resolve(options, corpus.objective())?;
         let open = || {
             Pretrained::open(
@@ -119,9 +121,9 @@ impl LanguageJob {
             }
         }
         let model = model.as_ref();
-        let TokenizedCorpus { examples, tokens, mut texts, vocabulary, notes } =
-            TokenizedCorpus::of(&corpus, model, options, (objective, sequence))?;
-        let (seed, longest) = (options.seed.unwrap_or(0), examples.longest() as u32);
+        let TokenizedCorpus { examples, tokens, shards, longest, mut texts, vocabulary, notes } =
+            TokenizedCorpus::of((&mut corpus, reader), model, options, (objective, sequence))?;
+        let (seed, longest) = (options.seed.unwrap_or(0), longest as u32);
 
         let (decoder, lora) = match model {
             Some(Pretrained { decoder, adapter, .. }) => (
@@ -161,8 +163,12 @@ impl LanguageJob {
         // those are known.
         language.validate().map_err(|error| Error::usage(error.to_string()))?;
         language.lora = lora;
-        language.options =
-            TrainingOptions { precision, recompute: options.recompute.unwrap_or(false), objective };
+        language.options = TrainingOptions {
+            precision,
+            recompute: options.recompute.unwrap_or(false),
+            objective,
+            sharded: tokens.is_sharded(),
+        };
         if !objective.is_sft() {
             // The answers of one example have the same positions, so it can exceed the model's context.
             (language.sequence, language.mean_tokens) =
@@ -214,6 +220,7 @@ impl LanguageJob {
             uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
             may_recompute: options.recompute.is_none(),
             tokens,
+            shards,
             initial_weights,
             summary,
             input: corpus.report.summary(),
@@ -233,6 +240,11 @@ impl LanguageJob {
     /// Returns the tokenized examples.
     pub const fn tokens(&self) -> &TokenDataset {
         &self.tokens
+    }
+
+    /// Returns the supplier of the shards, if the examples are divided into shards.
+    pub const fn shards(&self) -> Option<&ShardStore> {
+        self.shards.as_ref()
     }
 
     /// Returns the config and tokenizer files that are saved with the trained weights.

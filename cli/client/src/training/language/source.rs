@@ -80,6 +80,16 @@ impl ModelSource {
                  on its hosts, with `infer`, `serve` or `train`",
             ));
         }
+        if crate::buckets::is_bucket_url(name) {
+            let found = crate::buckets::NamedObjects::find(name)?;
+            let directory = found.download(&*reader.observer)?;
+            let path = if found.is_prefix() {
+                directory
+            } else {
+                directory.join(found.relative(&found.objects[0]))
+            };
+            return Self::open(&path.to_string_lossy(), revision, reader);
+        }
         if Self::names_gguf(name, reader) {
             return Self::gguf(name, revision, reader);
         }

@@ -2,12 +2,15 @@
 
 use super::{preparation::LanguageJob, rental::RentalPlan};
 use crate::{Client, Error, Result, format, transfer};
+use futures::{StreamExt, TryStreamExt, stream};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
 use matrixai_protocol::{MODEL_BYTES_MAX, language::ModelFile};
 use std::path::{Path, PathBuf};
+
+const UPLOADS_MAX: usize = 4;
 
 impl LanguageJob {
     /// Uploads the dataset, the model metadata and any weights that are not on the Hugging Face
@@ -26,6 +29,23 @@ impl LanguageJob {
         let uploader = transfer::Uploader { client, signer: buyer, readers };
         let (tokens, metadata) = (self.tokens.to_bytes(), self.metadata.to_bytes());
         let (_, papers) = tokio::try_join!(uploader.put(&tokens), uploader.put(&metadata))?;
+        if let Some(store) = &self.shards {
+            // A short job reads only some of the shards, but which ones depends on the cluster's beacon.
+            let entries = self.tokens.shards().entries();
+            let progress = transfer::TransferProgress::start(
+                client,
+                crate::TransferDirection::Upload,
+                entries.iter().map(|of| u64::from(of.bytes)).sum(),
+            );
+            let (uploader, progress) = (&uploader, &progress);
+            let uploads: Vec<_> = entries
+                .iter()
+                .map(|entry| async move {
+                    uploader.put_part(entry.hash, store.shard(&entry.hash)?, progress).await
+                })
+                .collect();
+            stream::iter(uploads).buffer_unordered(UPLOADS_MAX).try_collect::<()>().await?;
+        }
         for (path, file) in self.uploaded_files() {
             uploader.put_model_file(path, file).await?;
         }
@@ -48,6 +68,13 @@ impl LanguageJob {
 
     /// Refuses a job with a weight file that is too large to upload.
     pub(super) fn check_upload_sizes(&self) -> Result<()> {
+        if self.spec.dataset_bytes > matrixai_protocol::spec::DATASET_BYTES_MAX {
+            return Err(Error::usage(format!(
+                "the tokens take {}, which is too much for one file",
+                format::bytes(self.spec.dataset_bytes)
+            ))
+            .with_hint(": add --shard-size 8MiB"));
+        }
         let too_large = self.uploaded_files().find(|(_, file)| file.bytes > MODEL_BYTES_MAX);
         let Some((path, file)) = too_large else { return Ok(()) };
         let remedy = match file.is_gguf() {

@@ -128,7 +128,9 @@ pub(super) fn data_lines(
     sequence: u32,
 ) -> Vec<String> {
     let answers = match work::loss_tokens(tokens) {
-        all if all == tokens.tokens() || tokens.reward_data().is_some() => String::new(),
+        all if all == tokens.tokens() || tokens.is_sharded() || tokens.reward_data().is_some() => {
+            String::new()
+        }
         some => format!(" ({} in answers)", with_separators(some)),
     };
     let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(with_separators);
@@ -139,6 +141,13 @@ pub(super) fn data_lines(
     let mut lines = vec![line("Data", &corpus.title)];
     lines.extend(corpus.report.summary().lines().iter().map(|(label, text)| line(label, text)));
     lines.push(line("Examples", &sizes));
+    if let shards @ [_, ..] = tokens.shards().entries() {
+        let bytes = crate::format::bytes(shards.iter().map(|of| u64::from(of.bytes)).sum());
+        lines.push(line(
+            "",
+            &format!("in {} with {bytes} in all", count(shards.len() as u64, "shard")),
+        ));
+    }
     for (number, noun, description) in [
         (examples.truncated, "example", format!("truncated to {sequence} tokens (--sequence)")),
         (examples.split, "paragraph", format!("split into pieces of at most {sequence} tokens")),

@@ -1,5 +1,6 @@
 //! Tokenizes the training data for a model, and builds the job's dataset.
 
+use super::{ShardStore, shards::TokenizedStream};
 use super::{
     corpus::{Corpus, CorpusContent},
     hyperparameters,
@@ -7,6 +8,7 @@ use super::{
     pretrained::Pretrained,
 };
 use crate::Result;
+use crate::training::InputReader;
 use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::language::{Objective, SEQUENCE_MAX};
 use matrixai_texts::{
@@ -20,6 +22,9 @@ use matrixai_texts::{
 pub(super) struct TokenizedCorpus {
     pub(super) examples: Tokenized,
     pub(super) tokens: TokenDataset,
+    pub(super) shards: Option<ShardStore>,
+    /// The number of input tokens in the longest example.
+    pub(super) longest: usize,
     /// The tokenizer files, together with the other metadata files of a base model.
     pub(super) texts: ModelTextFiles,
     pub(super) vocabulary: u32,
@@ -30,11 +35,12 @@ impl TokenizedCorpus {
     /// Tokenizes a corpus. The result has at least one example and no token id outside the
     /// vocabulary.
     pub(super) fn of(
-        corpus: &Corpus,
+        (corpus, reader): (&mut Corpus, &InputReader),
         model: Option<&Pretrained>,
         options: &LanguageOptions,
         (objective, sequence): (Objective, u32),
     ) -> Result<Self> {
+        let (mut report, mut stream) = (std::mem::take(&mut corpus.report), None);
         let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
@@ -72,7 +78,20 @@ impl TokenizedCorpus {
                         ModelTokenizer::new(&texts).map_err(usage_error)?
                     }
                 };
-                match (corpus.has_chats(), tokenizer.has_template()) {
+                if model.is_some() {
+                    tokenizer.save_eos_ids(&mut texts);
+                }
+                if let Some(files) = &corpus.streamed {
+                    stream = Some(TokenizedStream::of(
+                        (files, &mut report),
+                        (&tokenizer, &texts),
+                        (options, sequence),
+                        reader,
+                    )?);
+                }
+                let has_chats =
+                    stream.as_ref().map_or_else(|| corpus.has_chats(), |of| of.has_chats);
+                match (has_chats, tokenizer.has_template()) {
                     (true, false) => {
                         texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
                         notes.push(
@@ -86,16 +105,15 @@ impl TokenizedCorpus {
                     ),
                     _ => {}
                 }
-                if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
+                if let Some(time) = tokenizer.template_time().filter(|_| has_chats) {
                     notes.push(format!(
                         "the chat template sees the date {} in every example",
                         time.date()
                     ));
                 }
-                if model.is_some() {
-                    tokenizer.save_eos_ids(&mut texts);
-                }
+
                 let examples = match content {
+                    _ if stream.is_some() => Ok(Tokenized::default()),
                     CorpusContent::Records(records) => {
                         Tokenized::of_records(records, &mut tokenizer, sequence as usize)
                     }
@@ -115,9 +133,12 @@ impl TokenizedCorpus {
                 examples.map_err(usage_error)?
             }
         };
-        let highest = examples.highest_id();
+        let (count, longest, highest) = match &stream {
+            Some(of) => (of.count, of.longest, of.highest_id),
+            None => (examples.count(), examples.longest(), examples.highest_id()),
+        };
         let vocabulary = vocabulary.unwrap_or(highest.saturating_add(1).max(2));
-        match examples.count() {
+        match count {
             0 if prompts.is_some() => Err(corpus.usage_error(format!(
                 "every prompt has more than {sequence} tokens: raise --sequence, or lower --max-tokens"
             ))),
@@ -134,6 +155,19 @@ impl TokenizedCorpus {
             ))),
             _ => Ok(()),
         }?;
+        if let Some(stream) = stream {
+            let (tokens, shards, examples) = stream.divide(options)?;
+            corpus.report = report;
+            return Ok(Self {
+                examples,
+                tokens,
+                shards: Some(shards),
+                longest,
+                texts,
+                vocabulary,
+                notes,
+            });
+        }
         let (size, seed) = (
             hyperparameters::validation_size(options, examples.count())?,
             options.seed.unwrap_or(0),
@@ -145,6 +179,7 @@ impl TokenizedCorpus {
                 .map_err(usage_error)?;
             tokens = tokens.with_reward_data(data).map_err(|error| corpus.usage_error(error))?;
         }
-        Ok(Self { examples, tokens, texts, vocabulary, notes })
+        corpus.report = report;
+        Ok(Self { examples, tokens, shards: None, longest, texts, vocabulary, notes })
     }
 }

@@ -144,11 +144,11 @@ impl TrainingCost {
 
 /// Returns the fraction of training tokens that contribute to the loss.
 pub(super) fn counted_share(tokens: &TokenDataset) -> f64 {
-    loss_tokens(tokens) as f64 / tokens.tokens().max(1) as f64
+    loss_tokens(tokens) as f64 / tokens.sample_tokens().max(1) as f64
 }
 
 pub(super) fn loss_tokens(tokens: &TokenDataset) -> u64 {
-    (0..tokens.training_len())
+    (0..tokens.sample_len())
         .flat_map(|index| tokens.example(index).loss_mask)
         .filter(|counts| **counts)
         .count() as u64

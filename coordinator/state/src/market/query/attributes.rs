@@ -144,6 +144,10 @@ attributes! {
         Disputes = "disputes",
         /// Whether the machine's worker trains in int8 and with recomputation: `yes` or `no`.
         TrainingOptions = "training_options",
+        /// Whether the machine's worker supports volumes and buckets: `yes` or `no`.
+        Storage = "storage",
+        /// Whether the machine exchanges a job's files with its other machines: `yes` or `no`.
+        SharesInputs = "shares_inputs",
     }
 }
 

@@ -88,6 +88,9 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "outage" => Kind::SetDisputeOutage(v1::SetDisputeOutage {
             outage_s: args.number("seconds", 0) as u32,
         }),
+        "storage_price" => {
+            Kind::SetStoragePrice(v1::SetStoragePrice { amount: args.money("amount", "0") })
+        }
         "stake" => Kind::SetStake(v1::SetStake { amount: args.money("amount", "0") }),
         "blocks" => Kind::SetBlocks(v1::SetBlocks {
             block_bp: args.number("bp", 0) as u32,

@@ -130,6 +130,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             listings: super::catalog::used(world, args),
             verification: verification::terms(args),
             reruns: super::reruns::terms(args),
+            volumes: super::storage::mounts(world, args),
             // The offline allowance is 0 by default, because most scenarios do not test outages.
             // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
@@ -295,6 +296,8 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         inference: args.get("inference").is_some(),
         verified_programs: args.get("verified_programs").is_some(),
         private_networks: args.get("streams") == Some("private"),
+        storage: args.get("storage").is_some(),
+        shares_inputs: false,
         step_sync: args.get("step_sync") == Some("yes"),
         disputes: args.get("disputes") == Some("yes"),
         training_options: args.get("training_options") == Some("yes"),

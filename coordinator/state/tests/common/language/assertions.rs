@@ -142,6 +142,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
         "dispute" => fields = super::disputes::fields(world, name, place),
+        "volume" => fields = super::storage::fields(world, name),
         "pool" => fields = super::pools::fields(world, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
         "listing" => {

@@ -1,22 +1,32 @@
-//! Saves the directory that a workspace keeps (`docs/decisions/0049-workspaces.md`).
+//! Saves a volume, or the directory that a workspace keeps (`docs/decisions/0049-workspaces.md`).
 //!
 //! A save has the format of a checkpoint, but it does not wait for the files to be complete. The
-//! directory is scanned (`tree.rs`), and the segments that have changed (`segments.rs`) are
+//! directory is scanned, and the segments that have changed (`matrixai_saves`) are
 //! uploaded on a schedule (`saver.rs`). That code is synchronous and knows no network, so that
 //! `simulation.rs` can drive it. This file runs it on a thread and connects it to the coordinators.
 
 pub(in crate::run::array) mod inputs;
 mod saver;
-mod segments;
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod simulation;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
-mod tree;
 
-pub(super) use tree::ENTRIES_MAX;
+use crate::{
+    artifacts::Lease,
+    launcher::INCOMPLETE,
+    run::{
+        array::{outcome::succeeded, volumes::MountedVolume},
+        job::Job,
+    },
+};
+use matrixai_proto::v1::CommitVolume;
+use matrixai_protocol::storage;
+use matrixai_saves::tree;
+pub(in crate::run::array) use tree::ENTRIES_MAX;
 
 use super::{
     lease::{CheckpointLease, lock},
@@ -61,8 +71,19 @@ pub(super) struct SaveHandle {
     /// Closing this channel tells the thread that the task has ended.
     running: Option<blocking::Sender<()>>,
     abandoned: Cancel,
-    finished: oneshot::Receiver<()>,
+    /// Whether the final save has succeeded.
+    finished: oneshot::Receiver<bool>,
+    /// The time limit of the final save, if it has one.
+    limit: Duration,
     log: Arc<Mutex<Vec<String>>>,
+}
+
+/// The place in the ledger that a save replaces.
+#[derive(Debug, Clone)]
+enum Target {
+    /// The checkpoint of a workspace's task.
+    Workspace(Arc<CheckpointLease>, u64),
+    Volume(Arc<MountedVolume>),
 }
 
 impl SaveHandle {
@@ -79,11 +100,46 @@ impl SaveHandle {
             as_nobody: lease.job.as_nobody,
         };
         let saver = Saver::new(kept, (lease.array, task), restored);
+        let under = (lease.job.clone(), (lease.array, lease.attempt));
+        Self::spawn(saver, (Target::Workspace(lease, task), dir), under, notices)
+    }
+
+    /// Starts saving a volume. Unless it is saved periodically, it changes only when the task has ended.
+    pub(super) fn of_volume(
+        volume: &Arc<MountedVolume>,
+        under: (Job, Lease),
+        is_periodic: bool,
+        notices: mpsc::Sender<TaskNotice>,
+    ) -> io::Result<Self> {
+        let kept = KeptDirectory {
+            task_dir: volume.dir.0.clone(),
+            name: volume.name.clone(),
+            as_nobody: false,
+        };
+        let (origin, stored) = (storage::origin(volume.id), lock(&volume.stored).clone());
+        let mut saver = Saver::new(kept, origin, stored.map(|stored| (origin, stored)));
+        saver.is_periodic = is_periodic;
+        Self::spawn(
+            saver,
+            (Target::Volume(Arc::clone(volume)), Arc::clone(&volume.dir)),
+            under,
+            notices,
+        )
+    }
+
+    fn spawn(
+        mut saver: Saver,
+        (target, dir): (Target, Arc<OwnedDir>),
+        (job, lease): (Job, Lease),
+        notices: mpsc::Sender<TaskNotice>,
+    ) -> io::Result<Self> {
+        let limit = if saver.is_periodic { FINAL_SAVE_TIMEOUT } else { Duration::MAX };
         let ((running, task_end), (done, finished)) = (blocking::channel(), oneshot::channel());
         let (abandoned, log) = (Cancel::default(), Arc::<Mutex<Vec<String>>>::default());
         let mut host = WorkerHost {
+            job,
             lease,
-            task,
+            target,
             runtime: Handle::current(),
             started: Instant::now(),
             task_end,
@@ -94,18 +150,25 @@ impl SaveHandle {
         };
         // Unlike a checkpoint, a save runs at normal priority, so that a busy task cannot delay it.
         thread::Builder::new().name("workspace-save".to_owned()).spawn(move || {
-            saver.run(&mut host);
+            let is_saved = saver.run(&mut host);
+            if let Target::Volume(volume) = &host.target {
+                *lock(&volume.stored) = saver.stored;
+            }
             drop((host, dir));
-            done.send(()).ok();
+            done.send(is_saved).ok();
         })?;
-        Ok(Self { running: Some(running), abandoned, finished, log })
+        Ok(Self { running: Some(running), abandoned, finished, limit, log })
     }
 
     /// Makes the final save after the task has ended, and adds to its record the lines of the log
-    /// that did not reach its launcher.
+    /// that did not reach its launcher. A task that succeeded is incomplete if the save failed.
     pub(super) async fn end(mut self, record: &mut TaskRecord) {
         self.running = None;
-        if timeout(FINAL_SAVE_TIMEOUT, &mut self.finished).await.is_err() {
+        let saved = timeout(self.limit, &mut self.finished).await;
+        if saved != Ok(Ok(true)) && succeeded(record) {
+            INCOMPLETE.clone_into(&mut record.end);
+        }
+        if saved.is_err() {
             let limit_s = FINAL_SAVE_TIMEOUT.as_secs();
             lock(&self.log).push(format!(
                 "The final save did not finish within {limit_s} s, so the changes since the \
@@ -127,8 +190,9 @@ impl Drop for SaveHandle {
 
 /// The clock, the coordinators and the task's log, as the saving thread uses them.
 struct WorkerHost {
-    lease: Arc<CheckpointLease>,
-    task: u64,
+    job: Job,
+    lease: Lease,
+    target: Target,
     runtime: Handle,
     started: Instant,
     task_end: blocking::Receiver<()>,
@@ -194,10 +258,19 @@ impl SaveHost for WorkerHost {
     }
 
     fn start_upload(&mut self, hash: Hash, artifact: Vec<u8>) {
-        let lease = Arc::clone(&self.lease);
+        let (artifacts, lease, target) =
+            (self.job.artifacts.clone(), self.lease, self.target.clone());
         let reply = self.request(async move {
-            let under = Some((lease.array, lease.attempt));
-            lease.job.artifacts.send_for(&hash, artifact.into(), under).await
+            match target {
+                Target::Workspace(..) => {
+                    artifacts.send_for(&hash, artifact.into(), Some(lease)).await
+                }
+                Target::Volume(volume) => {
+                    artifacts
+                        .send_to_volume(&hash, artifact.into(), lease, storage::vault(&volume.id))
+                        .await
+                }
+            }
         });
         self.uploads.push_back(reply);
     }
@@ -207,22 +280,34 @@ impl SaveHost for WorkerHost {
     }
 
     fn commit(&mut self, manifest: Hash, bytes: u64) -> io::Result<()> {
-        let lease = Arc::clone(&self.lease);
-        let save = SaveCheckpoint {
-            job: lease.array.to_vec(),
-            attempt: lease.attempt,
-            task: self.task,
-            manifest: manifest.to_vec(),
-            bytes,
-            from_ms: 0,
-            // The ledger lowers this to its own time, with which clients compare the job's end.
-            until_ms: u64::MAX,
+        let (job, attempt) = (self.lease.0.to_vec(), self.lease.1);
+        let command = match &self.target {
+            Target::Workspace(_, task) => Kind::SaveCheckpoint(SaveCheckpoint {
+                job,
+                attempt,
+                task: *task,
+                manifest: manifest.to_vec(),
+                bytes,
+                from_ms: 0,
+                // The ledger lowers this to its own time, with which clients compare the job's end.
+                until_ms: u64::MAX,
+            }),
+            Target::Volume(volume) => Kind::CommitVolume(CommitVolume {
+                volume: volume.id.into(),
+                manifest: manifest.into(),
+                bytes,
+                version: 0,
+                job,
+                attempt,
+            }),
         };
+        let env = Arc::clone(&self.job.env);
         wait_for(&self.request(async move {
-            let env = &lease.job.env;
-            submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(save)).await
+            submit::submit(&env.coordinators, &env.sealer, command).await
         }))?;
-        lock(&self.lease.newest).insert(self.task, manifest);
+        if let Target::Workspace(lease, task) = &self.target {
+            lock(&lease.newest).insert(*task, manifest);
+        }
         Ok(())
     }
 

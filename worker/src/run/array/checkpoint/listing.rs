@@ -4,29 +4,27 @@
 //! Each directory is opened relative to its parent, and symlinks are neither opened nor followed.
 //! The worker, which may be root, therefore reads nothing that the program could not read itself.
 
-use crate::launcher::NOBODY;
 use matrixai_protocol::{
     Hash, Sha256,
     checkpoint::{FILES_MAX, PATH_BYTES_MAX, SET_BYTES_MAX},
 };
-use rustix::{fs::OFlags, io::Errno};
+pub(super) use matrixai_saves::files::open;
+use matrixai_saves::files::{DEPTH_MAX, NOBODY, open_in, open_nofollow};
+
 use std::{
-    ffi::OsStr,
-    fs::{self, File, Metadata, OpenOptions},
+    fs::{self, File, Metadata},
     io::{self, ErrorKind},
     os::{
         fd::AsRawFd as _,
         unix::{
             ffi::OsStrExt as _,
-            fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+            fs::{MetadataExt as _, PermissionsExt as _},
         },
     },
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The maximum depth of subdirectories in a checkpoint directory.
-pub(super) const DEPTH_MAX: usize = 64;
 const EXECUTE_BITS: u32 = 0o111;
 
 /// A file in a checkpoint directory.
@@ -180,28 +178,6 @@ pub(super) fn marker(task: &Path, dir: &str) -> Option<(u64, Duration)> {
 
 /// The suffix appended to the checkpoint directory's name to form the marker file's name.
 pub(super) const MARKER_SUFFIX: &str = ".whole";
-
-/// Opens a directory within a task's directory without following symlinks.
-pub(super) fn open(task: &Path, dir: &str) -> io::Result<File> {
-    dir.split('/').try_fold(open_nofollow(task)?, |parent, name| {
-        open_in(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())), OsStr::new(name))
-    })
-}
-
-fn open_nofollow(dir: &Path) -> io::Result<File> {
-    let flags = OFlags::NOFOLLOW | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let flags = i32::try_from(flags.bits()).unwrap_or(0);
-    let opened = OpenOptions::new().read(true).custom_flags(flags).open(dir);
-    // Treat a symlink or a regular file as a missing directory.
-    opened.map_err(|error| match Errno::from_io_error(&error) {
-        Some(Errno::LOOP | Errno::NOTDIR) => ErrorKind::NotFound.into(),
-        _ => error,
-    })
-}
-
-pub(super) fn open_in(parent: &Path, name: &OsStr) -> io::Result<File> {
-    open_nofollow(&parent.join(name))
-}
 
 /// Maps `NotFound` to `None`, for entries that were removed concurrently.
 fn ignore_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {

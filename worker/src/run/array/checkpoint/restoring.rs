@@ -56,14 +56,14 @@ pub(super) struct Manifest {
 /// Downloaded checkpoint files, staged under their indices and ready to move into a task's
 /// directory.
 #[derive(Debug)]
-pub(super) struct Restored {
+pub(in crate::run::array) struct Restored {
     staging: OwnedDir,
     entries: Checkpoint,
 }
 
 /// Downloads a checkpoint with at most `entries_max` files, directories and links. Also returns its
 /// origin and its parts.
-pub(super) async fn fetch(
+pub(in crate::run::array) async fn fetch(
     job: &Job,
     hash: Hash,
     entries_max: usize,
@@ -178,7 +178,7 @@ impl Writer {
 /// Creates the checkpoint directory in a task's directory that no program can reach yet, and moves
 /// in the restored entries if there are any. They replace task inputs of the same name, including
 /// those in `kept_inputs`, which are the uploaded files of a workspace's kept directory.
-pub(super) fn position(
+pub(in crate::run::array) fn position(
     restored: Option<&Restored>,
     kept_inputs: Option<&Path>,
     (task, dir): (&Path, &str),

@@ -91,10 +91,10 @@ pub(super) struct CheckpointUpload {
 
 /// A task's most recently stored checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct StoredCheckpoint {
+pub(in crate::run::array) struct StoredCheckpoint {
     pub(super) manifest: Hash,
     /// The total size of the checkpoint's files in bytes.
-    pub(super) bytes: u64,
+    pub(in crate::run::array) bytes: u64,
     /// The parts that need not be uploaded again while this checkpoint is retained.
     pub(super) parts: BTreeSet<Hash>,
 }

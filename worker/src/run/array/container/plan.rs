@@ -1,6 +1,7 @@
 //! The configuration that all containers of one job share.
 
 use super::resources::ContainerResources;
+use crate::run::array::dirs::OwnedDir;
 use crate::run::{
     array::{dirs::Owner, pack::Unpacked},
     failure::Failure,
@@ -40,6 +41,8 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) working_dir: String,
     pub(super) start_dir: String,
     pub(super) binds: Vec<Bind>,
+    /// The directories of the mounted volumes, which must outlive the containers.
+    pub(super) volumes: Vec<Arc<OwnedDir>>,
     /// The disk quotas of the container directories that outlive tasks.
     pub(super) quotas: Vec<DiskQuota>,
     /// The containers' own network, which a gang replaces or adds to (`gang.rs`).
@@ -70,6 +73,7 @@ impl ContainerPlan {
             working_dir: WORK.to_owned(),
             start_dir: WORK.to_owned(),
             binds: Vec::new(),
+            volumes: Vec::new(),
             quotas: Vec::new(),
             networking: Networking::None,
             private_network: None,
@@ -114,6 +118,24 @@ impl ContainerPlan {
             complaint,
         });
         Ok(())
+    }
+
+    /// Mounts the subdirectory `name` of `dir`. A writable volume has a size, and may grow by as much
+    /// as a task may write.
+    pub(in crate::run::array) fn mount_volume(
+        &mut self,
+        (dir, name): (Arc<OwnedDir>, &str),
+        target: String,
+        bytes: Option<u64>,
+    ) {
+        let source = dir.0.join(name);
+        self.quotas.extend(bytes.map(|bytes| DiskQuota {
+folders: vec![source.clone()],
+bytes: bytes.saturating_add(self.disk_bytes),
+complaint: format!("the volume {name} grew by more than {} MiB; request more disk space with --disk-gib", self.disk_bytes >> 20),
+}));
+        self.binds.push(Bind { source, target, writable: bytes.is_some(), shifted: false });
+        self.volumes.push(dir);
     }
 
     pub(super) fn tenant_dir(&self) -> io::Result<&Path> {

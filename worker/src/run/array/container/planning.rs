@@ -31,7 +31,7 @@ pub(in crate::run::array) async fn plan(
     array: &Array,
     container: &v1::Container,
     has_files: bool,
-    files: Option<v1::Pack>,
+    files: Option<pack::JobFiles>,
 ) -> Result<(ContainerPlan, u64), PrepareError> {
     let resources = host.resources_for(container).map_err(Failure::CannotStart)?;
     let (mut plan, mut fetched) = (ContainerPlan::bare(resources), 0);

@@ -1,6 +1,6 @@
 //! The public addresses from which coordinators see this worker connect. Behind NAT such an address
 //! is the router's, and many routers serve their administration pages there to requests from
-//! inside. Containers and image pulls must therefore not reach it.
+//! inside. Containers, image pulls and bucket URLs must therefore not reach it.
 
 use matrixai_images::Network;
 use std::{collections::VecDeque, fs, io, net::IpAddr, path::PathBuf};
@@ -13,8 +13,8 @@ const ADDRESSES_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct PublicAddresses {
     /// The file with the list of blocked networks, which the containers' shim processes reread
-    /// every second.
-    file: PathBuf,
+    /// every second, if the machine has containers.
+    file: Option<PathBuf>,
     /// The networks that the setting `containers.closed_networks` blocks.
     configured: Vec<Network>,
     /// The worker's public addresses as reported by coordinators, oldest first.
@@ -22,9 +22,8 @@ pub(super) struct PublicAddresses {
 }
 
 impl PublicAddresses {
-    pub(super) fn new(file: PathBuf, configured: &[Network]) -> io::Result<Self> {
-        let addresses = Self { file, configured: configured.to_vec(), observed: VecDeque::new() };
-        addresses.publish().map(|()| addresses)
+    pub(super) fn new(file: Option<PathBuf>, configured: &[Network]) -> Self {
+        Self { file, configured: configured.to_vec(), observed: VecDeque::new() }
     }
 
     /// Blocks an address that a coordinator has reported. Returns whether it is new.
@@ -39,13 +38,15 @@ impl PublicAddresses {
         self.publish().map(|()| is_new)
     }
 
-    fn publish(&self) -> io::Result<()> {
+    /// Applies the blocked networks to this process, and writes them for the containers.
+    pub(super) fn publish(&self) -> io::Result<()> {
         let all: Vec<Network> = self.configured.iter().chain(&self.observed).copied().collect();
         let text: String = all.iter().map(|network| format!("{network}\n")).collect();
         Network::set_extra_blocked(all);
         // Replace the file atomically, so that a shim never reads a partial list.
-        let next = self.file.with_extension("next");
-        fs::write(&next, text).and_then(|()| fs::rename(next, &self.file))
+        let Some(file) = &self.file else { return Ok(()) };
+        let next = file.with_extension("next");
+        fs::write(&next, text).and_then(|()| fs::rename(next, file))
     }
 }
 
@@ -59,7 +60,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("closed");
         let mut addresses =
-            PublicAddresses::new(file.clone(), &["198.51.100.0/24".parse().unwrap()]).unwrap();
+            PublicAddresses::new(Some(file.clone()), &["198.51.100.0/24".parse().unwrap()]);
         let mut block = |last: u8| addresses.block(IpAddr::from([203, 0, 113, last])).unwrap();
         assert!((1..=16).all(&mut block));
         assert!(!block(1) && block(17));

@@ -1,7 +1,6 @@
 //! The container runtime, layer cache and GPU descriptions that all containers on this machine
 //! share.
 
-use super::public_addresses::PublicAddresses;
 use crate::{
     config, hardware,
     run::array::{
@@ -35,7 +34,6 @@ pub(super) struct ContainerResources {
     /// The cache of public image layers.
     pub(super) layer_cache: LayerCache,
     pub(super) puller: Puller,
-    pub(super) public_addresses: Mutex<PublicAddresses>,
     /// The CDI devices, or the reason why no GPU can be passed to containers. Each probe rereads
     /// them, because a driver update changes them.
     pub(super) devices: Mutex<Result<CdiDevices, String>>,
@@ -74,10 +72,6 @@ impl ContainerResources {
                 settings.layers_bytes_max,
             )?,
             puller: Puller::new(&settings.registries, &settings.open_networks),
-            public_addresses: Mutex::new(PublicAddresses::new(
-                dir.0.join(BLOCKED_NETWORKS_FILE),
-                &settings.closed_networks,
-            )?),
             devices: Mutex::new(Ok(CdiDevices::default())),
             gpu_list,
             uuids,

@@ -156,13 +156,11 @@ impl Background<'_> {
                 }
             };
         let reading = reading.with_steps(records.iter().map(StepRecord::tally).sum());
-        let mut batch = (None, Vec::new());
-        let tokens = |step: u32, position: u32| {
-            if batch.0 != Some(step) {
-                batch = (Some(step), self.sampler.batch(step.into(), 0).work());
-            }
-            batch.1[position as usize].into()
-        };
+        let mut work = BTreeMap::new();
+        for record in &records {
+            work.insert(record.step, self.sampler.try_batch(record.step.into(), 0)?.work());
+        }
+        let tokens = |step: u32, position: u32| work[&step][position as usize].into();
         let contributions = match run.language.options.objective.is_sft() {
             true => contributions(&records, tokens),
             false => tallied_contributions(&records, run.language.work_max()),
@@ -254,7 +252,7 @@ impl Background<'_> {
         share: &mut Share,
         throttle: &mut dyn Throttle,
     ) -> Result<(), Stopped> {
-        let batch = self.sampler.batch(step.into(), 0);
+        let batch = self.sampler.try_batch(step.into(), 0)?;
         share.restart(digest_salt(&self.board.context.job, &claimed.machine, step));
         for &example in &claimed.examples {
             share.add_deferred(self.model, batch.placed(example), throttle)?;

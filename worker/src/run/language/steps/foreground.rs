@@ -149,7 +149,7 @@ pub(super) fn run(
     let mut thread = Foreground {
         board,
         run: *run,
-        batches: [step, step + 1].map(|step| sampler.batch(step.into(), 0)),
+        batches: [sampler.try_batch(step.into(), 0)?, sampler.try_batch(u64::from(step) + 1, 0)?],
         sampler,
         position: Position { step, ..Position::default() },
         share: Share::new(model.parameters()),
@@ -188,7 +188,7 @@ impl Foreground<'_> {
         let (spec, step) = (self.run.spec, record.step + 1);
         self.position = Position { step, ..Position::default() };
         self.batches.swap(0, 1);
-        self.batches[1] = self.sampler.batch(u64::from(step) + 1, 0);
+        self.batches[1] = self.sampler.try_batch(u64::from(step) + 1, 0)?;
         let round = step.div_ceil(spec.steps_per_round);
         if step == spec.steps_before(round) {
             self.save_checkpoint(round, model)?;

@@ -4,16 +4,16 @@
 //! earlier. If the machine is lost, at most the last 60 s are therefore lost, provided that a save
 //! takes at most 25 s.
 
-use super::{
-    segments::{self, Segment, SegmentFiles},
-    tree::{KeptDirectory, Omission, Tree, check_size, limit_error},
-};
 use crate::run::array::checkpoint::storing::{SENT_PARTS_TTL_MS, StoredCheckpoint};
 use matrixai_proto::v1::{Checkpoint, CheckpointPart};
 use matrixai_protocol::{
     Hash,
     checkpoint::{self, MANIFEST_BYTES_MAX, Origin, PARTS_MAX, SAVE_FAILED, SAVE_RECOVERED},
     sha256,
+};
+use matrixai_saves::{
+    segments::{self, Segment, SegmentFiles},
+    tree::{KeptDirectory, Omission, Tree, check_size, limit_error},
 };
 use prost::Message as _;
 use std::{
@@ -83,7 +83,9 @@ pub(super) struct Saver {
     dir: KeptDirectory,
     origin: Origin,
     /// The newest save in the ledger, whose parts the coordinators retain.
-    stored: Option<StoredCheckpoint>,
+    pub(super) stored: Option<StoredCheckpoint>,
+    /// Whether the directory is also saved while the task runs.
+    pub(super) is_periodic: bool,
     /// The parts that were uploaded after that save, and the time before which none of them was.
     sent: BTreeSet<Hash>,
     sent_since: Duration,
@@ -109,6 +111,7 @@ impl Saver {
             dir,
             origin: origin.unwrap_or(task),
             stored,
+            is_periodic: true,
             sent: BTreeSet::new(),
             sent_since: Duration::ZERO,
             uploading: VecDeque::new(),
@@ -120,9 +123,14 @@ impl Saver {
     }
 
     /// Saves the directory periodically while the task runs, and once more after it has ended.
-    pub(super) fn run(mut self, host: &mut impl SaveHost) {
+    /// Returns whether that final save has succeeded.
+    pub(super) fn run(&mut self, host: &mut impl SaveHost) -> bool {
         let (name, mut is_failing, mut was_slow) = (self.dir.name.clone(), false, false);
         while host.state() == TaskState::Running {
+            if !self.is_periodic {
+                host.wait_until(Duration::MAX);
+                continue;
+            }
             let started = host.now();
             let result = self.save(host, TaskState::Running);
             if host.state() != TaskState::Running {
@@ -146,7 +154,7 @@ impl Saver {
             host.wait_until((started + INTERVAL).max(host.now() + PAUSE_MIN));
         }
         for attempt in 1..=FINAL_ATTEMPTS {
-            let Err(error) = self.save(host, TaskState::Ended) else { return };
+            let Err(error) = self.save(host, TaskState::Ended) else { return true };
             if attempt == FINAL_ATTEMPTS {
                 // The error may name the user's files, so the worker's own log does not get it.
                 tracing::warn!("the final save of a workspace failed");
@@ -156,6 +164,7 @@ impl Saver {
                 ));
             }
         }
+        false
     }
 
     /// Makes one save, which fails as soon as the task leaves the given state.

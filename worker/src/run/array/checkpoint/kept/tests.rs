@@ -3,8 +3,6 @@
 use super::{
     ENTRIES_MAX, inputs,
     saver::{SaveHost, Saver, TaskState},
-    segments,
-    tree::KeptDirectory,
 };
 use crate::run::array::{
     checkpoint::{
@@ -20,6 +18,7 @@ use matrixai_protocol::{
     philox::mix64,
     sha256,
 };
+use matrixai_saves::{segments, tree::KeptDirectory};
 use prost::Message as _;
 use std::{
     collections::BTreeMap,

@@ -3,7 +3,7 @@
 //! A segment is one large file or a run of small ones, and no part of a save spans two segments. A
 //! save therefore reads only the segments in which a file has changed, however large the directory.
 
-use super::tree::{KeptDirectory, MODE_BITS, Omission, ScannedFile, UNREADABLE};
+use crate::tree::{KeptDirectory, MODE_BITS, Omission, ScannedFile, UNREADABLE};
 use fastcdc::v2020::StreamCDC;
 use matrixai_proto::v1::CheckpointFile;
 use matrixai_protocol::{Hash, Sha256, sha256};
@@ -28,11 +28,11 @@ const NS_PER_S: i64 = 1_000_000_000;
 
 /// Consecutive files of a scan.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Segment<'a>(&'a [ScannedFile]);
+pub struct Segment<'a>(&'a [ScannedFile]);
 
 /// Splits files that are sorted by path into segments. A boundary depends only on the adjacent
 /// files, so a new file changes only its own segment.
-pub(super) fn split(files: &[ScannedFile]) -> Vec<Segment<'_>> {
+pub fn split(files: &[ScannedFile]) -> Vec<Segment<'_>> {
     let is_large = |file: &ScannedFile| file.metadata.len() >= PART_BYTES as u64;
     let belong_together = |file: &ScannedFile, next: &ScannedFile| {
         !is_large(file)
@@ -44,7 +44,7 @@ pub(super) fn split(files: &[ScannedFile]) -> Vec<Segment<'_>> {
 
 impl<'a> Segment<'a> {
     /// Returns a hash of the files' paths, which identifies the segment across scans.
-    pub(super) fn key(self) -> Hash {
+    pub fn key(self) -> Hash {
         let mut hasher = Sha256::new();
         for file in self.0 {
             hasher.update(&file.path);
@@ -54,7 +54,7 @@ impl<'a> Segment<'a> {
     }
 
     /// Returns a hash of the files' metadata, which changes when a file does.
-    pub(super) fn fingerprint(self) -> Hash {
+    pub fn fingerprint(self) -> Hash {
         let mut hasher = Sha256::new();
         for ScannedFile { metadata: file, .. } in self.0 {
             for value in [file.ino(), file.len(), file.mode().into()] {
@@ -67,44 +67,44 @@ impl<'a> Segment<'a> {
         hasher.finish()
     }
 
-    pub(super) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         self.0.iter().map(|file| file.metadata.len()).sum()
     }
 
     /// Whether every write from `now` on will change the fingerprint.
-    pub(super) fn has_settled(self, now: SystemTime) -> bool {
+    pub fn has_settled(self, now: SystemTime) -> bool {
         let changed_s = self.0.iter().map(|file| file.metadata.ctime()).max().unwrap_or(0);
         let changed = Duration::from_secs(u64::try_from(changed_s).unwrap_or(0));
         now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(changed) > SETTLING_TIME
     }
 
-    pub(super) fn reader(self, dir: &'a KeptDirectory) -> SegmentReader<'a> {
+    pub fn reader(self, dir: &'a KeptDirectory) -> SegmentReader<'a> {
         SegmentReader { dir, unread: self.0.iter(), open: None, found: SegmentFiles::default() }
     }
 }
 
 /// The files of a segment as they were read, which may differ from the scan.
 #[derive(Debug, Default)]
-pub(super) struct SegmentFiles {
-    pub(super) files: Vec<CheckpointFile>,
-    pub(super) omitted: Vec<Omission>,
+pub struct SegmentFiles {
+    pub files: Vec<CheckpointFile>,
+    pub omitted: Vec<Omission>,
     /// Whether a file was deleted or renamed between the scan and the read.
-    pub(super) has_vanished: bool,
+    pub has_vanished: bool,
 }
 
 /// A reader of a segment's concatenated files. It reads each file only once, and only up to the
 /// size that the file had when it was opened, so a file may grow or shrink meanwhile.
 #[derive(Debug)]
-pub(super) struct SegmentReader<'a> {
+pub struct SegmentReader<'a> {
     dir: &'a KeptDirectory,
     unread: slice::Iter<'a, ScannedFile>,
     open: Option<Take<File>>,
-    pub(super) found: SegmentFiles,
+    pub found: SegmentFiles,
 }
 
 impl SegmentReader<'_> {
     /// Iterates over the data of the segment's parts, whose boundaries are content-defined.
-    pub(super) fn parts(&mut self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    pub fn parts(&mut self) -> impl Iterator<Item = io::Result<Vec<u8>>> {
         StreamCDC::new(self, PART_BYTES / 4, PART_BYTES, PART_BYTES * 4)
             .map(|part| part.map(|part| part.data).map_err(io::Error::from))
     }

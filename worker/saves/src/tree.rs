@@ -1,15 +1,9 @@
 //! Scans a kept directory and opens its files while the workspace changes it.
 //!
-//! As in `listing.rs`, each directory is opened relative to its parent and no symlink is followed,
+//! Each directory is opened relative to its parent and no symlink is followed,
 //! so the worker reads nothing outside the directory.
 
-use crate::{
-    launcher::NOBODY,
-    run::array::{
-        checkpoint::listing::{DEPTH_MAX, open, open_in},
-        task_files::open_task_file,
-    },
-};
+use crate::files::{DEPTH_MAX, NOBODY, open, open_in, open_task_file};
 use matrixai_proto::v1::{CheckpointDirectory, CheckpointLink};
 use matrixai_protocol::checkpoint::{PATH_BYTES_MAX, SET_BYTES_MAX};
 use std::{
@@ -29,39 +23,39 @@ use std::{
 
 /// The maximum number of files, directories and links in a kept directory. It is higher than the
 /// limit of a checkpoint, because a project may contain its installed dependencies.
-pub(in crate::run::array::checkpoint) const ENTRIES_MAX: usize = 262_144;
+pub const ENTRIES_MAX: usize = 262_144;
 /// The bits of a mode that are not the file's type.
-pub(super) const MODE_BITS: u32 = 0o7777;
+pub const MODE_BITS: u32 = 0o7777;
 /// The reason for leaving out an entry for which the worker lacks permission.
-pub(super) const UNREADABLE: &str = "the machine's worker may not read it";
+pub const UNREADABLE: &str = "it may not be read";
 
-/// The location of a workspace's kept directory.
+/// The location of a directory that is saved: a volume, or the one that a workspace keeps.
 #[derive(Debug, Clone)]
-pub(super) struct KeptDirectory {
-    pub(super) task_dir: PathBuf,
+pub struct KeptDirectory {
+    pub task_dir: PathBuf,
     /// The path relative to the task's directory.
-    pub(super) name: String,
+    pub name: String,
     /// Whether the task runs as `nobody` on the host, so that only that user's files count.
-    pub(super) as_nobody: bool,
+    pub as_nobody: bool,
 }
 
 /// A regular file as a scan found it.
 #[derive(Debug)]
-pub(super) struct ScannedFile {
-    pub(super) path: Vec<u8>,
-    pub(super) metadata: Metadata,
+pub struct ScannedFile {
+    pub path: Vec<u8>,
+    pub metadata: Metadata,
 }
 
 /// The path of an entry that a save leaves out, and the reason.
-pub(super) type Omission = (Vec<u8>, &'static str);
+pub type Omission = (Vec<u8>, &'static str);
 
 /// The entries of a kept directory, each kind sorted by path.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
-    pub(super) files: Vec<ScannedFile>,
-    pub(super) directories: Vec<CheckpointDirectory>,
-    pub(super) links: Vec<CheckpointLink>,
-    pub(super) omitted: Vec<Omission>,
+pub struct Tree {
+    pub files: Vec<ScannedFile>,
+    pub directories: Vec<CheckpointDirectory>,
+    pub links: Vec<CheckpointLink>,
+    pub omitted: Vec<Omission>,
     bytes: u64,
 }
 
@@ -70,7 +64,7 @@ impl KeptDirectory {
     ///
     /// # Errors
     /// Fails if the directory is missing, exceeds a limit or cannot be read.
-    pub(super) fn scan(&self) -> io::Result<Tree> {
+    pub fn scan(&self) -> io::Result<Tree> {
         let root = open(&self.task_dir, &self.name).map_err(|error| match error.kind() {
             ErrorKind::NotFound => io::Error::other(format!("{} is not a directory", self.name)),
             _ => error,
@@ -87,7 +81,7 @@ impl KeptDirectory {
     ///
     /// # Errors
     /// Returns `NotFound` if the path no longer leads to a regular file without a symlink.
-    pub(super) fn open_file(&self, path: &[u8]) -> io::Result<(File, Metadata)> {
+    pub fn open_file(&self, path: &[u8]) -> io::Result<(File, Metadata)> {
         let path = Path::new(OsStr::from_bytes(path));
         let mut parent = open(&self.task_dir, &self.name)?;
         for name in path.parent().into_iter().flatten() {
@@ -166,7 +160,7 @@ impl KeptDirectory {
 
 impl Tree {
     /// Returns the number of entries that a save would contain.
-    pub(super) const fn entries(&self) -> usize {
+    pub const fn entries(&self) -> usize {
         self.files.len() + self.directories.len() + self.links.len()
     }
 
@@ -179,7 +173,7 @@ impl Tree {
 }
 
 /// Fails if a directory with this many bytes is too large to be saved.
-pub(super) fn check_size(bytes: u64) -> io::Result<()> {
+pub fn check_size(bytes: u64) -> io::Result<()> {
     if bytes > SET_BYTES_MAX {
         return Err(limit_error(&format!("{} GiB", SET_BYTES_MAX >> 30)));
     }
@@ -187,7 +181,7 @@ pub(super) fn check_size(bytes: u64) -> io::Result<()> {
 }
 
 /// Returns the error for a directory that exceeds a limit.
-pub(super) fn limit_error(limit: &str) -> io::Error {
+pub fn limit_error(limit: &str) -> io::Error {
     let text = format!("it has more than {limit}, so move some files out of it");
     io::Error::new(ErrorKind::FileTooLarge, text)
 }

@@ -1,0 +1,171 @@
+//! Turns a job's `s3://` inputs and its `upload_to` into the transfers of its bundle.
+
+use super::ArraySpec;
+use crate::{
+    Error, Observer, Result, TransferDirection,
+    buckets::{self, LIFETIME_S_MAX, NamedObjects, OBJECTS_MAX, is_bucket_url},
+    transfer::packing::{Source, UploadEntry},
+};
+use matrixai_buckets::{
+    AwsSettings, ListedObject, PART_BYTES, S3Location, in_parallel, output_key,
+};
+use matrixai_proto::v1;
+use matrixai_protocol::{Hash, Sha256};
+use std::sync::OnceLock;
+
+/// The most outputs that get a presigned PUT request. The others use the form.
+const KNOWN_OUTPUTS_MAX: u64 = 10_000;
+/// The shortest lifetime of URLs, in seconds.
+const LIFETIME_S_MIN: u32 = 10;
+/// The default lifetime of URLs that temporary credentials sign, in seconds. Sessions often last an hour.
+const TEMPORARY_LIFETIME_S: u32 = 3_600;
+
+fn find(spec: &ArraySpec) -> impl Iterator<Item = Result<NamedObjects>> {
+    spec.inputs
+        .iter()
+        .filter(|path| is_bucket_url(path))
+        .map(|url| NamedObjects::find(&url.to_string_lossy()))
+}
+
+/// Returns an object's path in the working directory. A prefix becomes a directory with its last part.
+fn path_of(named: &NamedObjects, object: &ListedObject) -> String {
+    let relative = named.relative(object);
+    if named.is_prefix() {
+        format!("{}/{relative}", named.location.name())
+    } else {
+        relative.to_owned()
+    }
+}
+
+/// Downloads the bucket inputs of a job in the virtual machine, which are uploaded like local files,
+/// because the referee and the receipt need them.
+pub(super) fn downloaded(spec: &ArraySpec, observer: &dyn Observer) -> Result<Vec<UploadEntry>> {
+    let mut files = Vec::new();
+    for named in find(spec) {
+        let named = named?;
+        if named.objects.iter().map(|object| object.bytes).sum::<u64>()
+            > matrixai_vm::MEMORY_BYTES_MAX
+        {
+            return Err(Error::usage(format!(
+                "{} does not fit into the virtual machine's 4 GiB",
+                named.location
+            )));
+        }
+        let root = named.download(observer)?;
+        files.extend(named.objects.iter().map(|object| UploadEntry {
+            path: path_of(&named, object),
+            source: Source::Explicit(root.join(named.relative(object))),
+            bytes: object.bytes,
+            executable: false,
+        }));
+    }
+    Ok(files)
+}
+
+/// Lists a job's bucket inputs and describes its outputs. Returns `None` if it has neither. The inputs of
+/// a verified program are read once, for their hashes.
+pub(super) fn transfers(
+    spec: &ArraySpec,
+    (tasks, outputs): (u64, &[String]),
+    observer: &dyn Observer,
+) -> Result<Option<v1::BucketTransfers>> {
+    let output =
+        spec.upload_to.as_deref().map(|url| output(spec, url, tasks, outputs)).transpose()?;
+    let mut inputs = Vec::new();
+    for named in find(spec).take(if spec.wasm.is_some() { 0 } else { usize::MAX }) {
+        let named = named?;
+        let hashes = if spec.asks_for_reruns() {
+            part_hashes(&named, observer)?
+        } else {
+            vec![Vec::new(); named.objects.len()]
+        };
+        inputs.extend(named.objects.iter().zip(hashes).map(|(object, parts)| v1::BucketInput {
+            object: Some(named.bucket.object(&object.key)),
+            path: path_of(&named, object),
+            bytes: object.bytes,
+            etag: object.etag.clone(),
+            parts,
+        }));
+    }
+    if inputs.is_empty() && output.is_none() {
+        return Ok(None);
+    }
+    let default_s = if AwsSettings::from_environment()?.is_temporary() {
+        TEMPORARY_LIFETIME_S
+    } else {
+        LIFETIME_S_MAX
+    };
+    let lifetime_s = spec.url_lifetime.unwrap_or(default_s);
+    if inputs.len() > OBJECTS_MAX
+        || !(LIFETIME_S_MIN..=LIFETIME_S_MAX).contains(&lifetime_s)
+        || !spec.runs_program()
+    {
+        return Err(Error::usage(format!(
+            "a job with a bucket runs a program, reads at most {OBJECTS_MAX} objects, and has a --url-lifetime from 10 s to 7 days"
+        )));
+    }
+    Ok(Some(v1::BucketTransfers { inputs, output, lifetime_s, ..Default::default() }))
+}
+
+fn output(spec: &ArraySpec, url: &str, tasks: u64, outputs: &[String]) -> Result<v1::BucketOutput> {
+    if outputs.is_empty() {
+        return Err(Error::usage(
+            "--upload-to needs the outputs that go there: name them with --keep",
+        ));
+    }
+    let location: S3Location = url.parse()?;
+    let (bucket, prefix) = (buckets::open(&location.bucket)?, location.prefix());
+    bucket
+        .presign_prefix(&prefix, std::time::Duration::ZERO)
+        .and_then(|_| bucket.check(&prefix))?;
+    let mut output = v1::BucketOutput {
+        prefix: Some(bucket.prefix(&prefix)),
+        known: Vec::new(),
+        by_task: tasks != 1 || spec.open,
+    };
+    for index in 0..tasks.min(KNOWN_OUTPUTS_MAX / outputs.len() as u64) {
+        let paths = outputs.iter().map(|path| path.replace("{index}", &index.to_string()));
+        let known: Vec<_> = paths
+            .filter(|path| !path.contains(['*', '?', '[', '{']))
+            .map(|path| bucket.object(&output_key(&output, index, &path)))
+            .collect();
+        output.known.extend(known);
+    }
+    Ok(output)
+}
+
+/// Returns the hashes of the parts of each object.
+fn part_hashes(named: &NamedObjects, observer: &dyn Observer) -> Result<Vec<Vec<Vec<u8>>>> {
+    let hashes: Vec<Vec<OnceLock<Hash>>> = named
+        .objects
+        .iter()
+        .map(|of| vec![OnceLock::new(); of.bytes.div_ceil(PART_BYTES) as usize])
+        .collect();
+    let parts: Vec<_> = named
+        .objects
+        .iter()
+        .zip(&hashes)
+        .flat_map(|(object, all)| (0..).zip(all).map(move |part| (object, part)))
+        .collect();
+    let progress = observer
+        .transfer(TransferDirection::Download, named.objects.iter().map(|of| of.bytes).sum());
+    in_parallel(parts.len(), |position| {
+        let ((object, (part, hash)), mut hasher) = (parts[position], Sha256::new());
+        let mut sink = |bytes: &[u8]| {
+            hasher.update(bytes);
+            progress.transferred(bytes.len() as u64);
+            Ok(())
+        };
+        named.bucket.read(
+            object,
+            part * PART_BYTES..object.bytes.min((part + 1) * PART_BYTES),
+            &mut sink,
+        )?;
+        hash.get_or_init(|| hasher.finish());
+        Ok::<_, Error>(())
+    })?;
+    Ok(hashes
+        .iter()
+        .map(|all| all.iter().filter_map(|hash| Some(hash.get()?.to_vec())).collect())
+        .collect())
+}

@@ -1,0 +1,65 @@
+//! Volumes in real containers.
+
+use super::{OWN, noise};
+use crate::harness::{Cluster, images, needs, person::Person};
+use serde_json::json;
+use std::fs;
+
+const RUN: &str = "run --image box.tar --no-folder";
+
+#[test]
+fn a_volume_moves_between_machines_with_its_links_and_modes() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let mut cluster = Cluster::bootstrap_without_measuring();
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, OWN);
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    let (write, read) = (
+        format!("{RUN} --volume home:/data -- sh -c"),
+        format!("{RUN} --volume home:/data:ro --tasks 2 -- sh -c"),
+    );
+    assert!(me.run(&write, "true").stderr.contains("home"), "the volume must exist");
+    me.stdout_of("volume create home", "");
+
+    me.write("source/a b/é.txt", "text\n");
+    let mut large = noise(2, 24 << 20);
+    fs::write(me.directory.join("source/large"), &large).unwrap();
+    me.stdout_of("volume put home source", "");
+    large[12 << 20] ^= 1;
+    fs::write(me.directory.join("source/large"), &large).unwrap();
+    let update = me.json("volume put home source", "");
+    assert!((1..12 << 20).contains(&update["uploaded_bytes"].as_u64().unwrap()), "{update}");
+
+    // The volume is saved even if the program fails, and before the command returns.
+    let failed = me.run(&write, "cd /data; mkdir empty; printf '#!/bin/sh\\necho ran' > tool; chmod +x tool; ln -s /data/tool link; exit 3");
+    assert_eq!(failed.status, 3, "{failed:?}");
+    cluster.workers[0].kill();
+    me.add_worker(&mut cluster, OWN);
+    let script = "test -d /data/empty && test -L /data/link && ! touch /data/new && /data/link && cat /data/a*/*";
+    assert_eq!(me.stdout_of(&read, script), "ran\ntext\n".repeat(2));
+
+    // A writer excludes every other use, and what it had not committed is lost with its machine.
+    let job = me.json(&format!("job {write}"), "rm /data/large; echo removed; sleep 600")["job"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    for (words, last) in
+        [(&*read, "true"), ("volume put home source", ""), ("volume delete home", "")]
+    {
+        let refused = me.run(words, last);
+        assert!(refused.status == 1 && refused.stderr.contains(&job[..8]), "{refused:?}");
+    }
+    cluster.until("the writer runs", |_| me.run("logs", &job).stdout.contains("removed"));
+    cluster.workers[1].kill();
+    me.stdout_of("job cancel", &job);
+    me.stdout_of("volume get home -o back", "");
+    assert!(fs::read(me.directory.join("back/large")).unwrap() == large);
+    assert_eq!(fs::read_link(me.directory.join("back/link")).unwrap().to_str(), Some("/data/tool"));
+
+    cluster.until("the volume can be deleted", |_| me.run("volume delete home", "").status == 0);
+    cluster.until("its space is free", |_| {
+        me.json("storage list", "")["bytes"].as_u64() < Some(12 << 20)
+    });
+}

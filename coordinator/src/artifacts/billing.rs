@@ -1,0 +1,34 @@
+//! Reports to the ledger how much this coordinator stores for each account, while storage has a price.
+
+use crate::{findings, shared::Shared};
+use matrixai_proto::v1::{ReportStorage, StorageReading, command::Kind};
+use matrixai_state::{State, ids::NodeId};
+use std::collections::BTreeSet;
+
+/// The maximum number of measurements in one report. The next report has the rest.
+const READINGS_MAX: usize = 512;
+
+/// Submits the measurements that the ledger lacks, if this coordinator is a voter.
+pub(super) async fn report(shared: &Shared, state: &State) {
+    let Ok(node) = shared.node().map(NodeId) else { return };
+    if !shared.has_caught_up() || state.voters().all(|voter| voter.id != node) {
+        return;
+    }
+    let (quota, is_priced) = (shared.artifacts().quota(), !state.storage_price().is_zero());
+    let mut accounts: BTreeSet<_> = state.billed_accounts().collect();
+    if is_priced {
+        accounts.extend(quota.accounts());
+    }
+    let readings: Vec<_> = (accounts.into_iter())
+        .map(|account| (account, if is_priced { quota.usage(account) >> 20 } else { 0 }))
+        .filter(|(account, mib)| state.needs_reading(node, *account, *mib))
+        .map(|(account, mib)| StorageReading { account: account.0.into(), mib })
+        .take(READINGS_MAX)
+        .collect();
+    if !readings.is_empty()
+        && let Err(findings::Unavailable(error)) =
+            findings::submit(shared, Kind::ReportStorage(ReportStorage { readings })).await
+    {
+        tracing::warn!(error, "could not report the accounts' use of storage");
+    }
+}

@@ -1,0 +1,162 @@
+//! Relates the holders of artifacts to the jobs, listings and volumes in the ledger: which of them
+//! still need their data, and how much each of them has.
+
+use super::{ArtifactStore, quota::Holder};
+use matrixai_proto::v1::StoredItem;
+use matrixai_protocol::storage;
+use matrixai_state::{
+    State,
+    ids::{AccountId, JobId},
+    storage::OVERDUE_MS_MAX,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// The ledger's view of which data must be kept.
+pub(super) struct Inventory<'a> {
+    pub(super) state: &'a State,
+    /// The ledger time before which a job or listing must have ended for its data to expire, in ms.
+    pub(super) before_ms: u64,
+    /// The closed jobs whose data something else needs, with the reason.
+    needed: BTreeMap<JobId, &'static str>,
+}
+
+impl<'a> Inventory<'a> {
+    /// Examines the ledger. This reads all jobs.
+    pub(super) fn new(state: &'a State, before_ms: u64) -> Self {
+        let open = state.newest_job_ids().filter(|job| state.closed_ms(*job).is_none());
+        let sources = open
+            .filter_map(|job| state.program(job))
+            .flat_map(|of| of.files_of.iter().chain(&of.each_of));
+        let mut needed: BTreeMap<_, _> =
+            sources.map(|of| (JobId(of.job), "an open job needs its outputs")).collect();
+        let listed = state
+            .catalog_entries()
+            .filter(|row| row.withdrawn_ms.is_none_or(|at_ms| at_ms >= before_ms));
+        needed.extend(listed.filter_map(|row| Some((row.terms.training?, "a listing needs it"))));
+        Self { state, before_ms, needed }
+    }
+
+    /// Returns the reason why a closed job's data must stay although its owner has deleted it.
+    pub(super) fn obstacle(&self, job: JobId) -> Option<&'static str> {
+        let is_leased = self.state.array_leases(job).next().is_some();
+        (self.needed.get(&job).copied())
+            .or_else(|| is_leased.then_some("a machine is still storing its results"))
+            .or_else(|| self.state.is_disputable(job).then_some("its pay can still be disputed"))
+    }
+
+    /// Whether a job's data must be kept.
+    pub(super) fn keeps(&self, job: JobId) -> bool {
+        self.state.closed_ms(job).is_none_or(|at_ms| {
+            at_ms >= self.before_ms && self.state.deletion(job.0).is_none()
+                || self.obstacle(job).is_some()
+        })
+    }
+
+    /// Returns the holder of a job's outputs, and that of its inputs if it has a vault.
+    pub(super) fn holders_of(&self, job: JobId) -> impl Iterator<Item = Holder> + use<> {
+        let vault = self.state.custody(job).map(|of| of.vault);
+        self.state.owner_of(job).into_iter().flat_map(move |account| {
+            [Holder { account, subject: job.0 }]
+                .into_iter()
+                .chain(vault.map(|vault| Holder::of_vault(account, vault)))
+        })
+    }
+
+    /// Returns the holders whose artifacts must be kept.
+    pub(super) fn live_holders(&self) -> BTreeSet<Holder> {
+        let state = self.state;
+        let jobs = state
+            .newest_job_ids()
+            .filter(|job| self.keeps(*job))
+            .flat_map(|job| self.holders_of(job));
+        let listings = state
+            .catalog_entries()
+            .filter(|row| row.withdrawn_ms.is_none_or(|at_ms| at_ms >= self.before_ms));
+        let listings = listings.map(|row| Holder::of_vault(row.owner, row.terms.vault));
+        let volumes =
+            state.volumes().map(|row| Holder::of_vault(row.owner, storage::vault(&row.id.0)));
+        jobs.chain(listings).chain(volumes).collect()
+    }
+}
+
+impl ArtifactStore {
+    /// Lists what this coordinator stores for an account, largest first. Inputs that several jobs
+    /// share count for the newest of them. This reads all jobs, and so blocks.
+    pub(crate) fn items(
+        &self,
+        state: &State,
+        account: AccountId,
+        keep_days: u32,
+    ) -> Vec<StoredItem> {
+        let kept_ms = u64::from(keep_days) * DAY_MS;
+        let expiry = |ended_ms: Option<u64>| {
+            ended_ms.filter(|_| keep_days > 0).map_or(0, |at_ms| at_ms + kept_ms)
+        };
+        let inventory = Inventory::new(
+            state,
+            if keep_days == 0 { 0 } else { state.now_ms().saturating_sub(kept_ms) },
+        );
+        let (mut sizes, mut items) = (self.quota.sizes(account), Vec::new());
+        let mut take = |holder| sizes.remove(&holder).unwrap_or(0);
+        let item = |kind: &str, id: &[u8], name: &str, input_bytes, expires_ms| StoredItem {
+            kind: kind.to_owned(),
+            id: id.to_vec(),
+            name: name.to_owned(),
+            input_bytes,
+            expires_ms,
+            ..StoredItem::default()
+        };
+        let overdue_ms = state.storage_bill(account).and_then(|bill| bill.overdue_ms);
+        for row in state.volumes_of(account) {
+            let bytes = take(Holder::of_vault(account, storage::vault(&row.id.0)));
+            items.push(item(
+                "volume",
+                &row.id.0,
+                &row.name,
+                bytes,
+                overdue_ms.map_or(0, |at_ms| at_ms + OVERDUE_MS_MAX),
+            ));
+        }
+        for row in state.catalog_entries().filter(|row| row.owner == account) {
+            let bytes = take(Holder::of_vault(account, row.terms.vault));
+            items.extend((bytes > 0).then(|| {
+                item("listing", &row.id.0, &row.terms.name, bytes, expiry(row.withdrawn_ms))
+            }));
+        }
+        for job in state.newest_job_ids().filter(|job| state.owner_of(*job) == Some(account)) {
+            let obstacle = state.deletion(job.0).map(|_| inventory.obstacle(job));
+            let mut bytes = inventory.holders_of(job).map(&mut take);
+            let output_bytes = bytes.next().unwrap_or(0);
+            if obstacle == Some(None) {
+                continue;
+            }
+            let input_bytes = bytes.next().unwrap_or(0);
+            let name =
+                state.array(job).map(|row| &row.name).or_else(|| Some(&state.job(job)?.name));
+            items.extend((input_bytes + output_bytes > 0).then(|| StoredItem {
+                output_bytes,
+                kept_because: obstacle.flatten().unwrap_or_default().to_owned(),
+                ..item(
+                    "job",
+                    &job.0,
+                    name.map_or("", String::as_str),
+                    input_bytes,
+                    expiry(state.closed_ms(job)),
+                )
+            }));
+        }
+        // The data of deleted jobs and volumes is about to be removed.
+        for (id, _) in state.deletions().filter(|(_, of)| of.owner == account) {
+            take(Holder::of_vault(
+                account,
+                state.custody(JobId(id)).map_or(storage::vault(&id), |of| of.vault),
+            ));
+        }
+        let other: u64 = sizes.into_values().sum();
+        items.extend((other > 0).then(|| item("other", &[], "", other, 0)));
+        items.sort_by_key(|item| std::cmp::Reverse(item.input_bytes + item.output_bytes));
+        items
+    }
+}
