@@ -75,7 +75,7 @@ fn mock_hub() -> String {
             .map(|name| name.replace("%20%C3%A9%2B%23", " é+#"));
         match (path, FILES.iter().position(|(known, _)| name.as_deref() == Some(known))) {
             ("/api/datasets/team/colours/revision/main?blobs=true", _) => listing(str::len),
-            ("/api/datasets/team/huge/revision/main?blobs=true", _) => listing(|_| 1 << 28),
+            ("/api/datasets/team/huge/revision/main?blobs=true", _) => listing(|_| 1 << 37),
             (_, Some(index)) if has_token => {
                 let (tag, bytes) =
                     (hex::encode(sha256(&[FILES[index].1.as_bytes()])), FILES[index].1.len());
@@ -142,7 +142,7 @@ fn a_gated_data_set_trains_like_one_file_and_is_cached() {
         (train("colours"), "wrong", "set HF_TOKEN"),
         (train("colours@v2"), "secret", "no such data set, revision or file"),
         (train("colours/*.jsonl"), "secret", "the files include README.md"),
-        (train("huge"), "secret", "more than 256 MiB"),
+        (train("huge"), "secret", "more than 128 GiB"),
         (infer("colours"), "secret", "only one file"),
         (infer("colours/data/train-0.jsonl"), "secret", "null"),
     ] {

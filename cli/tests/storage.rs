@@ -60,8 +60,10 @@ fn a_deleted_job_frees_its_quota_on_every_coordinator() {
 
     assert_eq!(other.run("job delete", item["id"].as_str().unwrap()).status, 1);
     me.stdout_of("job delete bulky", "");
-    let refused = me.run("fetch bulky -o got", "");
-    assert!(refused.status == 1 && refused.stderr.contains("deleted"), "{refused:?}");
+    for words in ["fetch bulky -o got", "logs bulky", "job tasks bulky"] {
+        let refused = me.run(words, "");
+        assert!(refused.status == 1 && refused.stderr.contains("deleted"), "{refused:?}");
+    }
     cluster.until("no coordinator has the output", |cluster| stored(cluster) == 0);
     me.stdout_of("job run --wait --input input -- true", "");
 

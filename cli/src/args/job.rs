@@ -68,6 +68,7 @@ pub(crate) enum JobCommand {
     /// Delete the inputs, outputs, logs and checkpoints of jobs that have ended, on every coordinator.
     ///
     /// The data stays for as long as a job's pay can be disputed, or a listing or an open job needs it.
+    /// If one of the jobs has not ended, the command acts like `job cancel` and deletes nothing.
     Delete {
         /// Jobs, each by its name or its id.
         #[arg(required = true, value_name = "JOB")]

@@ -249,7 +249,7 @@ mod tests {
             matches!(job("show x"), JobCommand::Status { .. })
                 && matches!(job("describe x"), JobCommand::Explain { .. })
         );
-        for word in ["rm", "kill", "stop", "delete"] {
+        for word in ["rm", "kill", "stop"] {
             assert!(matches!(job(&format!("{word} x")), JobCommand::Cancel { .. }), "{word}");
         }
         let JobCommand::Run(run) = job("run --cpus 2 --memory 2g -- true") else {

@@ -380,6 +380,9 @@ pub(crate) async fn tasks(
     if running {
         return plan::running(context, &client, context.resolve_id(IdKind::Job, id).await?).await;
     }
+    matrixai_client::storage::refuse_deleted(
+        &client.job(&context.resolve_id(IdKind::Job, id).await?).await?,
+    )?;
     let mut found: Vec<v1::TaskRecord> = Vec::new();
     let wanted = |task: &v1::TaskRecord| !failed || !succeeded(task);
     let id = context.resolve_id(IdKind::Job, id).await?;

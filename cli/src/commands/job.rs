@@ -125,7 +125,10 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
             let job = client.job(&context.resolve_id(IdKind::Job, &job).await?).await?;
             if job.array.is_some() {
                 let job = client.with_bundle_fields(job).await;
-                let details = workspace::describe(&client, &job).await.unwrap_or_default();
+                let details = match job.deleted_ms {
+                    0 => workspace::describe(&client, &job).await.unwrap_or_default(),
+                    _ => "Its data has been deleted.".to_owned(),
+                };
                 let text = || format!("{}\n{details}", array_progress(&job));
                 output::show(context.format, &views::array(&job), text);
                 return Ok(());
@@ -144,6 +147,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 super::storage::renew_in_background(&client, signer, &id);
             }
             let job = watch_progress(&client, &id).await?;
+            if job.deleted_ms == 0
+                && context.signer().is_ok()
+                && let Err(error) = fetch::copy_to_bucket(&client, &job).await
+                && error.name() == "bucket"
+            {
+                output::note(&format!("{error:#}"));
+            }
             print_receipt(context, &client, &job).await
         }
         JobCommand::Explain { job } => plan::explain(context, &job).await,

@@ -46,6 +46,7 @@ async fn print(context: &CliContext, args: &OutputArgs, streams: &[OutputStream]
     let client = context.client().await?;
     let id = context.resolve_id(IdKind::Job, &args.job).await?;
     let job = client.job(&id).await?;
+    matrixai_client::storage::refuse_deleted(&job)?;
     match &job.array {
         Some(array) => refuse_model_job(array, "its tasks print no text")?,
         None => output::note(

@@ -90,6 +90,15 @@ pub(super) async fn delete_jobs(context: &CliContext, jobs: &[String], yes: bool
     for job in jobs {
         ids.push(context.resolve_id(IdKind::Job, job).await?);
     }
+    for id in &ids {
+        // Earlier releases had `job delete` as an alias of `job cancel`, after which outputs can be fetched.
+        if matrixai_client::JobState::of(&client.job(id).await?).is_open() {
+            output::note(
+                "A job that has not ended is only cancelled. Repeat the command to delete its data.",
+            );
+            return super::job::cancel(context, jobs, "cancelled").await;
+        }
+    }
     if confirm::should_prompt(yes) {
         let names = Vec::from_iter(ids.iter().map(|id| short_id(id))).join(", ");
         confirm::ask(&format!(
@@ -119,7 +128,9 @@ pub(super) async fn delete_jobs(context: &CliContext, jobs: &[String], yes: bool
 /// Implements `job renew-urls JOB`.
 pub(super) async fn renew_urls(context: &CliContext, job: &str) -> Result<()> {
     let (client, id) = (context.client().await?, context.resolve_id(IdKind::Job, job).await?);
-    let lifetime_s = client.renew_urls(&context.signer()?, &client.job(&id).await?).await?;
+    let job = client.job(&id).await?;
+    matrixai_client::storage::refuse_deleted(&job)?;
+    let lifetime_s = client.renew_urls(&context.signer()?, &job).await?;
     let lifetime_s = lifetime_s.ok_or_else(|| Error::usage("this job uses no bucket"))?;
     output::show(
         context.format,

@@ -92,7 +92,7 @@ fn machines_transfer_directly_and_never_see_the_credentials() {
     me.add_worker(&mut cluster, &server.endpoint_setting());
     let script = "cat in/a*; env; mkdir out; cp in/large out/copy; echo {index} > 'out/n +é'";
     let printed = me.stdout_of(
-        "run --input s3://lab/in --tasks 2 --keep out --upload-to s3://lab/results -- sh -c",
+        "run --name first --input s3://lab/in --tasks 2 --keep out --upload-to s3://lab/results -- sh -c",
         script,
     );
     let secret = server.variable("AWS_SECRET_ACCESS_KEY");
@@ -103,6 +103,8 @@ fn machines_transfer_directly_and_never_see_the_credentials() {
     for name in ["coordinator-1", "coordinator-2", "coordinator-3", "worker-1", "worker-2"] {
         assert_eq!(files_with(&cluster.home.path().join(name), &secret), [""; 0]);
     }
+
+    assert!(me.run("run --files-of first -- true", "").stderr.contains("s3://lab/results/"));
 
     // An object that changes after the submission is not used.
     server.put("changing", "old");

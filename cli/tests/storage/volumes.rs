@@ -32,6 +32,11 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
     let update = me.json("volume put home source", "");
     assert!((1..12 << 20).contains(&update["uploaded_bytes"].as_u64().unwrap()), "{update}");
 
+    me.write("other/a b", "a file in the place of a directory");
+    for words in ["volume put home other", "volume put home other /large"] {
+        assert!(me.run(words, "").stderr.contains("is a directory in only one"), "{words}");
+    }
+
     // The volume is saved even if the program fails, and before the command returns.
     let failed = me.run(&write, "cd /data; mkdir empty; printf '#!/bin/sh\\necho ran' > tool; chmod +x tool; ln -s /data/tool link; exit 3");
     assert_eq!(failed.status, 3, "{failed:?}");
@@ -53,7 +58,10 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
     }
     cluster.until("the writer runs", |_| me.run("logs", &job).stdout.contains("removed"));
     cluster.workers[1].kill();
-    me.stdout_of("job cancel", &job);
+    // For an open job, this is the alias of `job cancel` that it has always been.
+    me.stdout_of("job delete", &job);
+    let status = me.json("job status", &job);
+    assert!(status["state"] == "cancelled" && status["deleted"].is_null(), "{status}");
     me.stdout_of("volume get home -o back", "");
     assert!(fs::read(me.directory.join("back/large")).unwrap() == large);
     assert_eq!(fs::read_link(me.directory.join("back/link")).unwrap().to_str(), Some("/data/tool"));

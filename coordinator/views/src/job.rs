@@ -52,7 +52,7 @@ fn common_fields(job: &v1::Job) -> Value {
     let array = job.array.as_ref().map(
         |array| json!({ "tasks": array.tasks, "done": array.done, "failed": array.failed, "leased": array.leased }),
     );
-    json!({
+    let fields = json!({
         "id": id,
         "job": id,
         "owner": hex::encode(&job.owner),
@@ -66,10 +66,10 @@ fn common_fields(job: &v1::Job) -> Value {
         "closed_ms": job.closed_ms,
         "seconds": seconds(job),
         "private": job.private,
-        "deleted": job.deleted_ms > 0,
         "readers": job.readers.iter().map(hex::encode).collect::<Vec<_>>(),
         "array": array,
-    })
+    });
+    merge([fields, if job.deleted_ms > 0 { json!({ "deleted": true }) } else { Value::Null }])
 }
 
 /// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted

@@ -96,13 +96,14 @@ pub(super) fn transfers(
         LIFETIME_S_MAX
     };
     let lifetime_s = spec.url_lifetime.unwrap_or(default_s);
-    if inputs.len() > OBJECTS_MAX
-        || !(LIFETIME_S_MIN..=LIFETIME_S_MAX).contains(&lifetime_s)
-        || !spec.runs_program()
-    {
-        return Err(Error::usage(format!(
-            "a job with a bucket runs a program, reads at most {OBJECTS_MAX} objects, and has a --url-lifetime from 10 s to 7 days"
-        )));
+    if inputs.len() > OBJECTS_MAX {
+        return Err(Error::usage(format!("a job reads at most {OBJECTS_MAX} objects")));
+    }
+    if !(LIFETIME_S_MIN..=LIFETIME_S_MAX).contains(&lifetime_s) {
+        return Err(Error::usage("--url-lifetime must be from 10 s to 7 days"));
+    }
+    if !spec.runs_program() {
+        return Err(Error::usage("a bucket requires a program: put it after --"));
     }
     Ok(Some(v1::BucketTransfers { inputs, output, lifetime_s, ..Default::default() }))
 }

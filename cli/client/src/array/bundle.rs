@@ -188,3 +188,35 @@ pub(super) async fn resolve_volumes(
     }
     Ok(())
 }
+
+/// Refuses a job that takes the files of another whose machines store them in a bucket instead.
+pub(super) async fn check_sources(client: &Client, arrays: &[PreparedArray]) -> Result<()> {
+    let check = |bundle: &v1::Bundle| match bundle
+        .buckets
+        .as_ref()
+        .and_then(|of| of.output.as_ref()?.prefix.as_ref())
+    {
+        Some(prefix) => Err(Error::usage(format!(
+            "the outputs of a job in --files-of go to s3://{}/{}",
+            prefix.bucket, prefix.key
+        ))
+        .with_hint(": once that job has completed, pass this URL as an input")),
+        None => Ok(()),
+    };
+    for command in arrays.iter().map(|array| &array.command) {
+        let siblings = command
+            .files_of_commands
+            .iter()
+            .filter_map(|place| arrays.get(*place as usize)?.unsent.as_ref());
+        siblings.map(|pending| &pending.bundle).try_for_each(check)?;
+        for id in &command.files_of {
+            // The submission reports a job that is unknown or unreadable.
+            if let Some(array) = client.job(id).await.ok().and_then(|job| job.array)
+                && let Ok(bundle) = client.fetch_bundle(&array).await
+            {
+                check(&bundle)?;
+            }
+        }
+    }
+    Ok(())
+}

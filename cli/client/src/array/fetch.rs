@@ -200,7 +200,10 @@ async fn write(
             saving::save(client, file, &path, &progress).await?;
             fetched.files.push((path, file.bytes));
         }
-        for named in fetched.make_links(destination, &links)? {
+        // The target of a link may be in the bucket.
+        let (dangling, has_all) =
+            (fetched.make_links(destination, &links)?, fetched.in_bucket == 0);
+        for named in dangling.into_iter().filter(|_| has_all) {
             let reason = "a downloaded link points to it, but it is not among the outputs";
             fetched.omitted.add(named, reason);
         }

@@ -42,6 +42,7 @@ impl Client {
         mut arrays: Vec<PreparedArray>,
     ) -> Result<ArrayPlan> {
         bundle::check_cluster(self, &arrays).await?;
+        bundle::check_sources(self, &arrays).await?;
         for array in &mut arrays {
             listings::apply_terms(self, array).await?;
             super::bundle::resolve_volumes(self, signer, array).await?;

@@ -263,7 +263,9 @@ fn several_match(paths: &[&str]) -> Error {
 }
 
 pub(super) fn too_large(bytes_max: u64) -> Error {
-    Error::usage(format!("the data has more than {} MiB, which is the limit", bytes_max >> 20))
+    let (amount, unit) =
+        if bytes_max >= 1 << 34 { (bytes_max >> 30, "GiB") } else { (bytes_max >> 20, "MiB") };
+    Error::usage(format!("the data has more than {amount} {unit}, which is the limit"))
         .with_hint(": select fewer files")
 }
 

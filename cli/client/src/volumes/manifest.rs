@@ -1,7 +1,7 @@
 //! Selects entries of a save's manifest, together with the bytes of its parts that they occupy.
 
 use matrixai_proto::v1::{Checkpoint, CheckpointPart};
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 /// A part, and the ranges of its data that belong to the selected files.
 pub(crate) type PartSlices = (CheckpointPart, Vec<Range<usize>>);
@@ -52,6 +52,14 @@ pub(crate) fn select(
     selected.directories.retain(|dir| wanted(&dir.path));
     selected.links.retain(|link| wanted(&link.path));
     (selected, slices)
+}
+
+/// Returns a path that both manifests have, but that is a directory in only one of them.
+pub(crate) fn changed_kind<'a>(old: &'a Checkpoint, new: &'a Checkpoint) -> Option<&'a [u8]> {
+    let [before, after] =
+        [old, new].map(|of| BTreeSet::from_iter(of.directories.iter().map(|dir| &dir.path[..])));
+    let existing: BTreeSet<&[u8]> = paths(old).collect();
+    paths(new).find(|path| existing.contains(path) && before.contains(path) != after.contains(path))
 }
 
 #[cfg(test)]

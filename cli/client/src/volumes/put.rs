@@ -192,6 +192,16 @@ impl PartStore<'_> {
                     .map(|path| CheckpointDirectory { path: path.to_vec(), mode: mode(path) }),
             );
         }
+        if !deletes_others && let Some(path) = manifest::changed_kind(old, &new) {
+            let path = String::from_utf8_lossy(path);
+            return Err(Error::refused(format!(
+                "/{} is a directory in only one of the volume and the copy",
+                path.escape_debug()
+            ))
+            .with_hint(
+                ": choose another destination directory, or replace its contents with --delete",
+            ));
+        }
         let (mut merged, slices) = {
             let replaced: BTreeSet<&[u8]> = manifest::paths(&new).collect();
             let directories: BTreeSet<&[u8]> =

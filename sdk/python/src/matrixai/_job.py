@@ -119,6 +119,8 @@ class Job:
         Raises:
             Refused: The job has not ended ("job_open").
         """
+        if self.status().is_open:
+            raise Refused(f"job {self.id} has not ended: cancel it first", "job_open")
         self._program.ask("job", "delete", "--yes", self.id)
 
     def renew_urls(self) -> None:
