@@ -46,7 +46,16 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         }
         JobCommand::Append(args) => array::append(context, &args).await,
         JobCommand::Output(args) => outputs::run(context, &args).await,
-        JobCommand::Delete { jobs, yes } => super::storage::delete_jobs(context, &jobs, yes).await,
+        JobCommand::Delete { jobs, yes } => {
+            // Earlier releases had `job delete` as an alias of `job cancel`, after which outputs can be fetched.
+            if super::storage::any_is_open(context, &jobs).await? {
+                output::note(
+                    "A job that has not ended is only cancelled. Repeat the command to delete its data.",
+                );
+                return cancel(context, &jobs, "cancelled").await;
+            }
+            super::storage::delete_jobs(context, &jobs, yes).await
+        }
         JobCommand::RenewUrls { job } => super::storage::renew_urls(context, &job).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
         JobCommand::Share { job, account, end } => {

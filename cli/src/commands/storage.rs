@@ -84,20 +84,23 @@ fn summary(reply: &v1::GetStorageReply) -> String {
     text
 }
 
-/// Implements `job delete JOB…`.
+/// Returns whether any of these jobs has not ended.
+pub(super) async fn any_is_open(context: &CliContext, jobs: &[String]) -> Result<bool> {
+    let client = context.client().await?;
+    for job in jobs {
+        let job = client.job(&context.resolve_id(IdKind::Job, job).await?).await?;
+        if matrixai_client::JobState::of(&job).is_open() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Implements `job delete JOB…` for jobs that have ended.
 pub(super) async fn delete_jobs(context: &CliContext, jobs: &[String], yes: bool) -> Result<()> {
     let (client, signer, mut ids) = (context.client().await?, context.signer()?, Vec::new());
     for job in jobs {
         ids.push(context.resolve_id(IdKind::Job, job).await?);
-    }
-    for id in &ids {
-        // Earlier releases had `job delete` as an alias of `job cancel`, after which outputs can be fetched.
-        if matrixai_client::JobState::of(&client.job(id).await?).is_open() {
-            output::note(
-                "A job that has not ended is only cancelled. Repeat the command to delete its data.",
-            );
-            return super::job::cancel(context, jobs, "cancelled").await;
-        }
     }
     if confirm::should_prompt(yes) {
         let names = Vec::from_iter(ids.iter().map(|id| short_id(id))).join(", ");

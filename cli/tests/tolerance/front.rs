@@ -89,8 +89,12 @@ impl Front {
                 ..
             })) if task.custody.as_ref().is_none_or(|of| !of.container) => {
                 task.attempt = INVENTED_ATTEMPT;
+                // The invention has the real task's job and index, so it prints the same in case its output is shown.
                 (task.program, task.custody) = (
-                    Some(v1::Program { argv: vec!["true".to_owned()], ..Default::default() }),
+                    Some(v1::Program {
+                        argv: ["echo", "real"].map(str::to_owned).into(),
+                        ..Default::default()
+                    }),
                     None,
                 );
                 let (key, task) = ("array/invented".to_owned(), Some(Task::Array(task)));

@@ -121,9 +121,12 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     either: list[dict[str, Any]] = [{"budget": "2", "uv": True}, {"total": "2", "requirements": junk}]
     verified: dict[str, Any] = {"wasm": junk, "seed": 1, "fuel": 9, "verify": 0.5, "tolerance": 1e-6}
     verified |= {"verifiers": "true", "require_check": True}
-    assert {*options, *either[0], *either[1], *verified} == set(matrixai.JobOptions.__annotations__)
+    stored: dict[str, Any] = {"volumes": ["a:/data", "b:/data"], "upload_to": "s3://lab/out", "url_lifetime": "1h"}
+    assert {*options, *either[0], *either[1], *verified, *stored} == set(matrixai.JobOptions.__annotations__)
     with pytest.raises(matrixai.UsageError, match="--wasm cannot be combined with --tolerance"):
         cluster.submit(**verified)
+    with pytest.raises(matrixai.UsageError, match="inside another, or at the same path"):
+        cluster.submit(["true"], **stored)
     for more in either:
         with pytest.raises(matrixai.MatrixAIError) as caught:
             cluster.submit(["true"], gang=True, **options, **more)

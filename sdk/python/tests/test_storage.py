@@ -11,15 +11,16 @@ from matrixai import Cluster
 
 def test_a_volume_keeps_a_directory_and_uploads_it_once(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "source/empty").mkdir(parents=True)
-    (tmp_path / "source/notes").write_text("kept")
+    (tmp_path / "source/notes").write_text("kept" * 10_000)
     volume = cluster.create_volume("notes")
     with pytest.raises(matrixai.Refused) as caught:
         cluster.create_volume("notes")
     assert caught.value.code == "volume_exists"
-    assert volume.put(tmp_path / "source", "/work") > 0
-    assert volume.put(tmp_path / "source", "/work") == 0
+    assert volume.put(tmp_path / "source", "/work") > 40_000
+    assert volume.put(tmp_path / "source", "/work") < 1_000, "only the manifest is sent again"
     cluster.volumes()["notes"].get(tmp_path / "back")
-    assert (tmp_path / "back/work/notes").read_text() == "kept" and (tmp_path / "back/work/empty").is_dir()
+    assert (tmp_path / "back/work/notes").read_text() == "kept" * 10_000
+    assert (tmp_path / "back/work/empty").is_dir()
     volume.delete()
     assert "notes" not in cluster.volumes()
 
