@@ -41,7 +41,7 @@ impl PartFormat {
     }
 
     /// Returns the length of the whole examples at the start of some lines, after which the file continues.
-    /// It is 0 if the first example may be incomplete.
+    /// The length is 0 if the first example may be incomplete.
     #[must_use]
     pub fn cut(&self, lines: &str) -> usize {
         match self {

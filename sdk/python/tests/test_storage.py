@@ -16,11 +16,11 @@ def test_a_volume_keeps_a_directory_and_uploads_it_once(cluster: Cluster, tmp_pa
     with pytest.raises(matrixai.Refused) as caught:
         cluster.create_volume("notes")
     assert caught.value.code == "volume_exists"
-    assert volume.put(tmp_path / "source", "/work") > 40_000
-    assert volume.put(tmp_path / "source", "/work") < 1_000, "only the manifest is sent again"
+    assert volume.put(tmp_path / "source", "/project") > 40_000
+    assert volume.put(tmp_path / "source", "/project") < 1_000, "only the manifest is sent again"
     cluster.volumes()["notes"].get(tmp_path / "back")
-    assert (tmp_path / "back/work/notes").read_text() == "kept" * 10_000
-    assert (tmp_path / "back/work/empty").is_dir()
+    assert (tmp_path / "back/project/notes").read_text() == "kept" * 10_000
+    assert (tmp_path / "back/project/empty").is_dir()
     volume.delete()
     assert "notes" not in cluster.volumes()
 
