@@ -23,7 +23,8 @@ pub fn system_name(id: &[u8]) -> Option<&str> {
 
 /// Formats the numbers of directory entries, as in `3 files, 1 link, 2 empty folders`.
 pub fn entries(files: u64, links: u64, empty_directories: u64) -> String {
-    let mut parts = vec![count(files, "file")];
+    let mut parts =
+        Vec::from_iter((files > 0 || links + empty_directories == 0).then(|| count(files, "file")));
     parts.extend((links > 0).then(|| count(links, "link")));
     parts.extend((empty_directories > 0).then(|| count(empty_directories, "empty folder")));
     parts.join(", ")

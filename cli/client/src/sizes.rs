@@ -25,7 +25,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         .and_then(|multiplier| digits.parse::<u64>().ok()?.checked_mul(multiplier))
         .ok_or_else(|| {
             format!(
-                "{text:?} is not a size: expected a whole number with MiB, GiB, MB or GB, such as \
+                "{text:?} is not a size: expected a whole number with KiB, MiB, GiB, MB or GB, such as \
                  2GiB"
             )
         })

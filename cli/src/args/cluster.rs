@@ -5,6 +5,9 @@ use clap::{Args, Subcommand};
 use matrixai_client::duration::{milliseconds, seconds, short_seconds, some_seconds};
 use std::path::PathBuf;
 
+/// The storage quota of each account in a new cluster.
+pub(crate) const STORAGE_QUOTA_DEFAULT: &str = "32GiB";
+
 /// The help headings of `cluster init`.
 const MEMBERS: &str = "Initial members";
 const NETWORK: &str = "Network and administrators";
@@ -209,7 +212,7 @@ pub(crate) struct InitArgs {
     pub(crate) stake: String,
     /// Storage that each account may use on the coordinators; 0 sets no limit. `admin limits` changes it,
     /// and `admin storage-price` sets a price.
-    #[arg(long, value_name = "SIZE", default_value = "32GiB", value_parser = matrixai_client::sizes::bytes, help_heading = PAYMENTS)]
+    #[arg(long, value_name = "SIZE", default_value = STORAGE_QUOTA_DEFAULT, value_parser = matrixai_client::sizes::bytes, help_heading = PAYMENTS)]
     pub(crate) storage_quota: u64,
     /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none,
     /// "wrong_lose" credits the correct ones.

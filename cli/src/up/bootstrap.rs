@@ -83,7 +83,8 @@ pub(super) async fn start(home: &Path, tolerates: u32, children: &mut Children) 
         None => {
             let args = InitArgs {
                 data: None,
-                storage_quota: 32 << 30,
+                storage_quota: matrixai_client::sizes::bytes(crate::args::STORAGE_QUOTA_DEFAULT)
+                    .map_err(matrixai_client::Error::usage)?,
                 nodes: members
                     .iter()
                     .map(|member| format!("{}@{}@{}", member.node_key, member.grpc, member.web))

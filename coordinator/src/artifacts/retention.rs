@@ -486,6 +486,25 @@ mod tests {
     }
 
     #[test]
+    fn the_index_of_a_sharded_data_set_names_its_shards() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = DiskStore::open(dir.path(), 1_000).unwrap();
+        let hashes = safetensors::tensor::TensorView::new(
+            safetensors::Dtype::U8,
+            vec![2, 32],
+            [[1; 32], [2; 32]].as_flattened(),
+        )
+        .unwrap();
+        let index = safetensors::serialize([("shard_hashes", hashes)], None).unwrap();
+        let mut upload = disk.upload(sha256(&[&index]), index.len() as u64, 0).unwrap();
+        upload.write(&index).unwrap();
+        upload.commit().unwrap();
+        let mut old = BTreeSet::from([[1; 32], [2; 32], [3; 32]]);
+        exclude_shards(&disk, &sha256(&[&index]), &mut old).unwrap();
+        assert_eq!(old, BTreeSet::from([[3; 32]]));
+    }
+
+    #[test]
     fn a_training_names_its_data_and_its_results() {
         let state = rows::state(vec![Kind::CreateAccount(CreateAccount::default())]);
         let mut row = rows::settled();

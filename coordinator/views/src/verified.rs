@@ -38,8 +38,8 @@ impl<'a> VerifiedJob<'a> {
                 .push("The program is not reproducible, so its results are not verified.".into());
         } else if unchecked > 0 {
             findings.push(format!(
-                "The results are not fully verified: no independent machine was available for \
-                 {unchecked} of the checks."
+                "The results are not fully verified: for {unchecked} of the checks, no independent \
+                 machine was available or could get the job's inputs."
             ));
         }
         findings

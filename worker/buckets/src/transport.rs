@@ -300,7 +300,9 @@ fn refusal(name: &str, response: Response<Body>) -> Attempt {
         408 | 429 | 500 | 502..=504 => return Attempt::Transient(described, wait),
         400 if code == "RequestTimeout" => return Attempt::Transient(described, wait),
         412 | 416 => return Attempt::Final(changed(name)),
-        _ if text.contains("expired") => "; the URL or the credentials have expired",
+        _ if text.contains("expired") => {
+            "; the URL or the credentials have expired, and `job renew-urls` or `job retry` signs new URLs"
+        }
         301 | 307 => "; check the bucket's region in AWS_REGION",
         400 | 401 | 403 => "; check the credentials, their permissions, the region and the clock",
         404 => "; the bucket or the object does not exist",

@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(
             problems[..2],
             [
-                "the task created no file at this path",
+                "the task created or changed no file at this path",
                 "it is a link that leads out of the working directory"
             ]
         );

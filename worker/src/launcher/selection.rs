@@ -100,7 +100,7 @@ pub(super) fn files(name: &str, dir: TaskDir<'_>) -> io::Result<Vec<String>> {
         }
     }
     if !has_content {
-        return Err(io::Error::other("the task created no file at this path"));
+        return Err(io::Error::other("the task created or changed no file at this path"));
     }
     files.sort_unstable();
     Ok(files)
@@ -277,8 +277,8 @@ mod tests {
             ["c.txt"],
             "an input is collected if it is named explicitly"
         );
-        assert_eq!(found("empty").unwrap_err(), "the task created no file at this path");
-        assert_eq!(found("*.png").unwrap_err(), "the task created no file at this path");
+        assert_eq!(found("empty").unwrap_err(), "the task created or changed no file at this path");
+        assert_eq!(found("*.png").unwrap_err(), "the task created or changed no file at this path");
         assert!(
             found("gone").unwrap_err().contains("No such file")
                 && found("../a").unwrap_err().contains("within")
