@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "matrixai/v1/catalog.proto",
     "matrixai/v1/disputes.proto",
     "matrixai/v1/volumes.proto",
+    "matrixai/v1/encryption.proto",
     "matrixai/v1/ledger.proto",
     "matrixai/v1/storage.proto",
     "matrixai/v1/buckets.proto",

@@ -27,6 +27,7 @@ mod ids;
 pub(crate) mod infer;
 mod infer_file;
 pub(crate) mod job;
+mod job_access;
 mod join_tokens;
 pub(crate) mod listing;
 pub(crate) mod login;

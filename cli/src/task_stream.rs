@@ -151,16 +151,16 @@ impl RemoteTask {
     /// Asks a coordinator for an introduction to the task's worker, and connects to it.
     async fn link(&self, id: [u8; 16], resumes: bool) -> Result<Result<Link, StreamRefusal>> {
         let key = EndpointKey::generate();
-        let claim = v1::StreamClaim {
-            peer: Vec::new(),
+        let cipher = self.client.own_job_cipher(&self.job).await?;
+        let unsigned = cipher.prove_claim(v1::StreamClaim {
             job: self.job.clone(),
             task: self.task,
             endpoint: key.public().into(),
             stream: id.into(),
             resumes,
-            attempt: 0,
-        };
-        let claim = self.client.seal(&self.signer, STREAM_OPEN, claim.encode_to_vec()).await?;
+            ..Default::default()
+        });
+        let claim = self.client.seal(&self.signer, STREAM_OPEN, unsigned.encode_to_vec()).await?;
         let request = v1::OpenStreamRequest { claim: Some(claim.clone()) };
         let reply = ask!(self.client, streams_client::StreamsClient.open_stream, request).map_err(
             |error| match error.name() {
@@ -172,6 +172,12 @@ impl RemoteTask {
         )?;
         let answer = reply.answer.unwrap_or_default();
         let Some(relay) = reply.relay else { return Ok(Err(answer.refusal())) };
+        if !cipher.accepts_answer(&unsigned, &answer) {
+            return Err(Error::refused(
+                "a coordinator has named an endpoint that does not hold the job's key",
+            )
+            .named("tampered"));
+        }
         self.client.check_stream_answer(claim, &key.public(), &answer).await?;
         let route = relay_route(relay);
         let endpoint = Endpoint::bind(key, &route, &self.dialer).await;

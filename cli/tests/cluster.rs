@@ -13,6 +13,7 @@ mod checkpoints;
 mod containers;
 mod datasets;
 mod disputes;
+mod encryption;
 mod everyday;
 mod fine_tuning;
 mod gangs;

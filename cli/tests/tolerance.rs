@@ -3,10 +3,11 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod front;
-mod interposer;
+
 mod leader;
 mod load;
 
+use crate::harness::interposer;
 use crate::harness::{
     Cluster, PROGRAM, Process, client::Client, images, minor, needs, person::Person,
 };

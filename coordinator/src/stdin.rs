@@ -21,6 +21,8 @@ use tonic::Status;
 
 /// The maximum size of one chunk of a job's standard input, in bytes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;
+/// The maximum size of an authentication tag, in bytes.
+const TAG_BYTES_MAX: usize = 32;
 /// The limits on jobs that stream concurrently, and on calls waiting for one job's input.
 const STREAMS_MAX: usize = 65_536;
 const READERS_MAX: usize = 16;
@@ -52,6 +54,8 @@ struct Stream {
     written: Option<Instant>,
     /// The size of the whole input, once the client has read its end.
     size: Option<u64>,
+    /// The authentication tag of that size, if the job is encrypted.
+    end_tag: Vec<u8>,
     abandoned: bool,
     /// The workers that are waiting for standard input, with the offsets that they want to read,
     /// oldest first.
@@ -66,6 +70,7 @@ impl Stream {
         (ended || self.abandoned).then(|| ReadStdinReply {
             ended,
             abandoned: !ended,
+            end_tag: self.end_tag.clone(),
             ..ReadStdinReply::default()
         })
     }
@@ -74,12 +79,17 @@ impl Stream {
         self.written = Some(Instant::now());
         self.size = self.size.or(request.ended.then_some(request.available));
         self.abandoned |= request.abandoned;
+        if self.end_tag.is_empty() {
+            self.end_tag.clone_from(&request.end_tag);
+        }
         for (offset, reader) in std::mem::take(&mut self.readers) {
             let reply = if offset == request.offset && !request.data.is_empty() {
                 let ended = self.size == offset.checked_add(request.data.len() as u64);
                 Some(ReadStdinReply {
                     data: request.data.clone(),
                     ended,
+                    tag: request.tag.clone(),
+                    end_tag: self.end_tag.clone(),
                     ..ReadStdinReply::default()
                 })
             } else {
@@ -107,9 +117,11 @@ impl StdinRelay {
         job: JobId,
         request: WriteStdinRequest,
     ) -> Result<Option<u64>, Status> {
-        if request.data.len() > CHUNK_BYTES_MAX {
+        if request.data.len() > CHUNK_BYTES_MAX
+            || request.tag.len().max(request.end_tag.len()) > TAG_BYTES_MAX
+        {
             return Err(Status::invalid_argument(format!(
-                "a chunk may be at most {CHUNK_BYTES_MAX} bytes"
+                "a chunk may be at most {CHUNK_BYTES_MAX} bytes, and a tag {TAG_BYTES_MAX}"
             )));
         }
         let reader_arrived = self.with(job, |stream| {
@@ -179,6 +191,7 @@ impl StdinRelay {
             used: now,
             written: None,
             size: None,
+            end_tag: Vec::new(),
             abandoned: false,
             readers: Vec::new(),
             reader_arrived: Arc::default(),

@@ -4,6 +4,7 @@ use crate::{
     records,
     v1::{ArrayReport, OutputFile, TaskRecord},
 };
+use matrixai_protocol::{Hash, Sha256};
 use matrixai_protocol::{
     reruns::{ReportedFuel, claims_hash},
     sha256,
@@ -77,6 +78,36 @@ impl<'a> TaskResult<'a> {
             files: entries.collect(),
         };
         Self { shape, parts: parts.collect() }
+    }
+
+    /// Returns a hash that two results share exactly if they are equal.
+    pub fn digest(&self) -> Hash {
+        let mut hasher = Sha256::new();
+        let mut add = |bytes: &[u8]| {
+            hasher.update(&(bytes.len() as u64).to_le_bytes());
+            hasher.update(bytes);
+        };
+        let ResultShape { end: (end, code), stands_for, fuel, memory_hash, files } = &self.shape;
+        let index = Vec::from_iter(stands_for.iter().flat_map(|index| index.to_le_bytes()));
+        let counts = [*fuel, files.len() as u64, self.parts.len() as u64].map(u64::to_le_bytes);
+        [end.as_bytes(), &code.to_le_bytes(), &index, memory_hash, counts.as_flattened()]
+            .into_iter()
+            .for_each(&mut add);
+        for (texts, flags) in files {
+            texts.iter().for_each(|text| add(text.as_bytes()));
+            add(&flags.map(u8::from));
+        }
+        for ResultPart { inline, artifacts, bytes, offset, saved } in &self.parts {
+            let (data, saved_bytes, hash) = saved.unwrap_or_default();
+            let numbers =
+                [*bytes, *offset, saved.is_some().into(), saved_bytes, artifacts.len() as u64]
+                    .map(u64::to_le_bytes);
+            [numbers.as_flattened(), inline, data, hash]
+                .into_iter()
+                .chain(artifacts.iter().copied())
+                .for_each(&mut add);
+        }
+        hasher.finish()
     }
 
     /// Returns the hashes of all artifacts to which the result refers.

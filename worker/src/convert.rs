@@ -326,6 +326,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         since_ms,
         checkpoint,
         custody,
+        key: wire.key.map(Box::new),
         agreement,
     })
 }

@@ -27,6 +27,7 @@ mod enrolment_request;
 mod hardware;
 mod identity;
 mod invitation;
+mod job_keys;
 mod journal;
 mod keyed_locks;
 mod launcher;
@@ -289,7 +290,9 @@ async fn run_worker(
     let task_gpus = devices.task_gpus.clone();
     let resources = hardware::resources(&config.resources.0, &data);
     let trainings = run::TrainingStore::open(&data, &config.models)?;
+    let keys = job_keys::JobKeys::default();
     // These clean-up tasks stop with the runtime.
+    tokio::spawn(keys.clone().expire());
     tokio::spawn(Arc::clone(&trainings).clean_up_periodically(Arc::clone(&coordinators)));
     tokio::spawn(
         Arc::clone(&tenants)
@@ -312,6 +315,7 @@ async fn run_worker(
         .then(|| owner::OwnerCheck::start(&coordinators, &sealer, &data));
     let env = Arc::new(RunnerEnv {
         owner_check: owner_check.clone(),
+        keys,
         trainings,
         players: Arc::default(),
         tenants,
@@ -404,7 +408,7 @@ async fn run_worker(
         tasks,
         (meshes, Arc::clone(&arrays.swarms)),
         coordinators.dialer().clone(),
-        owner_check,
+        (owner_check, env.keys.clone()),
     );
     let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
     // While the machine is paused it has neither an agent nor a session, so the coordinators see it
@@ -445,6 +449,7 @@ async fn run_worker(
             held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
             live_output: env.workspace.live_output(),
+            keys: env.keys.clone(),
             streams: Arc::clone(&streams),
             containers: Arc::clone(&arrays.containers),
             settings: config.session.clone(),
@@ -468,6 +473,7 @@ async fn run_worker(
                         disputes,
                         training_options: disputes,
                         storage: disputes,
+                        encryption: disputes,
                         shares_inputs: disputes && config.artifacts.share,
                         ..arrays.containers.features()
                     };

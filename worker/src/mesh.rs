@@ -63,7 +63,12 @@ impl Meshes {
 
     /// Starts to connect to the other machines of a gang. `ends` are the ends of all machines'
     /// ranges of tasks. Of two machines, the one with the later tasks calls the other.
-    pub(crate) async fn join(&self, array: &Array, ends: &[u32], mut own: Announcement) -> Mesh {
+    pub(crate) async fn join(
+        &self,
+        (array, cipher): (&Array, &matrixai_encryption::Cipher),
+        ends: &[u32],
+        mut own: Announcement,
+    ) -> Mesh {
         let mut tasks = JoinSet::new();
         if own.allows_host && ends.len() > 1 {
             match Responder::bind(&own.host).await {
@@ -86,6 +91,7 @@ impl Meshes {
                     attempt: array.attempt,
                     task: range.end - 1,
                     peer: None,
+                    cipher: cipher.clone(),
                 })
             } else {
                 let (inbox, links) = mpsc::channel(1);

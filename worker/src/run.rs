@@ -93,7 +93,13 @@ impl Runners {
 
     /// Starts a runner, the async task that carries out an assignment and sends a `Finished` event
     /// when it ends.
-    pub(crate) fn start(&mut self, assignment: Assignment) {
+    pub(crate) fn start(&mut self, mut assignment: Assignment) {
+        let key = assignment
+            .task
+            .array_mut()
+            .map(|array| self.env.keys.admit(&self.env.sealer, array))
+            .transpose();
+        let cipher = key.iter().flatten().map(|of| of.cipher.clone()).next().unwrap_or_default();
         let cancel = Cancel::default();
         // Forget the cancellation tokens of the assignments that have already ended.
         self.running.retain(|_, cancel| cancel.is_held());
@@ -107,6 +113,7 @@ impl Runners {
         let job = Job {
             env: Arc::clone(&self.env),
             artifacts,
+            cipher,
             swarm: None,
             tenant,
             mailbox: self.mailbox.clone(),
@@ -119,11 +126,14 @@ impl Runners {
         tokio::spawn(async move {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
             let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
-            let result = job
-                .cancel
-                .guard(perform(&job, &arrays, &assignment.task))
-                .await
-                .unwrap_or(Err(Failure::Stopped));
+            let result = match &key {
+                Ok(_) => job
+                    .cancel
+                    .guard(perform(&job, &arrays, &assignment.task))
+                    .await
+                    .unwrap_or(Err(Failure::Stopped)),
+                Err(reason) => Err(Failure::Rejected(reason)),
+            };
             let end = end(&assignment, result);
             observed.end(&end);
             job.mailbox.send(Event::Finished { key: assignment.key, end }).await;
@@ -212,10 +222,19 @@ async fn perform(job: &Job, arrays: &ArrayEnv, task: &Task) -> Result<(), Failur
 /// report, so that nothing about its result leaks.
 fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let mut false_delta = None;
+    let is_public_reason = matches!(
+        result,
+        Err(Failure::Rejected(_)
+            | Failure::Program(_)
+            | Failure::Unreachable(_)
+            | Failure::Crashed
+            | Failure::LostInput(_))
+    );
     let (reason, detail) = match result {
         Ok(()) => return TaskEnd::Done,
         Err(Failure::Stopped) => return TaskEnd::Stopped,
         Err(Failure::BadData(detail)) => ("bad_data", detail),
+        Err(Failure::Rejected(reason)) => ("bad_data", reason.to_owned()),
         Err(Failure::FalseDelta(virtual_worker, delta)) => {
             false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
             (
@@ -243,6 +262,13 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let public = matches!(&assignment.task, Task::Array(array) if array.private_vault().is_none());
     let detail = if public { detail } else { without_quotations(&detail) };
     tracing::warn!(key = assignment.key, reason, detail, "a task failed");
+    let is_hidden =
+        !is_public_reason && matches!(&assignment.task, Task::Array(array) if array.key.is_some());
+    let detail = if is_hidden {
+        "the job is encrypted, so only the worker's log has the reason".to_owned()
+    } else {
+        detail
+    };
     let (job_id, attempt, reduction) = match &assignment.task {
         Task::Train(train) => (train.context.job, train.attempt, false),
         Task::Replay(replay) => (replay.context.job, replay.attempt, false),

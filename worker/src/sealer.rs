@@ -3,6 +3,8 @@
 
 use crate::artifacts::Lease;
 use crate::clock::Clock;
+use matrixai_encryption::{Cipher, KeyPurpose, Tampered, open_secret};
+use matrixai_proto::v1::SealedKey;
 use matrixai_proto::{
     envelope::{
         ARTIFACT_PUT, COMMANDS, GRADIENTS, HEARTBEAT, READ, SESSION, STREAM_OPEN, SignatureError,
@@ -75,6 +77,16 @@ impl Sealer {
             signature: self.signer.sign_raw(&answer.digest(&self.cluster_id, caller)).to_vec(),
             ..answer
         }
+    }
+
+    /// Opens a job's key that was sealed to this machine.
+    pub(crate) fn open_job_key(&self, sealed: &SealedKey) -> Result<Cipher, Tampered> {
+        open_secret(sealed, KeyPurpose::Job(&self.cluster_id), &self.signer).map(Cipher::new)
+    }
+
+    /// Returns an id for the holder of a public key, which nobody but this machine can compute.
+    pub(crate) fn secret_id(&self, key: &[u8]) -> [u8; 20] {
+        matrixai_protocol::ids::derive(&[b"MatrixAI/tenant/v1", self.signer.seed(), key])
     }
 
     /// Returns the estimated ledger time in ms.

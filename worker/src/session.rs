@@ -98,6 +98,7 @@ pub(crate) struct Session<'a> {
     pub(crate) enrolment: &'a mut Enrolment,
     /// The live output of running tasks.
     pub(crate) live_output: LiveOutput,
+    pub(crate) keys: crate::job_keys::JobKeys,
     /// The streams to running tasks, which outlive a session.
     pub(crate) streams: Arc<TaskStreams>,
     /// The machine's container support, which keeps containers from reaching the worker's public
@@ -289,14 +290,18 @@ impl Session<'_> {
                     deliver_assignment(wire, &self.mailbox).await;
                 }
                 Some(Kind::Look(Look { number, job, task, part })) => {
-                    let (live_output, outgoing) = (self.live_output.clone(), outgoing.clone());
+                    let (live_output, keys, outgoing) =
+                        (self.live_output.clone(), self.keys.clone(), outgoing.clone());
                     // Answer on a separate task, because it may read a file and other messages wait
                     // for this loop.
                     tokio::spawn(async move {
-                        let task = match job.try_into() {
+                        let task = match job.as_slice().try_into() {
                             Ok(job) => live_output.read(job, task, part).await,
                             Err(_) => None,
                         };
+                        let task = task
+                            .zip(keys.find(&job))
+                            .map(|(record, cipher)| cipher.encrypt_live_record(&job, record));
                         // Ignore a failed send, because losing a response with a running task's
                         // output is harmless.
                         outgoing

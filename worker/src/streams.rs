@@ -6,6 +6,7 @@
 //! sandbox. The worker only copies those bytes. A task that serves a model takes the whole stream
 //! instead.
 
+use crate::job_keys::JobKeys;
 use crate::swarm::{Swarm, Swarms};
 use crate::{
     mesh::{LinkInbox, Meshes, relay_route},
@@ -48,6 +49,7 @@ pub(crate) struct TaskStreams {
     swarms: Arc<Swarms>,
     dialer: Dialer,
     owner_check: Option<Arc<OwnerCheck>>,
+    keys: JobKeys,
     /// The channel through which each open stream gets its next link.
     open: Mutex<BTreeMap<StreamKey, mpsc::Sender<Link>>>,
     waiting_endpoints: Arc<Semaphore>,
@@ -67,7 +69,7 @@ impl TaskStreams {
         tasks: RunningTasks,
         (meshes, swarms): (Arc<Meshes>, Arc<Swarms>),
         dialer: Dialer,
-        owner_check: Option<Arc<OwnerCheck>>,
+        (owner_check, keys): (Option<Arc<OwnerCheck>>, JobKeys),
     ) -> Arc<Self> {
         let waiting_endpoints = Arc::new(Semaphore::new(WAITING_ENDPOINTS_MAX));
         Arc::new(Self {
@@ -76,6 +78,7 @@ impl TaskStreams {
             swarms,
             dialer,
             owner_check,
+            keys,
             open: Mutex::default(),
             waiting_endpoints,
         })
@@ -95,7 +98,7 @@ impl TaskStreams {
     async fn listen(self: Arc<Self>, offer: StreamOffer) -> Result<StreamAnswer, StreamRefusal> {
         let (claim, relay) =
             offer.claim.clone().zip(offer.relay.clone()).ok_or(StreamRefusal::Failed)?;
-        let StreamClaim { job, task, endpoint: client, stream, resumes, peer, .. } = claim;
+        let StreamClaim { job, task, endpoint: client, stream, resumes, peer, .. } = claim.clone();
         let key: StreamKey = ((job.try_into().map_err(|_| StreamRefusal::Failed)?, task), stream);
         let target = match offer.gang {
             _ if !peer.is_empty() => {
@@ -107,6 +110,10 @@ impl TaskStreams {
             }
             None => self.target(&key, resumes)?,
         };
+        let cipher = self.keys.find(&claim.job).ok_or(StreamRefusal::NotRunning)?;
+        if !cipher.accepts_claim(&claim) {
+            return Err(StreamRefusal::Failed);
+        }
         // A task that takes its streams itself serves a model, which renters may use too.
         let is_shell = offer.gang.is_none()
             && peer.is_empty()
@@ -140,7 +147,10 @@ impl TaskStreams {
                 }
             }
         });
-        Ok(StreamAnswer { endpoint: public_key.into(), addresses, ..StreamAnswer::default() })
+        Ok(cipher.prove_answer(
+            &claim,
+            StreamAnswer { endpoint: public_key.into(), addresses, ..StreamAnswer::default() },
+        ))
     }
 
     fn target(&self, key: &StreamKey, resumes: bool) -> Result<LinkTarget, StreamRefusal> {

@@ -15,6 +15,7 @@ use crate::{
     mesh::Caller,
     sealer::Sealer,
 };
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::{Bundle, OpenStreamRequest, StreamClaim, streams_client::StreamsClient};
 use matrixai_protocol::{Hash, array::PACK_PART_BYTES_MAX, ids::machine_id, sha256};
 use matrixai_streams::Link;
@@ -56,7 +57,8 @@ pub(crate) struct Swarm {
     job: [u8; 20],
     own: MachineId,
     artifacts: Artifacts,
-    /// The sizes of the job's parts. No other artifact is served.
+    cipher: Cipher,
+    /// The stored sizes of the job's parts. No other artifact is served.
     parts: BTreeMap<Hash, u32>,
     members: tokio::sync::Mutex<Members>,
 }
@@ -106,6 +108,7 @@ impl Swarms {
         array: &Array,
         bundle: &Bundle,
         artifacts: &Artifacts,
+        cipher: &Cipher,
     ) -> Option<Arc<Swarm>> {
         let layers =
             bundle.container.iter().flat_map(|of| &of.image).flat_map(|image| &image.layers);
@@ -116,7 +119,12 @@ impl Swarms {
             .chain(layers.flat_map(|layer| &layer.parts));
         let valid = all.filter(|part| part.bytes <= PACK_PART_BYTES_MAX);
         let parts: BTreeMap<Hash, u32> = valid
-            .filter_map(|part| Some((part.sha256.as_slice().try_into().ok()?, part.bytes)))
+            .filter_map(|part| {
+                Some((
+                    part.sha256.as_slice().try_into().ok()?,
+                    cipher.stored_bytes(part.bytes.into()) as u32,
+                ))
+            })
             .collect();
         if !self.is_enabled
             || array.spec.tasks < 2
@@ -130,6 +138,7 @@ impl Swarms {
             job: array.job,
             own,
             artifacts: artifacts.clone(),
+            cipher: cipher.clone(),
             parts,
             members: Default::default(),
         });
@@ -204,6 +213,7 @@ impl Swarm {
                     attempt: 0,
                     task: 0,
                     peer: Some(machine),
+                    cipher: self.cipher.clone(),
                 };
                 let (from, to, closed) =
                     timeout(CONNECT_TIMEOUT, caller.call()).await??.into_parts();

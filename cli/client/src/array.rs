@@ -40,6 +40,7 @@ mod retry;
 mod schedule;
 mod spec;
 mod streaming;
+mod trust;
 mod verified;
 mod verifiers;
 mod workspace;

@@ -9,6 +9,7 @@ use crate::{
 use matrixai_buckets::{
     AwsSettings, Bucket, BucketError, ListedObject, S3_SCHEME, S3Location, UploadBody, in_parallel,
 };
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -77,7 +78,18 @@ impl NamedObjects {
         if let Some(object) = found {
             return Ok(Self { bucket, location, objects: vec![object], prefix: None });
         }
-        let objects = bucket.list(&location.prefix(), OBJECTS_MAX)?;
+        let objects = match bucket.list(&location.prefix(), OBJECTS_MAX) {
+            Err(error @ BucketError::Refused(401 | 403, _))
+                if !AwsSettings::from_environment()?.has_credentials() =>
+            {
+                return Err(Error::from(error)
+                    .with_detail(". No credentials were found")
+                    .with_hint(
+                        ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE",
+                    ));
+            }
+            objects => objects?,
+        };
         if objects.is_empty() {
             return Err(Error::usage(format!(
                 "{url}: the bucket has no such object, and none below that prefix"
@@ -233,13 +245,13 @@ impl Client {
     pub(crate) async fn store_signatures(
         &self,
         signer: &Signer,
-        custody: &v1::Custody,
+        (custody, cipher): (&v1::Custody, &Cipher),
         transfers: &v1::BucketTransfers,
     ) -> Result<Hash> {
         let transfers = transfers.clone();
         let signatures = run_blocking(move || sign(&transfers)).await?.encode_to_vec();
         Uploader { client: self, signer, readers: Readers::MachinesOf(transfer::vault(custody)?) }
-            .put(&signatures)
+            .put(&cipher.encrypt(DataRole::Urls, signatures))
             .await
     }
 
@@ -250,7 +262,10 @@ impl Client {
         let Some(array) = job.array.as_ref().filter(|array| array.verification.is_none()) else {
             return Ok(None);
         };
-        Ok(array.custody.clone().zip(self.fetch_bundle(array).await?.buckets))
+        Ok(array
+            .custody
+            .clone()
+            .zip(self.decrypt_bundle(&self.own_job_cipher(&job.id).await?, array).await?.buckets))
     }
 
     /// Gives a job new presigned URLs, which its retries and recurring runs use too. Returns their
@@ -265,7 +280,10 @@ impl Client {
             return Err(Error::usage("renewing a job's URLs needs the bucket's credentials")
                 .with_hint(": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"));
         }
-        let signatures = self.store_signatures(signer, &custody, &transfers).await?.into();
+        let signatures = self
+            .store_signatures(signer, (&custody, &self.own_job_cipher(&job.id).await?), &transfers)
+            .await?
+            .into();
         self.submit_one(signer, Kind::RenewUrls(v1::RenewUrls { job: job.id.clone(), signatures }))
             .await?;
         Ok(Some(transfers.lifetime_s))

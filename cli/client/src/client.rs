@@ -76,6 +76,7 @@ pub struct Client {
     /// The key that signs read claims, which prove the right to read private data.
     reader: Option<Arc<Signer>>,
     time: CachedLedgerTime,
+    ciphers: crate::encryption::KnownCiphers,
     /// The file to which the client appends the coordinators' signed acknowledgements of its
     /// commands.
     acknowledgements: Option<PathBuf>,
@@ -111,6 +112,7 @@ impl Client {
             supports_private_jobs: false,
             reader: None,
             time: CachedLedgerTime::default(),
+            ciphers: Default::default(),
             acknowledgements: None,
             observer,
         };
@@ -186,6 +188,14 @@ impl Client {
     /// Returns the observer that receives this client's notices and progress.
     pub fn observer(&self) -> &Arc<dyn Observer> {
         &self.observer
+    }
+
+    pub(crate) const fn ciphers(&self) -> &crate::encryption::KnownCiphers {
+        &self.ciphers
+    }
+
+    pub(crate) fn reader(&self) -> Option<&Signer> {
+        self.reader.as_deref()
     }
 
     /// Returns the id of the cluster, which is the hash of its genesis.

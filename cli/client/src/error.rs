@@ -142,6 +142,12 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+impl From<matrixai_encryption::Tampered> for Error {
+    fn from(error: matrixai_encryption::Tampered) -> Self {
+        Self::refused(error.to_string()).named("tampered")
+    }
+}
+
 impl From<ProofError> for Error {
     fn from(flaw: ProofError) -> Self {
         Self::refused(format!("the proof does not hold: {flaw}")).named("unproven")

@@ -4,6 +4,7 @@ mod events;
 
 pub use events::TrainingEvent;
 
+use crate::encryption::pins::Pin;
 use crate::{Client, JobState, Result, ask};
 use matrixai_proto::v1;
 use std::{
@@ -40,11 +41,19 @@ impl Client {
     /// # Errors
     /// Fails with the name `not_found` if the job does not exist, or if the cluster is unreachable.
     pub async fn job(&self, id: &[u8]) -> Result<v1::Job> {
-        ask!(
+        let job = ask!(
             self,
             jobs_client::JobsClient.get_job,
             v1::GetJobRequest { job: id.to_vec(), claim: None }
-        )
+        )?;
+        let custody = job
+            .array
+            .as_ref()
+            .filter(|array| array.trust.is_some())
+            .and_then(|array| array.custody.as_ref());
+        Pin::of_job(&self.cluster_id(), id)
+            .check("job", custody.map(|of| of.vault.as_slice()))
+            .map(|()| job)
     }
 
     /// Calls `on_update` with each change of a job, and returns the job once it is no longer open.

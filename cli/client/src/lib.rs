@@ -9,6 +9,7 @@
 //! |---|---|
 //! | Connect and sign | [`Client::builder`], [`keys`], [`Signer`] |
 //! | Run a program | [`array`](mod@array) |
+//! | Hide a job from the coordinators | [`encryption`] |
 //! | Train a model | [`training`] |
 //! | Search for offers | [`market`] |
 //! | Sell and buy models, data and programs | [`catalog`] |
@@ -40,6 +41,7 @@ pub mod convert;
 pub mod disputes;
 pub mod duration;
 pub mod embedding;
+pub mod encryption;
 mod error;
 mod follow;
 pub mod format;

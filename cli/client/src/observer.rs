@@ -149,6 +149,13 @@ pub enum Notice {
     StdinNotStored,
     /// A job's presigned URLs could not be renewed, and that is tried again.
     UrlsNotRenewed(Error),
+    /// A coordinator has listed a machine for a trusted owner without that owner's signature, so it gets no key.
+    MachineUnsigned {
+        /// The machine's short id.
+        machine: String,
+        /// The short id of its alleged owner.
+        owner: String,
+    },
     /// The cluster's rules are too old to restrict a job's verifiers to a query.
     VerifiersUnrestricted,
     /// A file of the project directory was not uploaded, because it could no longer be opened.
@@ -179,6 +186,10 @@ impl fmt::Display for Notice {
             Self::UrlsNotRenewed(error) => {
                 write!(f, "the job's bucket URLs were not renewed: {error}")
             }
+            Self::MachineUnsigned { machine, owner } => write!(
+                f,
+                "machine {machine} does not get the job's key, because the coordinators cannot prove that account {owner} has signed it"
+            ),
             Self::Reconnected => f.write_str("The cluster answers again."),
             Self::AcknowledgementNotSaved { index, file, reason } => write!(
                 f,

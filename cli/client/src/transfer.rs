@@ -12,6 +12,7 @@ pub(crate) use progress::TransferProgress;
 use crate::{Client, Error, Result, TransferDirection, format};
 use attempts::Attempts;
 use content::Content;
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{
     artifacts::{self, Download, DownloadError},
     envelope::{self, Signer},
@@ -270,7 +271,7 @@ impl Client {
             ..Default::default()
         };
         saving::save(
-            self,
+            (self, &Cipher::default()),
             &file,
             path,
             &TransferProgress::start(self, TransferDirection::Download, bytes),
@@ -286,6 +287,16 @@ impl Client {
     /// Fails like [`Self::download`].
     pub async fn download_part(&self, hash: &[u8]) -> Result<Vec<u8>> {
         self.download_at_most(hash, ARTIFACT_BYTES_MAX).await
+    }
+
+    /// Downloads an artifact of an array job, and decrypts it if the job is encrypted.
+    pub(crate) async fn download_decrypted(
+        &self,
+        cipher: &Cipher,
+        role: DataRole,
+        hash: &[u8],
+    ) -> Result<Vec<u8>> {
+        Ok(cipher.decrypt(role, self.download_part(hash).await?)?)
     }
 
     /// Downloads an artifact, and refuses one of more than `bytes_max` bytes.

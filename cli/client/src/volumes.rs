@@ -7,12 +7,14 @@ mod put;
 pub use mount::VolumeMount;
 pub use put::{PutOptions, VolumeUpdate};
 
+use crate::encryption::pins::Pin;
 use crate::{
     Client, Error, JobState, Result,
     array::{FetchedOutputs, fetch_save},
     ask,
     format::short_id,
 };
+use matrixai_encryption::{Cipher, KeyPurpose};
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
@@ -57,6 +59,11 @@ impl Client {
                 .into_iter()
                 .find(|volume| volume.name == name)
                 .ok_or_else(unknown)?;
+            let pin = self.volume_pin(signer, name);
+            pin.check("volume", volume.key.as_ref().map(|_| &[][..]))?;
+            if volume.key.is_some() {
+                pin.set(&[]);
+            }
             match volume.writers.first().or(volume.readers.first()) {
                 Some(job) if !JobState::of(&self.job(job).await?).is_open() => {
                     tokio::time::sleep(POLL_INTERVAL).await
@@ -71,8 +78,41 @@ impl Client {
     /// # Errors
     /// Fails if the name is invalid or taken.
     pub async fn create_volume(&self, signer: &Signer, name: &str) -> Result<Vec<u8>> {
-        self.submit_one(signer, Kind::CreateVolume(v1::CreateVolume { name: name.to_owned() }))
-            .await
+        let id = self
+            .submit_one(
+                signer,
+                Kind::CreateVolume(v1::CreateVolume { name: name.to_owned(), key: None }),
+            )
+            .await?;
+        self.volume_pin(signer, name).clear();
+        Ok(id)
+    }
+
+    /// Creates an empty volume that the coordinators cannot read, and that only encrypted jobs can mount.
+    ///
+    /// # Errors
+    /// Fails like [`Self::create_volume`].
+    pub async fn create_encrypted_volume(&self, signer: &Signer, name: &str) -> Result<Vec<u8>> {
+        self.require_encryption().await?;
+        let cipher =
+            Cipher::generate().map_err(|error| Error::local("generate the volume's key", error))?;
+        let sealed = cipher.seal_key(
+            KeyPurpose::Volume(&self.cluster_id(), name),
+            signer,
+            &signer.public_key(),
+        );
+        let key = Some(sealed.ok_or_else(|| {
+            Error::local("seal the volume's key", "the account's key is invalid")
+        })?);
+        let id = self
+            .submit_one(signer, Kind::CreateVolume(v1::CreateVolume { name: name.to_owned(), key }))
+            .await?;
+        self.volume_pin(signer, name).set(&[]);
+        Ok(id)
+    }
+
+    fn volume_pin(&self, signer: &Signer, name: &str) -> Pin {
+        Pin::of_volume(&self.cluster_id(), &signer.public_key(), name)
     }
 
     /// Deletes a volume with all its files.
@@ -93,10 +133,10 @@ impl Client {
         if volume.manifest.is_empty() {
             return Ok(v1::Checkpoint::default());
         }
-        self.fetch_manifest(&v1::CheckpointFigures {
-            manifest: volume.manifest.clone(),
-            ..Default::default()
-        })
+        self.decrypt_manifest(
+            &self.volume_cipher(volume).await?,
+            &v1::CheckpointFigures { manifest: volume.manifest.clone(), ..Default::default() },
+        )
         .await
     }
 
@@ -121,6 +161,12 @@ impl Client {
                 .then_some(contents)
                 .ok_or_else(|| Error::refused(format!("the volume {name} has nothing at {path:?}")))
         };
-        fetch_save(self, (&short_id(&volume.id), newest), path.as_bytes(), (directory, "")).await
+        fetch_save(
+            (self, &self.volume_cipher(&volume).await?),
+            (&short_id(&volume.id), newest),
+            path.as_bytes(),
+            (directory, ""),
+        )
+        .await
     }
 }

@@ -119,7 +119,7 @@ describe! {
             Job::Tasks { .. } | Job::Output(_) | Job::Fetch(_) | Job::Share { .. }
             | Job::Status { .. } | Job::Explain { .. } | Job::Plan { .. } | Job::Watch { .. }
             | Job::Events { .. } | Job::Hold { .. } | Job::Cancel { .. } | Job::Result { .. }
-            | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. }
+            | Job::Verify { .. } | Job::List { .. } | Job::Delete { .. } | Job::RenewUrls { .. } | Job::Grant { .. }
         ) => CONNECTS,
         "volume": S::Volume(
             Volume::Create { .. } | Volume::List { .. } | Volume::Put { .. } | Volume::Get { .. }
@@ -177,7 +177,7 @@ describe! {
             if matches!(args.verb, Some(Worker::Drain { .. })) => OFFLINE,
         "worker resume": S::Worker(_) => OFFLINE,
         "machine": S::Machine(
-            Machine::List | Machine::Enrol { .. } | Machine::Explain { .. } | Machine::Drain { .. }
+            Machine::List | Machine::Enrol { .. } | Machine::Confirm { .. } | Machine::Explain { .. } | Machine::Drain { .. }
             | Machine::Resume { .. } | Machine::Lend { .. } | Machine::Borrow { .. }
             | Machine::Loans | Machine::Revoke(_)
         ) => CONNECTS,

@@ -112,6 +112,8 @@ pub(crate) enum JobCommand {
         #[arg(long)]
         end: bool,
     },
+    /// Give an encrypted job's key to the machines that its trusted owners have added since it was submitted.
+    Grant { job: String },
     /// Show a job's state and progress.
     #[command(visible_alias = "progress")]
     Status { job: String },
@@ -215,6 +217,10 @@ pub(crate) struct RunArgs {
     /// accounts named with `job share` can.
     #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) public: bool,
+    /// Encrypt the job so that the coordinators cannot read it, and use only the machines of these owners:
+    /// `self`, full account ids or public keys, separated by commas.
+    #[arg(long, value_name = "OWNER", value_delimiter = ',', help_heading = TASK_HEADING)]
+    pub(crate) trust: Vec<String>,
     /// Start all tasks together or not at all (gang scheduling). Tasks find each other through
     /// MATRIXAI_HOSTS. If one task fails or loses its machine, all restart.
     #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = TASK_HEADING)]

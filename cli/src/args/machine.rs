@@ -6,6 +6,12 @@ use clap::{Args, Subcommand};
 pub(crate) enum MachineCommand {
     /// List your machines.
     List,
+    /// Sign again that an enrolled machine is yours, so that buyers can encrypt jobs for it. Only a machine that was
+    /// enrolled before the cluster had encryption needs this.
+    Confirm {
+        /// Full id of the machine, as its worker prints it.
+        machine: String,
+    },
     /// Confirm that a machine is yours, after starting its worker with `share` or
     /// `worker --owner-account`.
     Enrol {

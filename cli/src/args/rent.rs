@@ -49,6 +49,10 @@ pub(crate) struct RentArgs {
     /// Pass this variable from your environment as a secret; may be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: Vec<String>,
+    /// Encrypt the workspace so that the coordinators cannot read it, and use only the machines of these owners:
+    /// `self`, full account ids or public keys, separated by commas.
+    #[arg(long, value_name = "OWNER", value_delimiter = ',')]
+    pub(crate) trust: Vec<String>,
     /// Number of CPU cores.
     #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) cores: u32,

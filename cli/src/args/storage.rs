@@ -16,6 +16,9 @@ pub(crate) enum VolumeCommand {
     Create {
         /// Name of the volume, which everybody can see: letters, digits, dots, hyphens and underscores.
         name: String,
+        /// Encrypt the volume so that the coordinators cannot read it. Only jobs with --trust can mount it.
+        #[arg(long)]
+        encrypted: bool,
     },
     /// List your volumes, or the files in one of them.
     List {

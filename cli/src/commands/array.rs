@@ -51,6 +51,7 @@ pub(super) async fn confirm_and_submit(
     yes: bool,
 ) -> Result<(Vec<PreparedArray>, Vec<Vec<u8>>)> {
     let plan = client.plan_arrays(signer, arrays).await?;
+    plan.encryption_texts().collect::<BTreeSet<_>>().iter().for_each(|text| output::note(text));
     let mut costs: Vec<String> = plan.commands().filter_map(describe_rental).collect();
     let renting = plan.commands().filter(|job| job.rent.is_some());
     costs.extend(renting.filter_map(program_vote_text).collect::<BTreeSet<_>>());
@@ -173,7 +174,9 @@ pub(super) fn keep_urls_valid(
     let may_have_urls = |array: &PreparedArray| {
         array.bundle().map_or(!array.command.again.is_empty(), |bundle| bundle.buckets.is_some())
     };
-    for (_, id) in arrays.iter().zip(ids).filter(|(array, _)| may_have_urls(array)) {
+    for (_, id) in
+        arrays.iter().zip(ids).filter(|(array, _)| may_have_urls(array) || array.cipher().has_key())
+    {
         super::storage::renew_in_background(client, context.signer()?, id);
     }
     Ok(())
@@ -265,6 +268,7 @@ pub(super) fn describe_terms(array: &PreparedArray) -> Vec<String> {
         .chain(vote)
         .chain(royalties)
         .chain(array.url_warning())
+        .chain(array.encryption_text())
         .collect()
 }
 

@@ -62,6 +62,17 @@ pub(super) async fn run(
     context.submit(Kind::EnrolMachine(enrolment), "enrolled").await
 }
 
+/// Implements `machine confirm`. A prefix is refused, because a coordinator could resolve it to a machine of its own.
+pub(super) async fn confirm_ownership(context: &CliContext, machine: &str) -> Result<()> {
+    let invalid = || {
+        Error::usage(format!(
+            "{machine:?} is not a machine's full id: copy the 40 hex digits that its worker prints"
+        ))
+    };
+    let machine = hex::decode(machine).ok().filter(|id| id.len() == 20).ok_or_else(invalid)?;
+    context.submit(Kind::ConfirmMachine(v1::ConfirmMachine { machine }), "confirmed").await
+}
+
 /// Derives the machine id from the key that is being signed for, instead of trusting the
 /// coordinator's claim.
 fn machine_id(client: &Client, enrolment: &v1::EnrolMachine) -> String {

@@ -72,6 +72,31 @@ pub(super) async fn copy_to_bucket(client: &Client, job: &v1::Job) -> Result<Opt
     copied.check_complete().map(|()| Some(files_json(&copied)))
 }
 
+/// Tells the user if a closed job's first tasks have outputs that its machines did not store in its bucket.
+pub(super) async fn note_outputs_outside_bucket(client: &Client, job: &v1::Job) {
+    // Only a job that uses a bucket or a volume has this condition, so no other job's bundle is downloaded.
+    let Some(array) =
+        job.array.as_ref().filter(|of| job.closed_ms > 0 && of.query.contains("storage =="))
+    else {
+        return;
+    };
+    if client
+        .fetch_bundle(array)
+        .await
+        .is_ok_and(|bundle| bundle.buckets.is_some_and(|of| of.output.is_some()))
+        && let Ok(Some(tasks)) = client.task_records(&job.id).next_page().await
+        && tasks
+            .iter()
+            .flat_map(|task| &task.outputs)
+            .any(|file| file.kind.is_empty() && file.problem.is_empty())
+    {
+        output::note(&format!(
+            "The machines stored some outputs with the coordinators instead of the bucket. `matrixai fetch {}` copies them there, unless a waiting client has done so.",
+            short_id(&job.id)
+        ));
+    }
+}
+
 /// Prints the result of a download into a directory.
 pub(super) fn show(context: &CliContext, fetched: &FetchedOutputs) -> Result<()> {
     if fetched.in_bucket > 0 {

@@ -121,7 +121,7 @@ pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<Ex
     let forwarder = spool
         .as_ref()
         .filter(|_| is_streamed)
-        .map(|spool| Forwarder::new(&client, &signer, id, spool));
+        .map(|spool| Forwarder::new(&client, &signer, (id, arrays[0].cipher()), spool));
     let with_stdin = async {
         let Some(forwarder) = &forwarder else { return written.await };
         let error = tokio::select! {

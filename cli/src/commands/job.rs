@@ -59,19 +59,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
         JobCommand::RenewUrls { job } => super::storage::renew_urls(context, &job).await,
         JobCommand::Fetch(args) => fetch::run(context, &args).await,
         JobCommand::Share { job, account, end } => {
-            let (job, account) = (
-                context.resolve_id(IdKind::Job, &job).await?,
-                context.resolve_id(IdKind::Account, &account).await?,
-            );
-            let success_text = format!(
-                "account {} {}",
-                short_id(&account),
-                if end { "can no longer read the job" } else { "can read the job" }
-            );
-            context
-                .submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text)
-                .await
+            super::job_access::share(context, &job, &account, end).await
         }
+        JobCommand::Grant { job } => super::job_access::grant(context, &job).await,
         JobCommand::Submit { file, query, verifiers, wait, yes } => {
             if file.extension().is_some_and(|ending| {
                 TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table))
@@ -137,6 +127,13 @@ pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<
                 let details = match job.deleted_ms {
                     0 => workspace::describe(&client, &job).await.unwrap_or_default(),
                     _ => "Its data has been deleted.".to_owned(),
+                };
+                fetch::note_outputs_outside_bucket(&client, &job).await;
+                let is_encrypted = job.array.as_ref().is_some_and(|array| array.trust.is_some());
+                let details = if is_encrypted {
+                    format!("The job is encrypted.\n{details}")
+                } else {
+                    details
                 };
                 let text = || format!("{}\n{details}", array_progress(&job));
                 output::show(context.format, &views::array(&job), text);

@@ -12,6 +12,7 @@ pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Res
         MachineCommand::Enrol { invitation, machine, yes } => {
             enrol::run(context, &invitation, machine.as_deref(), yes).await
         }
+        MachineCommand::Confirm { machine } => enrol::confirm_ownership(context, &machine).await,
         MachineCommand::Explain { machine } => explain(context, &machine).await,
         MachineCommand::Drain { machine } => {
             set_drained(

@@ -98,7 +98,17 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
              `rsync` to replace it.",
         );
     }
-    let rents = parse_mai(&args.budget)? > 0;
+    // A workspace that continues an encrypted one trusts the same owners, unless the user names others.
+    let trust = match &earlier {
+        Some(kept) if args.trust.is_empty() => kept.trust.clone(),
+        Some(kept) if !kept.cipher.has_key() => return Err(Error::usage(
+            "the save in --from is not encrypted, so a workspace with --trust cannot continue it",
+        )
+        .with_hint(": download it with `matrixai fetch`, and send it with --input")),
+        _ => args.trust.clone(),
+    };
+    let only_own = !trust.is_empty() && trust.iter().all(|owner| owner == "self");
+    let rents = parse_mai(&args.budget)? > 0 && !only_own;
     let mut query = args.query.clone().unwrap_or_default();
     if rents {
         // One of the account's own machines would take the only task, and leave the paid one idle.
@@ -118,6 +128,7 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
         inputs: args.input.clone(),
         internet: args.internet,
         secrets: args.secret.clone(),
+        trust,
         grace: if kept.is_some() { SAVING_GRACE_S } else { defaults.grace },
         checkpoint: kept.unwrap_or_default(),
         cores: args.cores,
@@ -134,6 +145,7 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
     if let Some((kept, custody)) = earlier.zip(prepared.command.custody.as_mut()) {
         // A job's machines can read only the files in the job's own vault.
         (custody.vault, prepared.command.checkpoints_of) = (kept.vault, kept.job);
+        prepared.reuse_key(kept.cipher);
     }
     Ok(prepared)
 }
@@ -154,6 +166,9 @@ fn relative_to_home(path: &str) -> &str {
 struct KeptDirectory {
     job: Vec<u8>,
     vault: Vec<u8>,
+    /// The key and the trusted owners, if that job was encrypted.
+    cipher: matrixai_client::encryption::Cipher,
+    trust: Vec<String>,
     name: String,
 }
 
@@ -178,10 +193,16 @@ async fn kept_directory(context: &CliContext, client: &Client, job: &str) -> Res
         let error = Error::refused(format!("job {short} has no saved files"));
         return Err(with_remedy(client, &job, error).await);
     }
-    let name = client.fetch_bundle(array).await?.checkpoint;
+    let cipher = client.own_job_cipher(&job.id).await?;
+    let v1::Bundle { checkpoint: name, trusted, .. } =
+        client.decrypt_bundle(&cipher, array).await?;
+    let trust = trusted
+        .iter()
+        .map(|owner| if owner.is_empty() { "self".to_owned() } else { hex::encode(owner) })
+        .collect();
     output::note(&saves::describe(&job, &name));
     let vault = array.custody.as_ref().map(|custody| custody.vault.clone()).unwrap_or_default();
-    Ok(KeptDirectory { job: job.id.clone(), vault, name })
+    Ok(KeptDirectory { job: job.id.clone(), vault, cipher, trust, name })
 }
 
 /// Whether a job has a save that is not empty.
@@ -194,7 +215,7 @@ async fn has_saved_files(client: &Client, job: &v1::Job) -> Result<bool> {
         // An older cluster does not name the manifest, and it stores no empty saves.
         return Ok(true);
     }
-    match client.fetch_manifest(save).await {
+    match client.fetch_job_manifest(&job.id, save).await {
         Ok(found) => Ok(found.files.len() + found.directories.len() + found.links.len() > 0),
         Err(error) if error.kind() == ErrorKind::Unreachable => Err(error),
         Err(error) => Err(error

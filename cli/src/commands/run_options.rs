@@ -55,7 +55,8 @@ pub(super) async fn prepare(
     let module = args.wasm.as_ref().map(|path| path.display().to_string());
     let program = module.or_else(|| args.command.first().cloned());
     let is_named = args.name.is_some() || program.is_some() || args.image.is_some();
-    let ArraySpec { name, .. } = ArraySpec::new(program);
+    // Names are public, so an encrypted job is not named after its program.
+    let ArraySpec { name, .. } = ArraySpec::new(program.filter(|_| args.trust.is_empty()));
     // Every field is listed, so that a new key of job files cannot be forgotten here.
     let spec = ArraySpec {
         name: args.name.unwrap_or(name),
@@ -75,6 +76,7 @@ pub(super) async fn prepare(
         env: args.env.into_iter().collect(),
         secrets: args.secret,
         public: args.public,
+        trust: args.trust,
         image: args.image,
         layers: args.layers,
         platform: args.platform,

@@ -143,7 +143,8 @@ pub(super) async fn renew_urls(context: &CliContext, job: &str) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the bucket URLs of one of the signer's jobs valid for as long as this process runs.
+/// Keeps the bucket URLs of one of the signer's jobs valid, and gives its key to new machines, for as long as this
+/// process runs.
 pub(super) fn renew_in_background(
     client: &Client,
     signer: matrixai_proto::envelope::Signer,
@@ -153,6 +154,11 @@ pub(super) fn renew_in_background(
     // Uploads are not `Send`, so they get a thread with a runtime of its own.
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map(|runtime| runtime.block_on(client.keep_urls_valid(&signer, &id)))
+        runtime.map(|runtime| {
+            runtime.block_on(futures::future::join(
+                client.keep_urls_valid(&signer, &id),
+                client.keep_granting_key(&signer, &id),
+            ))
+        })
     });
 }

@@ -14,8 +14,11 @@ use serde_json::{Value, json};
 pub(crate) async fn run(context: &CliContext, subcommand: VolumeCommand) -> Result<()> {
     let (client, signer) = (context.client().await?, context.signer()?);
     match subcommand {
-        VolumeCommand::Create { name } => {
-            let id = hex::encode(client.create_volume(&signer, &name).await?);
+        VolumeCommand::Create { name, encrypted } => {
+            let id = hex::encode(match encrypted {
+                true => client.create_encrypted_volume(&signer, &name).await?,
+                false => client.create_volume(&signer, &name).await?,
+            });
             output::show(context.format, &json!({ "volume": id, "name": name }), || {
                 format!("created; mount it with --volume {name}:/data")
             });
@@ -72,7 +75,7 @@ fn show_volumes(context: &CliContext, volumes: &[v1::Volume]) {
     let ids = |jobs: &[Vec<u8>]| Vec::from_iter(jobs.iter().map(hex::encode));
     let value = |of: &v1::Volume| {
         json!({
-            "volume": hex::encode(&of.id), "name": of.name, "bytes": of.bytes, "version": of.version,
+            "volume": hex::encode(&of.id), "name": of.name, "bytes": of.bytes, "version": of.version, "encrypted": of.key.is_some(),
             "updated_ms": of.updated_ms, "writers": ids(&of.writers), "readers": ids(&of.readers),
         })
     };
@@ -84,7 +87,7 @@ fn show_volumes(context: &CliContext, volumes: &[v1::Volume]) {
                 .map(|job| format!("{} writes", short_id(job)))
                 .chain(of.readers.iter().map(|job| format!("{} reads", short_id(job))));
             vec![
-                of.name.clone(),
+                if of.key.is_some() { format!("{} (encrypted)", of.name) } else { of.name.clone() },
                 short_id(&of.id),
                 format::bytes(of.bytes),
                 format_utc(of.updated_ms),

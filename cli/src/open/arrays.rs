@@ -80,7 +80,13 @@ fn prepare(client: &Client, request: ArrayRequest) -> Result<PreparedArray> {
         request.wasm.as_ref().map(|of| ArraySpec::new([of.display().to_string()]).name);
     let defaults = ArraySpec::new(request.command);
     let spec = ArraySpec {
-        name: request.name.or(module_name).unwrap_or(defaults.name),
+        // Names are public, so an encrypted job is not named after its program.
+        name: request.name.or(module_name).unwrap_or(if request.trust.is_empty() {
+            defaults.name
+        } else {
+            "job".to_owned()
+        }),
+        trust: request.trust,
         image: request.image,
         wasm: request.wasm,
         seed: request.seed,

@@ -188,6 +188,10 @@ impl LocalAgent for LocalKeyHolder {
         .await
     }
 
+    async fn job_cipher(&self, job: Vec<u8>) -> Result<matrixai_encryption::Cipher, AgentError> {
+        self.with_reader(async move |client| client.job_cipher(&job).await).await
+    }
+
     async fn fetch_outputs(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError> {
         self.with_reader(async move |client| {
             client.fetch_outputs(&job, &directory, None).await?.check_complete()

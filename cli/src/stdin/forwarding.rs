@@ -4,6 +4,7 @@
 use super::spool::{Progress, Spool, failed};
 use crate::output;
 use matrixai_client::{Client, Error};
+use matrixai_encryption::Cipher;
 use matrixai_proto::{
     envelope::{STDIN_WRITE, Signer},
     v1::{ReadClaim, WriteStdinRequest, stdin_client::StdinClient},
@@ -32,6 +33,7 @@ pub(crate) struct Forwarder<'a> {
     client: &'a Client,
     signer: &'a Signer,
     job: &'a [u8],
+    cipher: &'a Cipher,
     spool: &'a Spool,
     /// The coordinator that answered last.
     address: Cell<Option<&'a str>>,
@@ -43,10 +45,10 @@ impl<'a> Forwarder<'a> {
     pub(crate) const fn new(
         client: &'a Client,
         signer: &'a Signer,
-        job: &'a [u8],
+        (job, cipher): (&'a [u8], &'a Cipher),
         spool: &'a Spool,
     ) -> Self {
-        Self { client, signer, job, spool, address: Cell::new(None), sent: Cell::new(0) }
+        Self { client, signer, job, cipher, spool, address: Cell::new(None), sent: Cell::new(0) }
     }
 
     /// Serves the input until this future is dropped, or the input cannot be read. `on_chunk` is
@@ -132,7 +134,11 @@ impl<'a> Forwarder<'a> {
         let claim = self.client.seal(self.signer, STDIN_WRITE, payload).await;
         let claim = Some(claim.map_err(|error| Status::unavailable(error.message_with_hint()))?);
         let wait = CALL_WAIT + Duration::from_secs(request.data.len() as u64 / SPEED_MIN);
-        let request = WriteStdinRequest { job: self.job.to_vec(), claim, ..request };
+        let request = self.cipher.encrypt_stdin(WriteStdinRequest {
+            job: self.job.to_vec(),
+            claim,
+            ..request
+        });
         let reply = timeout(wait, StdinClient::new((*channel).clone()).write_stdin(request)).await;
         let reply = reply
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("the coordinator did not answer")));

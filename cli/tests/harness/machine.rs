@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::Cluster;
+use matrixai_proto::v1::{StreamAnswer, StreamOffer};
 use matrixai_proto::{
     artifacts::Download,
     envelope::{ARTIFACT_PUT, COMMANDS, READ, SESSION, Signer, random},
@@ -33,6 +34,11 @@ pub const SALT: [u8; 32] = [8; 32];
 /// In a dispute, every scripted worker plays with one bit changed.
 pub trait Behaviour: Send + Sync + 'static {
     fn respond(&self, machine: &Machine, task: Task) -> impl Future<Output = Option<Kind>> + Send;
+
+    /// Answers the offer of a stream, or ignores it.
+    fn answer_stream(&self, _: StreamOffer) -> impl Future<Output = Option<StreamAnswer>> + Send {
+        async { None }
+    }
 
     /// Returns an input of a disputed computation that no coordinator stores.
     fn own_input(&self, _: Input) -> Option<Vec<u8>> {
@@ -82,6 +88,11 @@ impl Machine {
             while let Some(CoordinatorMessage { kind }) = incoming.message().await.ok()? {
                 match kind {
                     Some(Told::Ping(ping)) => send(Said::Pong(Pong { nonce: ping.nonce }))?,
+                    Some(Told::StreamOffer(offer)) => {
+                        if let Some(answer) = behaviour.answer_stream(offer).await {
+                            send(Said::StreamAnswer(answer))?;
+                        }
+                    }
                     Some(Told::Assignment(assignment)) => tasks.send(assignment.task?).ok()?,
                     _ => {}
                 }

@@ -7,6 +7,7 @@ pub mod collector;
 pub mod founded;
 pub mod https;
 pub mod images;
+pub mod interposer;
 pub mod machine;
 pub mod namespaces;
 pub mod needs;

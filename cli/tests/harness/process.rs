@@ -23,6 +23,10 @@ pub struct Process {
 }
 
 impl Process {
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn start(directory: &Path, args: &[&str]) -> Self {
         Self::start_as(Path::new(PROGRAM), directory, args)
     }

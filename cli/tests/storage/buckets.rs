@@ -148,3 +148,19 @@ fn a_training_and_a_batch_read_their_model_and_data_from_a_bucket() {
         2
     );
 }
+
+#[test]
+fn outputs_that_miss_the_bucket_are_reported_and_copied_there_later() {
+    let Some((server, mut cluster, me)) = start() else { return };
+    // This machine may not reach the endpoint, so it stores the output with the coordinators.
+    me.add_worker(&mut cluster, OWN);
+    me.stdout_of(
+        "job run --name late --trust self --keep out --upload-to s3://lab/late -- sh -c",
+        "echo kept > out",
+    );
+    cluster.until("the job has ended", |_| {
+        me.run("job status late", "").stderr.contains("instead of the bucket")
+    });
+    me.stdout_of("job watch late", "");
+    assert_eq!(server.curl("late/out", &[]), b"kept\n");
+}

@@ -46,9 +46,15 @@ pub(crate) fn request(
     }
     let (verify, tolerance) = verification_form::terms(form)?;
     let outputs = form.text("keep").split(',').map(str::trim).filter(|path| !path.is_empty());
+    let trust: Vec<String> = form
+        .text("trust")
+        .split([',', ' '])
+        .filter(|owner| !owner.is_empty())
+        .map(str::to_owned)
+        .collect();
     Ok(ArrayRequest {
         name: text("name")
-            .or_else(|| script(&command).filter(|_| wasm.is_none()))
+            .or_else(|| script(&command).filter(|_| wasm.is_none() && trust.is_empty()))
             .map(str::to_owned),
         command,
         image: text("image").map(str::to_owned),
@@ -65,6 +71,7 @@ pub(crate) fn request(
         tolerance,
         budget,
         query,
+        trust,
     })
 }
 
@@ -83,6 +90,7 @@ pub(crate) fn arguments(request: ArrayRequest) -> (Vec<String>, Vec<String>) {
         ("tolerance", request.tolerance.map(|tolerance| format!("{tolerance:e}"))),
         ("requirements", request.requirements.map(|path| path.display().to_string())),
         ("name", request.name),
+        ("trust", (!request.trust.is_empty()).then(|| request.trust.join(","))),
         ("tasks", request.tasks.map(|tasks| tasks.to_string())),
         ("cores", request.cores.map(|cores| cores.to_string())),
         ("gpus", request.gpus.map(|gpus| gpus.to_string())),

@@ -107,6 +107,29 @@ pub(crate) async fn task_file(context: &RequestContext) -> Result<HttpResponse> 
             .ok_or_else(absent)?,
     };
     let name = file.path.rsplit('/').next().unwrap_or_default();
+    let cipher = crate::output::cipher(
+        context,
+        &job,
+        context.site.agent.is_some() && !file.parts.is_empty(),
+    )
+    .await?;
+    if cipher.has_key() {
+        let (site, claim) = (context.site.clone(), output.claim());
+        let parts = stream::iter(file.parts.clone()).then(move |sha256| {
+            let (site, cipher, request) = (
+                site.clone(),
+                cipher.clone(),
+                v1::GetRequest { sha256, offset: 0, claim: claim.clone() },
+            );
+            async move {
+                crate::output::decrypted_part(&site, request, &cipher)
+                    .await
+                    .map(Bytes::from)
+                    .map_err(|problem| io::Error::other(problem.message))
+            }
+        });
+        return Ok(attachment(name).streaming(parts));
+    }
     match file.parts.is_empty() {
         true if file.data.len() as u64 >= file.bytes => Ok(attachment(name).body(file.data)),
         true => artifacts(context, &output, vec![file.sha256], name).await,

@@ -67,6 +67,9 @@ pub trait LocalAgent: fmt::Debug + Send + Sync {
     /// `budget` in minor units, the new job rents a machine.
     async fn retry_array(&self, job: Vec<u8>, budget: Option<u128>) -> Result<Vec<u8>, AgentError>;
 
+    /// Returns the key of an encrypted job that the user may read.
+    async fn job_cipher(&self, job: Vec<u8>) -> Result<matrixai_encryption::Cipher, AgentError>;
+
     /// Downloads all output files of an array job into a directory.
     async fn fetch_outputs(&self, job: v1::Job, directory: PathBuf) -> Result<(), AgentError>;
 
@@ -152,6 +155,8 @@ pub struct ArrayRequest {
     pub budget: Option<u128>,
     /// The query that each machine must match to run the job, or an empty string.
     pub query: String,
+    /// The owners whose machines may run the job. If there are any, the job is encrypted.
+    pub trust: Vec<String>,
 }
 
 impl ArrayRequest {

@@ -8,10 +8,12 @@ use crate::{
 };
 use actix_web::web;
 use futures::future::join_all;
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{
     artifacts::{Download, DownloadError},
     v1::{self, jobs_client::JobsClient},
 };
+use matrixai_protocol::array::PACK_PART_BYTES_MAX;
 use std::time::Duration;
 
 /// The page size for listing reports, and the maximum number of pages searched for failed tasks.
@@ -96,7 +98,16 @@ impl<'a> OutputReader<'a> {
             .ok()?
             .ok()
         });
-        join_all(requests).await.into_iter().flatten().next().map(tonic::Response::into_inner)
+        let record = join_all(requests).await.into_iter().flatten().next()?.into_inner();
+        self.cipher(!record.encrypted.is_empty())
+            .await
+            .ok()?
+            .decrypt_live_record(self.job, task, record)
+            .ok()
+    }
+
+    async fn cipher(&self, is_encrypted: bool) -> Result<Cipher> {
+        cipher(self.context, self.job, is_encrypted).await
     }
 
     pub(crate) fn claim(&self) -> Option<v1::Envelope> {
@@ -107,6 +118,14 @@ impl<'a> OutputReader<'a> {
     pub(crate) async fn tail(&self, file: &v1::OutputFile, bytes: usize) -> Option<Vec<u8>> {
         if file.data.len() as u64 >= file.bytes {
             return Some(file.data.clone()).filter(|data| !data.is_empty());
+        }
+        // Only an encrypted output stream has parts.
+        if let Some(last) = file.parts.last() {
+            let request = v1::GetRequest { sha256: last.clone(), offset: 0, claim: self.claim() };
+            let part = decrypted_part(&self.context.site, request, &self.cipher(true).await.ok()?)
+                .await
+                .ok()?;
+            return Some(part[part.len().saturating_sub(bytes)..].to_vec());
         }
         let offset = file.bytes.saturating_sub(bytes as u64);
         let download = || {
@@ -144,8 +163,49 @@ impl<'a> OutputReader<'a> {
             })?;
             Some(v1::TaskRecords { tasks }.of(&job, &report).collect())
         });
-        picked.await.ok().flatten().ok_or_else(unreadable)
+        let records: Vec<v1::TaskRecord> = picked.await.ok().flatten().ok_or_else(unreadable)?;
+        let cipher = self.cipher(records.iter().any(|record| !record.encrypted.is_empty())).await?;
+        records
+            .into_iter()
+            .map(|record| cipher.decrypt_record(self.job, record).map_err(|_| unreadable()))
+            .collect()
     }
+}
+
+/// The text that a coordinator's own pages show in place of an encrypted job's contents.
+pub(crate) const ENCRYPTED: &str = "This job is encrypted, so the coordinators cannot show its command or its output. Its owner and its \
+    readers see them with `matrixai open`, `logs` and `fetch`.";
+
+/// Returns the key of a job if it is encrypted, which only the user's own process has.
+pub(crate) async fn cipher(
+    context: &RequestContext,
+    job: &[u8],
+    is_encrypted: bool,
+) -> Result<Cipher> {
+    if !is_encrypted {
+        return Ok(Cipher::default());
+    }
+    let (agent, name) = (
+        context.site.agent.as_deref().ok_or_else(|| PageError::not_found(ENCRYPTED))?,
+        matrixai_protocol::sha256(&[job]),
+    );
+    if let Some(known) = context.site.ciphers.lock().await.get(&name) {
+        return Ok(known);
+    }
+    let cipher = agent.job_cipher(job.to_vec()).await?;
+    context.site.ciphers.lock().await.insert(name, cipher.clone());
+    Ok(cipher)
+}
+
+/// Fetches and decrypts one part of an encrypted output.
+pub(crate) async fn decrypted_part(
+    site: &Site,
+    request: v1::GetRequest,
+    cipher: &Cipher,
+) -> Result<Vec<u8>> {
+    let bytes =
+        artifact(site, request, cipher.stored_bytes(PACK_PART_BYTES_MAX.into()) as usize).await?;
+    cipher.decrypt(DataRole::Output, bytes).map_err(|_| unreadable())
 }
 
 /// Fetches a whole artifact of at most `bytes_max` bytes and verifies its hash.

@@ -58,6 +58,8 @@ pub struct Site {
     /// hash and of the job id respectively.
     pub(crate) submitted: Mutex<RecentCache<Arc<Submitted>>>,
     pub(crate) evaluations: Mutex<RecentCache<Evaluation>>,
+    /// The keys of the encrypted jobs that the user has looked at, by a hash of the job's id.
+    pub(crate) ciphers: Mutex<RecentCache<matrixai_encryption::Cipher>>,
     /// Allows only one data set and its checkpoints in memory at a time.
     pub(crate) evaluators: Semaphore,
     /// Allows only one generation or prediction at a time, because each can use every core.
@@ -109,6 +111,7 @@ impl Site {
             started: Mutex::new(RecentCache(VecDeque::new())),
             submitted: Mutex::new(RecentCache(VecDeque::new())),
             evaluations: Mutex::new(RecentCache(VecDeque::new())),
+            ciphers: Mutex::new(RecentCache(VecDeque::new())),
             evaluators: Semaphore::new(1),
             model_runs: Arc::new(Semaphore::new(1)),
         }

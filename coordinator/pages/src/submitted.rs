@@ -18,6 +18,8 @@ pub(crate) struct Submitted {
     /// The settings of a workspace, or `None` for a job with a command.
     pub(crate) workspace: Option<WorkspaceSettings>,
     requirements: String,
+    /// The trusted owners of an encrypted job, as the form lists them.
+    trust: String,
     outputs: Vec<String>,
     has_files: bool,
     keeps_new_files: bool,
@@ -35,6 +37,10 @@ impl Submitted {
                 .environment
                 .map(|environment| environment.requirements)
                 .unwrap_or_default(),
+            trust: Vec::from_iter(bundle.trusted.iter().map(|owner| {
+                if owner.is_empty() { "self".to_owned() } else { hex::encode(owner) }
+            }))
+            .join(","),
             outputs: bundle.outputs,
             has_files: bundle.files.is_some_and(|pack| !pack.files.is_empty()),
             keeps_new_files: container.keeps_all,
@@ -67,6 +73,7 @@ impl Submitted {
             ("requirements", self.requirements.clone()),
             ("keep", self.outputs.join(", ")),
             ("name", job.name.clone()),
+            ("trust", self.trust.clone()),
             ("tasks", unless(array.tasks, 1)),
             ("cores", unless(array.cores.into(), 1)),
             ("gpus", unless(array.gpus_e2.div_ceil(100).into(), 0)),

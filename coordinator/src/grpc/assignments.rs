@@ -97,7 +97,9 @@ fn wire_task(task: Task) -> Wire {
             verified,
             listings,
             volumes,
+            key,
         } => Wire::Array(v1::ArrayTask {
+            key: key.as_deref().map(Into::into),
             listings: listings.into_iter().map(Into::into).collect(),
             volumes: volumes
                 .into_iter()

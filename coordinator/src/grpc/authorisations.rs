@@ -1,16 +1,22 @@
-//! Serves the envelopes with which a worker verifies that its owner has asked for a program.
+//! Serves the envelopes with which a worker verifies that its owner has asked for a program, and those with
+//! which a buyer verifies the keys of the machines that it trusts.
 
 use super::{convert, market::query_blocking};
 use crate::shared::Shared;
 use matrixai_proto::v1::{
-    Envelope, GetAuthorisationsReply, GetAuthorisationsRequest, OwnerBaseline,
+    Envelope, GetAuthorisationsReply, GetAuthorisationsRequest, GetOwnershipReply,
+    GetOwnershipRequest, OwnedMachine, OwnerBaseline,
 };
 use matrixai_state::{
     State,
+    command::Abilities,
     ids::{AccountId, JobId, MachineId},
 };
 use prost::Message as _;
 use tonic::Status;
+
+/// The most machines in one reply. Each has an envelope of at most 16 KiB.
+const MACHINES_PER_REPLY: usize = 128;
 
 pub(super) async fn get(
     shared: &Shared,
@@ -54,4 +60,35 @@ fn baseline(state: &State, owner: AccountId) -> OwnerBaseline {
     keys.sort_unstable();
     keys.dedup();
     OwnerBaseline { account: owner.0.to_vec(), keys, jobs: state.jobs_without_envelopes(owner) }
+}
+
+pub(super) async fn ownership(
+    shared: &Shared,
+    request: GetOwnershipRequest,
+) -> Result<GetOwnershipReply, Status> {
+    let account = AccountId(convert::id("account", &request.account)?);
+    let (after, job) = (
+        convert::optional_id("after", &request.after)?.map(MachineId),
+        convert::optional_id("job", &request.job)?.map(JobId),
+    );
+    query_blocking(shared.view().await?, move |state| {
+        let all = state.machines().take_while(|_| request.with_machines);
+        let own = all.filter(|row| {
+            row.owner == account
+                && !row.revoked
+                && Some(row.id) > after
+                && state.abilities(row.id).contains(Abilities::ENCRYPTION)
+        });
+        let machines = own.take(MACHINES_PER_REPLY).map(|row| OwnedMachine {
+            key: row.key.into(),
+            envelope: state.authorisations(row.id.0).next().unwrap_or_default().into(),
+            online: row.online,
+            holds_key: job.is_some_and(|job| state.machine_key(job, row.id).is_some()),
+        });
+        GetOwnershipReply {
+            key_changes: state.authorisations(account.0).map(Vec::from).collect(),
+            machines: machines.collect(),
+        }
+    })
+    .await
 }

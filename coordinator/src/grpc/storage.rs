@@ -80,6 +80,7 @@ impl Storage for StorageService {
                 updated_ms: row.updated_ms,
                 writers: users(true),
                 readers: users(false),
+                key: state.volume_key(row.id).map(Into::into),
             }
         });
         Ok(Response::new(v1::ListVolumesReply { volumes: volumes.collect() }))

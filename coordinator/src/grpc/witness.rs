@@ -9,6 +9,7 @@ use matrixai_proto::v1::{
     HeartbeatRequest, ListHandoversReply, ListHandoversRequest, SignedEntry,
     cluster_server::Cluster as _, witness_server::Witness,
 };
+use matrixai_proto::v1::{GetOwnershipReply, GetOwnershipRequest};
 use std::pin::Pin;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
@@ -77,6 +78,13 @@ impl Witness for WitnessService {
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatReply>, Status> {
         endorsements::heartbeat(&self.shared, request.get_ref().claim.as_ref()).map(Response::new)
+    }
+
+    async fn get_ownership(
+        &self,
+        request: Request<GetOwnershipRequest>,
+    ) -> Result<Response<GetOwnershipReply>, Status> {
+        authorisations::ownership(&self.shared, request.into_inner()).await.map(Response::new)
     }
 
     async fn get_authorisations(

@@ -34,6 +34,9 @@ pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) 
     }
     let place = state.accounts.rows.find(&id).expect("the account has a row now");
     state.accounts.keys.insert(ctx.key, KeyOwner::Account(id, place));
+    if cmd.recovery_key.is_some() {
+        ctx.keep_envelope(id.0, false);
+    }
     ctx.event("account.created", id, format!("Account {id} was opened."));
     Outcome::created(id)
 }

@@ -5,6 +5,7 @@
 //! command is checked separately, in this order: whether this kind of key may sign it, whether it
 //! is well formed, and its handler's own preconditions. A refused command changes nothing.
 
+use crate::command::encryption::KeyCommand;
 use crate::storage;
 use crate::{
     accounts,
@@ -281,6 +282,15 @@ impl State {
             }
             Command::BlockPart(c) => arrays::reports::partial_report(self, ctx, machine()?, &c),
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
+            Command::Key(KeyCommand::Grant(job, keys)) => {
+                crate::custody::encryption::grant(self, account()?, job, keys)?;
+                ctx.schedule_array(job);
+                Outcome::DONE
+            }
+            Command::Key(KeyCommand::ConfirmMachine(id)) => {
+                arrays::capacity::confirm_machine(self, ctx, account()?, id)?;
+                Outcome::DONE
+            }
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),
             Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),

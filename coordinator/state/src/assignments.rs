@@ -228,6 +228,8 @@ pub enum Task {
         listings: Vec<GrantedListing>,
         /// The volumes that the tasks mount, each with its current manifest.
         volumes: Vec<(crate::rows::storage::VolumeUse, Option<Hash>)>,
+        /// The key of an encrypted job, sealed to this machine.
+        key: Option<Box<crate::rows::encryption::KeyGrant>>,
     },
     /// Return the unstarted chunks of an array lease, from a given chunk onwards.
     ReturnBlocks {

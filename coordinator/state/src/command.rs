@@ -9,6 +9,7 @@ pub(crate) mod blocks;
 pub(crate) mod catalog;
 pub(crate) mod disputes;
 pub(crate) mod drilling;
+pub(crate) mod encryption;
 pub(crate) mod keys;
 pub(crate) mod market;
 pub(crate) mod pools;
@@ -25,6 +26,7 @@ pub use blocks::BlockCommand;
 pub use catalog::{CatalogCommand, RequestedListings};
 pub use disputes::DisputeCommand;
 pub use drilling::{CommitUnit, PublishCampaign, ReportFinding, RevealUnit, ShowRows};
+pub use encryption::{JobTrust, KeyCommand};
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
     AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder,
@@ -186,6 +188,8 @@ pub enum Command {
     Catalog(CatalogCommand),
     /// Commands 180 to 185 concern stored data.
     Storage(StorageCommand),
+    /// Commands 190 and 191 concern the keys of encrypted jobs.
+    Key(KeyCommand),
 }
 
 impl Command {
@@ -253,6 +257,7 @@ impl Command {
             Command::Step(command) => command.number(),
             Command::Catalog(command) => command.number(),
             Command::Storage(command) => command.number(),
+            Command::Key(command) => command.number(),
             Command::Pool(command) => command.number(),
             Command::Dispute(command) => command.number(),
             Command::SampleAnswer(_) => 140,

@@ -115,7 +115,7 @@ impl Context {
         }
     }
 
-    /// Keeps this command's envelope for a job or an account, so that workers can verify it.
+    /// Keeps this command's envelope for a job, an account or a machine, so that others can verify it.
     pub(crate) fn keep_envelope(&mut self, subject: [u8; 20], is_submission: bool) {
         self.authorised.push((self.position, subject, is_submission));
     }

@@ -19,7 +19,10 @@
 //! work for a job that uses it. A host must ask in the listing's name instead of the job's, so that
 //! a hash in a buyer's bundle never opens them.
 
+pub(crate) mod encryption;
 pub(crate) mod tables;
+
+pub use crate::rows::encryption::KeyGrant;
 
 use crate::{
     arrays::{parallel_leases, reruns, verification},
@@ -248,6 +251,9 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
     let key = (owner, scope.vault, cmd.account);
     if cmd.ends {
         state.custodies.readers.remove(&key);
+        if cmd.account != owner {
+            state.custodies.account_keys.remove(&key);
+        }
         return Outcome::DONE;
     }
     if state.accounts.get(&cmd.account).is_none() {

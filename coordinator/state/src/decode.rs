@@ -8,6 +8,7 @@ mod arrays;
 pub(crate) mod blocks;
 mod catalog;
 mod disputes;
+mod encryption;
 mod orders;
 mod pools;
 mod steps;

@@ -86,6 +86,7 @@ pub(crate) fn enrol(
     };
     state.machines.add(row);
     state.accounts.register_key(cmd.machine_key, KeyOwner::Machine(id));
+    ctx.keep_envelope(id.0, false);
     ctx.event("machine.enrolled", id, format!("Account {owner} enrolled machine {id}."));
     Outcome::created(id)
 }

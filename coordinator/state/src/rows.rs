@@ -8,6 +8,7 @@ pub(crate) mod blocks;
 pub(crate) mod catalog;
 pub(crate) mod disputes;
 pub(crate) mod drilling;
+pub(crate) mod encryption;
 pub(crate) mod head;
 pub(crate) mod inquiries;
 pub(crate) mod jobs;

@@ -36,8 +36,8 @@ pub(crate) fn apply(
     command: StorageCommand,
 ) -> Result<Outcome, Refusal> {
     match command {
-        StorageCommand::CreateVolume(name) => {
-            return volumes::create(state, ctx, signer.participant?, name);
+        StorageCommand::CreateVolume(name, key) => {
+            return volumes::create(state, ctx, signer.participant?, name, key.map(|key| *key));
         }
         StorageCommand::CommitVolume(commit) => volumes::commit(state, ctx, signer, &commit),
         StorageCommand::DeleteVolume(id) => volumes::delete(state, ctx, signer.account?, id),
@@ -119,6 +119,14 @@ impl State {
                     && !row.spec.sync.is_step()
                     && is_recent(row.closed_ms)
             })
+    }
+
+    /// Returns the key of an encrypted volume, which is sealed to its owner.
+    pub fn volume_key(
+        &self,
+        volume: crate::ids::VolumeId,
+    ) -> Option<&crate::rows::encryption::KeyGrant> {
+        self.storage.keys.get(&volume)
     }
 
     /// Returns the artifact with the renewed signatures of a job's bucket URLs, if there is one.

@@ -112,6 +112,8 @@ const COMMANDS: &[&str] = &[
     "delete_job job=j",
     "renew_urls job=j signatures=s",
     "report_storage of=alice mib=5",
+    "grant_keys job=j keys=m1",
+    "confirm_machine machine=m1",
 ];
 
 /// One example of each administrative action, in order of field number.

@@ -238,7 +238,11 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     // machine is enrolled for the account as for its new key.
     let next = Signer::generate().unwrap();
     let rotate = |possession: Vec<u8>| {
-        Kind::RotateKey(RotateKey { new_key: next.public_key().to_vec(), possession })
+        Kind::RotateKey(RotateKey {
+            former_key: None,
+            new_key: next.public_key().to_vec(),
+            possession,
+        })
     };
     assert_eq!(unauthenticated(&cluster.seal(&alice, vec![rotate(vec![1; 64])])), "bad_possession");
     let for_a_machine = next.sign_raw(&possession).to_vec();

@@ -66,6 +66,7 @@ fn common_fields(job: &v1::Job) -> Value {
         "closed_ms": job.closed_ms,
         "seconds": seconds(job),
         "private": job.private,
+    "trust": job.array.iter().flat_map(|array| &array.trust).flat_map(|trust| &trust.owners).map(hex::encode).collect::<Vec<_>>(),
         "readers": job.readers.iter().map(hex::encode).collect::<Vec<_>>(),
         "array": array,
     });

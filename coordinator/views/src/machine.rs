@@ -28,6 +28,7 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
             "training_options": of.training_options,
             "storage": of.storage,
             "shares_inputs": of.shares_inputs,
+            "encryption": of.encryption,
             "provenance": "claimed",
         })),
         "measured": list(&machine.speeds, speed),

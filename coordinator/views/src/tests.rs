@@ -142,7 +142,8 @@ fn machines_keep_their_fields() {
          features.gpus features.gpu_model features.gpu_ram_bytes features.provenance \
          features.step_sync features.decoder_features features.streams features.private_networks \
          features.inference features.models_on_gpu features.verified_programs \
-         features.disputes features.training_options features.storage features.shares_inputs",
+         features.disputes features.training_options features.storage features.shares_inputs \
+         features.encryption",
     );
 }
 

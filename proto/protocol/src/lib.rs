@@ -17,6 +17,7 @@ pub mod checkpoint;
 pub mod credit;
 pub mod cron;
 pub mod drilling;
+pub mod encryption;
 pub mod ids;
 pub mod inclusion;
 pub mod language;

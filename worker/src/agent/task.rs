@@ -309,6 +309,8 @@ pub struct Array {
     /// The access control for the job's files and its bundle, or `None` for a public job whose
     /// program is stored in the ledger.
     pub custody: Option<Box<Custody>>,
+    /// The key of an encrypted job, sealed to this machine.
+    pub key: Option<Box<matrixai_proto::v1::SealedKey>>,
     /// The agreement under which the job's owner rents this machine, if any.
     pub agreement: Option<[u8; 20]>,
 }
@@ -391,6 +393,15 @@ pub enum TaskPriority {
 }
 
 impl Task {
+    /// Returns the lease of an array job that this task runs or reruns.
+    pub(crate) fn array_mut(&mut self) -> Option<&mut Array> {
+        match self {
+            Self::Array(array) => Some(array),
+            Self::Rerun(rerun) => Some(&mut rerun.array),
+            _ => None,
+        }
+    }
+
     pub fn priority(&self) -> TaskPriority {
         match self {
             Self::Reveal(_) | Self::Open(_) | Self::ReturnChunks(_) | Self::BeginRental(_) => {

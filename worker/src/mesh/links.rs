@@ -74,6 +74,8 @@ pub(crate) struct Caller {
     pub(crate) task: u32,
     /// The machine to call instead, for the exchange of the job's files.
     pub(crate) peer: Option<[u8; 20]>,
+    /// The key that both machines must hold if the job is encrypted.
+    pub(crate) cipher: matrixai_encryption::Cipher,
 }
 
 impl Caller {
@@ -100,19 +102,24 @@ impl Caller {
 
     /// Asks a coordinator to introduce this machine. The reply is empty if none answers.
     async fn introduction(&self, key: &EndpointKey) -> io::Result<OpenStreamReply> {
-        let claim = StreamClaim {
+        let unsigned = self.cipher.prove_claim(StreamClaim {
             job: self.job.into(),
             task: self.task.into(),
             endpoint: key.public().into(),
             attempt: self.attempt,
             peer: self.peer.map(Vec::from).unwrap_or_default(),
             ..StreamClaim::default()
+        });
+        let has_key = |reply: &OpenStreamReply| {
+            reply.relay.is_none()
+                || self.cipher.accepts_answer(&unsigned, &reply.answer.clone().unwrap_or_default())
         };
-        let claim = self.sealer.stream(&claim).map_err(io::Error::other)?;
+        let claim = self.sealer.stream(&unsigned).map_err(io::Error::other)?;
         for coordinator in self.coordinators.preferred_first() {
             let mut client = StreamsClient::new(coordinator.channel.clone());
             let call = client.open_stream(OpenStreamRequest { claim: Some(claim.clone()) });
             if let Ok(Ok(reply)) = timeout(CALL_TIMEOUT, call).await
+                && has_key(reply.get_ref())
                 && self.is_genuine(reply.get_ref(), &claim, key).await
             {
                 return Ok(reply.into_inner());

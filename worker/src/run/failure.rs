@@ -11,6 +11,8 @@ pub(super) enum Failure {
     Stopped,
     /// The assignment's input is invalid, which is the job's fault.
     BadData(String),
+    /// The input is invalid for a reason that contains no private data, and that is reported even for an encrypted job.
+    Rejected(&'static str),
     /// Another member of a training job reported a false delta, given by its virtual
     /// worker and hash.
     FalseDelta(u32, Hash),
@@ -64,5 +66,13 @@ impl From<DeviceError> for Failure {
 impl From<Stopped> for Failure {
     fn from(Stopped: Stopped) -> Self {
         Self::Stopped
+    }
+}
+
+impl From<matrixai_encryption::Tampered> for Failure {
+    fn from(_: matrixai_encryption::Tampered) -> Self {
+        Self::Rejected(
+            "its encrypted data was changed, replaced or truncated on the way to the machine",
+        )
     }
 }

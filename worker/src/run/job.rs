@@ -24,6 +24,7 @@ use crate::{
     sealer::Sealer,
     throttle::Pacer,
 };
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_kernels::Compute as Kernels;
 use matrixai_model::WeightFile;
 use matrixai_proto::v1::{TaskRecord, command::Kind};
@@ -46,6 +47,7 @@ pub(super) const ALL_E6: u32 = 1_000_000;
 pub(crate) struct RunnerEnv {
     /// The check that a worker makes if it runs only its owner's programs.
     pub(crate) owner_check: Option<Arc<crate::owner::OwnerCheck>>,
+    pub(crate) keys: crate::job_keys::JobKeys,
     pub(crate) compute: Compute,
     pub(crate) kernels: Arc<dyn Kernels>,
     pub(crate) devices: Arc<Devices>,
@@ -107,6 +109,8 @@ pub(super) struct Job {
     pub(super) env: Arc<RunnerEnv>,
     /// The artifact client that reads and stores on behalf of the assignment's job.
     pub(super) artifacts: Artifacts,
+    /// The job's key, which is empty unless the job is encrypted.
+    pub(super) cipher: Cipher,
     /// The job's other machines, from which its files may come.
     pub(super) swarm: Option<Arc<crate::swarm::Swarm>>,
     /// The tenant that the work belongs to, or `None` for benchmarks (drilling).
@@ -132,12 +136,53 @@ impl Job {
     }
 
     pub(super) async fn fetch(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, Failure> {
-        if let Some(swarm) = &self.swarm
-            && let Some(bytes) = swarm.fetch(hash).await
-        {
+        if let Some(bytes) = self.fetch_from_peer(hash).await {
             return Ok(bytes);
         }
         self.artifacts.get(hash, bytes_max).await.map_err(Failure::from_download)
+    }
+
+    /// Downloads an artifact whose plaintext has at most `bytes_max` bytes, and decrypts it if the job is encrypted.
+    pub(super) async fn fetch_decrypted(
+        &self,
+        role: DataRole,
+        hash: &Hash,
+        bytes_max: u64,
+    ) -> Result<Arc<[u8]>, Failure> {
+        let (bytes, cipher) =
+            (self.fetch(hash, self.cipher.stored_bytes(bytes_max)).await?, self.cipher.clone());
+        if !cipher.has_key() {
+            return Ok(bytes);
+        }
+        Ok(blocking(move || cipher.decrypt_shared(role, bytes)).await?)
+    }
+
+    /// Works like [`Self::fetch_decrypted`], but writes nothing that it downloads from a coordinator to the disk.
+    pub(super) async fn fetch_uncached(
+        &self,
+        role: DataRole,
+        hash: &Hash,
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes = match self.fetch_from_peer(hash).await {
+            Some(bytes) => bytes.to_vec(),
+            None => self
+                .artifacts
+                .get_uncached(hash, self.cipher.stored_bytes(bytes_max))
+                .await
+                .map_err(Failure::from_download)?,
+        };
+        let cipher = self.cipher.clone();
+        Ok(blocking(move || cipher.decrypt(role, bytes)).await?)
+    }
+
+    async fn fetch_from_peer(&self, hash: &Hash) -> Option<Arc<[u8]>> {
+        self.swarm.as_ref()?.fetch(hash).await
+    }
+
+    /// Returns this context with the key of a volume or of another job.
+    pub(super) fn with_cipher(&self, cipher: Cipher) -> Self {
+        Self { cipher, ..self.clone() }
     }
 
     /// Downloads a model's weight file, and maps it into memory.

@@ -52,9 +52,14 @@ impl SimulatedUsers {
         let next = self.next_key(wanderer);
         let possession = vec![0; if self.rng.one_in(12) { 63 } else { 64 }];
         let (signer, command) = match self.rng.below(8) {
-            0 | 1 => {
-                (signer, Kind::RotateKey(v1::RotateKey { new_key: next.to_vec(), possession }))
-            }
+            0 | 1 => (
+                signer,
+                Kind::RotateKey(v1::RotateKey {
+                    former_key: None,
+                    new_key: next.to_vec(),
+                    possession,
+                }),
+            ),
             2 | 3 => {
                 let recovery = self.recovery(row, wanderer);
                 let successor = recovery_key(wanderer, self.rng.below(KEYS));

@@ -36,7 +36,8 @@ impl Client {
         let mut tasks = new.count.map(u64::from);
         if let Some(path) = &new.each_line {
             let array = self.job(job).await?.array.unwrap_or_default();
-            let program = self.fetch_bundle(&array).await?;
+            let cipher = self.own_job_cipher(job).await?;
+            let program = self.decrypt_bundle(&cipher, &array).await?;
             let env = program
                 .env
                 .iter()
@@ -54,6 +55,7 @@ impl Client {
             tasks = tasks.or(Some(lines));
             let readers = Readers::of_job(array.custody.as_ref())?;
             let text = lines::to_artifact(text.into_bytes(), readers != Readers::Everybody)?;
+            let text = cipher.encrypt(matrixai_encryption::DataRole::Lines, text);
             append.lines = Uploader { client: self, signer, readers }.put(&text).await?.to_vec();
         }
         append.tasks = match tasks {

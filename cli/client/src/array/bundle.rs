@@ -10,6 +10,7 @@ use crate::{
     transfer::{self, Readers, Uploader, packing},
 };
 use futures::future::{try_join_all, try_join3};
+use matrixai_encryption::{Cipher, DataRole, Tampered};
 use matrixai_proto::{envelope::Signer, v1};
 use matrixai_protocol::array::{BUNDLE_BYTES_MAX, Work};
 use matrixai_views::{Workspace, WorkspaceSettings};
@@ -56,6 +57,7 @@ pub(super) async fn upload(
 ) -> Result<()> {
     let store =
         Uploader { client, signer, readers: Readers::of_job(array.command.custody.as_ref())? };
+    let cipher = &array.cipher;
     for artifact in &array.artifacts {
         store.put(artifact).await?;
     }
@@ -70,8 +72,10 @@ pub(super) async fn upload(
         // instead of bandwidth.
         for some in (0..image.layers.len()).collect::<Vec<_>>().chunks(LAYER_CONCURRENCY) {
             all.extend(
-                try_join_all(some.iter().map(|layer| packing::layer(&store, image, *layer, &bar)))
-                    .await?,
+                try_join_all(
+                    some.iter().map(|layer| packing::layer((&store, cipher), image, *layer, &bar)),
+                )
+                .await?,
             );
         }
         Ok(all)
@@ -81,15 +85,16 @@ pub(super) async fn upload(
             return Ok(Vec::new());
         }
         let store = Uploader { readers: Readers::MachinesOf(transfer::vault(custody)?), ..store };
-        store.put(&pending.secrets).await.map(Vec::from)
+        store.put(&cipher.encrypt(DataRole::Secrets, pending.secrets.clone())).await.map(Vec::from)
     };
     let (mut files, layers, secrets) =
-        try_join3(packing::files(&store, &pending.files, &bar), layers, secrets).await?;
+        try_join3(packing::files((&store, cipher), &pending.files, &bar), layers, secrets).await?;
     files.folders.extend(pending.adds_tmp.then(|| TEMPORARY_DIRECTORY.to_owned()));
     let mut bundle = v1::Bundle { files: Some(files), secrets, ..pending.bundle.clone() };
     if let Some(transfers) = &mut bundle.buckets {
         transfers.expires_s = crate::buckets::now_s() + u64::from(transfers.lifetime_s);
-        transfers.signatures = client.store_signatures(signer, custody, transfers).await?.into();
+        transfers.signatures =
+            client.store_signatures(signer, (custody, cipher), transfers).await?.into();
     }
     let image = bundle.container.as_mut().and_then(|container| container.image.as_mut());
     for (layer, parts) in image.into_iter().flat_map(|image| &mut image.layers).zip(layers) {
@@ -103,7 +108,8 @@ pub(super) async fn upload(
         );
         return Err(Error::usage(reason));
     }
-    custody.bundle = store.put(&bundle.encode_to_vec()).await?.to_vec();
+    custody.bundle =
+        store.put(&cipher.encrypt(DataRole::Bundle, bundle.encode_to_vec())).await?.to_vec();
     Ok(())
 }
 
@@ -126,14 +132,27 @@ impl Client {
     /// # Errors
     /// Fails if the bundle is private and this key may not read it, or if the job runs a model.
     pub async fn fetch_bundle(&self, array: &v1::Array) -> Result<v1::Bundle> {
+        self.decrypt_bundle(&self.array_key(array).await?.0.0, array).await
+    }
+
+    /// Works like [`Self::fetch_bundle`] with a key whose origin the caller has checked.
+    ///
+    /// # Errors
+    /// Fails like [`Self::fetch_bundle`], and if the bundle was not encrypted with this key.
+    pub async fn decrypt_bundle(&self, cipher: &Cipher, array: &v1::Array) -> Result<v1::Bundle> {
         refuse_model_job(array, "it has no command and no files")?;
         let Some(hash) = bundle_hash(array) else {
+            if cipher.has_key() {
+                return Err(Tampered.into());
+            }
             let v1::Program { argv, env, outputs, checkpoint, .. } =
                 array.program.clone().unwrap_or_default();
             return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
         };
-        matrixai_proto::bounded::decode(&self.download_part(hash).await?)
-            .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
+        matrixai_proto::bounded::decode(
+            &self.download_decrypted(cipher, DataRole::Bundle, hash).await?,
+        )
+        .map_err(|error| Error::refused(format!("the job's bundle cannot be read: {error}")))
     }
 
     /// Fills in a job's command line from its bundle for display, if the reader may access the
@@ -183,7 +202,26 @@ pub(super) async fn resolve_volumes(
 ) -> Result<()> {
     let mounts = array.unsent.iter_mut().flat_map(|pending| &mut pending.bundle.volumes);
     for (mount, used) in mounts.zip(&mut array.command.volumes) {
-        mount.volume = client.volume(signer, &mount.name).await?.id;
+        let volume = client.volume(signer, &mount.name).await?;
+        match (array.cipher.has_key(), volume.key.is_some()) {
+            (true, false) => {
+                return Err(Error::usage(format!(
+                    "the volume {} is not encrypted, so a job with --trust cannot mount it",
+                    mount.name
+                ))
+                .with_hint(": `matrixai volume create --encrypted` makes one that it can"));
+            }
+            (false, true) => {
+                return Err(Error::usage(format!(
+                    "the volume {} is encrypted, so only a job with --trust can mount it",
+                    mount.name
+                )));
+            }
+            _ => {
+                (mount.key, mount.volume) =
+                    (client.volume_cipher(&volume).await?.secret().into(), volume.id)
+            }
+        }
         used.volume.clone_from(&mount.volume);
     }
     Ok(())

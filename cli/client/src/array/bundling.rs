@@ -5,7 +5,7 @@ use super::{bucket_inputs, mounts};
 use super::{
     directory::{self, parent_dirs},
     environment,
-    spec::{ArraySpec, Layers, Network},
+    spec::{ArraySpec, Layers},
     verified,
 };
 use crate::buckets::is_bucket_url;
@@ -101,7 +101,7 @@ pub(super) fn split_off_bundle(
         || spec.has_environment()
         || spec.internet
         || !spec.volumes.is_empty()
-        || spec.network == Some(Network::Private);
+        || spec.gang_network() == matrixai_protocol::array::GangNetwork::Private;
     let plain = spec.inputs.iter().all(|path| !base.join(path).is_dir())
         && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
     let takes_stdin = spec.offers_stdin && tasks == 1 && !spec.open && spec.runs_program();

@@ -46,6 +46,8 @@ impl Client {
         bundle::check_cluster(self, std::slice::from_ref(&array)).await?;
         let (mut offers, mut shortage) = (None, None);
         let placement: Result<v1::ExplainArrayReply> = async {
+            super::trust::add_source_keys(self, std::slice::from_mut(&mut array)).await?;
+            super::trust::seal(self, signer, &mut array).await?;
             listings::apply_terms(self, &mut array).await?;
             super::bundle::resolve_volumes(self, signer, &mut array).await?;
             verifiers::diversify(self, &account, &mut array).await?;

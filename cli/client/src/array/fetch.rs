@@ -197,7 +197,7 @@ async fn write(
                 .back_up(&path)
                 .map_err(|error| Error::local(&format!("back up {path}"), error))?;
             let path = destination.root.join(path);
-            saving::save(client, file, &path, &progress).await?;
+            saving::save((client, &client.job_cipher(job).await?), file, &path, &progress).await?;
             fetched.files.push((path, file.bytes));
         }
         // The target of a link may be in the bucket.

@@ -25,12 +25,13 @@ pub(super) fn check(spec: &ArraySpec, tasks: u64) -> Result<()> {
     Err(Error::usage(reason))
 }
 
-/// Returns the mounts of a job's bundle, still without their ids.
+/// Returns the mounts of a job's bundle, still without their ids and keys.
 pub(super) fn of(spec: &ArraySpec) -> Vec<v1::VolumeMount> {
     spec.volumes
         .iter()
         .map(|of| v1::VolumeMount {
             volume: Vec::new(),
+            key: Vec::new(),
             path: of.path.clone(),
             name: of.name.clone(),
         })

@@ -2,7 +2,9 @@
 
 use super::records::task_index;
 use crate::{Client, Error, Notice, Result};
+use matrixai_encryption::DataRole;
 use matrixai_proto::v1;
+use matrixai_protocol::array::OUTPUT_BYTES_MAX;
 use std::mem::take;
 
 /// One of a task's two output streams.
@@ -47,6 +49,17 @@ impl Client {
             TaskStream::Stderr => (&task.stderr, task.stderr_bytes, &task.all_stderr),
         };
         match all {
+            // Only an encrypted output has parts, and its record names its job.
+            Some(all) if all.problem.is_empty() && !all.parts.is_empty() => {
+                let (cipher, mut bytes) = (self.job_cipher(&task.job).await?, Vec::new());
+                for part in &all.parts {
+                    bytes.extend(self.download_decrypted(&cipher, DataRole::Output, part).await?);
+                    if bytes.len() as u64 > OUTPUT_BYTES_MAX {
+                        return Err(Error::refused("a task's output exceeds the maximum size"));
+                    }
+                }
+                return Ok(bytes);
+            }
             Some(all) if all.problem.is_empty() => return self.download_part(&all.sha256).await,
             Some(all) => self.observer().notice(Notice::OutputTruncated {
                 task: task_index(task),
@@ -79,12 +92,17 @@ impl Client {
             let request = self.read_request(request.clone());
             async move { v1::jobs_client::JobsClient::new(channel).look_at_task(request).await }
         };
-        let Some(mut task) = self.read_once(request_output).await? else { return Ok(None) };
+        let Some(task) = self.read_once(request_output).await? else { return Ok(None) };
+        let mut task = self.job_cipher(job).await?.decrypt_live_record(job, position, task)?;
         let (bytes, from, total) = match part.stderr {
             true => (take(&mut task.stderr), task.stderr_from, task.stderr_bytes),
             false => (take(&mut task.stdout), task.stdout_from, task.stdout_bytes),
         };
         Ok(Some(OutputChunk { task, bytes, from, total }))
+    }
+
+    async fn download_indices(&self, array: &v1::Array, hash: &[u8]) -> Result<Vec<u8>> {
+        self.download_decrypted(&self.array_key(array).await?.0.0, DataRole::Indices, hash).await
     }
 
     /// Returns the position among an array job's tasks of the task whose program gets this index.
@@ -99,7 +117,7 @@ impl Client {
         if indices.is_empty() {
             return Ok(index);
         }
-        let text = self.download_part(indices).await?;
+        let text = self.download_indices(array, indices).await?;
         let position = String::from_utf8_lossy(&text)
             .lines()
             .position(|line| line.trim().parse() == Ok(index));
@@ -117,7 +135,7 @@ pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) ->
     let (exists, which) = match indices {
         None => (task < array.tasks, "numbered from 0"),
         Some(hash) => (
-            contains_index(&client.download_part(hash).await?, task),
+            contains_index(&client.download_indices(array, hash).await?, task),
             "with explicitly listed indices",
         ),
     };

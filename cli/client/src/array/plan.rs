@@ -1,5 +1,6 @@
 //! Submits array jobs in two steps, so that the caller can confirm their cost in between.
 
+use super::trust;
 use super::{bundle, listings, prepare::PreparedArray, pricing::complete_order, verifiers};
 use crate::{
     Client, Error, Result, ask,
@@ -9,6 +10,7 @@ use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
+use matrixai_protocol::encryption::KEYS_PER_COMMAND_MAX;
 
 /// The name of the refusal for a job whose dependency has already ended in the wrong state.
 const JOB_CLOSED: &str = "job_closed";
@@ -43,7 +45,9 @@ impl Client {
     ) -> Result<ArrayPlan> {
         bundle::check_cluster(self, &arrays).await?;
         bundle::check_sources(self, &arrays).await?;
+        trust::add_source_keys(self, &mut arrays).await?;
         for array in &mut arrays {
+            trust::seal(self, signer, array).await?;
             listings::apply_terms(self, array).await?;
             super::bundle::resolve_volumes(self, signer, array).await?;
         }
@@ -89,6 +93,11 @@ impl ArrayPlan {
         self.arrays.iter().map(|array| &array.command)
     }
 
+    /// Iterates over the descriptions of who can decrypt each encrypted job.
+    pub fn encryption_texts(&self) -> impl Iterator<Item = String> {
+        self.arrays.iter().filter_map(PreparedArray::encryption_text)
+    }
+
     /// Returns the most that the jobs' listings can cost, in minor units, including the fee.
     pub fn royalty_limit(&self) -> u128 {
         self.arrays.iter().map(|array| array.royalty_limit).sum()
@@ -124,6 +133,13 @@ impl ArrayPlan {
         }
         if outcomes.len() < arrays.len() {
             return Err(Error::refused("the cluster's reply contains no job id"));
+        }
+        for (outcome, array) in outcomes.iter().zip(&arrays) {
+            client.remember_key(&outcome.id, (array.cipher.clone(), true));
+            if array.key_holders >= KEYS_PER_COMMAND_MAX {
+                // The job runs in any case, on the machines that have its key already.
+                client.grant_key(signer, &outcome.id).await.ok();
+            }
         }
         Ok(outcomes
             .into_iter()

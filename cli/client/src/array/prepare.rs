@@ -1,5 +1,6 @@
 //! Validates an [`ArraySpec`] and turns it into the command and the files that are submitted.
 
+use super::trust;
 use super::{
     bundling::{self, PendingBundle},
     indices::{self, encode_indices},
@@ -9,7 +10,9 @@ use super::{
     spec::{ArraySpec, RentalSpec, ResourceVariant},
     verified,
 };
+use crate::encryption::TrustedOwner;
 use crate::{Error, Observer, Result, convert, market::VerifierQuery};
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
@@ -33,6 +36,11 @@ pub struct PreparedArray {
     requires_check: bool,
     /// The most that the job's listings can cost, in minor units, once the job has been planned.
     pub(super) royalty_limit: u128,
+    /// The job's key and the owners that may get it, which are empty unless the job is encrypted.
+    pub(super) cipher: Cipher,
+    pub(super) trusted: Vec<TrustedOwner>,
+    /// The number of machines that get that key, once the job has been planned.
+    pub(super) key_holders: usize,
 }
 
 /// The conditions for the verifiers of a verified program.
@@ -55,6 +63,9 @@ impl PreparedArray {
             verifiers: VerifierQuery::default(),
             requires_check: false,
             royalty_limit: 0,
+            cipher: Cipher::default(),
+            trusted: Vec::new(),
+            key_holders: 0,
         }
     }
 
@@ -63,6 +74,49 @@ impl PreparedArray {
     pub fn set_query(&mut self, query: &str) {
         self.requirements.apply(&mut self.command, query);
         self.bind_verifiers(VerifierQuery::new(Some(query), self.verifiers.explicit()));
+    }
+
+    /// Adds a condition that every machine of the job must meet, whatever it does. A retry has it already.
+    pub(super) fn restrict(&mut self, condition: &str) {
+        let order = self.command.rent.as_mut().map(|order| &mut order.query);
+        for query in [&mut self.command.query]
+            .into_iter()
+            .chain(order)
+            .filter(|query| !query.contains(condition))
+        {
+            *query = crate::market::all_of(&[query.as_str(), condition]);
+        }
+        self.requirements.add(condition);
+    }
+
+    /// Returns the job's key, which is empty unless the job is encrypted.
+    pub const fn cipher(&self) -> &Cipher {
+        &self.cipher
+    }
+
+    /// Makes a workspace use the key of the encrypted one whose save it continues.
+    pub fn reuse_key(&mut self, cipher: Cipher) {
+        if let Some((custody, vault)) =
+            self.command.custody.as_mut().zip(cipher.vault()).filter(|_| self.cipher.has_key())
+        {
+            (custody.vault, self.cipher) = (vault.into(), cipher);
+        }
+    }
+
+    /// Describes who can decrypt a planned job, or returns `None` if it is not encrypted.
+    pub fn encryption_text(&self) -> Option<String> {
+        let (trust, machines) = (
+            self.command.trust.as_ref()?,
+            crate::format::count(self.key_holders as u64, "machine"),
+        );
+        let owners = if self.trusted.iter().all(TrustedOwner::is_self) {
+            "your own".to_owned()
+        } else {
+            crate::format::count(trust.owners.len() as u64, "trusted owner")
+        };
+        let checks =
+            if self.command.reruns.is_some() { "" } else { " Its results are not verified." };
+        Some(format!("The job is encrypted for {machines} of {owners}.{checks}"))
     }
 
     /// Replaces the query that the verifiers of a verified program must match. It has no effect on
@@ -192,6 +246,7 @@ pub(super) fn assemble(
     positions_by_name: &BTreeMap<&str, u32>,
     observer: &Arc<dyn Observer>,
 ) -> Result<PreparedArray> {
+    let (trusted, cipher) = trust::of(spec)?;
     let reruns = verified::terms(spec)?;
     let (after, after_commands) = resolve_jobs(&spec.after, positions_by_name)?;
     let (files_of, files_of_commands) = resolve_jobs(&spec.files_of, positions_by_name)?;
@@ -201,6 +256,7 @@ pub(super) fn assemble(
     if let Some(text) = each_line(spec, base)? {
         let (count, text) =
             (lines::count(&text), lines::to_artifact(text.into_bytes(), !spec.public)?);
+        let text = cipher.encrypt(DataRole::Lines, text);
         lines = Some((sha256(&[&text]).to_vec(), count));
         artifacts.push(text);
     }
@@ -228,6 +284,7 @@ pub(super) fn assemble(
     let wanted = wanted
         .map(|wanted| lines::to_artifact(encode_indices(&wanted), !spec.public))
         .transpose()?;
+    let wanted = wanted.map(|text| cipher.encrypt(DataRole::Indices, text));
     let indices = wanted.as_ref().map(|text| sha256(&[text]).to_vec()).unwrap_or_default();
     artifacts.extend(wanted);
     let mut program = v1::Program {
@@ -252,8 +309,14 @@ pub(super) fn assemble(
     program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
     let rent = spec.rent.as_ref().map(RentalSpec::order).transpose()?;
     let gpus = if spec.gpus == 0.0 && spec.gpu_memory.is_some() { 1.0 } else { spec.gpus };
-    let (custody, unsent) =
+    let (mut custody, mut unsent) =
         bundling::split_off_bundle(spec, base, tasks, &mut program, &mut artifacts, observer)?;
+    if let Some(((custody, pending), vault)) =
+        custody.as_mut().zip(unsent.as_mut()).zip(cipher.vault())
+    {
+        (custody.vault, pending.bundle.trusted) =
+            (vault.into(), trusted.iter().map(|owner| owner.0.clone()).collect());
+    }
     let wasm_bytes = unsent
         .as_ref()
         .and_then(|of| Some(verified::reserved_bytes(&of.bundle.virtual_machine?, &of.files)));
@@ -317,6 +380,9 @@ pub(super) fn assemble(
         requirements: Requirements::of(spec, &command)?,
         verifiers: VerifierQuery::new(None, spec.verifiers.as_deref()),
         requires_check: spec.require_check,
+        cipher,
+        trusted,
+        key_holders: 0,
         command,
         artifacts,
         unsent,

@@ -1,6 +1,7 @@
 //! Reads the result records of an array job's tasks, as reported by their machines.
 
 use crate::{Client, Error, Result, ask};
+use matrixai_encryption::Tampered;
 use matrixai_proto::{records::of_report, v1};
 use prost::Message as _;
 
@@ -49,9 +50,19 @@ impl Client {
         if report.records.is_empty() {
             return Ok(Vec::new());
         }
-        let bytes = self.download_part(&report.records).await?;
-        of_report(&bytes, job, report)
-            .map_err(|error| Error::refused(format!("a machine's records cannot be read: {error}")))
+        let (cipher, bytes) =
+            (self.job_cipher(job).await?, self.download_part(&report.records).await?);
+        let records = of_report(&bytes, job, report).map_err(|error| {
+            Error::refused(format!("a machine's records cannot be read: {error}"))
+        })?;
+        // The records are encrypted one by one, so only their number shows that none was removed.
+        if cipher.has_key() && report.done == 0 && records.len() as u64 != report.tasks {
+            return Err(Tampered.into());
+        }
+        Ok(records
+            .into_iter()
+            .map(|record| cipher.decrypt_record(job, record))
+            .collect::<std::result::Result<_, _>>()?)
     }
 }
 

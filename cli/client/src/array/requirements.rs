@@ -84,6 +84,10 @@ impl Requirements {
         Ok(requirements)
     }
 
+    pub(super) fn add(&mut self, condition: &str) {
+        self.for_all.push(condition.to_owned());
+    }
+
     /// Returns the query for a rented machine that only reruns tasks.
     pub(super) fn of_verifiers(&self) -> String {
         let mut all = [self.for_all.as_slice(), &self.for_rented].concat();

@@ -1,7 +1,9 @@
 //! Builds new array jobs from some tasks of an earlier one, with the same indices and inputs.
 
 use super::{indices::encode_indices, lines, prepare::PreparedArray, records::succeeded};
+use crate::encryption::TrustedOwner;
 use crate::{Client, Error, JobState, Notice, Result, ask};
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::{convert::BadMessage, envelope::Signer, v1};
 use matrixai_protocol::sha256;
 use prost::Message as _;
@@ -61,7 +63,19 @@ impl Client {
         array: v1::Array,
         positions: Vec<u64>,
     ) -> Result<PreparedArray> {
-        let bundle = without_stream(self, job, &array).await?;
+        let cipher = self.own_job_cipher(job).await?;
+        let trusted = match cipher.has_key() {
+            true => self.decrypt_bundle(&cipher, &array).await?.trusted,
+            false => Vec::new(),
+        };
+        let resubmitted = |command, artifacts| {
+            let mut prepared = PreparedArray::resubmitted(command, artifacts);
+            // Planning seals the key again, to the machines that the owners have now.
+            (prepared.cipher, prepared.trusted, prepared.command.trust) =
+                (cipher.clone(), trusted.into_iter().map(TrustedOwner).collect(), None);
+            prepared
+        };
+        let bundle = without_stream((self, &cipher), job, &array).await?;
         let mut command = match array.again {
             Some(again) => again,
             None => reconstruct_command(&array)?,
@@ -71,27 +85,29 @@ impl Client {
             custody.bundle = sha256(&[bundle]).to_vec();
         }
         if array.gang {
-            return Ok(PreparedArray::resubmitted(command, Vec::from_iter(bundle)));
+            return Ok(resubmitted(command, Vec::from_iter(bundle)));
         }
         let mut program = command.program.take().unwrap_or_default();
         let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
         command.tasks = positions.len() as u64;
         let indices = lines::to_artifact(
-            encode_indices(&indices_of(self, &program, positions).await?),
+            encode_indices(&indices_of((self, &cipher), &program, positions).await?),
             private,
         )?;
+        let indices = cipher.encrypt(DataRole::Indices, indices);
         let mut artifacts = vec![indices.clone()];
         artifacts.extend(bundle);
         if !program.more_lines.is_empty() {
             // Merge the input lines of appended tasks with the original ones.
-            let text = lines::to_artifact(all_lines(self, &program).await?, private)?;
+            let text = lines::to_artifact(all_lines((self, &cipher), &program).await?, private)?;
+            let text = cipher.encrypt(DataRole::Lines, text);
             program.lines = sha256(&[&text]).to_vec();
             program.more_lines.clear();
             artifacts.push(text);
         }
         program.indices = sha256(&[&indices]).to_vec();
         command.program = Some(program);
-        Ok(PreparedArray::resubmitted(command, artifacts))
+        Ok(resubmitted(command, artifacts))
     }
 }
 
@@ -100,11 +116,15 @@ impl Client {
 ///
 /// # Errors
 /// Fails if the stream carried any data, because that was not stored.
-async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Result<Option<Vec<u8>>> {
+async fn without_stream(
+    (client, cipher): (&Client, &Cipher),
+    job: &[u8],
+    array: &v1::Array,
+) -> Result<Option<Vec<u8>>> {
     if array.tasks != 1 {
         return Ok(None);
     }
-    let mut bundle = client.fetch_bundle(array).await?;
+    let mut bundle = client.decrypt_bundle(cipher, array).await?;
     if !bundle.stdin.take().is_some_and(|input| input.streamed) {
         return Ok(None);
     }
@@ -117,7 +137,7 @@ async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Resul
     if tasks.is_empty() {
         client.observer().notice(Notice::StdinNotStored);
     }
-    Ok(Some(bundle.encode_to_vec()))
+    Ok(Some(cipher.encrypt(DataRole::Bundle, bundle.encode_to_vec())))
 }
 
 /// Reconstructs the submit command of an array job from the fields that older coordinators report.
@@ -167,14 +187,14 @@ async fn unsuccessful(client: &Client, job: &v1::Job, tasks: u64) -> Result<Vec<
 }
 
 /// Returns the input lines of all tasks of a job that had tasks appended.
-async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
+async fn all_lines((client, cipher): (&Client, &Cipher), program: &v1::Program) -> Result<Vec<u8>> {
     let more = program.more_lines.iter();
     let parts = std::iter::once((0, &program.lines))
         .chain(more.clone().map(|more| (more.first, &more.lines)));
     let ends = more.map(|more| Some(more.first)).chain([None]);
     let mut text = Vec::new();
     for ((first, hash), end) in parts.zip(ends) {
-        let text_part = client.download_part(hash).await?;
+        let text_part = client.download_decrypted(cipher, DataRole::Lines, hash).await?;
         // One part of the job's input list may have more lines than it has tasks.
         let tasks =
             end.map_or(usize::MAX, |end| usize::try_from(end - first).unwrap_or(usize::MAX));
@@ -188,14 +208,14 @@ async fn all_lines(client: &Client, program: &v1::Program) -> Result<Vec<u8>> {
 
 /// Maps task positions to the indices that those tasks were given.
 async fn indices_of(
-    client: &Client,
+    (client, cipher): (&Client, &Cipher),
     program: &v1::Program,
     positions: Vec<u64>,
 ) -> Result<Vec<u64>> {
     if program.indices.is_empty() {
         return Ok(positions);
     }
-    let text = client.download_part(&program.indices).await?;
+    let text = client.download_decrypted(cipher, DataRole::Indices, &program.indices).await?;
     let text = String::from_utf8_lossy(&text);
     let all: Vec<u64> = text.lines().map_while(|line| line.trim().parse().ok()).collect();
     let index = |position: u64| {

@@ -70,6 +70,10 @@ pub struct ArraySpec {
     /// by default.
     #[serde(default)]
     pub public: bool,
+    /// The owners whose machines may run the job: `self`, account ids or public keys. If there are any, the job is
+    /// encrypted, and the coordinators cannot read it. Its `name` stays public.
+    #[serde(default)]
+    pub trust: Vec<String>,
     /// The container image: a name in a registry, or an archive or OCI directory relative to the
     /// job file.
     pub image: Option<String>,
@@ -258,6 +262,9 @@ impl ArraySpec {
     }
 
     pub(super) const fn gang_network(&self) -> GangNetwork {
+        if self.gang && !self.trust.is_empty() {
+            return GangNetwork::Private;
+        }
         match self.network {
             None => GangNetwork::Automatic,
             Some(Network::Host) => GangNetwork::Host,

@@ -84,6 +84,8 @@ async fn prefer_current_workers(
 /// machines, or if it requires a check that no machine could do now.
 pub(super) async fn check(client: &Client, buyer: &[u8], array: &PreparedArray) -> Result<()> {
     let (command, is_required) = (&array.command, array.requires_check());
+    // A buyer who asks for reruns among a few trusted owners must learn before paying that there can be none.
+    let is_required = is_required || array.cipher().has_key();
     let Some((terms, reruns)) = array.verifier_terms().zip(command.reruns) else { return Ok(()) };
     if !terms.query.is_restricted() && !is_required {
         return Ok(());
@@ -142,6 +144,15 @@ pub(super) async fn check(client: &Client, buyer: &[u8], array: &PreparedArray) 
     }
     rented.retain(|machine| terms.query.explicit().is_none() || eligible.contains(machine));
     if is_required && (provers.is_empty() || !is_verified_by([&own, &rented])) {
+        if array.cipher().has_key() {
+            return Err(Error::refused(
+                "the machines of the trusted owners include no independent verifier now",
+            )
+            .named(UNCHECKED)
+            .with_hint(
+                ": trust another owner and rent at least two machines, or run without --verify",
+            ));
+        }
         let reason = "the job requires a check, but it would have no independent verifier now";
         return Err(Error::refused(reason).named(UNCHECKED).with_hint(
             ": rent machines of at least two owners, for example with --budget, or run without \

@@ -1,6 +1,7 @@
 //! Reads the saves of a workspace's kept directory (`docs/decisions/0049-workspaces.md`).
 
 use crate::{Client, Error, JobState, Result};
+use matrixai_encryption::Cipher;
 use matrixai_proto::{bounded, v1};
 use matrixai_protocol::checkpoint::{
     self, MANIFEST_BYTES_MAX, SAVE_FAILED, SAVE_RECOVERED, SET_BYTES_MAX,
@@ -62,11 +63,43 @@ impl Client {
     /// Fails if the cluster is too old to name the manifest or no longer stores it, if this key may
     /// not read it, or if it is invalid.
     pub async fn fetch_manifest(&self, save: &v1::CheckpointFigures) -> Result<v1::Checkpoint> {
+        self.decrypt_manifest(&Cipher::default(), save).await
+    }
+
+    /// Works like [`Self::fetch_manifest`], and also for a save of an encrypted job.
+    ///
+    /// # Errors
+    /// Fails like [`Self::fetch_manifest`] and [`Self::job_cipher`].
+    pub async fn fetch_job_manifest(
+        &self,
+        job: &[u8],
+        save: &v1::CheckpointFigures,
+    ) -> Result<v1::Checkpoint> {
+        self.decrypt_manifest(&self.job_cipher(job).await?, save).await
+    }
+
+    /// Downloads and decrypts a part of a save. The result starts with the part's header.
+    pub(crate) async fn download_save_part(
+        &self,
+        cipher: &Cipher,
+        part: &v1::CheckpointPart,
+    ) -> Result<Vec<u8>> {
+        let bytes_max = cipher
+            .stored_bytes(u64::from(checkpoint::PART_BYTES_MAX) + checkpoint::HEAD_BYTES as u64);
+        Ok(cipher.decrypt_part(self.download_at_most(&part.sha256, bytes_max).await?)?)
+    }
+
+    pub(crate) async fn decrypt_manifest(
+        &self,
+        cipher: &Cipher,
+        save: &v1::CheckpointFigures,
+    ) -> Result<v1::Checkpoint> {
         if save.manifest.is_empty() {
             return Err(Error::refused("this cluster is too old to download a workspace's save")
                 .with_hint(": upgrade its coordinators, or open the save with `rent --from`"));
         }
-        let artifact = self.download_at_most(&save.manifest, MANIFEST_BYTES_MAX).await?;
+        let artifact = cipher
+            .decrypt_manifest(self.download_at_most(&save.manifest, MANIFEST_BYTES_MAX).await?)?;
         let is_consistent = |manifest: &v1::Checkpoint| {
             let bytes = manifest.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
             let parts: u64 = manifest.parts.iter().map(|part| u64::from(part.bytes)).sum();

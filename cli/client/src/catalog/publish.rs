@@ -139,8 +139,12 @@ impl Publication {
         match &self.contents {
             Contents::Files(files) => {
                 let progress = TransferProgress::start(client, TransferDirection::Upload, bytes);
-                let pack =
-                    packing::files(&Uploader { client, signer, readers }, files, &progress).await?;
+                let pack = packing::files(
+                    (&Uploader { client, signer, readers }, &Default::default()),
+                    files,
+                    &progress,
+                )
+                .await?;
                 bytes = pack.files.iter().map(|file| file.bytes).sum();
                 manifest.files = Some(pack);
                 if manifest.valid_files().is_none()

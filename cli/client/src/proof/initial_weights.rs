@@ -40,7 +40,7 @@ pub(super) async fn store(
             ..OutputFile::default()
         };
         let transfer = TransferProgress::start(client, TransferDirection::Download, file.bytes);
-        saving::save(client, &wanted, &path, &transfer).await?;
+        saving::save((client, &Default::default()), &wanted, &path, &transfer).await?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use super::{Content, TransferProgress, Uploader, upload_cache};
 use crate::{Error, Notice, Observer, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use matrixai_encryption::{Cipher, DataRole, TAG_BYTES};
 use matrixai_images::FoundImage;
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, array::PACK_PART_BYTES_MAX, sha256};
@@ -51,6 +52,9 @@ pub(crate) enum Source {
 
 type Reader = Box<dyn Read + Send>;
 
+/// The uploader of a job's parts, and the key with which they are encrypted.
+pub(crate) type PartTarget<'a> = (&'a Uploader<'a>, &'a Cipher);
+
 impl UploadEntry {
     pub(crate) const fn is_file(&self) -> bool {
         !matches!(self.source, Source::Folder | Source::Link(_))
@@ -84,14 +88,14 @@ impl UploadEntry {
 
 /// Uploads files: small ones packed together, then each large one separately.
 pub(crate) async fn files(
-    store: &Uploader<'_>,
+    store: PartTarget<'_>,
     files: &[UploadEntry],
     transfer: &TransferProgress,
 ) -> Result<v1::Pack> {
     let (large, small): (Vec<&UploadEntry>, Vec<&UploadEntry>) =
         files.iter().partition(|file| file.bytes >= LARGE_BYTES);
     let together = stream::iter(group_small_files(&small)).map(|group| async move {
-        let observer = Arc::clone(store.client.observer());
+        let observer = Arc::clone(store.0.client.observer());
         let (files, bytes) = run_blocking(move || concatenate(&group, &*observer)).await?;
         let part = if bytes.is_empty() { None } else { Some(part(store, bytes, transfer).await?) };
         Ok::<_, Error>((files, part))
@@ -119,7 +123,7 @@ pub(crate) async fn files(
         };
         let parts = match claim_existing(store, name, file.bytes, transfer).await {
             Some(parts) => parts,
-            None => match file.open(&**store.client.observer())? {
+            None => match file.open(&**store.0.client.observer())? {
                 Some(reader) => parts(store, (reader, &file.path), name, transfer).await?,
                 None => continue,
             },
@@ -132,7 +136,7 @@ pub(crate) async fn files(
 
 /// Uploads the blob of one of a container image's layers.
 pub(crate) async fn layer(
-    store: &Uploader<'_>,
+    store: PartTarget<'_>,
     image: &Arc<FoundImage>,
     index: usize,
     transfer: &TransferProgress,
@@ -161,15 +165,16 @@ pub(crate) async fn layer(
 /// Returns the parts of an earlier upload of the same content if the cluster still has them all,
 /// and grants this job's readers access to them.
 async fn claim_existing(
-    store: &Uploader<'_>,
+    store: PartTarget<'_>,
     name: Option<Hash>,
     bytes: u64,
     transfer: &TransferProgress,
 ) -> Option<Vec<v1::PackPart>> {
-    let parts = upload_cache::parts_of(&name?).filter(|parts| bytes_in(parts) == bytes)?;
+    let parts = upload_cache::parts_of(&cacheable(store, name)?)
+        .filter(|parts| bytes_in(parts) == bytes)?;
     let claims = stream::iter(parts.clone()).map(|part| async move {
         let Ok(hash) = part.sha256.try_into() else { return false };
-        store.claim(hash, part.bytes.into()).await
+        store.0.claim(hash, part.bytes.into()).await
     });
     claims.buffer_unordered(CLAIM_CONCURRENCY).all(std::future::ready).await.then(|| {
         transfer.skipped(bytes);
@@ -177,9 +182,14 @@ async fn claim_existing(
     })
 }
 
+/// Returns the name under which parts are cached. Encrypted parts have none, because no other job has their key.
+fn cacheable(store: PartTarget<'_>, name: Option<Hash>) -> Option<Hash> {
+    name.filter(|_| !store.1.has_key())
+}
+
 /// Uploads everything from a reader as parts, and caches the list of parts under `name`.
 async fn parts(
-    store: &Uploader<'_>,
+    store: PartTarget<'_>,
     (reader, what): (Reader, &str),
     name: Option<Hash>,
     transfer: &TransferProgress,
@@ -187,7 +197,7 @@ async fn parts(
     let read = stream::try_unfold(reader, |mut reader| {
         let action = format!("read {what}");
         run_blocking(move || {
-            let mut bytes = Vec::with_capacity(PART_BYTES as usize);
+            let mut bytes = Vec::with_capacity(PART_BYTES as usize + TAG_BYTES);
             let read = reader.by_ref().take(PART_BYTES).read_to_end(&mut bytes);
             Ok((read.map_err(|error| Error::local(&action, error))? > 0).then_some((bytes, reader)))
         })
@@ -197,20 +207,24 @@ async fn parts(
         .try_buffered(UPLOAD_CONCURRENCY)
         .try_collect()
         .await?;
-    if let Some(name) = name {
+    if let Some(name) = cacheable(store, name) {
         upload_cache::record(&name, &parts);
     }
     Ok(parts)
 }
 
 async fn part(
-    store: &Uploader<'_>,
+    store: PartTarget<'_>,
     bytes: Vec<u8>,
     transfer: &TransferProgress,
 ) -> Result<v1::PackPart> {
-    let (hash, bytes) = run_blocking(move || Ok((sha256(&[&bytes]), bytes))).await?;
-    let size = bytes.len() as u32;
-    store.put_hashed(hash, Content::Memory(Arc::new(bytes)), transfer).await?;
+    let (size, cipher) = (bytes.len() as u32, store.1.clone());
+    let (hash, bytes) = run_blocking(move || {
+        let bytes = cipher.encrypt(DataRole::Input, bytes);
+        Ok((sha256(&[&bytes]), bytes))
+    })
+    .await?;
+    store.0.put_hashed(hash, Content::Memory(Arc::new(bytes)), transfer).await?;
     Ok(v1::PackPart { sha256: hash.to_vec(), bytes: size })
 }
 

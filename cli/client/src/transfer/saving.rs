@@ -1,9 +1,14 @@
 //! Downloads an output file of any size to disk. The file gets its final name once it is complete
 //! and verified; until then, a later attempt resumes the partial file.
 
+use super::packing::run_blocking;
 use super::{FailoverDownload, Received, TransferProgress};
 use crate::{Client, Error, Result, format::short_id};
+use futures::{StreamExt, TryStreamExt, stream};
+use matrixai_encryption::{Cipher, DataRole};
+use matrixai_proto::artifacts::Download;
 use matrixai_proto::v1::OutputFile;
+use matrixai_protocol::array::PACK_PART_BYTES_MAX;
 use matrixai_protocol::{Sha256, array::SAVED_BYTES_MAX};
 use rustix::fs::OFlags;
 use std::{
@@ -14,10 +19,12 @@ use std::{
 };
 
 const READ_BYTES: usize = 1 << 20;
+/// The number of encrypted parts that are downloaded concurrently, so that decryption overlaps with the transfer.
+const CONCURRENT_PARTS: usize = 3;
 
 /// Downloads a file to `path`, replacing an existing one.
 pub(crate) async fn save(
-    client: &Client,
+    (client, cipher): (&Client, &Cipher),
     file: &OutputFile,
     path: &Path,
     transfer: &TransferProgress,
@@ -64,7 +71,7 @@ pub(crate) async fn save(
         if inline {
             written.write_all(&file.data).map_err(local)?;
             transfer.transferred(file.bytes);
-        } else if !resume_download(client, file, (&mut written, path), transfer).await? {
+        } else if !resume_download((client, cipher), file, (&mut written, path), transfer).await? {
             fs::remove_file(&partial).map_err(local)?;
             let reason = format!(
                 "the download of {} does not match its hash and was discarded: try again",
@@ -91,7 +98,7 @@ pub(crate) async fn save(
 
 /// Downloads the missing remainder of a file, and returns whether the whole file matches its hash.
 async fn resume_download(
-    client: &Client,
+    (client, cipher): (&Client, &Cipher),
     file: &OutputFile,
     (written, path): (&mut File, &Path),
     transfer: &TransferProgress,
@@ -99,6 +106,26 @@ async fn resume_download(
     let local = |error| Error::local(&format!("write {}", path.display()), error);
     let (mut hasher, mut bytes) = hash_file(written).map_err(local)?;
     transfer.skipped(bytes);
+    if cipher.has_key() {
+        // All parts but the last are full, and each can be decrypted only as a whole.
+        let part_bytes = u64::from(PACK_PART_BYTES_MAX);
+        let (missing, mut skipped) =
+            (file.parts.iter().skip((bytes / part_bytes) as usize), (bytes % part_bytes) as usize);
+        let mut parts = stream::iter(missing)
+            .map(|hash| decrypted_part(client, cipher, hash))
+            .buffered(CONCURRENT_PARTS);
+        while let Some(part) = parts.try_next().await? {
+            let new = part.get(std::mem::take(&mut skipped)..).unwrap_or_default();
+            bytes += new.len() as u64;
+            if bytes > file.bytes {
+                return Ok(false);
+            }
+            hasher.update(new);
+            written.write_all(new).map_err(local)?;
+            transfer.transferred(new.len() as u64);
+        }
+        return Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256);
+    }
     let mut skipped = bytes;
     let parts =
         if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
@@ -125,6 +152,25 @@ async fn resume_download(
         }
     }
     Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256)
+}
+
+/// Downloads and decrypts a part. Its tag and the file's hash cover it, so its own hash is checked only after a
+/// failure, when that download moves on to a coordinator that has the right bytes.
+async fn decrypted_part(client: &Client, cipher: &Cipher, hash: &[u8]) -> Result<Vec<u8>> {
+    let bytes_max = cipher.stored_bytes(PACK_PART_BYTES_MAX.into());
+    let (mut download, mut bytes) = (
+        FailoverDownload::new(client, hash, Download::new(hash, bytes_max).unverified_from(0)),
+        Vec::new(),
+    );
+    while let Received::Chunk(chunk) = download.next_chunk().await? {
+        bytes.reserve_exact((download.inner.size() as usize).saturating_sub(bytes.len()));
+        bytes.extend(chunk);
+    }
+    let key = cipher.clone();
+    match run_blocking(move || Ok(key.decrypt(DataRole::Output, bytes))).await? {
+        Ok(part) => Ok(part),
+        Err(_) => client.download_decrypted(cipher, DataRole::Output, hash).await,
+    }
 }
 
 /// Hashes a file to its end, and returns the hasher and the length.

@@ -8,20 +8,21 @@ use crate::{
     transfer::{Readers, TransferProgress, Uploader, packing::run_blocking},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use matrixai_encryption::Cipher;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, Checkpoint, CheckpointDirectory, CheckpointPart, command::Kind},
 };
+use matrixai_protocol::checkpoint::Origin;
 use matrixai_protocol::{
     Hash,
-    checkpoint::{self, HEAD_BYTES, MANIFEST_BYTES_MAX, PART_BYTES_MAX, PARTS_MAX, SET_BYTES_MAX},
+    checkpoint::{self, HEAD_BYTES, MANIFEST_BYTES_MAX, PARTS_MAX, SET_BYTES_MAX},
     sha256, storage,
 };
 use matrixai_saves::{
     segments,
     tree::{ENTRIES_MAX, KeptDirectory, ScannedFile, Tree},
 };
-use prost::Message as _;
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -57,7 +58,8 @@ pub struct VolumeUpdate {
 /// The uploads to one volume.
 struct PartStore<'a> {
     uploader: Uploader<'a>,
-    head: [u8; HEAD_BYTES],
+    origin: Origin,
+    cipher: Cipher,
     known: BTreeSet<Vec<u8>>,
     progress: TransferProgress,
     uploaded_bytes: AtomicU64,
@@ -97,13 +99,27 @@ impl Client {
             move || scan(&source).map_err(failed)
         })
         .await?;
+        // `volume get` could not write such an entry again.
+        let paths =
+            tree.files.iter().map(|of| &of.path).chain(tree.directories.iter().map(|of| &of.path));
+        if let Some(path) = paths
+            .chain(tree.links.iter().flat_map(|of| [&of.path, &of.target]))
+            .find(|path| str::from_utf8(path).is_err())
+        {
+            return Err(Error::usage(format!(
+                "the name {:?} is not valid UTF-8",
+                String::from_utf8_lossy(path)
+            ))
+            .with_hint(": rename it, or pack it into an archive (`tar`)"));
+        }
         let store = PartStore {
             uploader: Uploader {
                 client: self,
                 signer,
                 readers: Readers::Vault(storage::vault(&id)),
             },
-            head: checkpoint::head(storage::origin(id)),
+            origin: storage::origin(id),
+            cipher: self.volume_cipher(&volume).await?,
             known: old.parts.iter().map(|part| part.sha256.clone()).collect(),
             progress: TransferProgress::start(
                 self,
@@ -112,8 +128,10 @@ impl Client {
             ),
             uploaded_bytes: AtomicU64::new(0),
         };
-        let ((sender, mut receiver), head) = (mpsc::channel(1), store.head);
-        let reading = run_blocking(move || read(&dir, tree, &head, &sender).map_err(failed));
+        let ((sender, mut receiver), origin, cipher) =
+            (mpsc::channel(1), store.origin, store.cipher.clone());
+        let reading =
+            run_blocking(move || read(&dir, tree, (origin, &cipher), &sender).map_err(failed));
         let uploads = stream::poll_fn(move |context| receiver.poll_recv(context))
             .map(|(hash, artifact)| store.put(hash, artifact));
         let (parts, (mut new, omitted)) =
@@ -124,9 +142,10 @@ impl Client {
             store.merge(&old, new, (destination.as_bytes(), options.deletes_others)).await?;
         let (files, bytes) =
             (merged.files.len() as u64, merged.files.iter().map(|file| file.bytes).sum());
+        let manifest = store.cipher.manifest_artifact(store.origin, &merged);
         let is_too_large = bytes > SET_BYTES_MAX
             || merged.parts.len() > PARTS_MAX
-            || (merged.encoded_len() + HEAD_BYTES) as u64 > MANIFEST_BYTES_MAX;
+            || manifest.len() as u64 > MANIFEST_BYTES_MAX;
         if is_too_large
             || manifest::paths(&merged).count() > ENTRIES_MAX
             || !manifest::paths(&merged).all(checkpoint::is_inside)
@@ -136,7 +155,7 @@ impl Client {
                 SET_BYTES_MAX >> 30
             )));
         }
-        let manifest = store.put_data(&merged.encode_to_vec()).await?.sha256;
+        let manifest = store.put(sha256(&[&manifest]), manifest).await?.sha256;
         let commit = v1::CommitVolume {
             volume: volume.id,
             manifest,
@@ -151,8 +170,10 @@ impl Client {
 
 impl PartStore<'_> {
     async fn put(&self, hash: Hash, artifact: Vec<u8>) -> Result<CheckpointPart> {
-        let part =
-            CheckpointPart { sha256: hash.into(), bytes: (artifact.len() - HEAD_BYTES) as u32 };
+        let part = CheckpointPart {
+            sha256: hash.into(),
+            bytes: (artifact.len() as u64 - self.cipher.stored_bytes(HEAD_BYTES as u64)) as u32,
+        };
         if self.known.contains(&part.sha256) {
             self.progress.skipped(part.bytes.into());
         } else {
@@ -163,7 +184,7 @@ impl PartStore<'_> {
     }
 
     async fn put_data(&self, data: &[u8]) -> Result<CheckpointPart> {
-        let artifact = [&self.head, data].concat();
+        let artifact = self.cipher.part_artifact(self.origin, data);
         self.put(sha256(&[&artifact]), artifact).await
     }
 
@@ -219,14 +240,8 @@ impl PartStore<'_> {
                 if ranges.iter().map(ExactSizeIterator::len).sum::<usize>() == part.bytes as usize {
                     part
                 } else {
-                    let artifact = self
-                        .uploader
-                        .client
-                        .download_at_most(
-                            &part.sha256,
-                            u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64,
-                        )
-                        .await?;
+                    let artifact =
+                        self.uploader.client.download_save_part(&self.cipher, &part).await?;
                     let data =
                         artifact.get(HEAD_BYTES..).filter(|data| data.len() == part.bytes as usize);
                     let data = data
@@ -277,14 +292,14 @@ fn scan(source: &Path) -> io::Result<(KeptDirectory, Tree)> {
 fn read(
     dir: &KeptDirectory,
     tree: Tree,
-    head: &[u8],
+    (origin, cipher): (Origin, &Cipher),
     parts: &mpsc::Sender<(Hash, Vec<u8>)>,
 ) -> io::Result<(Checkpoint, Vec<Notice>)> {
     let (mut files, mut omitted) = (Vec::new(), tree.omitted);
     for segment in segments::split(&tree.files) {
         let mut reader = segment.reader(dir);
         for data in reader.parts() {
-            let artifact = [head, &data?].concat();
+            let artifact = cipher.part_artifact(origin, &data?);
             parts
                 .blocking_send((sha256(&[&artifact]), artifact))
                 .map_err(|_| io::ErrorKind::BrokenPipe)?;
@@ -300,7 +315,12 @@ fn read(
         reason: reason.to_owned(),
     };
     Ok((
-        Checkpoint { files, directories: tree.directories, links: tree.links, parts: Vec::new() },
+        Checkpoint {
+            files,
+            directories: tree.directories,
+            links: tree.links,
+            ..Checkpoint::default()
+        },
         omitted.into_iter().map(notice).collect(),
     ))
 }

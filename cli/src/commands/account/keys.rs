@@ -22,6 +22,7 @@ pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Resu
     }
     let next = keys::read_or_create(file)?;
     let rotate = v1::RotateKey {
+        former_key: client.seal_former_key(&signer, &next).await?,
         new_key: next.public_key().to_vec(),
         possession: proof_of_possession(&client, &account, &next),
     };
@@ -41,7 +42,10 @@ pub(super) async fn recover(
     let account = context.resolve_id(IdKind::Account, account).await?;
     let recovery_key = parse_recovery_key(next_recovery)?;
     if confirm::should_prompt(yes) {
-        confirm::ask(&rotation_warning(&account, "the current key", file))?;
+        confirm::ask(
+            &(rotation_warning(&account, "the current key", file)
+                + " The new key cannot decrypt the account's encrypted jobs and volumes."),
+        )?;
     }
     let next = keys::read_or_create(file)?;
     let recover = v1::RecoverAccount {

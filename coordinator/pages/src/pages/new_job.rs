@@ -371,6 +371,11 @@ fn further_fields(values: &Form, is_wasm: bool, can_verify: bool) -> Html {
             input("Cores per task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
             input("GPUs per task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
             if can_verify { verification_form::tolerance_field(values) } else { Html::default() },
+            input(
+                "Trusted owners, to encrypt the job (self, or full account ids)",
+                field("trust"),
+                "spellcheck=\"false\"",
+            ),
         ]));
         "Name, number of tasks and other settings"
     };

@@ -46,6 +46,8 @@ impl Submitted {
             v1::GetRequest { sha256: hash.clone(), offset: 0, claim: context.claim(hash) };
         let bytes =
             output::artifact(&context.site, request, BUNDLE_BYTES_MAX as usize).await.ok()?;
+        let cipher = output::cipher(context, &job.id, array.trust.is_some()).await.ok()?;
+        let bytes = cipher.decrypt(matrixai_encryption::DataRole::Bundle, bytes).ok()?;
         let submitted = Arc::new(Self::new(matrixai_proto::bounded::decode(&bytes).ok()?));
         context.site.submitted.lock().await.insert(key, submitted.clone());
         Some(submitted)

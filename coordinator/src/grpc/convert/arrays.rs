@@ -109,6 +109,10 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             left_out: schedule.skipped,
         }),
         custody: state.custody(row.id).map(Into::into),
+        trust: state.trusted_owners(row.id).map(|owners| v1::Trust {
+            owners: owners.iter().map(|of| of.0.into()).collect(),
+            keys: state.account_keys(row.id).map(Into::into).collect(),
+        }),
         verification: super::verification::summary(state, row.id)
             .filter(|_| state.reruns(row.id).is_none()),
         reruns: super::verification::reruns(state, row.id),

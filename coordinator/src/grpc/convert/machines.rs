@@ -114,6 +114,7 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
         step_sync: state.supports_step_sync(row.id),
         streams: state.abilities(row.id).contains(Abilities::STREAMS),
         storage: state.abilities(row.id).contains(Abilities::STORAGE),
+        encryption: state.abilities(row.id).contains(Abilities::ENCRYPTION),
         shares_inputs: state.abilities(row.id).contains(Abilities::SHARES_INPUTS),
         inference: state.abilities(row.id).contains(Abilities::INFERENCE),
         verified_programs: state.abilities(row.id).contains(Abilities::VERIFIED_PROGRAMS),

@@ -39,6 +39,7 @@ pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assi
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
         volumes: state.granted_volumes(job),
+        key: state.machine_key(job, lease.machine).cloned().map(Box::new),
         agreement: state
             .machines
             .get(&lease.machine)
@@ -79,6 +80,7 @@ pub(super) fn rerun_assignment(
         custody: state.custodies.get(&job).cloned(),
         listings: state.granted_listings(job),
         volumes: state.granted_volumes(job),
+        key: state.machine_key(job, verifier.id).cloned().map(Box::new),
         agreement: verifier.agreement,
         job,
         owner: row.owner,

@@ -1,6 +1,8 @@
-//! Keeps the signed envelopes that submitted or extended each open array job, and those that changed an
-//! account's key. With them, a worker that runs only its owner's programs need not believe any coordinator.
+//! Keeps the signed envelopes that submitted or extended each open array job, those that name an account's
+//! keys, and the newest one that names each machine's owner. With them, neither a worker that runs only its
+//! owner's programs nor the buyer of an encrypted job has to believe any coordinator.
 
+use crate::ids::MachineId;
 use crate::{
     context::Context,
     ids::{AccountId, Hash, JobId},
@@ -13,7 +15,10 @@ use matrixai_proto::v1;
 use matrixai_protocol::sha256;
 use std::collections::BTreeMap;
 
-/// The id of a job or of an account.
+/// The size in bytes above which an envelope is not kept for an account or a machine, which would be forever.
+const PERMANENT_BYTES_MAX: usize = 16 << 10;
+
+/// The id of a job, an account or a machine.
 type Subject = [u8; 20];
 
 /// Returns the hashes of a subject's envelopes, each with whether it is the job's submission.
@@ -36,12 +41,17 @@ pub(crate) fn keep(state: &mut State, ctx: &mut Context, envelope: &[u8], outcom
     let mut subjects = std::mem::take(&mut ctx.authorised);
     // A later command may have reverted a linked one, or may have closed its job.
     subjects.retain(|(position, subject, _)| {
-        let is_closed =
-            state.arrays.rows.get(&JobId(*subject)).is_some_and(|row| row.state.closed());
-        !is_closed && !matches!(outcomes.get(*position as usize), None | Some(Outcome::Refused(_)))
+        let job = state.arrays.rows.get(&JobId(*subject));
+        job.map_or(envelope.len() <= PERMANENT_BYTES_MAX, |row| !row.state.closed())
+            && !matches!(outcomes.get(*position as usize), None | Some(Outcome::Refused(_)))
     });
     if subjects.is_empty() {
         return;
+    }
+    for (_, subject, _) in &subjects {
+        if state.machines.get(&MachineId(*subject)).is_some() {
+            release(state, *subject);
+        }
     }
     let hash = sha256(&[envelope]);
     if !state.arrays.envelopes.contains(&hash) {
@@ -59,10 +69,10 @@ pub(super) fn inherit(state: &mut State, template: JobId, run: JobId) {
     }
 }
 
-/// Forgets the envelopes that only a closed job has needed.
-pub(super) fn release(state: &mut State, job: JobId) {
-    for (hash, _) in of(state, job.0).collect::<Vec<_>>() {
-        state.arrays.envelope_uses.remove(&(job.0, hash));
+/// Forgets the envelopes that only this subject has needed.
+pub(super) fn release(state: &mut State, subject: Subject) {
+    for (hash, _) in of(state, subject).collect::<Vec<_>>() {
+        state.arrays.envelope_uses.remove(&(subject, hash));
         match state.arrays.envelopes.get_mut(&hash) {
             Some((uses, _)) if *uses > 1 => *uses = uses.saturating_sub(1),
             _ => drop(state.arrays.envelopes.remove(&hash)),

@@ -1,6 +1,7 @@
 //! The capacity that machines declare for array jobs.
 
 use super::{parallel_leases, returns, submit::ARCH_BYTES_MAX};
+use crate::ids::AccountId;
 use crate::{
     command::arrays::{Abilities, DeclareCapacity, DeclareRoom},
     context::Context,
@@ -66,6 +67,9 @@ pub(crate) fn declare_capacity(
     let decoders_changed = state.machines.set_decoder_features(machine, cmd.decoder_features);
     // A machine could otherwise escape a conviction by posing as an older worker.
     let abilities = cmd.abilities.with(Abilities::DISPUTES, state.plays_disputes(machine));
+    let is_confirmed = cmd.abilities.contains(Abilities::DECRYPTS)
+        && state.authorisations(machine.0).next().is_some();
+    let abilities = abilities.with(Abilities::CONFIRMED, is_confirmed);
     let abilities_changed = state.machines.set_abilities(machine, abilities);
     let changes = [features_changed, step_sync_changed, decoders_changed, abilities_changed];
     if allowed != cmd.programs || changes.contains(&true) {
@@ -143,4 +147,30 @@ pub(crate) fn declare_spare_capacity(
     );
     ctx.schedule_machine(machine);
     Outcome::DONE
+}
+
+/// Keeps an owner's new signature on one of its machines in place of the previous one. The refusals are, in order:
+/// the machine is unknown, belongs to another account or is revoked.
+pub(crate) fn confirm_machine(
+    state: &mut State,
+    ctx: &mut Context,
+    owner: AccountId,
+    machine: MachineId,
+) -> Result<(), Refusal> {
+    let row = state.machines.get(&machine).ok_or(Refusal::UnknownMachine)?;
+    if row.owner != owner {
+        return Err(Refusal::NotYourMachine);
+    }
+    if row.revoked {
+        return Err(Refusal::MachineRevoked);
+    }
+    ctx.keep_envelope(machine.0, false);
+    let abilities = state.abilities(machine);
+    if state.machines.set_abilities(
+        machine,
+        abilities.with(Abilities::CONFIRMED, abilities.contains(Abilities::DECRYPTS)),
+    ) {
+        machine_changed(state, ctx, machine);
+    }
+    Ok(())
 }

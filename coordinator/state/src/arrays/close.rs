@@ -67,7 +67,7 @@ pub(super) fn close(
     (row.closed, row.reason) = (Some(closed), reason.to_owned());
     let (owner, gang) = (row.owner, row.spec.gang);
     state.arrays.schedules.remove(&job);
-    authorisations::release(state, job);
+    authorisations::release(state, job.0);
     if closed == CloseReason::Completed {
         checkpoints::on_job_completed(state, job);
     }

@@ -155,6 +155,9 @@ pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &Mach
     // A worker that declares no features would treat a bundle as no-op tasks, and would publish
     // their outputs.
     let Some(features) = state.machines.features().get(&machine.id) else { return false };
+    if !state.can_decrypt(machine.id, needs.job) {
+        return false;
+    }
     if !state.mounts(needs.job).is_empty()
         && !state.abilities(machine.id).contains(Abilities::STORAGE)
     {

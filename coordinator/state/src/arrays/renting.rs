@@ -2,6 +2,7 @@
 //! job, as do all agreements that it produced.
 
 use super::{lease, verification};
+use crate::custody::encryption;
 use crate::{
     agreements::ending,
     catalog::royalties,
@@ -49,6 +50,7 @@ pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: Accou
     if state.array_leases(job).next().is_some() || verification::retains_verifiers(state, job) {
         return;
     }
+    encryption::release(state, job);
     for agreement in rented {
         state.arrays.rentals.remove(&(job, agreement));
         // If the rental agreement has already ended, the command is refused, and that refusal is

@@ -6,6 +6,7 @@
 //! in a single run.
 
 use super::{authorisations, checkpoints, gang_networks, outages, submit};
+use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
     command::market::PlaceOrder,
@@ -135,6 +136,7 @@ fn submit_next(
     checkpoints::open(state, id, directory, None);
     authorisations::inherit(state, template, id);
     state.custodies.open(id, custody);
+    encryption::inherit(state, template, id);
     volumes::mount(state, id, mounts, false);
     outages::configure(state, id, away_s);
     gang_networks::configure(state, id, network);

@@ -4,6 +4,7 @@ use super::{
     checkpoints, gang_networks, job_dependencies, outages, renting, reruns, run_queue, schedule,
     task_dependencies, trials, verification,
 };
+use crate::custody::encryption;
 use crate::storage::volumes;
 use crate::{
     catalog::royalties,
@@ -31,7 +32,7 @@ use std::collections::BTreeSet;
 pub(super) const ARCH_BYTES_MAX: usize = 32;
 
 /// Submits an array job. The checks are, in order: its name, its parameters, its program, its
-/// dependencies, incompatible options, its volumes, its listings, a reused id and the limit on open jobs.
+/// dependencies, incompatible options, its volumes, its keys, its listings, a reused id and the limit on open jobs.
 pub(crate) fn submit(
     state: &mut State,
     ctx: &mut Context,
@@ -40,6 +41,7 @@ pub(crate) fn submit(
 ) -> Outcome {
     let rerun_terms = reruns::validate(&cmd).map(|()| cmd.reruns);
     let quote = royalties::quote(state, owner, &cmd);
+    let keys = encryption::validate(state, owner, &cmd);
     let mounts = volumes::validate(&cmd).map(|()| cmd.volumes.clone());
     let SubmitArray {
         name,
@@ -188,6 +190,10 @@ pub(crate) fn submit(
         Ok(mounts) => mounts,
         Err(refusal) => return refusal.into(),
     };
+    let keys = match keys {
+        Ok(keys) => keys,
+        Err(refusal) => return refusal.into(),
+    };
     let id = JobId(ctx.new_id("job"));
     let mut row = ArrayRow {
         id,
@@ -254,6 +260,7 @@ pub(crate) fn submit(
         }
         ctx.keep_envelope(id.0, true);
         state.custodies.open(id, custody);
+        encryption::open(state, id, keys);
         volumes::mount(state, id, mounts, is_template);
         outages::configure(state, id, away_s);
         gang_networks::configure(state, id, network);

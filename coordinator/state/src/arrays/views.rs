@@ -383,6 +383,12 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
                 or submit with `--public`"
             .to_owned();
     }
+    if usable_machines(state, row.owner).all(|(machine, _)| !state.can_decrypt(machine.id, row.id))
+    {
+        return "this encrypted job: they lack its key. `job grant` gives it to new machines of \
+                the trusted owners"
+            .to_owned();
+    }
     if usable_machines(state, row.owner).all(|(machine, _)| !state.may_host(machine, row.id)) {
         return "this job's listings: only the seller's hosts may, and `--budget` rents them"
             .to_owned();

@@ -83,6 +83,8 @@ pub struct SubmitArray {
     /// The condition for the job's verifiers. With `None`, they must satisfy `query`, unless the job
     /// serves a model.
     pub verifier_query: Option<Query>,
+    /// The parties that may decrypt the job, if it is encrypted.
+    pub trust: Option<super::encryption::JobTrust>,
 }
 
 /// Grants or revokes an account's read access to one of the signer's private jobs.
@@ -356,6 +358,12 @@ impl Abilities {
     pub const STORAGE: Self = Self(128);
     /// The worker exchanges a job's files with the job's other machines.
     pub const SHARES_INPUTS: Self = Self(256);
+    /// The worker runs encrypted jobs.
+    pub const DECRYPTS: Self = Self(512);
+    /// The ledger has the owner's signature on the machine's key. The ledger sets this, and not the worker.
+    pub const CONFIRMED: Self = Self(1_024);
+    /// Buyers can seal a job's key to the machine.
+    pub const ENCRYPTION: Self = Self(Self::DECRYPTS.0 | Self::CONFIRMED.0);
 
     /// Returns whether this set has all abilities of `other`.
     #[must_use]

@@ -5,8 +5,8 @@ use crate::ids::{AccountId, Hash, JobId, VolumeId};
 /// A command about a volume, a job's data or storage bills.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StorageCommand {
-    /// Creates an empty volume with this name.
-    CreateVolume(String),
+    /// Creates an empty volume with this name, and with its key if it is encrypted.
+    CreateVolume(String, Option<Box<crate::rows::encryption::KeyGrant>>),
     /// Replaces a volume's contents.
     CommitVolume(Box<CommitVolume>),
     /// Deletes a volume.
@@ -38,7 +38,7 @@ impl StorageCommand {
     /// Returns the command's field number on the wire.
     pub(crate) const fn number(&self) -> u32 {
         match self {
-            Self::CreateVolume(_) => 180,
+            Self::CreateVolume(..) => 180,
             Self::CommitVolume(_) => 181,
             Self::DeleteVolume(_) => 182,
             Self::DeleteJob(_) => 183,

@@ -1,5 +1,6 @@
 //! The tables of private jobs and of the accounts with which they are shared.
 
+use crate::{ids::MachineId, rows::encryption::KeyGrant};
 use crate::{
     ids::{AccountId, JobId},
     market::query::Query,
@@ -19,6 +20,12 @@ subsystem! {
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",
         /// The condition that a job's verifiers must satisfy, for the jobs that have stated one.
         pub(super) verifier_queries: Table<JobId, Query, 16> = "verifier_queries",
+        /// The owners whose machines may get the key of each encrypted job.
+        pub(super) trusted_owners: Table<JobId, Vec<AccountId>, 16> = "trusted_owners",
+        /// The key of an encrypted job for each machine that may run it, until the job needs no machine any more.
+        pub(super) machine_keys: Table<(JobId, MachineId), KeyGrant, 16> = "machine_keys",
+        /// The key of an encrypted vault for its owner and its readers, as `(owner, vault, recipient)`.
+        pub(super) account_keys: Table<(AccountId, Vault, AccountId), KeyGrant, 16> = "account_keys",
     }
 }
 

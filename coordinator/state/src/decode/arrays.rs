@@ -66,6 +66,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
             .then(|| job(&c.checkpoints_of).map(|of| (of, c.checkpoint_tasks)))
             .transpose()?,
         custody: c.custody.map(TryInto::try_into).transpose()?,
+        trust: c.trust.map(super::encryption::trust).transpose()?,
         away_s: c.away_s.unwrap_or(OFFLINE_S_DEFAULT),
         network: GangNetwork::parse(&c.network)
             .ok_or_else(|| malformed("network must be host, private or empty"))?,
@@ -203,6 +204,7 @@ fn abilities(c: &v1::Features) -> Abilities {
         .with(Abilities::DISPUTES, c.disputes)
         .with(Abilities::TRAINING_OPTIONS, c.training_options)
         .with(Abilities::STORAGE, c.storage)
+        .with(Abilities::DECRYPTS, c.encryption)
         .with(Abilities::SHARES_INPUTS, c.streams && c.shares_inputs)
 }
 

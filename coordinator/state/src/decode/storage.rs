@@ -18,8 +18,9 @@ const READINGS_MAX: usize = 1_024;
 
 pub(super) fn create(c: v1::CreateVolume) -> Result<StorageCommand, Refusal> {
     let reason = "a name has 1 to 64 letters, digits, dots, hyphens and underscores, and starts with a letter or digit";
+    let key = c.key.map(super::encryption::key).transpose()?.map(Box::new);
     is_volume_name(&c.name)
-        .then_some(StorageCommand::CreateVolume(c.name))
+        .then_some(StorageCommand::CreateVolume(c.name, key))
         .ok_or_else(|| Refusal::BadVolume(Detail::new(reason)))
 }
 

@@ -254,6 +254,8 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::DeleteJob(c) => Command::Storage(super::storage::delete_job(&c)?),
         Kind::RenewUrls(c) => Command::Storage(super::storage::renew(&c)?),
         Kind::ReportStorage(c) => Command::Storage(super::storage::report(&c)?),
+        Kind::GrantKeys(c) => Command::Key(super::encryption::grant(c)?),
+        Kind::ConfirmMachine(c) => Command::Key(super::encryption::confirm(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => {
             Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms })

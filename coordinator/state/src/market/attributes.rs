@@ -196,6 +196,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::VerifiedPrograms => self.has(Abilities::VERIFIED_PROGRAMS),
             TextAttribute::Disputes => self.has(Abilities::DISPUTES),
             TextAttribute::Storage => self.has(Abilities::STORAGE),
+            TextAttribute::Encryption => self.has(Abilities::ENCRYPTION),
             TextAttribute::SharesInputs => self.has(Abilities::SHARES_INPUTS),
             TextAttribute::TrainingOptions => self.has(Abilities::TRAINING_OPTIONS),
             TextAttribute::Device => {
@@ -384,6 +385,7 @@ impl AttributeSource for OfferRows<'_> {
             | TextAttribute::VerifiedPrograms
             | TextAttribute::Storage
             | TextAttribute::SharesInputs
+            | TextAttribute::Encryption
             | TextAttribute::Device
             | TextAttribute::DecoderFeatures
             | TextAttribute::Os
@@ -429,6 +431,7 @@ const fn text_provenance(attribute: TextAttribute) -> Provenance {
         | TextAttribute::VerifiedPrograms
         | TextAttribute::Storage
         | TextAttribute::SharesInputs
+        | TextAttribute::Encryption
         | TextAttribute::Device
         | TextAttribute::DecoderFeatures
         | TextAttribute::Os

@@ -25,6 +25,8 @@ subsystem! {
         /// The price of one GiB for one day.
         pub(super) price: Table<(), Money, 4> = "storage_price",
         pub(super) bills: Table<AccountId, StorageBill, 16> = "storage_bills",
+        /// The keys of the encrypted volumes.
+        pub(super) keys: Table<VolumeId, crate::rows::encryption::KeyGrant, 16> = "volume_keys",
     }
 }
 

@@ -5,6 +5,7 @@
 //! unless their dependencies already make one start after the other.
 
 use super::Roles;
+use crate::rows::encryption::KeyGrant;
 use crate::{
     command::{arrays::SubmitArray, storage::CommitVolume},
     context::Context,
@@ -80,7 +81,9 @@ fn is_leased(state: &State, job: JobId) -> bool {
 }
 
 fn in_use(job: JobId) -> Refusal {
-    Refusal::VolumeInUse(Detail::new(format_args!("it is job {job}")))
+    Refusal::VolumeInUse(Detail::new(format_args!(
+        "it is job {job}, which a new job can wait for with --after"
+    )))
 }
 
 /// Checks that an account owns a volume that no job uses.
@@ -94,6 +97,7 @@ pub(super) fn create(
     ctx: &mut Context,
     owner: AccountId,
     name: String,
+    key: Option<KeyGrant>,
 ) -> Result<Outcome, Refusal> {
     let id = VolumeId(ctx.new_id("volume"));
     if state.storage.names.contains(&(owner, name.clone())) {
@@ -104,6 +108,14 @@ pub(super) fn create(
     }
     if state.volumes_of(owner).count() >= VOLUMES_MAX {
         return Err(Refusal::BadVolume(Detail::new("an account has at most 1,024 volumes")));
+    }
+    if let Some(key) = key {
+        if key.recipient != ctx.key {
+            return Err(Refusal::BadVolume(Detail::new(
+                "the key of a volume must be sealed to its owner",
+            )));
+        }
+        state.storage.keys.insert(id, key);
     }
     ctx.event("volume.created", id, format!("Account {owner} created the volume {name}."));
     state.storage.names.insert((owner, name.clone()), id);
@@ -154,6 +166,7 @@ pub(super) fn delete(
     forget_former_users(state, id);
     state.storage.names.remove(&(owner, name));
     state.storage.volumes.remove(&id);
+    state.storage.keys.remove(&id);
     state.storage.deletions.insert(id.0, Deletion { owner, at_ms: ctx.now_ms });
     Ok(())
 }

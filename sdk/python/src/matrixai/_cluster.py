@@ -124,13 +124,13 @@ class Cluster:
         """Returns the account's volumes by name."""
         return {of["name"]: Volume(of["name"], self._program) for of in self._program.ask("volume", "list")}
 
-    def create_volume(self, name: str) -> Volume:
-        """Creates an empty volume, whose name is public.
+    def create_volume(self, name: str, *, encrypted: bool = False) -> Volume:
+        """Creates an empty volume, whose name is public. Only jobs with `trust` can mount an encrypted one.
 
         Raises:
             Refused: The account has a volume of this name ("volume_exists").
         """
-        self._program.ask("volume", "create", "--", name)
+        self._program.ask("volume", "create", *(["--encrypted"] if encrypted else []), "--", name)
         return Volume(name, self._program)
 
     def job(self, id_or_name: str) -> Job:

@@ -127,6 +127,10 @@ class Job:
         """Gives the job new presigned URLs for its buckets. `wait` does so by itself while it runs."""
         self._program.ask("job", "renew-urls", self.id)
 
+    def grant(self) -> int:
+        """Gives an encrypted job's key to its trusted owners' new machines, and returns their number."""
+        return int(self._program.ask("job", "grant", self.id)["machines"])
+
     def share(self, account: str, *, end: bool = False) -> None:
         """Lets an account read this private job, except for its secrets. With `end`, it revokes that access."""
         self._program.ask("job", "share", *(["--end"] if end else []), "--", self.id, account)

@@ -22,6 +22,8 @@ class JobOptions(TypedDict, total=False):
     name: str
     """The job's name, which is public."""
     public: bool
+    trust: Sequence[str]
+    """Encrypts the job for the machines of these owners, each "self", a full account id or a public key."""
     env: Mapping[str, str]
     """Environment variables of the tasks. Other users of this computer can see the values in the process list."""
     secrets: Sequence[str] | Mapping[str, str]
@@ -163,7 +165,7 @@ def _path(value: object) -> str:
 
 _RENAMED = {"secrets": "secret", "inputs": "input", "volumes": "volume", "rent_for": "for"}
 _SWITCHES = {"public", "uv", "internet", "no_folder", "no_copies", "require_check"}
-_LISTS = {"inputs", "volumes", "after", "files_of"}
+_LISTS = {"trust", "inputs", "volumes", "after", "files_of"}
 _WRITERS: dict[str, Callable[[Any], str]] = {
     **dict.fromkeys(["budget", "price", "total"], money),
     **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away", "url_lifetime"], duration),

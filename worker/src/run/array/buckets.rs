@@ -9,6 +9,7 @@ use crate::{
     run::{failure::Failure, job::Job},
 };
 use matrixai_buckets::{BucketError, SignedTransfers, Transport, UploadBody};
+use matrixai_encryption::DataRole;
 use matrixai_proto::{
     bounded,
     v1::{BucketInput, BucketTransfers, GetUrlsRequest, storage_client::StorageClient},
@@ -99,7 +100,7 @@ impl BucketAccess {
                 Failure::internal("the job's bucket cannot be reached from this machine").into()
             }
             _ if self.is_verified => {
-                Failure::bad_data("its bucket no longer supplies an input as it was submitted")
+                Failure::Rejected("its bucket no longer supplies an input as it was submitted")
                     .into()
             }
             error => PrepareError::Tasks(format!("an input cannot be downloaded: {error}")),
@@ -150,12 +151,7 @@ impl BucketAccess {
             .map_err(|_| unreadable())?;
         let newest = self.renewal().await.or(known).unwrap_or(first);
         if known != Some(newest) {
-            let bytes = self
-                .job
-                .artifacts
-                .get_uncached(&newest, BUNDLE_BYTES_MAX)
-                .await
-                .map_err(Failure::from_download)?;
+            let bytes = self.job.fetch_uncached(DataRole::Urls, &newest, BUNDLE_BYTES_MAX).await?;
             self.transfers.sign(bounded::decode(&bytes).map_err(|_| unreadable())?);
         }
         *current = Some((newest, Instant::now()));

@@ -17,6 +17,7 @@ use crate::{
     run::{failure::Failure, job::Job},
     submit::submit,
 };
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,
@@ -66,7 +67,7 @@ pub(super) async fn acquire(
     let prepared = match &*cached {
         Some(prepared) => Arc::clone(prepared),
         None => {
-            let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
+            let bundle = job.fetch_decrypted(DataRole::Bundle, &hash, BUNDLE_BYTES_MAX).await?;
             let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
                 .map_err(|_| Failure::bad_data("the job's bundle cannot be read"))?;
             let salt = bundle.salt.clone();
@@ -103,19 +104,28 @@ async fn prepare(
     }
     let program = program(&bundle).map_err(PrepareError::Tasks)?;
     let secrets = secrets(job, &bundle.secrets).await?;
-    let swarm = env.swarms.join(array, &bundle, &job.artifacts);
+    let swarm = env.swarms.join(array, &bundle, &job.artifacts, &job.cipher);
     let job = &Job { swarm: swarm.clone(), ..job.clone() };
     let v1::Bundle {
-        salt, checkpoint, files, container, stdin, interaction, volumes, buckets, ..
+        salt,
+        checkpoint,
+        files,
+        container,
+        stdin,
+        interaction,
+        volumes,
+        buckets,
+        source_keys,
+        ..
     } = bundle;
     let bucket =
         buckets.map(|transfers| BucketAccess::new(job, array, &env.bucket_rules, transfers));
     // The results of a verified program are withheld, so its owner's client copies them later.
     let output_bucket = bucket.clone().filter(|of| of.has_output() && !array.verified);
     let bucket = bucket.filter(|of| !of.inputs().is_empty());
-    let stdin = stdin
-        .filter(|_| array.spec.tasks == 1)
-        .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
+    let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| {
+        StdinSource::new((array.job, &job.cipher), input, &job.env.coordinators, &job.env.sealer)
+    });
     let collects_all = container.as_ref().is_some_and(|container| container.keeps_all);
     let prepared = PreparedJob {
         salt,
@@ -125,6 +135,11 @@ async fn prepare(
         interaction,
         output_bucket,
         _swarm: swarm,
+        source_keys: source_keys
+            .iter()
+            .map(|key| Cipher::from_secret(key))
+            .collect::<Result<_, _>>()
+            .map_err(Failure::from)?,
         ..PreparedJob::default()
     };
     let files =
@@ -204,11 +219,7 @@ async fn secrets(job: &Job, hash: &[u8]) -> Result<Option<Secrets>, Failure> {
     }
     let unreadable = || Failure::bad_data("the job's secrets cannot be read");
     let hash = Hash::try_from(hash).map_err(|_| unreadable())?;
-    let bytes = job
-        .artifacts
-        .get_uncached(&hash, SECRETS_BYTES_MAX)
-        .await
-        .map_err(Failure::from_download)?;
+    let bytes = job.fetch_uncached(DataRole::Secrets, &hash, SECRETS_BYTES_MAX).await?;
     Ok(Some(Secrets {
         env: matrixai_proto::bounded::decode::<v1::Secrets>(&bytes).map_err(|_| unreadable())?.env,
     }))

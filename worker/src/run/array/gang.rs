@@ -57,7 +57,7 @@ impl LeaseNetwork {
             host: array.hosts.get(array.first as usize).cloned().unwrap_or_default(),
             ..Announcement::default()
         };
-        let mut mesh = env.meshes.join(array, ends, own).await;
+        let mut mesh = env.meshes.join((array, &job.cipher), ends, own).await;
         let chosen = mesh.agree().await.map_err(Failure::Unreachable)?;
         tracing::info!(job = hex::encode(array.job), network = ?chosen, "a gang has connected");
         if chosen == ChosenNetwork::Host {

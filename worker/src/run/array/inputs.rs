@@ -14,6 +14,7 @@ use crate::{
     hardware::free_disk,
     run::{failure::Failure, job::Job},
 };
+use matrixai_encryption::{Cipher, DataRole};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -63,7 +64,7 @@ struct PerTaskInputs {
 
 impl Inputs {
     pub(super) async fn fetch(
-        job: &Job,
+        (job, keys): (&Job, &[Cipher]),
         array: &Array,
         parameters: &TaskParameters,
         packed: Option<Arc<Unpacked>>,
@@ -71,8 +72,8 @@ impl Inputs {
     ) -> Result<Self, Failure> {
         Ok(Self {
             packed,
-            shared: shared(job, array, latest).await?,
-            per_task: each(job, array, parameters).await?,
+            shared: shared(job, keys, array, latest).await?,
+            per_task: each(job, keys, array, parameters).await?,
         })
     }
 
@@ -107,6 +108,7 @@ impl Inputs {
 /// Downloads the inputs common to all tasks, unless another lease of the job already holds them.
 async fn shared(
     job: &Job,
+    keys: &[Cipher],
     array: &Array,
     latest: &LatestInputs,
 ) -> Result<Option<Arc<SharedInputs>>, Failure> {
@@ -129,10 +131,10 @@ async fn shared(
             .map_err(|error| local_failure(&error))?;
     }
     for of in &program.files_of {
-        let mut source = UpstreamReader::new(job, *of);
+        let mut source = UpstreamReader::new(job, keys, *of);
         while let Some(tasks) = source.next().await? {
             for task in tasks {
-                store.store_files(job, &mut files, of, task).await?;
+                store.store_files(&source.job, &mut files, of, task).await?;
             }
         }
     }
@@ -145,6 +147,7 @@ async fn shared(
 /// Downloads the input files that a lease's tasks receive from their upstream tasks in another job.
 async fn each(
     job: &Job,
+    keys: &[Cipher],
     array: &Array,
     parameters: &TaskParameters,
 ) -> Result<Option<Arc<PerTaskInputs>>, Failure> {
@@ -154,7 +157,7 @@ async fn each(
     let mut wanted: BTreeSet<u64> =
         leased.map(|index| parameters.stands_for(index).unwrap_or(index)).collect();
     let (mut store, mut files, mut blocked) = (Store::new(job)?, BTreeMap::new(), BTreeSet::new());
-    let mut source = UpstreamReader::new(job, of);
+    let mut source = UpstreamReader::new(job, keys, of);
     // Keep the files' original paths, because each task has only one upstream task.
     let alone = FilesOf { tasks: 1, ..of };
     while let Some(next) = wanted.first() {
@@ -167,7 +170,9 @@ async fn each(
         };
         for task in tasks.into_iter().filter(|task| wanted.contains(&task.index)) {
             if succeeded(&task) {
-                store.store_files(job, files.entry(task.index).or_default(), &alone, task).await?;
+                store
+                    .store_files(&source.job, files.entry(task.index).or_default(), &alone, task)
+                    .await?;
             } else {
                 blocked.insert(task.index);
             }
@@ -227,7 +232,8 @@ impl Store {
             }
             let mut remaining = file.bytes;
             for hash in artifacts {
-                let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
+                let bytes =
+                    job.fetch_decrypted(DataRole::Output, &hash, ARTIFACT_BYTES_MAX).await?;
                 let longer = || {
                     Failure::BadData(format!("the file {path:?} is longer than its record says"))
                 };

@@ -14,6 +14,7 @@ use crate::{
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_buckets::UploadBody;
 use matrixai_container::remove;
+use matrixai_encryption::{DataRole, TAG_BYTES};
 use matrixai_proto::v1::{OutputFile, TaskRecord};
 use matrixai_protocol::{
     Hash, Sha256,
@@ -356,8 +357,10 @@ impl PendingFile {
         }
         let mut file = file.take(found.len());
         let artifacts = &job.artifacts.for_outputs();
-        if found.len() <= OUTPUT_BYTES_MAX {
-            let (hash, bytes) = blocking(move || part(&mut file, OUTPUT_BYTES_MAX)).await?;
+        // An encrypted file always has parts, because their hashes differ from that of its contents.
+        if found.len() <= OUTPUT_BYTES_MAX && !job.cipher.has_key() {
+            let read = move || read_part(&mut file, OUTPUT_BYTES_MAX).map(hashed);
+            let (hash, bytes) = blocking(read).await?;
             (entry.sha256, entry.bytes, entry.parts) =
                 (hash.to_vec(), bytes.len() as u64, Vec::new());
             return Ok(artifacts.put(&hash, bytes).await?);
@@ -365,17 +368,23 @@ impl PendingFile {
         let (mut whole, mut sending) = (Sha256::new(), FuturesUnordered::new());
         (entry.bytes, entry.parts) = (0, Vec::new());
         loop {
+            let cipher = job.cipher.clone();
             let read = move || {
-                let (hash, bytes) = part(&mut file, PACK_PART_BYTES_MAX.into())?;
-                whole.update(&bytes);
-                Ok::<_, io::Error>((file, whole, hash, bytes))
+                let plain = read_part(&mut file, PACK_PART_BYTES_MAX.into())?;
+                whole.update(&plain);
+                Ok::<_, io::Error>((
+                    file,
+                    whole,
+                    plain.len(),
+                    hashed(cipher.encrypt(DataRole::Output, plain)),
+                ))
             };
-            let (hash, bytes);
-            (file, whole, hash, bytes) = blocking(read).await?;
-            if bytes.is_empty() {
+            let (length, hash, bytes);
+            (file, whole, length, (hash, bytes)) = blocking(read).await?;
+            if length == 0 {
                 break;
             }
-            entry.bytes += bytes.len() as u64;
+            entry.bytes += length as u64;
             entry.parts.push(hash.to_vec());
             sending.push(async move { artifacts.send(&hash, bytes).await });
             if sending.len() >= CONCURRENT_UPLOADS {
@@ -387,11 +396,15 @@ impl PendingFile {
     }
 }
 
-/// Reads the next part of a file, up to `maximum` bytes, and returns it with its hash.
-fn part(file: &mut io::Take<File>, maximum: u64) -> io::Result<(Hash, Arc<[u8]>)> {
-    let mut bytes = Vec::with_capacity(usize::try_from(file.limit().min(maximum)).unwrap_or(0));
-    file.take(maximum).read_to_end(&mut bytes)?;
-    Ok((sha256(&[&bytes]), bytes.into()))
+/// Reads the next part of a file, up to `maximum` bytes.
+fn read_part(file: &mut io::Take<File>, maximum: u64) -> io::Result<Vec<u8>> {
+    let mut bytes =
+        Vec::with_capacity(usize::try_from(file.limit().min(maximum)).unwrap_or(0) + TAG_BYTES);
+    file.take(maximum).read_to_end(&mut bytes).map(|_| bytes)
+}
+
+fn hashed(bytes: Vec<u8>) -> (Hash, Arc<[u8]>) {
+    (sha256(&[&bytes]), bytes.into())
 }
 
 impl Drop for PendingFile {

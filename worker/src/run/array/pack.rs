@@ -11,6 +11,7 @@ use crate::{
     run::{failure::Failure, job::Job},
 };
 use futures::{StreamExt as _, stream};
+use matrixai_encryption::DataRole;
 use matrixai_images::symlinks::destination_of;
 use matrixai_proto::v1::BucketInput;
 use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
@@ -114,7 +115,8 @@ pub(super) async fn unpack(
     };
     let mut fetching = stream::iter(parts)
         .map(|part| async move {
-            let bytes = job.fetch(&hash_of(&part)?, part.bytes.into()).await?;
+            let bytes =
+                job.fetch_decrypted(DataRole::Input, &hash_of(&part)?, part.bytes.into()).await?;
             if bytes.len() == part.bytes as usize {
                 Ok(bytes)
             } else {

@@ -39,7 +39,10 @@ async fn records(
         .map_err(|error| Failure::BadData(error.to_string()))?;
     records.sort_unstable_by_key(|record| record.index);
     if records.len() == part.tasks as usize {
-        Ok(records)
+        Ok(records
+            .into_iter()
+            .map(|record| job.cipher.decrypt_record(&array.job, record))
+            .collect::<Result<_, _>>()?)
     } else {
         Err(Failure::BadData(format!(
             "{} tasks were reported as done, but {} task records were found",

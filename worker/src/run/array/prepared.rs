@@ -23,6 +23,8 @@ pub(super) struct PreparedJob {
     /// The bundle's program (command, environment and outputs) and its checkpoint directory.
     pub(super) program: Option<(Program, String)>,
     pub(super) secrets: Option<Secrets>,
+    /// The keys of the encrypted jobs whose outputs this job receives.
+    pub(super) source_keys: Vec<matrixai_encryption::Cipher>,
     /// The files that are hard-linked into each task's directory. A container has its own in its
     /// plan.
     pub(super) files: Option<Arc<Unpacked>>,

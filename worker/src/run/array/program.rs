@@ -40,8 +40,20 @@ impl ProgramLease {
         let (mut array, prepared) = (bundle.prepared.apply_to(array), &bundle.prepared);
         let job = Job { as_nobody: job.as_nobody && prepared.container.is_none(), ..job.clone() };
         let texts = TaskParameters::fetch(&job, &array).await?;
-        let inputs =
-            Inputs::fetch(&job, &array, &texts, prepared.files.clone(), &env.inputs).await?;
+        let inputs = match prepared.obstacle {
+            // No task starts, and the keys of the inputs may be unknown.
+            Some(_) if job.cipher.has_key() => Inputs::default(),
+            _ => {
+                Inputs::fetch(
+                    (&job, &prepared.source_keys),
+                    &array,
+                    &texts,
+                    prepared.files.clone(),
+                    &env.inputs,
+                )
+                .await?
+            }
+        };
         let network = LeaseNetwork::establish(&job, env, &mut array, prepared).await?;
         Ok((Self { job, array, network, bundle }, (texts, inputs)))
     }

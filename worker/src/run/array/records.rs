@@ -7,6 +7,7 @@ use crate::{
     artifacts::{Artifacts, blocking},
     run::failure::Failure,
 };
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::{TaskRecord, TaskRecords};
 use matrixai_protocol::{Hash, array::Vault, sha256};
 use prost::Message as _;
@@ -38,10 +39,12 @@ impl Recorder {
     /// contains them.
     pub(super) async fn store(
         &self,
-        artifacts: &Artifacts,
+        (artifacts, cipher): (&Artifacts, &Cipher),
         array: &Array,
         tasks: Vec<TaskRecord>,
     ) -> Result<Hash, Failure> {
+        let tasks: Vec<_> =
+            tasks.into_iter().map(|task| cipher.encrypt_record(&array.job, task)).collect();
         if array.verified {
             // The ledger shows this hash, so another job of the same account could read a cached copy.
             let (hash, records) = encode(tasks).await;

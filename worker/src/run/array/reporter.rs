@@ -262,8 +262,13 @@ impl<'a> Reporter<'a> {
         if all.is_empty() && parts.is_empty() {
             return Ok(());
         }
-        let records =
-            self.job.env.recorder.store(&self.job.artifacts, self.array, tasks).await?.to_vec();
+        let records = self
+            .job
+            .env
+            .recorder
+            .store((&self.job.artifacts, &self.job.cipher), self.array, tasks)
+            .await?
+            .to_vec();
         let ran_us =
             all.iter().map(|done| done.ran_us).chain(parts.iter().map(|part| part.ran_us)).sum();
         let report = |done: v1::BlocksDone| {

@@ -52,5 +52,5 @@ async fn store_result(job: &Job, env: &ArrayEnv, array: &Array) -> Result<(Hash,
     }
     job.blind(&array.job, &mut record)?;
     let ran_us = record.ran_us;
-    Ok((job.env.recorder.store(&job.artifacts, array, vec![record]).await?, ran_us))
+    Ok((job.env.recorder.store((&job.artifacts, &job.cipher), array, vec![record]).await?, ran_us))
 }

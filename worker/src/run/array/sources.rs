@@ -5,6 +5,7 @@ use crate::{
     coordinators::Backoff,
     run::{failure::Failure, job::Job},
 };
+use matrixai_encryption::{Cipher, Tampered};
 use matrixai_proto::{
     records::of_report,
     v1::{ArrayReport, ListReportsRequest, OutputFile, TaskRecord, jobs_client::JobsClient},
@@ -29,7 +30,10 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// An iterator over the task records of an upstream job, in order.
 #[derive(Debug)]
 pub(super) struct UpstreamReader<'a> {
-    job: &'a Job,
+    /// The assignment's context, which has the upstream job's key once a record has been read.
+    pub(super) job: Job,
+    /// The keys of all jobs whose outputs an encrypted job receives.
+    keys: &'a [Cipher],
     upstream: FilesOf,
     /// The first task of the upstream job whose record has not been read yet.
     next: u64,
@@ -37,8 +41,8 @@ pub(super) struct UpstreamReader<'a> {
 }
 
 impl<'a> UpstreamReader<'a> {
-    pub(super) fn new(job: &'a Job, upstream: FilesOf) -> Self {
-        Self { job, upstream, next: 0, reports: Vec::new().into_iter() }
+    pub(super) fn new(job: &Job, keys: &'a [Cipher], upstream: FilesOf) -> Self {
+        Self { job: job.clone(), keys, upstream, next: 0, reports: Vec::new().into_iter() }
     }
 
     /// Skips ahead to the upstream job's report that contains this task.
@@ -71,9 +75,22 @@ impl<'a> UpstreamReader<'a> {
             // The upstream job's report has no stored task records.
             Err(_) => return Ok(Some(Vec::new())),
         };
-        of_report(&records, &self.upstream.job, &report)
-            .map(Some)
-            .map_err(|error| bad_records(&error))
+        let records = of_report(&records, &self.upstream.job, &report)
+            .map_err(|error| bad_records(&error))?;
+        if self.job.cipher.has_key() {
+            // The jobs of one file have no ids when their bundles are written, so the key is found by trial.
+            let first =
+                records.first().filter(|_| records.len() as u64 == report.tasks).ok_or(Tampered)?;
+            let key = self
+                .keys
+                .iter()
+                .find(|key| key.decrypt_record(&self.upstream.job, first.clone()).is_ok());
+            self.job.cipher = key.ok_or(Tampered)?.clone();
+        }
+        let decrypted = records
+            .into_iter()
+            .map(|record| self.job.cipher.decrypt_record(&self.upstream.job, record));
+        Ok(Some(decrypted.collect::<Result<_, _>>()?))
     }
 
     /// Fetches the reports from the next task on. A coordinator may lag behind, in which case

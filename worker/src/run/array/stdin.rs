@@ -7,6 +7,7 @@ use crate::{
     launcher::{EXITED, INCOMPLETE, wire::InputChunk},
     sealer::Sealer,
 };
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::{
     self, ReadStdinReply, ReadStdinRequest, TaskRecord, stdin_client::StdinClient,
 };
@@ -38,6 +39,7 @@ pub(super) enum StdinSource {
 #[derive(Clone)]
 pub(super) struct Stream {
     job: [u8; 20],
+    cipher: Cipher,
     coordinators: Arc<Coordinators>,
     sealer: Arc<Sealer>,
 }
@@ -65,6 +67,8 @@ enum CutOff {
     /// The client cannot be reached. It may never have had any input, as with a silent pipe that it
     /// inherited.
     Unreachable,
+    /// A coordinator has changed the encrypted input, or has claimed that it ends early.
+    Tampered,
 }
 
 /// The input stream of one run of a task, from the beginning. One chunk is prefetched until this is
@@ -78,7 +82,7 @@ pub(super) struct StdinFeed {
 
 impl StdinSource {
     pub(super) fn new(
-        job: [u8; 20],
+        (job, cipher): ([u8; 20], &Cipher),
         input: v1::StandardInput,
         coordinators: &Arc<Coordinators>,
         sealer: &Arc<Sealer>,
@@ -88,6 +92,7 @@ impl StdinSource {
         }
         Self::Streamed(Stream {
             job,
+            cipher: cipher.clone(),
             coordinators: Arc::clone(coordinators),
             sealer: Arc::clone(sealer),
         })
@@ -113,7 +118,16 @@ impl StdinSource {
                     let end = all.len().min(offset + CHUNK_BYTES);
                     Ok(InputChunk { data: all[offset..end].to_vec(), last: end == all.len() })
                 }
-                Self::Streamed(stream) => stream.chunk(offset as u64, &mut coordinator).await,
+                Self::Streamed(stream) => {
+                    stream.chunk(offset as u64, &mut coordinator).await.map_err(|reason| {
+                        // Only the client can prove that an encrypted input was empty.
+                        if stream.cipher.has_key() && reason == CutOff::Unreachable {
+                            CutOff::Abandoned
+                        } else {
+                            reason
+                        }
+                    })
+                }
             };
             let chunk = match chunk {
                 Ok(chunk) => chunk,
@@ -146,8 +160,9 @@ impl Stream {
                 (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
             match timeout(CALL_TIMEOUT, client.read_stdin(request)).await {
                 Ok(Ok(reply)) => {
-                    let ReadStdinReply { data, ended, abandoned, client_absent } =
-                        reply.into_inner();
+                    let reply = self.cipher.decrypt_stdin(&self.job, offset, reply.into_inner());
+                    let ReadStdinReply { data, ended, abandoned, client_absent, .. } =
+                        reply.map_err(|_| CutOff::Tampered)?;
                     if ended || !data.is_empty() {
                         return Ok(InputChunk { data, last: ended });
                     }
@@ -201,13 +216,17 @@ impl StdinFeed {
     pub(super) fn conclude(self, record: &mut TaskRecord) {
         record.stdin_bytes = self.bytes;
         let Some(reason) = self.cut_off else { return };
+        let cause = if reason == CutOff::Tampered {
+            "it was changed on the way to the machine"
+        } else {
+            "`run` no longer forwards it"
+        };
         let remark = format!(
-            "matrixai: the standard input was cut off after {} bytes, because `run` no longer \
-             forwards it",
+            "matrixai: the standard input was cut off after {} bytes, because {cause}",
             self.bytes
         );
         outcome::append_stderr(record, &remark);
-        if (self.bytes > 0 || reason == CutOff::Abandoned) && record.end == EXITED {
+        if (self.bytes > 0 || reason != CutOff::Unreachable) && record.end == EXITED {
             INCOMPLETE.clone_into(&mut record.end);
         }
     }

@@ -6,6 +6,7 @@ use crate::{
     launcher::wire::LaunchRequest,
     run::{failure::Failure, job::Job},
 };
+use matrixai_encryption::DataRole;
 use std::sync::Arc;
 
 /// The maximum size of an artifact of input lines.
@@ -31,7 +32,8 @@ impl TaskParameters {
         // The number of input lines needed to cover the highest task index.
         let mut needed = tasks;
         if let Some(hash) = &array.program.indices {
-            let text = Lines::new(job.fetch(hash, BYTES_MAX).await?, tasks)?;
+            let text =
+                Lines::new(job.fetch_decrypted(DataRole::Indices, hash, BYTES_MAX).await?, tasks)?;
             needed = text.highest(tasks)?.saturating_add(1);
             leased = 0..needed;
             indices = Some(text);
@@ -49,7 +51,10 @@ impl TaskParameters {
             if first < leased.end && leased.start < end {
                 lines.push((
                     first,
-                    Lines::new(job.fetch(hash, BYTES_MAX).await?, end.saturating_sub(first))?,
+                    Lines::new(
+                        job.fetch_decrypted(DataRole::Lines, hash, BYTES_MAX).await?,
+                        end.saturating_sub(first),
+                    )?,
                 ));
             }
         }

@@ -12,6 +12,7 @@ use crate::{
     artifacts::blocking,
     run::{failure::Failure, job::Job},
 };
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::VolumeMount;
 use matrixai_protocol::{Hash, storage};
 use std::sync::{Arc, Mutex};
@@ -22,6 +23,7 @@ pub(super) struct MountedVolume {
     pub(super) id: [u8; 20],
     pub(super) name: String,
     pub(super) writable: bool,
+    pub(super) cipher: Cipher,
     /// The private directory that has the files in a subdirectory with the volume's name.
     pub(super) dir: Arc<OwnedDir>,
     /// The newest version in the ledger, whose parts need not be uploaded again.
@@ -40,13 +42,16 @@ pub(super) async fn mount(
         return Err(invalid().into());
     }
     let mut volumes = Vec::new();
-    for (VolumeMount { volume, path, name }, grant) in mounts.into_iter().zip(&array.volumes) {
+    for (VolumeMount { volume, path, name, key }, grant) in mounts.into_iter().zip(&array.volumes) {
         let is_valid = volume == grant.volume
             && storage::is_volume_name(&name)
             && storage::is_mount_point(&path);
         let id: [u8; 20] = volume.try_into().ok().filter(|_| is_valid).ok_or_else(invalid)?;
+        let cipher = Cipher::from_secret(&key).map_err(Failure::from)?;
         let (restored, stored) = match Hash::try_from(grant.manifest.as_slice()) {
-            Ok(manifest) => Some(restoring::fetch(job, manifest, ENTRIES_MAX).await?),
+            Ok(manifest) => Some(
+                restoring::fetch(&job.with_cipher(cipher.clone()), manifest, ENTRIES_MAX).await?,
+            ),
             Err(_) => None,
         }
         .unzip();
@@ -71,6 +76,7 @@ pub(super) async fn mount(
             id,
             name,
             writable: grant.writable,
+            cipher,
             dir,
             stored: Mutex::new(stored),
         }));

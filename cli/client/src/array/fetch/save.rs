@@ -13,10 +13,12 @@ use crate::{
     transfer::TransferProgress,
 };
 use futures::{StreamExt as _, stream};
+use matrixai_encryption::Cipher;
 use matrixai_images::symlinks::destination_of;
 use matrixai_proto::v1::{self, Checkpoint, CheckpointFile, CheckpointPart};
+use matrixai_protocol::checkpoint;
 use matrixai_protocol::{
-    checkpoint::{HEAD_BYTES, PART_BYTES_MAX, is_inside},
+    checkpoint::{HEAD_BYTES, is_inside},
     sha256,
 };
 use std::collections::VecDeque;
@@ -52,15 +54,21 @@ pub(super) async fn fetch(
             Error::refused(format!("workspace {short} has no saved files in {kept}"))
                 .with_hint(format!(": `matrixai logs {short}` shows whether a save has failed"))
         };
-        client.fetch_manifest(newest_save(&client.job(&job.id).await?).ok_or_else(missing)?).await
+        client
+            .fetch_job_manifest(
+                &job.id,
+                newest_save(&client.job(&job.id).await?).ok_or_else(missing)?,
+            )
+            .await
     };
-    fetch_save(client, (&short, newest), b"", (root, kept)).await
+    fetch_save((client, &client.job_cipher(&job.id).await?), (&short, newest), b"", (root, kept))
+        .await
 }
 
 /// Downloads the entries at or below `path` of the save that `newest` returns, to the path `kept` below
 /// `root`. `name` tells its staging directory from others. `kept` is empty for a volume.
 pub(crate) async fn fetch_save(
-    client: &Client,
+    (client, cipher): (&Client, &Cipher),
     (name, newest): (&str, impl AsyncFn() -> Result<Checkpoint>),
     path: &[u8],
     (root, kept): (&Path, &str),
@@ -69,7 +77,7 @@ pub(crate) async fn fetch_save(
         (root.join(format!(".matrixai-{name}.parts")), 1, newest().await?);
     let (selected, slices) = loop {
         let (selected, slices) = manifest::select(&save, |of| manifest::is_within(of, path));
-        let Err(error) = download(client, &slices, &staging).await else {
+        let Err(error) = download((client, cipher), &slices, &staging).await else {
             break (selected, slices);
         };
         match newest().await? {
@@ -87,7 +95,11 @@ pub(crate) async fn fetch_save(
 }
 
 /// Downloads the parts that the staging directory lacks.
-async fn download(client: &Client, slices: &[PartSlices], staging: &Path) -> Result<()> {
+async fn download(
+    (client, cipher): (&Client, &Cipher),
+    slices: &[PartSlices],
+    staging: &Path,
+) -> Result<()> {
     fs::create_dir_all(staging)
         .and_then(|()| fs::set_permissions(staging, Permissions::from_mode(OWNER_BITS)))
         .map_err(|error| staging_error(staging, error))?;
@@ -100,7 +112,7 @@ async fn download(client: &Client, slices: &[PartSlices], staging: &Path) -> Res
         parts.iter().map(|part| u64::from(part.bytes)).sum(),
     );
     let mut downloads = stream::iter(parts)
-        .map(|part| download_part(client, part, staging))
+        .map(|part| download_part((client, cipher), part, staging))
         .buffer_unordered(CONCURRENT_DOWNLOADS);
     while let Some(bytes) = downloads.next().await {
         progress.transferred(bytes?);
@@ -109,14 +121,23 @@ async fn download(client: &Client, slices: &[PartSlices], staging: &Path) -> Res
 }
 
 /// Stores one part in the staging directory, and returns the size of its data in bytes.
-async fn download_part(client: &Client, part: CheckpointPart, staging: &Path) -> Result<u64> {
+async fn download_part(
+    (client, cipher): (&Client, &Cipher),
+    part: CheckpointPart,
+    staging: &Path,
+) -> Result<u64> {
     let path = staging.join(hex::encode(&part.sha256));
-    let staged = fs::read(&path).ok().filter(|artifact| sha256(&[artifact])[..] == part.sha256);
+    // Parts are staged in the clear, and encrypting one again gives the same artifact.
+    let is_intact = |staged: &Vec<u8>| {
+        checkpoint::read(staged).is_some_and(|(origin, data)| {
+            sha256(&[&cipher.part_artifact(origin, data)])[..] == part.sha256
+        })
+    };
+    let staged = fs::read(&path).ok().filter(is_intact);
     let length = match staged {
         Some(artifact) => artifact.len(),
         None => {
-            let bytes_max = u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64;
-            let artifact = client.download_at_most(&part.sha256, bytes_max).await?;
+            let artifact = client.download_save_part(cipher, &part).await?;
             fs::write(&path, &artifact).map_err(|error| staging_error(staging, error))?;
             artifact.len()
         }
@@ -306,6 +327,7 @@ mod tests {
         let key =
             CheckpointFile { modified_ns: Some(5_000_000_007), ..file("a/key", 3, Some(0o600)) };
         let manifest = Checkpoint {
+            encrypted: Vec::new(),
             files: vec![key, file("old", 2, None), file("setuid", 0, Some(0o6777))],
             directories: vec![directory("a", 0o750), directory("a/empty", 0o755)],
             links: vec![link("newest", "a/key")],
@@ -349,6 +371,7 @@ mod tests {
         symlink(outside.path().join("target"), project.join("replaced")).unwrap();
         let mode = fs::metadata(outside.path()).unwrap().mode();
         let manifest = Checkpoint {
+            encrypted: Vec::new(),
             files: ["../a", "mine/a", "/a", "replaced"].map(|path| file(path, 1, None)).into(),
             directories: ["mine", "mine/d", "../d"].map(|path| directory(path, 0o711)).into(),
             links: vec![link("out", "/etc"), link("up", "../.."), link("mine/l", "a")],

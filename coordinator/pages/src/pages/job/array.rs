@@ -61,6 +61,9 @@ pub(super) async fn content(
     let verified = VerifiedJob::of(array);
     let read = match model_job {
         Some(of) => Some(Ok((inference::cards(of, is_own), false))),
+        None if array.trust.is_some() && context.site.agent.is_none() => {
+            Some(Ok((card("output", "Output", &paragraph(&crate::output::ENCRYPTED)), false)))
+        }
         None if can_read => Some(tasks(context, job, array, (&outlook, &stopped)).await),
         None => None,
     };
@@ -460,6 +463,9 @@ fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>
     let command = match program.work() {
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
+        Some(Work::Bundle) if array.trust.is_some() => {
+            "encrypted; the owner can see it under `matrixai open`".to_owned()
+        }
         Some(Work::Bundle | Work::Wasm) if private => {
             "private; the owner can see it under `matrixai open`, \
                                           and invited accounts with `matrixai job status`"

@@ -148,6 +148,8 @@ attributes! {
         Storage = "storage",
         /// Whether the machine exchanges a job's files with its other machines: `yes` or `no`.
         SharesInputs = "shares_inputs",
+        /// Whether the machine can run encrypted jobs: `yes` or `no`.
+        Encryption = "encryption",
     }
 }
 

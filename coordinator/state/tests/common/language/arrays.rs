@@ -131,6 +131,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             verification: verification::terms(args),
             reruns: super::reruns::terms(args),
             volumes: super::storage::mounts(world, args),
+            trust: super::storage::trust(world, args),
             // The offline allowance is 0 by default, because most scenarios do not test outages.
             // `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
@@ -298,6 +299,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         private_networks: args.get("streams") == Some("private"),
         storage: args.get("storage").is_some(),
         shares_inputs: false,
+        encryption: args.number("encryption", 0) == 1,
         step_sync: args.get("step_sync") == Some("yes"),
         disputes: args.get("disputes") == Some("yes"),
         training_options: args.get("training_options") == Some("yes"),

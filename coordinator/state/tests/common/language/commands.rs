@@ -19,6 +19,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             recovery_key: args.get("recovery").map_or_else(Vec::new, |name| key(name).to_vec()),
         }),
         "rotate" => Kind::RotateKey(v1::RotateKey {
+            former_key: None,
             new_key: key(args.required("new")).to_vec(),
             possession: vec![7; args.number("possession", 64) as usize],
         }),

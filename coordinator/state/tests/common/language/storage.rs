@@ -1,4 +1,4 @@
-//! Scenario syntax for volumes, deletions and storage bills.
+//! Scenario syntax for volumes, deletions, storage bills and sealed keys.
 
 use super::{Args, World, named_hash};
 use matrixai_proto::v1::{self, command::Kind};
@@ -10,9 +10,10 @@ pub(super) fn command(world: &World, command: &str, args: &Args<'_>) -> Option<K
     let id = |key| args.get(key).map(|name| world.named(name).to_vec()).unwrap_or_default();
     let hash = |key| named_hash(args.required(key)).to_vec();
     Some(match command {
-        "create_volume" => {
-            Kind::CreateVolume(v1::CreateVolume { name: args.required("name").to_owned() })
-        }
+        "create_volume" => Kind::CreateVolume(v1::CreateVolume {
+            name: args.required("name").to_owned(),
+            key: sealed_keys(args).pop(),
+        }),
         "commit_volume" => Kind::CommitVolume(v1::CommitVolume {
             volume: id("volume"),
             manifest: hash("manifest"),
@@ -22,6 +23,10 @@ pub(super) fn command(world: &World, command: &str, args: &Args<'_>) -> Option<K
             attempt: args.number("attempt", 0) as u32,
         }),
         "delete_volume" => Kind::DeleteVolume(v1::DeleteVolume { volume: id("volume") }),
+        "grant_keys" => Kind::GrantKeys(v1::GrantKeys { job: id("job"), keys: sealed_keys(args) }),
+        "confirm_machine" => Kind::ConfirmMachine(v1::ConfirmMachine {
+            machine: world.machine(args.required("machine")).0.to_vec(),
+        }),
         "delete_job" => Kind::DeleteJob(v1::DeleteJob { job: id("job") }),
         "renew_urls" => {
             Kind::RenewUrls(v1::RenewUrls { job: id("job"), signatures: hash("signatures") })
@@ -54,4 +59,20 @@ pub(super) fn fields(world: &World, name: &str) -> BTreeMap<&'static str, String
         ),
         ("users", world.state.volume_users(id).count().to_string()),
     ])
+}
+
+/// Returns a key for each account or machine that `keys=` names.
+fn sealed_keys(args: &Args<'_>) -> Vec<v1::SealedKey> {
+    let sealed = |name| v1::SealedKey {
+        recipient: crate::common::key(name).into(),
+        sender: vec![1; 32],
+        ciphertext: vec![2; 80],
+    };
+    args.get("keys").into_iter().flat_map(|names| names.split(',')).map(sealed).collect()
+}
+
+/// Returns the owners that `trust=` names, with the keys of `keys=`.
+pub(super) fn trust(world: &World, args: &Args<'_>) -> Option<v1::Trust> {
+    let owners = args.get("trust")?.split(',').map(|name| world.account(name).0.to_vec()).collect();
+    Some(v1::Trust { owners, keys: sealed_keys(args) })
 }

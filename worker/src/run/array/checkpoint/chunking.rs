@@ -7,10 +7,11 @@
 use super::listing::Listing;
 use crate::launcher;
 use fastcdc::v2020::StreamCDC;
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::{Checkpoint, CheckpointFile, CheckpointPart};
 use matrixai_protocol::{
     Hash,
-    checkpoint::{self, Origin, PARTS_MAX},
+    checkpoint::{Origin, PARTS_MAX},
     sha256,
 };
 use std::{
@@ -62,7 +63,7 @@ impl LinkedFiles {
     ///
     /// # Errors
     /// Returns `UnexpectedEof` if a file has shrunk.
-    pub(super) fn split(&self, origin: Origin) -> io::Result<Vec<Part>> {
+    pub(super) fn split(&self, origin: Origin, cipher: &Cipher) -> io::Result<Vec<Part>> {
         let all: u64 = self.files.iter().map(|(_, bytes)| bytes).sum();
         let target_size = usize::try_from(all / TARGET_PARTS)
             .unwrap_or(usize::MAX)
@@ -70,7 +71,6 @@ impl LinkedFiles {
         // Round to a power of two, or the boundaries would move whenever a file grows.
         let average: usize = 1 << target_size.ilog2();
         let stream = Stream { files: self, position: 0, open: None };
-        let head = checkpoint::head(origin);
         let mut parts = Vec::new();
         for piece in StreamCDC::new(stream, average / 4, average, average * 4) {
             let piece = piece.map_err(io::Error::from)?;
@@ -81,7 +81,11 @@ impl LinkedFiles {
                 ));
             }
             let bytes = u32::try_from(piece.length).unwrap_or(u32::MAX);
-            parts.push(Part { hash: sha256(&[&head, &piece.data]), offset: piece.offset, bytes });
+            parts.push(Part {
+                hash: sha256(&[&cipher.part_artifact(origin, &piece.data)]),
+                offset: piece.offset,
+                bytes,
+            });
         }
         Ok(parts)
     }
@@ -90,8 +94,8 @@ impl LinkedFiles {
     ///
     /// # Errors
     /// Returns `UnexpectedEof` if the files have changed since they were split.
-    pub(super) fn read(&self, part: &Part, origin: Origin) -> io::Result<Vec<u8>> {
-        let mut artifact = checkpoint::head(origin).to_vec();
+    pub(super) fn read(&self, part: &Part, origin: Origin, cipher: &Cipher) -> io::Result<Vec<u8>> {
+        let mut data = Vec::new();
         let (mut offset, mut remaining) = (part.offset, u64::from(part.bytes));
         for (position, (_, bytes)) in self.files.iter().enumerate() {
             if remaining == 0 {
@@ -102,11 +106,12 @@ impl LinkedFiles {
                 continue;
             }
             let taken = remaining.min(bytes - offset);
-            let start = artifact.len();
-            artifact.resize(start + usize::try_from(taken).unwrap_or(0), 0);
-            self.open(position)?.read_exact_at(&mut artifact[start..], offset)?;
+            let start = data.len();
+            data.resize(start + usize::try_from(taken).unwrap_or(0), 0);
+            self.open(position)?.read_exact_at(&mut data[start..], offset)?;
             (offset, remaining) = (0, remaining - taken);
         }
+        let artifact = cipher.part_artifact(origin, &data);
         if sha256(&[&artifact]) == part.hash {
             Ok(artifact)
         } else {

@@ -99,7 +99,8 @@ impl SaveHandle {
             name: lease.dir.clone(),
             as_nobody: lease.job.as_nobody,
         };
-        let saver = Saver::new(kept, (lease.array, task), restored);
+        let mut saver = Saver::new(kept, (lease.array, task), restored);
+        saver.cipher = lease.job.cipher.clone();
         let under = (lease.job.clone(), (lease.array, lease.attempt));
         Self::spawn(saver, (Target::Workspace(lease, task), dir), under, notices)
     }
@@ -118,7 +119,7 @@ impl SaveHandle {
         };
         let (origin, stored) = (storage::origin(volume.id), lock(&volume.stored).clone());
         let mut saver = Saver::new(kept, origin, stored.map(|stored| (origin, stored)));
-        saver.is_periodic = is_periodic;
+        (saver.is_periodic, saver.cipher) = (is_periodic, volume.cipher.clone());
         Self::spawn(
             saver,
             (Target::Volume(Arc::clone(volume)), Arc::clone(&volume.dir)),

@@ -68,7 +68,8 @@ pub(in crate::run::array) async fn fetch(
     hash: Hash,
     entries_max: usize,
 ) -> Result<(Restored, (Origin, StoredCheckpoint)), Failure> {
-    let manifest_bytes = job.fetch(&hash, MANIFEST_BYTES_MAX).await?;
+    let manifest_bytes =
+        job.cipher.decrypt_manifest(job.fetch(&hash, MANIFEST_BYTES_MAX).await?.to_vec())?;
     let bad =
         |reason: &str| Failure::BadData(format!("the checkpoint {} {reason}", hex::encode(hash)));
     let manifest = read(&manifest_bytes, entries_max).map_err(bad)?;
@@ -77,7 +78,9 @@ pub(in crate::run::array) async fn fetch(
     let mut writer =
         blocking(move || Writer::new(staging, manifest)).await.map_err(local_failure)?;
     let fetching = stream::iter(parts).map(|(hash, bytes)| async move {
-        let artifact = job.fetch(&hash, u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64).await?;
+        let bytes_max = job.cipher.stored_bytes(u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64);
+        let (stored, cipher) = (job.fetch(&hash, bytes_max).await?, job.cipher.clone());
+        let artifact = blocking(move || cipher.decrypt_part(stored.to_vec())).await?;
         let fits = checkpoint::read(&artifact)
             .is_some_and(|(from, part)| from == origin && part.len() == bytes as usize);
         if fits { Ok(artifact) } else { Err(bad("has an invalid part")) }

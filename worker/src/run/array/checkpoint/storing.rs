@@ -13,12 +13,7 @@ use crate::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proto::v1::{Checkpoint, SaveCheckpoint, command::Kind};
-use matrixai_protocol::{
-    Hash,
-    checkpoint::{self, Origin},
-    sha256,
-};
-use prost::Message as _;
+use matrixai_protocol::{Hash, checkpoint::Origin, sha256};
 use rustix::{process::setpriority_process, thread::gettid};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -149,9 +144,9 @@ impl CheckpointUpload {
         let count = new.len();
         let concurrency = if self.last { CONCURRENT_UPLOADS_FINAL } else { CONCURRENT_UPLOADS };
         let sending = stream::iter(new.into_values()).map(|part| {
-            let files = Arc::clone(&split.files);
+            let (files, cipher) = (Arc::clone(&split.files), job.cipher.clone());
             async move {
-                let artifact = blocking(move || files.read(&part, origin)).await?;
+                let artifact = blocking(move || files.read(&part, origin, &cipher)).await?;
                 let bytes = artifact.len() as u64;
                 let sending = job.artifacts.send_for(&part.hash, artifact.into(), Some(lease));
                 timeout(PART_TIMEOUT, sending).await.map_err(|_| UploadError::TimedOut)??;
@@ -163,8 +158,7 @@ impl CheckpointUpload {
             .buffer_unordered(concurrency)
             .try_fold(0, |sum, bytes| async move { Ok(sum + bytes) })
             .await?;
-        let manifest_bytes =
-            [&checkpoint::head(origin)[..], &split.manifest.encode_to_vec()].concat();
+        let manifest_bytes = job.cipher.manifest_artifact(origin, &split.manifest);
         let manifest_hash = sha256(&[&manifest_bytes]);
         job.artifacts.send_for(&manifest_hash, manifest_bytes.into(), Some(lease)).await?;
         let save = SaveCheckpoint {
@@ -208,7 +202,7 @@ impl CheckpointUpload {
             }
             let until_ms = lease.job.env.sealer.now_ms();
             let files = LinkedFiles::new(&links.0, &listing, alive_token);
-            let parts = files.split(origin)?;
+            let parts = files.split(origin, &lease.job.cipher)?;
             // A marked checkpoint stays valid whatever is written next to it. An unmarked one is
             // discarded if the program wrote anything.
             if !marked && !same()? {

@@ -46,7 +46,7 @@ fn split(task: &Path) -> (LinkedFiles, TempDir, Listing, Vec<Part>) {
     let (links, wanted) = (tempfile::tempdir().unwrap(), Arc::new(()));
     let listing = list(task, Some(links.path()));
     let files = LinkedFiles::new(links.path(), &listing, Arc::downgrade(&wanted));
-    let parts = files.split(ORIGIN).unwrap();
+    let parts = files.split(ORIGIN, &Default::default()).unwrap();
     (files, links, listing, parts)
 }
 
@@ -146,7 +146,9 @@ fn a_checkpoint_is_restored_exactly() {
     let created = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(OwnedDir(created.path().join("files")), found).unwrap();
     for part in &parts {
-        writer.write(&links.read(part, ORIGIN).unwrap()[HEAD_BYTES..]).unwrap();
+        writer
+            .write(&links.read(part, ORIGIN, &Default::default()).unwrap()[HEAD_BYTES..])
+            .unwrap();
     }
     let next = tempfile::tempdir().unwrap();
     fs::create_dir_all(next.path().join("a/kept")).unwrap();
@@ -169,9 +171,15 @@ fn files_that_are_written_in_place_are_noticed() {
     fs::write(&weights, noise(1 << 20)).unwrap();
     let (files, _links_dir, _, parts) = split(task.path());
     fs::write(&weights, vec![7; 1 << 20]).unwrap();
-    assert_eq!(files.read(&parts[0], ORIGIN).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(
+        files.read(&parts[0], ORIGIN, &Default::default()).unwrap_err().kind(),
+        ErrorKind::UnexpectedEof
+    );
     fs::write(&weights, "short").unwrap();
-    assert_eq!(files.read(&parts[0], ORIGIN).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(
+        files.read(&parts[0], ORIGIN, &Default::default()).unwrap_err().kind(),
+        ErrorKind::UnexpectedEof
+    );
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::{
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use matrixai_container::{CachedLayer, Engine, IdMap};
+use matrixai_encryption::DataRole;
 use matrixai_images::{Digest, Repository, RetrySleep, is_transient};
 use matrixai_proto::v1::{Image, ImageLayer, PackPart};
 use matrixai_protocol::sha256;
@@ -223,12 +224,9 @@ impl PartsReader {
     fn fetch(job: Job, parts: Vec<PackPart>, outage: Outage) -> Self {
         let (to, receiver) = mpsc::channel(1);
         Handle::current().spawn(async move {
-            let artifacts = &job.artifacts;
+            let job = &job;
             let fetch = |part: PackPart| async move {
-                artifacts
-                    .get_uncached(&hash_of(&part)?, part.bytes.into())
-                    .await
-                    .map_err(Failure::from_download)
+                job.fetch_uncached(DataRole::Input, &hash_of(&part)?, part.bytes.into()).await
             };
             let mut fetching = stream::iter(parts).map(fetch).buffered(CONCURRENT_DOWNLOADS);
             while let Some(Some(part)) = job.cancel.guard(fetching.next()).await {

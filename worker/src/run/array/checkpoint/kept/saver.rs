@@ -5,17 +5,17 @@
 //! takes at most 25 s.
 
 use crate::run::array::checkpoint::storing::{SENT_PARTS_TTL_MS, StoredCheckpoint};
+use matrixai_encryption::Cipher;
 use matrixai_proto::v1::{Checkpoint, CheckpointPart};
 use matrixai_protocol::{
     Hash,
-    checkpoint::{self, MANIFEST_BYTES_MAX, Origin, PARTS_MAX, SAVE_FAILED, SAVE_RECOVERED},
+    checkpoint::{MANIFEST_BYTES_MAX, Origin, PARTS_MAX, SAVE_FAILED, SAVE_RECOVERED},
     sha256,
 };
 use matrixai_saves::{
     segments::{self, Segment, SegmentFiles},
     tree::{KeptDirectory, Omission, Tree, check_size, limit_error},
 };
-use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io, mem,
@@ -86,6 +86,8 @@ pub(super) struct Saver {
     pub(super) stored: Option<StoredCheckpoint>,
     /// Whether the directory is also saved while the task runs.
     pub(super) is_periodic: bool,
+    /// The key of the job or the volume, which is empty unless it is encrypted.
+    pub(super) cipher: Cipher,
     /// The parts that were uploaded after that save, and the time before which none of them was.
     sent: BTreeSet<Hash>,
     sent_since: Duration,
@@ -112,6 +114,7 @@ impl Saver {
             origin: origin.unwrap_or(task),
             stored,
             is_periodic: true,
+            cipher: Cipher::default(),
             sent: BTreeSet::new(),
             sent_since: Duration::ZERO,
             uploading: VecDeque::new(),
@@ -229,7 +232,7 @@ impl Saver {
         for data in reader.parts() {
             let data = data?;
             let bytes = u32::try_from(data.len()).map_err(io::Error::other)?;
-            parts.push((self.upload(host, &data)?, bytes));
+            parts.push((self.upload(host, self.cipher.part_artifact(self.origin, &data))?, bytes));
         }
         let (fingerprint, found) = (segment.fingerprint(), reader.found);
         Ok(SavedSegment { fingerprint, had_settled, save: self.save, found, parts })
@@ -258,13 +261,11 @@ impl Saver {
         }
         let bytes = manifest.files.iter().map(|file| file.bytes).sum();
         check_size(bytes)?;
-        let encoded = manifest.encode_to_vec();
-        if manifest.parts.len() > PARTS_MAX
-            || (encoded.len() + checkpoint::HEAD_BYTES) as u64 > MANIFEST_BYTES_MAX
-        {
+        let artifact = self.cipher.manifest_artifact(self.origin, &manifest);
+        if manifest.parts.len() > PARTS_MAX || artifact.len() as u64 > MANIFEST_BYTES_MAX {
             return Err(limit_error("a save's manifest can list"));
         }
-        let hash = self.upload(host, &encoded)?;
+        let hash = self.upload(host, artifact)?;
         while !self.uploading.is_empty() {
             self.finish_upload(host)?;
         }
@@ -285,16 +286,15 @@ impl Saver {
         Ok(())
     }
 
-    /// Starts uploading an artifact with this payload unless it is stored, and returns its hash.
-    fn upload(&mut self, host: &mut impl SaveHost, payload: &[u8]) -> io::Result<Hash> {
+    /// Starts uploading an artifact unless it is stored, and returns its hash.
+    fn upload(&mut self, host: &mut impl SaveHost, artifact: Vec<u8>) -> io::Result<Hash> {
         self.check_state(host)?;
-        let head = checkpoint::head(self.origin);
-        let hash = sha256(&[&head, payload]);
+        let hash = sha256(&[&artifact]);
         if !self.is_uploaded(&hash) {
             if self.uploading.len() == CONCURRENT_UPLOADS {
                 self.finish_upload(host)?;
             }
-            host.start_upload(hash, [&head, payload].concat());
+            host.start_upload(hash, artifact);
             self.uploading.push_back(hash);
         }
         Ok(hash)

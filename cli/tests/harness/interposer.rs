@@ -1,5 +1,6 @@
 //! A gRPC server that hands the encoded messages of every call to one function, which can answer them itself
 //! or forward them to a real coordinator.
+#![allow(clippy::unwrap_used)]
 
 use futures::{
     StreamExt as _, TryStreamExt as _,
@@ -22,12 +23,12 @@ use tonic::{
     transport::{Endpoint, Server, server::TcpIncoming},
 };
 
-pub(super) type Requests = Request<BoxStream<'static, Vec<u8>>>;
-pub(super) type Replies = BoxStream<'static, Result<Vec<u8>, Status>>;
+pub type Requests = Request<BoxStream<'static, Vec<u8>>>;
+pub type Replies = BoxStream<'static, Result<Vec<u8>, Status>>;
 
 /// Serves calls at a loopback address, and returns the address that was bound. The function gets each call's
 /// path, such as `/matrixai.v1.Ledger/Submit`.
-pub(super) fn serve(
+pub fn serve(
     runtime: &Runtime,
     address: &str,
     answer: impl Fn(&str, Requests) -> Replies + Send + Sync + 'static,
@@ -43,7 +44,7 @@ pub(super) fn serve(
 }
 
 /// Forwards a call to a coordinator.
-pub(super) fn forward(address: &str, path: &str, requests: Requests) -> Replies {
+pub fn forward(address: &str, path: &str, requests: Requests) -> Replies {
     let (endpoint, path) =
         (Endpoint::from_shared(format!("http://{address}")).unwrap(), path.parse().unwrap());
     let call = async move {

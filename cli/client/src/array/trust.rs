@@ -1,0 +1,123 @@
+//! The steps that make an array job encrypted: checking its options, and sealing its key when it is planned.
+
+use super::{
+    prepare::PreparedArray,
+    spec::{ArraySpec, Network},
+};
+use crate::{
+    client::Client,
+    encryption::TrustedOwner,
+    error::{Error, Result},
+    market,
+};
+use matrixai_encryption::Cipher;
+use matrixai_proto::{envelope::Signer, v1};
+use matrixai_protocol::encryption::{KEYS_PER_COMMAND_MAX, TRUSTED_OWNERS_MAX};
+
+/// Returns the owners that a job trusts and its new key, which are both empty without `trust`. Refuses the options that
+/// would show data to anybody else.
+pub(super) fn of(spec: &ArraySpec) -> Result<(Vec<TrustedOwner>, Cipher)> {
+    if spec.trust.is_empty() {
+        return Ok(Default::default());
+    }
+    let owners: Vec<TrustedOwner> =
+        spec.trust.iter().map(|text| text.parse()).collect::<Result<_>>()?;
+    let conflicts = [
+        (spec.public, "--public", "everybody reads a public job"),
+        (
+            spec.tolerance.is_some(),
+            "--tolerance",
+            "the coordinators cannot compare encrypted numbers",
+        ),
+        (spec.wasm.is_some(), "--wasm", "the coordinators replay its disputed tasks"),
+        (
+            spec.inputs.iter().any(crate::catalog::is_reference),
+            "a listing that is sold by use",
+            "only its seller's machines may read it",
+        ),
+        (
+            spec.network == Some(Network::Host),
+            "--network host",
+            "a coordinator tells the tasks which hosts to connect to",
+        ),
+    ];
+    if let Some((_, option, reason)) = conflicts.into_iter().find(|(is_given, ..)| *is_given) {
+        return Err(Error::usage(format!(
+            "--trust cannot be combined with {option}, because {reason}"
+        )));
+    }
+    if !spec.runs_program() {
+        return Err(Error::usage("--trust needs a program: put it after --"));
+    }
+    if owners.len() > TRUSTED_OWNERS_MAX {
+        return Err(Error::usage(format!("a job can trust at most {TRUSTED_OWNERS_MAX} owners")));
+    }
+    if spec.rent.is_some() && owners.iter().all(TrustedOwner::is_self) {
+        return Err(Error::usage(
+            "with `--trust self` only your own machines run the job, so nothing can be rented",
+        )
+        .with_hint(": leave out the budget, or name an owner to rent from"));
+    }
+    Ok((owners, Cipher::generate().map_err(|error| Error::local("generate the job's key", error))?))
+}
+
+/// Seals an encrypted job's key to its owner and to the trusted machines, and limits its queries to their owners.
+pub(super) async fn seal(
+    client: &Client,
+    signer: &Signer,
+    array: &mut PreparedArray,
+) -> Result<()> {
+    if !array.cipher.has_key() {
+        return Ok(());
+    }
+    client.require_encryption().await?;
+    let mut machines = client.trusted_machines(signer, &array.trusted, &[]).await?;
+    if machines.keys.is_empty() {
+        return Err(Error::refused("the trusted owners have no machine that can run encrypted jobs").named("no_machines").with_hint(
+            ": a machine needs a current worker. If it was enrolled before the cluster had encryption, its owner must also run `matrixai machine confirm`",
+        ));
+    }
+    array.key_holders = machines.keys.len();
+    // The other machines get the key once the job has an id.
+    machines.keys.insert(0, signer.public_key().into());
+    machines.keys.truncate(KEYS_PER_COMMAND_MAX);
+    let owners =
+        Vec::from_iter(machines.owners.iter().map(|id| format!("\"{}\"", hex::encode(id))))
+            .join(", ");
+    array.restrict(&market::all_of(&[
+        format!("owner in [{owners}]"),
+        "encryption == \"yes\"".to_owned(),
+    ]));
+    array.command.trust = Some(v1::Trust {
+        owners: machines.owners,
+        keys: client.seal_job_key(&array.cipher, signer, &machines.keys),
+    });
+    Ok(())
+}
+
+/// Gives each new job the keys of the jobs whose outputs it receives, which must be encrypted exactly if it is.
+pub(super) async fn add_source_keys(client: &Client, arrays: &mut [PreparedArray]) -> Result<()> {
+    let siblings = Vec::from_iter(arrays.iter().map(|array| array.cipher.clone()));
+    for PreparedArray { command, unsent, cipher, .. } in arrays {
+        let Some(pending) = unsent else { continue };
+        let places = command.files_of_commands.iter().chain(&command.each_of_command);
+        let mut keys =
+            Vec::from_iter(places.filter_map(|place| siblings.get(*place as usize).cloned()));
+        for id in command.files_of.iter().chain([&command.each_of]).filter(|id| !id.is_empty()) {
+            match client.own_job_cipher(id).await {
+                // The submission reports a job that is unknown.
+                Err(error) if error.name() == "not_found" => {}
+                key => keys.push(key?),
+            }
+        }
+        if keys.iter().any(|key| key.has_key() != cipher.has_key()) {
+            return Err(Error::usage(format!(
+                "{}: a job and the jobs whose outputs it receives must all have --trust, or none of them",
+                command.name
+            )));
+        }
+        pending.bundle.source_keys =
+            keys.iter().filter(|key| key.has_key()).map(|key| key.secret().into()).collect();
+    }
+    Ok(())
+}

@@ -1,0 +1,12 @@
+//! Encrypted jobs and volumes (`docs/use/privacy.md`).
+//!
+//! A job is encrypted if its [`ArraySpec::trust`](crate::array::ArraySpec::trust) names owners. The methods that read
+//! results then decrypt them with the key of [`Client::with_reader`](crate::Client::with_reader).
+
+mod opening;
+mod owners;
+pub(crate) mod pins;
+
+pub use matrixai_encryption::Cipher;
+pub(crate) use opening::KnownCiphers;
+pub use owners::TrustedOwner;

@@ -1,0 +1,212 @@
+//! Stores the sealed keys of encrypted jobs (`docs/decisions/0064-encrypted-jobs.md`).
+//!
+//! Confidentiality does not depend on these rules, because the buyer's client decides to whom it seals a key. They
+//! only keep the scheduler from giving a job to a machine that cannot decrypt it, and bound the size of the state.
+
+use crate::{
+    command::{
+        arrays::{Abilities, SubmitArray},
+        encryption::JobTrust,
+    },
+    ids::{AccountId, JobId, MachineId},
+    outcome::{Detail, Refusal},
+    rows::{accounts::KeyOwner, encryption::KeyGrant},
+    state::State,
+};
+use matrixai_protocol::{
+    array::{GangNetwork, Vault, Work},
+    encryption::KEY_HOLDERS_MAX,
+};
+
+/// The holder of a sealed key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recipient {
+    Account(AccountId),
+    Machine(MachineId),
+}
+
+fn refuse(reason: &str) -> Refusal {
+    Refusal::BadArray(Detail::new(reason))
+}
+
+/// Identifies the recipient of a key: a machine of a trusted owner, the job's owner, or one of the vault's readers.
+fn recipient(
+    state: &State,
+    (owner, vault): (AccountId, Vault),
+    trusted: &[AccountId],
+    grant: &KeyGrant,
+) -> Result<Recipient, Refusal> {
+    match state.accounts.keys().get(&grant.recipient) {
+        Some(KeyOwner::Machine(id))
+            if state.machines.get(id).is_some_and(|row| trusted.contains(&row.owner)) =>
+        {
+            Ok(Recipient::Machine(*id))
+        }
+        Some(KeyOwner::Account(id, _))
+            if *id == owner || state.custodies.readers.contains(&(owner, vault, *id)) =>
+        {
+            Ok(Recipient::Account(*id))
+        }
+        _ => Err(refuse(
+            "a job's key can go only to its owner, its readers and the machines of the owners that it trusts",
+        )),
+    }
+}
+
+/// The validated keys of a new job.
+#[derive(Debug)]
+pub(crate) struct NewKeys {
+    owners: Vec<AccountId>,
+    keys: Vec<(Recipient, KeyGrant)>,
+}
+
+/// Checks that the kind of a submitted job can be encrypted, and that its volumes are encrypted exactly if it is.
+pub(crate) fn validate(
+    state: &State,
+    owner: AccountId,
+    cmd: &SubmitArray,
+) -> Result<Option<NewKeys>, Refusal> {
+    let mut volumes = cmd.volumes.iter().filter(|of| state.volume(of.volume).is_some());
+    if volumes.any(|of| state.volume_key(of.volume).is_some() != cmd.trust.is_some()) {
+        return Err(Refusal::BadVolume(Detail::new(
+            "a job mounts encrypted volumes if and only if it is encrypted",
+        )));
+    }
+    let Some(JobTrust { owners, keys }) = &cmd.trust else { return Ok(None) };
+    let vault = cmd
+        .custody
+        .as_ref()
+        .filter(|of| !of.public && cmd.program.work == Work::Bundle)
+        .map(|of| of.vault);
+    let vault = vault.ok_or_else(|| {
+        refuse("only a private job with a command in its bundle can be encrypted")
+    })?;
+    if cmd.reruns.is_some_and(|terms| terms.tolerance_e15 > 0) {
+        return Err(refuse("encrypted results cannot be compared within a tolerance"));
+    }
+    if cmd.spec.gang && cmd.network != GangNetwork::Private {
+        return Err(refuse("an encrypted gang needs a private network"));
+    }
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|key| Ok((recipient(state, (owner, vault), owners, key)?, key.clone())))
+        .collect::<Result<_, Refusal>>()?;
+    if keys.iter().all(|(to, _)| *to != Recipient::Account(owner)) {
+        return Err(refuse("the key of an encrypted job must be sealed to its owner"));
+    }
+    Ok(Some(NewKeys { owners: owners.clone(), keys }))
+}
+
+/// Stores the keys of a job that has been accepted.
+pub(crate) fn open(state: &mut State, job: JobId, new: Option<NewKeys>) {
+    let Some(NewKeys { owners, keys }) = new else { return };
+    state.custodies.trusted_owners.insert(job, owners);
+    store(state, job, keys);
+}
+
+fn store(state: &mut State, job: JobId, keys: Vec<(Recipient, KeyGrant)>) {
+    let Some((owner, vault)) = state.vault_of(job) else { return };
+    for (recipient, key) in keys {
+        match recipient {
+            Recipient::Account(account) => {
+                state.custodies.account_keys.insert((owner, vault, account), key)
+            }
+            Recipient::Machine(machine) => state.custodies.machine_keys.insert((job, machine), key),
+        };
+    }
+}
+
+/// Stores further keys of a job. The refusals are, in order: the job is unknown, belongs to another account or is
+/// not encrypted; a recipient is not allowed; a closed job would get a machine; the job has too many machines.
+pub(crate) fn grant(
+    state: &mut State,
+    signer: AccountId,
+    job: JobId,
+    keys: Vec<KeyGrant>,
+) -> Result<(), Refusal> {
+    let row = state.arrays.get(&job).ok_or(Refusal::UnknownJob)?;
+    if row.owner != signer {
+        return Err(Refusal::NotYourJob);
+    }
+    let (vault, trusted) = state
+        .vault_of(job)
+        .zip(state.trusted_owners(job))
+        .ok_or_else(|| refuse("this job is not encrypted"))?;
+    let keys: Vec<_> = keys
+        .into_iter()
+        .map(|key| Ok((recipient(state, vault, trusted, &key)?, key)))
+        .collect::<Result<_, Refusal>>()?;
+    let new = keys
+        .iter()
+        .filter(
+            |(to, _)| matches!(to, Recipient::Machine(id) if state.machine_key(job, *id).is_none()),
+        )
+        .count();
+    if new > 0 && row.state.closed() {
+        return Err(Refusal::JobClosed);
+    }
+    if holders(state, job).count().saturating_add(new) > KEY_HOLDERS_MAX {
+        return Err(refuse("at most 4,096 machines can hold the key of a job"));
+    }
+    store(state, job, keys);
+    Ok(())
+}
+
+fn holders(state: &State, job: JobId) -> impl Iterator<Item = (MachineId, &KeyGrant)> {
+    state
+        .custodies
+        .machine_keys
+        .range((job, MachineId([0; 20]))..=(job, MachineId([0xff; 20])))
+        .map(|((_, machine), key)| (*machine, key))
+}
+
+/// Gives a run of a recurring job the keys of its template.
+pub(crate) fn inherit(state: &mut State, template: JobId, run: JobId) {
+    let keys = || {
+        holders(state, template)
+            .map(|(machine, key)| (Recipient::Machine(machine), key.clone()))
+            .collect()
+    };
+    let new = state
+        .trusted_owners(template)
+        .map(|owners| NewKeys { owners: owners.to_vec(), keys: keys() });
+    open(state, run, new);
+}
+
+/// Forgets the machines' keys of a job that needs no machine any more.
+pub(crate) fn release(state: &mut State, job: JobId) {
+    for machine in holders(state, job).map(|(machine, _)| machine).collect::<Vec<_>>() {
+        state.custodies.machine_keys.remove(&(job, machine));
+    }
+}
+
+impl State {
+    fn vault_of(&self, job: JobId) -> Option<(AccountId, Vault)> {
+        Some((self.arrays.get(&job)?.owner, self.custodies.get(&job)?.vault))
+    }
+
+    /// Returns the owners that an encrypted job trusts, or `None` for any other job.
+    pub fn trusted_owners(&self, job: JobId) -> Option<&[AccountId]> {
+        self.custodies.trusted_owners.get(&job).map(Vec::as_slice)
+    }
+
+    /// Returns the key of an encrypted job for one machine.
+    pub fn machine_key(&self, job: JobId, machine: MachineId) -> Option<&KeyGrant> {
+        self.custodies.machine_keys.get(&(job, machine))
+    }
+
+    /// Returns the key of an encrypted job for its owner and for each of its readers.
+    pub fn account_keys(&self, job: JobId) -> impl Iterator<Item = &KeyGrant> {
+        self.vault_of(job).into_iter().flat_map(|(owner, vault)| {
+            let all = (owner, vault, AccountId([0; 20]))..=(owner, vault, AccountId([0xff; 20]));
+            self.custodies.account_keys.range(all).map(|(_, key)| key)
+        })
+    }
+
+    /// Returns whether a job is either not encrypted, or encrypted with a key that the machine has and can use.
+    pub(crate) fn can_decrypt(&self, machine: MachineId, job: JobId) -> bool {
+        self.trusted_owners(job).is_none()
+            || self.machine_key(job, machine).is_some()
+                && self.abilities(machine).contains(Abilities::DECRYPTS)
+    }
+}
