@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures buckets, volumes, deletion, the exchange of files among machines, and large training sets.
 
-    python3 bench/data.py MATRIXAI [bucket] [store] [peers] [shards]
+    python3 bench/data.py MATRIXAI [bucket] [store] [peers] [shards] [first_step]
 
-`bucket` needs SeaweedFS (`weed`) and rclone. `shards` needs numpy, datasets and tokenizers, and downloads distilgpt2. The other
+`bucket` needs SeaweedFS (`weed`) and rclone. `shards` and `first_step` need numpy, datasets and tokenizers, and download distilgpt2. The other
 parts run one coordinator behind a proxy that counts every byte. Each part prints a JSON object, and needs up to 20 GB in TMPDIR.
 """
 
@@ -188,8 +188,8 @@ def peers(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
     return figures
 
 
-def write_texts(path: Path, sample: Path) -> None:
-    """Writes 2 GiB of JSON Lines, and their first 128 MiB, whose words follow Zipf's law over two million invented words."""
+def write_texts(path: Path, sample: Path, sizes: tuple[int, int] = (2 * GIB, 128 * MIB)) -> None:
+    """Writes JSON Lines and a sample of them with the given sizes in bytes, whose words follow Zipf's law over two million invented words."""
     numpy, noise = importlib.import_module("numpy"), random.Random(1)
     syllables = [first + vowel + last for first in "bcdfghlmnprstw" for vowel in "aeiou" for last in ("", "n", "r", "s")]
     words = numpy.array(["".join(noise.choices(syllables, k=1 + (rank > 200) + (rank > 20_000))) for rank in range(2_000_000)], dtype=object)
@@ -197,49 +197,67 @@ def write_texts(path: Path, sample: Path) -> None:
     drawn = words[numpy.random.default_rng(1).choice(len(words), (150_000, 200), p=weights / weights.sum())]
     lines = [f'{{"text": "{" ".join(row)}."}}\n' for row in drawn.tolist()]
     with path.open("w") as file:
-        while file.tell() < 2 * GIB:
+        while file.tell() < sizes[0]:
             noise.shuffle(lines)
             file.writelines(lines)
     with path.open() as file:
-        sample.write_text("".join(file.readlines(128 * MIB)))
+        sample.write_text("".join(file.readlines(sizes[1])))
 
 
 def datasets_s(sample: Path) -> float:
     """Returns the time in which `datasets` reads and tokenizes a file on all cores."""
     datasets, tokenizer = importlib.import_module("datasets"), importlib.import_module("tokenizers").Tokenizer.from_pretrained(MODEL)
 
+    # Version 1 of tokenizers has another interface than the version that MatrixAI uses.
+    encode = tokenizer.compile().encode_batch if hasattr(tokenizer, "compile") else tokenizer.encode_batch_fast
+
     def tokenize(rows: Any) -> dict[str, list[list[int]]]:
-        return {"input_ids": [encoding.ids for encoding in tokenizer.encode_batch_fast(rows["text"])]}
+        return {"input_ids": [encoding.ids for encoding in encode(rows["text"])]}
 
     started = time.monotonic()
     rows = datasets.Dataset.from_json(str(sample), cache_dir=str(sample.parent / "arrow"))
-    rows.map(tokenize, batched=True, remove_columns=["text"])
+    rows.map(tokenize, batched=True, remove_columns=["text"], new_fingerprint="tokenized")
     return time.monotonic() - started
 
 
-def shards(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
-    write_texts(home / "texts.jsonl", home / "sample.jsonl")
-    figures: Figures = {"datasets_mib_per_s": size_of(home / "sample.jsonl") / MIB / datasets_s(home / "sample.jsonl")}
+def start_training_cluster(binary: str, home: Path, stack: contextlib.ExitStack) -> list[str]:
+    """Starts `matrixai up`, and returns a training command that still lacks its data."""
     for name in ("MATRIXAI_CLUSTER", "MATRIXAI_KEY"):
         os.environ.pop(name, None)
     up = stack.enter_context(subprocess.Popen([binary, "up", "--data", "cluster"], cwd=home, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
     stack.callback(up.terminate)
     assert up.stdout and any("The cluster stays up" in line for line in up.stdout)
-    train = [binary, "train", "--model", MODEL, "--data", "texts.jsonl", "--steps", "2", "--batch", "2", "--sync", "step"]
+    return [binary, "train", "--model", MODEL, "--steps", "2", "--batch", "2", "--sync", "step"]
+
+
+def shards(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
+    write_texts(home / "texts.jsonl", home / "sample.jsonl")
+    figures: Figures = {"datasets_mib_per_s": size_of(home / "sample.jsonl") / MIB / datasets_s(home / "sample.jsonl")}
+    plan = [*start_training_cluster(binary, home, stack), "--data", "texts.jsonl", "--plan"]
     # Linux starts a child's peak memory at its parent's, so a fresh interpreter measures it.
     peak = "import resource as r, subprocess as s, sys; s.run(sys.argv[1:], check=True); print(r.getrusage(r.RUSAGE_CHILDREN).ru_maxrss)"
     started = time.monotonic()
-    figures["peak_mib"] = int(subprocess.check_output([sys.executable, "-c", peak, *train, "--plan"], cwd=home).split()[-1]) / 1024
+    figures["peak_mib"] = int(subprocess.check_output([sys.executable, "-c", peak, *plan], cwd=home).split()[-1]) / 1024
     figures["mib_per_s"] = size_of(home / "texts.jsonl") / MIB / (time.monotonic() - started)
-    figures["repeated_plan_s"] = seconds(lambda: subprocess.run([*train, "--plan"], cwd=home, check=True))
-    caches = {cache: size_of(cache) for cache in home.glob("cluster/worker*/**/artifacts")}
-    subprocess.run([*train, "--yes", "--out", "model"], cwd=home, check=True)
-    figures["fetched_mib"] = max(size_of(cache) - before for cache, before in caches.items()) / MIB
+    figures["repeated_plan_s"] = seconds(lambda: subprocess.run(plan, cwd=home, check=True))
     return figures
 
 
+def first_step(binary: str, home: Path, stack: contextlib.ExitStack) -> Figures:
+    write_texts(home / "texts.jsonl", home / "sample.jsonl", (256 * MIB, 256 * MIB))
+    train = [*start_training_cluster(binary, home, stack), "--data", "sample.jsonl", "--yes", "--out", "model"]
+    caches = {cache: size_of(cache) for cache in home.glob("cluster/worker*/**/artifacts")}
+    job = stack.enter_context(subprocess.Popen(train, cwd=home, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
+    stack.callback(job.kill)
+    # A worker deletes a job's data after the job, so its cache is measured when the first loss is reported.
+    assert job.stdout and any("verified, loss" in line for line in job.stdout)
+    fetched = max(size_of(cache) - before for cache, before in caches.items())
+    assert fetched > 0, "the shards were not found in the workers' caches"
+    return {"shards_mib": size_of(home / "cache/matrixai/tokens") / MIB, "fetched_mib": fetched / MIB}
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (bucket, store, peers, shards)}
+    parts = {part.__name__: part for part in (bucket, store, peers, shards, first_step)}
     if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(parts):
         sys.exit(__doc__)
     os.environ.setdefault("HF_HOME", str(Path.home() / ".cache/huggingface"))

@@ -297,7 +297,7 @@ fn the_machines_of_an_encrypted_gang_connect_and_the_pages_of_open_decrypt() {
         .as_str()
         .unwrap()
         .to_owned();
-    let (origin, token) = address.split_once("/?").unwrap();
+    let (origin, token) = address.split_once("/account?").unwrap();
     let [page, file] = ["", "/tasks/1/0"].map(|rest| get(format!("{origin}{path}{rest}?{token}")));
     open.kill().and_then(|()| open.wait()).unwrap();
     assert!(page.contains("Hidden42") && page.contains("Command42"), "{page}");

@@ -5,7 +5,7 @@ mod events;
 pub use events::TrainingEvent;
 
 use crate::encryption::pins::Pin;
-use crate::{Client, JobState, Result, ask};
+use crate::{Client, Error, JobState, Result, ask};
 use matrixai_proto::v1;
 use std::{
     sync::{Mutex, PoisonError},
@@ -46,14 +46,21 @@ impl Client {
             jobs_client::JobsClient.get_job,
             v1::GetJobRequest { job: id.to_vec(), claim: None }
         )?;
-        let custody = job
-            .array
-            .as_ref()
-            .filter(|array| array.trust.is_some())
-            .and_then(|array| array.custody.as_ref());
-        Pin::of_job(&self.cluster_id(), id)
-            .check("job", custody.map(|of| of.vault.as_slice()))
-            .map(|()| job)
+        self.check_description(id, &job).map(|()| job)
+    }
+
+    /// Checks that a coordinator has described the requested job, and with the key that it had before.
+    fn check_description(&self, id: &[u8], job: &v1::Job) -> Result<()> {
+        if job.id != id {
+            return Err(Error::refused(
+                "a coordinator described another job than the requested one",
+            )
+            .named("tampered"));
+        }
+        let encrypted = job.array.as_ref().filter(|array| array.trust.is_some());
+        let vault =
+            encrypted.and_then(|array| array.custody.as_ref()).map(|of| of.vault.as_slice());
+        Pin::of_job(&self.cluster_id(), id).check("job", vault)
     }
 
     /// Calls `on_update` with each change of a job, and returns the job once it is no longer open.
@@ -148,6 +155,7 @@ impl Client {
             let request = v1::GetJobRequest { job: id.to_vec(), claim: None };
             let mut stream = ask!(self, jobs_client::JobsClient.watch_job, request)?;
             while let Ok(Some(job)) = stream.message().await {
+                self.check_description(id, &job)?;
                 on_update(&job);
                 if !JobState::of(&job).is_open() {
                     return Ok(job);

@@ -60,9 +60,10 @@ impl Client {
                 .find(|volume| volume.name == name)
                 .ok_or_else(unknown)?;
             let pin = self.volume_pin(signer, name);
-            pin.check("volume", volume.key.as_ref().map(|_| &[][..]))?;
-            if volume.key.is_some() {
-                pin.set(&[]);
+            let sealed = volume.key.as_ref().map(|key| key.ciphertext.as_slice());
+            pin.check("volume", sealed)?;
+            if let Some(sealed) = sealed {
+                pin.set(sealed);
             }
             match volume.writers.first().or(volume.readers.first()) {
                 Some(job) if !JobState::of(&self.job(job).await?).is_open() => {
@@ -101,13 +102,15 @@ impl Client {
             signer,
             &signer.public_key(),
         );
-        let key = Some(sealed.ok_or_else(|| {
-            Error::local("seal the volume's key", "the account's key is invalid")
-        })?);
+        let sealed = sealed
+            .ok_or_else(|| Error::local("seal the volume's key", "the account's key is invalid"))?;
+        let key = Some(sealed.clone());
         let id = self
             .submit_one(signer, Kind::CreateVolume(v1::CreateVolume { name: name.to_owned(), key }))
             .await?;
-        self.volume_pin(signer, name).set(&[]);
+        let pin = self.volume_pin(signer, name);
+        pin.clear();
+        pin.set(&sealed.ciphertext);
         Ok(id)
     }
 

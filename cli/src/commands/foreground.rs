@@ -225,12 +225,15 @@ async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArra
 /// Returns the first unsuccessful task of a closed job.
 async fn first_failed(client: &Client, job: &v1::Job) -> Result<Option<v1::TaskRecord>> {
     let mut pages = client.task_records(&job.id);
-    while let Some(records) = pages.next_page_of(|report| report.failed > 0).await? {
+    // The number of failures is a coordinator's word, whereas an encrypted job's records are authenticated.
+    let is_encrypted = job.array.as_ref().is_some_and(|array| array.trust.is_some());
+    while let Some(records) = pages.next_page_of(|report| is_encrypted || report.failed > 0).await?
+    {
         if let Some(failed) = records.into_iter().find(|task| !succeeded(task)) {
             return Ok(Some(failed));
         }
     }
-    Ok(None)
+    pages.check_complete(job).map(|()| None)
 }
 
 /// Returns the exit status that the program would have had locally: that of the first failed task.

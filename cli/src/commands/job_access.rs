@@ -35,7 +35,7 @@ pub(super) async fn grant(context: &CliContext, job: &str) -> Result<()> {
     let machines = context.client().await?.grant_key(&context.signer()?, &id).await?;
     output::show(context.format, &json!({ "job": hex::encode(id), "machines": machines }), || {
         match machines {
-        0 => "every machine of the trusted owners that can run encrypted jobs has the key already".to_owned(),
+        0 => "every machine of the trusted owners that can run encrypted jobs has the key already. Another owner's machine also has to be rented with --budget, or borrowed".to_owned(),
         _ => format!("{} got the job's key", count(machines as u64, "more machine")),
     }
     });

@@ -107,6 +107,14 @@ async fn prepare(context: &CliContext, client: &Client, args: &RentArgs) -> Resu
         .with_hint(": download it with `matrixai fetch`, and send it with --input")),
         _ => args.trust.clone(),
     };
+    if let Some(dropped) = earlier
+        .iter()
+        .flat_map(|kept| &kept.trust)
+        .find(|owner| !trust.iter().any(|named| named.trim().eq_ignore_ascii_case(owner)))
+    {
+        return Err(Error::usage(format!("a continued workspace keeps its key, which the machines of {dropped} have, so --trust must name that owner too"))
+.with_hint(": to get a new key, download the save with `matrixai fetch`, and send it with --input"));
+    }
     let only_own = !trust.is_empty() && trust.iter().all(|owner| owner == "self");
     let rents = parse_mai(&args.budget)? > 0 && !only_own;
     let mut query = args.query.clone().unwrap_or_default();

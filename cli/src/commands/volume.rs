@@ -20,7 +20,9 @@ pub(crate) async fn run(context: &CliContext, subcommand: VolumeCommand) -> Resu
                 false => client.create_volume(&signer, &name).await?,
             });
             output::show(context.format, &json!({ "volume": id, "name": name }), || {
-                format!("created; mount it with --volume {name}:/data")
+                let (kind, trust) =
+                    if encrypted { (" with encryption", "--trust OWNERS ") } else { ("", "") };
+                format!("created{kind}; mount it with {trust}--volume {name}:/data")
             });
         }
         VolumeCommand::List { name: None } => {

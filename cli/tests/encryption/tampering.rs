@@ -142,6 +142,10 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
         assert!(status == Some(1) && printed.contains("it was changed on the way"), "{printed}");
     }
 
+    forger.change_leases(|lease| lease.tasks = 2);
+    let (status, printed) = pipe(&me, "run --trust self -- wc -c", "", b"short");
+    assert!(status == Some(1) && printed.contains("lacks inputs"), "{printed}");
+
     // It swaps the results for those of another job, and denies that the job is encrypted.
     let swapped = Arc::<Mutex<Vec<u8>>>::default();
     let seen = Arc::clone(&swapped);
@@ -158,8 +162,27 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     fails("logs good", "", "changed, replaced or truncated");
     forger.change("GetJob", |job: &mut v1::Job| job.array.as_mut().unwrap().trust = None);
     fails("logs good", "", "describes it without its key");
+    forger.change("WatchJob", |job: &mut v1::Job| job.array.as_mut().unwrap().trust = None);
+    fails("job watch good", "", "describes it without its key");
+    forger.change("GetJob", |job: &mut v1::Job| job.id[0] ^= 1);
+    fails("fetch good -o got", "", "described another job");
+
+    // It leaves out the results, and calls a failed job a success.
+    forger.change("ListReports", |reply: &mut v1::ListReportsReply| reply.reports.clear());
+    fails("fetch good -o got", "", "changed, replaced or truncated");
+    forger.change("ListReports", |reply: &mut v1::ListReportsReply| {
+        reply.reports.iter_mut().for_each(|report| report.failed = 0)
+    });
+    assert_eq!(me.run("run --trust self -- sh -c", "exit 42").status, 42);
+
+    // It denies after a rotation that a volume is encrypted.
+    forger.stop();
+    me.stdout_of("volume create vault --encrypted", "");
+    me.stdout_of("account rotate next.key", "");
+    forger.change("ListVolumes", |reply: &mut v1::ListVolumesReply| reply.volumes[0].key = None);
+    fails("--key next.key volume put vault lines", "", "describes it without its key");
 
     forger.stop();
-    assert_eq!(me.stdout_of("logs good", ""), "HiddenMarker\n");
+    assert_eq!(me.stdout_of("--key next.key logs good", ""), "HiddenMarker\n");
     assert_eq!(traces(&cluster, "HiddenMarker"), [""; 0]);
 }

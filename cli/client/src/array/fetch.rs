@@ -74,7 +74,7 @@ impl Client {
         if let Some(task) = task {
             must_exist(self, array, task).await?;
         }
-        let bundle = self.fetch_bundle(array).await?;
+        let bundle = self.decrypt_bundle(&self.job_cipher(&job.id).await?, array).await?;
         if is_workspace(&bundle) && is_contained_path(&bundle.checkpoint) {
             return save::fetch(self, job, &bundle.checkpoint, directory).await;
         }
@@ -89,13 +89,8 @@ impl Client {
             ));
         }
         let wanted = |record: &TaskRecord| task.is_none_or(|task| task_index(record) == task);
-        write(
-            self,
-            (&job.id, array.tasks),
-            &mut Destination::new(directory.to_owned(), None),
-            wanted,
-        )
-        .await
+        write(self, (job, array.tasks), &mut Destination::new(directory.to_owned(), None), wanted)
+            .await
     }
 
     /// Copies the output files that the coordinators have to the job's bucket. Machines leave there the
@@ -109,14 +104,16 @@ impl Client {
         let Some(array) = job.array.as_ref().filter(|array| array.verification.is_none()) else {
             return Ok(None);
         };
+        // The destination must come from the same key as the outputs, or a coordinator could name its own bucket.
+        let bundle = self.decrypt_bundle(&self.job_cipher(&job.id).await?, array).await?;
         let Some(v1::BucketOutput { prefix: Some(prefix), by_task, .. }) =
-            self.fetch_bundle(array).await?.buckets.and_then(|of| of.output)
+            bundle.buckets.and_then(|of| of.output)
         else {
             return Ok(None);
         };
         let entry =
             crate::cache::CacheEntry::open("outputs", &matrixai_protocol::sha256(&[&job.id]))?;
-        let layout = (&job.id[..], if by_task { u64::MAX } else { 1 });
+        let layout = (job, if by_task { u64::MAX } else { 1 });
         let mut fetched =
             write(self, layout, &mut Destination::new(entry.path.clone(), None), |_| true).await?;
         let observer = std::sync::Arc::clone(self.observer());
@@ -142,7 +139,7 @@ impl Client {
     ) -> Result<FetchedOutputs> {
         let tasks = job.array.as_ref().map_or(0, |array| array.tasks);
         let mut destination = Destination::new(directory.to_owned(), Some(key_file.to_owned()));
-        let fetched = write(self, (&job.id, tasks), &mut destination, |_| true).await?;
+        let fetched = write(self, (job, tasks), &mut destination, |_| true).await?;
         Ok(FetchedOutputs { replaced: destination.replaced.len() as u64, ..fetched })
     }
 }
@@ -151,11 +148,11 @@ impl Client {
 /// the same task is written through one.
 async fn write(
     client: &Client,
-    (job, tasks): (&[u8], u64),
+    (job, tasks): (&v1::Job, u64),
     destination: &mut Destination,
     wanted: impl Fn(&TaskRecord) -> bool,
 ) -> Result<FetchedOutputs> {
-    let (mut fetched, mut pages) = (FetchedOutputs::default(), client.task_records(job));
+    let (mut fetched, mut pages) = (FetchedOutputs::default(), client.task_records(&job.id));
     while let Some(records) = pages.next_page().await? {
         let (mut files, mut links) = (Vec::new(), Vec::new());
         for task in records.iter().filter(|task| wanted(task)) {
@@ -197,7 +194,8 @@ async fn write(
                 .back_up(&path)
                 .map_err(|error| Error::local(&format!("back up {path}"), error))?;
             let path = destination.root.join(path);
-            saving::save((client, &client.job_cipher(job).await?), file, &path, &progress).await?;
+            saving::save((client, &client.job_cipher(&job.id).await?), file, &path, &progress)
+                .await?;
             fetched.files.push((path, file.bytes));
         }
         // The target of a link may be in the bucket.
@@ -208,7 +206,7 @@ async fn write(
             fetched.omitted.add(named, reason);
         }
     }
-    Ok(fetched)
+    pages.check_complete(job).map(|()| fetched)
 }
 
 impl FetchedOutputs {

@@ -30,12 +30,14 @@ pub struct TaskPages<'a> {
     job: &'a [u8],
     /// The task position at which the next page of results starts, or `None` after the last page.
     next: Option<u64>,
+    /// The number of tasks from the first one on whose records have all been returned.
+    contiguous: u64,
 }
 
 impl Client {
     /// Returns a cursor over the records of an array job's finished tasks.
     pub const fn task_records<'a>(&'a self, job: &'a [u8]) -> TaskPages<'a> {
-        TaskPages { client: self, job, next: Some(0) }
+        TaskPages { client: self, job, next: Some(0), contiguous: 0 }
     }
 
     /// Fetches the task records of one report. The list is empty if none were stored.
@@ -107,11 +109,28 @@ impl TaskPages<'_> {
             let records = self.client.report_records(self.job, report).await?;
             for task in records.into_iter().filter(|task| task.index >= from) {
                 bytes += size_of::<v1::TaskRecord>() + task.encoded_len();
+                self.contiguous += u64::from(task.index == self.contiguous);
                 tasks.push(task);
             }
         }
         self.next = next;
         Ok(Some(tasks))
+    }
+
+    /// Checks, after the last page, that an encrypted job which is said to have succeeded had a record for every task.
+    ///
+    /// # Errors
+    /// Fails with the name `tampered` if a coordinator has left out a record.
+    pub fn check_complete(&self, job: &v1::Job) -> Result<()> {
+        let has_succeeded = |of: &&v1::Array| {
+            of.trust.is_some()
+                && of.failed == 0
+                && crate::JobState::of(job) == crate::JobState::Completed
+        };
+        match job.array.as_ref().filter(has_succeeded) {
+            Some(array) if self.contiguous < array.tasks => Err(Tampered.into()),
+            Some(_) | None => Ok(()),
+        }
     }
 }
 

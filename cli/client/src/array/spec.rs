@@ -72,7 +72,7 @@ pub struct ArraySpec {
     pub public: bool,
     /// The owners whose machines may run the job: `self`, account ids or public keys. If there are any, the job is
     /// encrypted, and the coordinators cannot read it. Its `name` stays public.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "owners")]
     pub trust: Vec<String>,
     /// The container image: a name in a registry, or an archive or OCI directory relative to the
     /// job file.
@@ -367,6 +367,17 @@ pub fn parse_fuel(text: &str) -> Result<u64, &'static str> {
 
 fn share<'de, D: Deserializer<'de>>(from: D) -> Result<f64, D::Error> {
     parse_share(&option_text(from)?).map_err(serde::de::Error::custom)
+}
+
+/// Refuses an empty list, which would silently leave a job unencrypted.
+fn owners<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let owners = Vec::deserialize(from)?;
+    if owners.is_empty() {
+        return Err(serde::de::Error::custom(
+            "`trust` needs at least one owner: leave it out to run without encryption",
+        ));
+    }
+    Ok(owners)
 }
 
 fn fuel<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {

@@ -232,6 +232,7 @@ fn only_the_users_queries_bind_the_verifiers_of_a_program() {
 #[test]
 fn a_job_file_takes_shares_and_fuel_as_the_command_line_does() {
     let read = |line: &str| toml::from_str::<ArraySpec>(&format!("name = 'a'\n{line}")).ok();
+    assert!(read("trust = []").is_none() && read("trust = ['self']").is_some());
     for line in ["verify = 0.25", "verify = '25%'"] {
         assert_eq!(read(line).unwrap().verify, Some(Verify::Share(0.25)), "{line}");
     }

@@ -74,7 +74,7 @@ pub(super) async fn seal(
     let mut machines = client.trusted_machines(signer, &array.trusted, &[]).await?;
     if machines.keys.is_empty() {
         return Err(Error::refused("the trusted owners have no machine that can run encrypted jobs").named("no_machines").with_hint(
-            ": a machine needs a current worker. If it was enrolled before the cluster had encryption, its owner must also run `matrixai machine confirm`",
+            ": they must enrol a machine with a current worker. If it was enrolled before the cluster had encryption, its owner must also run `matrixai machine confirm`",
         ));
     }
     array.key_holders = machines.keys.len();

@@ -46,7 +46,7 @@ impl Client {
     pub async fn own_job_cipher(&self, id: &[u8]) -> Result<Cipher> {
         let (cipher, is_own) = self.job_key(id).await?;
         is_own.then_some(cipher).ok_or_else(|| {
-            Error::refused("this job is encrypted: only its owner can send anything to it")
+            Error::refused("this job is encrypted: only its owner can change it, connect to it, share it or use it in another job")
                 .named("not_your_job")
         })
     }
@@ -111,7 +111,7 @@ impl Client {
         purpose: KeyPurpose<'_>,
     ) -> Result<(OpenedKey, Vec<u8>)> {
         let missing = |hint| {
-            Error::refused(format!("this {what} is encrypted, and its key was not given to yours"))
+            Error::refused(format!("this {what} is encrypted, and your key cannot decrypt it"))
                 .with_hint(hint)
                 .named("no_job_key")
         };
@@ -123,7 +123,7 @@ impl Client {
         let found = own().find_map(|key| {
             Some((key, sealed.iter().find(|of| of.recipient == key.public_key())?))
         });
-        let (key, sealed) = found.ok_or_else(|| missing(": its owner passes on a job's key with `matrixai job share`. A recovered account has lost the keys from before its recovery"))?;
+        let (key, sealed) = found.ok_or_else(|| missing(if what == "job" { ": its owner passes on the key with `matrixai job share`. A recovered account has lost the keys from before its recovery" } else { ": a recovered account has lost the keys from before its recovery" }))?;
         let is_own = own().any(|key| sealed.sender == key.public_key());
         Ok(((Cipher::new(open_secret(sealed, purpose, key)?), is_own), sealed.sender.clone()))
     }

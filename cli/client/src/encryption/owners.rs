@@ -267,7 +267,7 @@ impl Client {
     }
 
     /// Returns `RotateKey.former_key`, with which the next key can still decrypt the account's jobs and volumes. It is
-    /// `None` on a cluster that has no encryption.
+    /// `None` on a cluster that has no encryption. The next key also inherits this computer's record of the encrypted volumes.
     ///
     /// # Errors
     /// Fails if the cluster is unreachable.
@@ -277,6 +277,11 @@ impl Client {
         next: &Signer,
     ) -> Result<Option<v1::SealedKey>> {
         let is_needed = self.policy().await?.rules_version >= RULES_WITH_ENCRYPTION;
+        super::pins::Pin::copy_volumes(
+            &self.cluster_id(),
+            &former.public_key(),
+            &next.public_key(),
+        );
         Ok(seal_former_key(&self.cluster_id(), former, next).filter(|_| is_needed))
     }
 }

@@ -55,6 +55,9 @@ pub(super) async fn recover(
         recovery_key,
     };
     client.submit_one(&signer, Kind::RecoverAccount(recover)).await?;
+    output::note(
+        "Jobs and volumes that were encrypted before this recovery cannot be decrypted with the new key.",
+    );
     print_new_key(context, &account, &next, file);
     Ok(())
 }

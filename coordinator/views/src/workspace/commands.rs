@@ -18,6 +18,8 @@ pub struct WorkspaceSettings {
     pub directory: String,
     /// The idle time after which the workspace ends, in seconds; 0 means never.
     pub idle_s: u32,
+    /// The owners that an encrypted workspace trusts, as `--trust` takes them.
+    pub trusted: Vec<String>,
 }
 
 impl WorkspaceSettings {
@@ -29,6 +31,11 @@ impl WorkspaceSettings {
             image: image.map(|image| image.name.clone()).unwrap_or_default(),
             directory: bundle.checkpoint.clone(),
             idle_s: interaction.idle_s,
+            trusted: bundle
+                .trusted
+                .iter()
+                .map(|owner| if owner.is_empty() { "self".to_owned() } else { hex::encode(owner) })
+                .collect(),
         })
     }
 }
@@ -72,13 +79,18 @@ impl Workspace<'_> {
 
     /// Returns the `rent` command for a workspace with the same name, image, resources and query.
     fn rent_command(self, settings: Option<&WorkspaceSettings>) -> String {
-        let v1::Array { cores, gpus_e2, memory_bytes, custody, query, .. } = self.array;
+        let v1::Array { cores, gpus_e2, memory_bytes, custody, query, trust, .. } = self.array;
         let gpus = f64::from(*gpus_e2) / f64::from(GPU_E2);
         let idle_s = settings.map(|of| of.idle_s).filter(|idle_s| *idle_s != IDLE_S_DEFAULT);
-        let query = own_conditions(query, &self.job.owner);
+        let query = own_conditions(
+            if trust.is_some() { without_trust(query) } else { query },
+            &self.job.owner,
+        );
+        let trusted = settings.map_or_else(|| "OWNERS".to_owned(), |of| of.trusted.join(","));
         let options = [
             Some(option("name", &self.job.name)),
             Some(option("image", settings.map_or("IMAGE", |of| of.image.as_str()))),
+            trust.as_ref().map(|_| option("trust", &trusted)),
             custody.as_ref().filter(|of| of.internet).map(|_| " --internet".to_owned()),
             (*cores > 1).then(|| format!(" --cores {cores}")),
             (*gpus_e2 > 0).then(|| format!(" --gpus {gpus}")),
@@ -97,6 +109,12 @@ fn option(name: &str, value: &str) -> String {
     let value = value.replace(char::is_control, "\u{fffd}");
     let separator = if value.starts_with('-') { '=' } else { ' ' };
     format!(" --{name}{separator}{}", shlex::try_quote(&value).unwrap_or_default())
+}
+
+/// Removes the two conditions that `--trust` appends from a canonical query.
+fn without_trust(query: &str) -> &str {
+    let Some(rest) = query.strip_suffix(" && encryption == \"yes\"") else { return query };
+    rest.rsplit_once(" && ").map_or("", |(own, _owners)| own)
 }
 
 /// Removes the conditions that `rent` appends to the user's query from a canonical query.

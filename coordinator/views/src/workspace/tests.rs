@@ -152,12 +152,38 @@ fn a_continuation_keeps_the_settings_and_quotes_the_users_text() {
         array.query = format!("(pool == \"a\" || cores > 2) && {}", array.query);
     });
     job.name = "-x'; $(reboot)\n".to_owned();
-    let settings =
-        WorkspaceSettings { image: "my box.tar".to_owned(), directory: String::new(), idle_s: 0 };
+    let settings = WorkspaceSettings {
+        image: "my box.tar".to_owned(),
+        directory: String::new(),
+        idle_s: 0,
+        trusted: Vec::new(),
+    };
     let command = commands(&job, Some(&settings)).pop().unwrap();
     assert_eq!(
         shlex::split(&command).unwrap().join("|"),
         "matrixai|rent|--name=-x'; $(reboot)\u{fffd}|--image|my box.tar|--internet|--cores|4|\
          --gpus|0.5|--memory|512MiB|--idle|0s|--where|(pool == \"a\" || cores > 2)|--from|ababababab"
     );
+}
+
+#[test]
+fn the_command_for_a_new_workspace_keeps_the_encryption() {
+    let mut job = job("cancelled", "");
+    let array = job.array.as_mut().unwrap();
+    array.trust = Some(v1::Trust::default());
+    array.query =
+        r#"cores >= 2 && streams == "yes" && owner in ["aa", "bb"] && encryption == "yes""#
+            .to_owned();
+    let settings = WorkspaceSettings {
+        image: "box".to_owned(),
+        directory: String::new(),
+        idle_s: 0,
+        trusted: vec!["self".to_owned(), "bb".to_owned()],
+    };
+    let words = shlex::split(&commands(&job, Some(&settings)).pop().unwrap()).unwrap().join("|");
+    assert!(
+        words.contains("--trust|self,bb") && words.contains("cores >= 2") && !words.contains("&&"),
+        "{words}"
+    );
+    assert!(commands(&job, None).pop().unwrap().contains("--trust OWNERS"));
 }

@@ -125,6 +125,8 @@ def arguments(options: JobOptions) -> list[str]:
             raise UsageError(f"there is no option {name!r}: matrixai.JobOptions lists them")
         if value is None:
             continue
+        if name == "trust" and not value:
+            raise UsageError("trust needs at least one owner: leave it out to run without encryption")
         flag = "--" + _RENAMED.get(name, name).replace("_", "-")
         if name in _SWITCHES or (name == "verify" and isinstance(value, bool)):
             args += [flag] if value else []

@@ -102,6 +102,12 @@ async fn prepare(
         let reason = "a verified program must declare its container, and has no outside connection";
         return Err(Failure::bad_data(reason).into());
     }
+    if job.cipher.has_key() && lacks_inputs(array, &bundle) {
+        return Err(Failure::Rejected(
+            "the assignment of an encrypted job lacks inputs that its buyer gave it",
+        )
+        .into());
+    }
     let program = program(&bundle).map_err(PrepareError::Tasks)?;
     let secrets = secrets(job, &bundle.secrets).await?;
     let swarm = env.swarms.join(array, &bundle, &job.artifacts, &job.cipher);
@@ -180,6 +186,13 @@ async fn prepare(
         }
     };
     Ok(PreparedJob { program: Some((program, checkpoint)), ..prepared })
+}
+
+/// Whether an assignment leaves out the standard input or an upstream job that its bundle expects.
+fn lacks_inputs(array: &Array, bundle: &v1::Bundle) -> bool {
+    let sources = array.program.files_of.len() + usize::from(array.program.each_of.is_some());
+    (bundle.stdin.is_some() && array.spec.tasks != 1)
+        || sources < std::collections::BTreeSet::from_iter(&bundle.source_keys).len()
 }
 
 /// Builds the program from a bundle, and validates it as the ledger validates its own programs.

@@ -99,6 +99,7 @@ impl Checkpoints {
             is_workspace: prepared.is_workspace(),
             stores: !array.speculative || array.replaces,
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
+            indices: Mutex::default(),
         });
         let kept_inputs = prepared.kept_inputs.clone();
         Self {
@@ -117,6 +118,7 @@ impl Checkpoints {
     pub(super) async fn begin(
         &self,
         task: u64,
+        visible_index: u64,
         notices: &mpsc::Sender<TaskNotice>,
     ) -> Result<Option<PendingCheckpoint>, Failure> {
         if lock(&self.volume_saves).is_empty() {
@@ -143,6 +145,13 @@ impl Checkpoints {
             None => None,
         }
         .unzip();
+        if lease.job.cipher.has_key() && !lease.is_workspace {
+            // A retry moves a task to another position, so the manifest names the index instead.
+            if restored.as_ref().is_some_and(|of| of.task_index() != Some(visible_index)) {
+                return Err(matrixai_encryption::Tampered.into());
+            }
+            lock(&lease.indices).insert(task, visible_index);
+        }
         Ok(Some(PendingCheckpoint {
             lease: Arc::clone(lease),
             watches: Arc::clone(&self.watches),

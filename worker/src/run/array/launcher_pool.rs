@@ -14,11 +14,14 @@ use std::{
 /// The time for which an idle launcher process is kept for the next lease.
 const IDLE_LAUNCHER_TTL: Duration = Duration::from_secs(10);
 
+/// The account that may reuse a launcher, and the only job that may do so if the program is verified.
+type LauncherUser = ([u8; 20], Option<[u8; 20]>);
+
 /// An idle launcher. It is reused only for the same account, since programs could have changed its
 /// directory. That of a verified program is reused only for the same job, whose results it may hold.
 #[derive(Debug)]
 struct IdleLauncher {
-    user: [u8; 20],
+    user: LauncherUser,
     since: Instant,
     launcher: Launcher,
 }
@@ -55,9 +58,10 @@ impl LauncherPool {
             (Some(found), _) => found.launcher,
             (None, Some(plan)) => Launcher::start_in_container(workspace, plan, gpus).await?,
             (None, None) => {
-                let (workspace, guest) = (workspace.clone(), array.guest);
+                // An encrypted job gets a guest's private `/tmp`, whatever the coordinator calls it.
+                let (workspace, guest) = (workspace.clone(), array.guest || array.key.is_some());
                 // A verified program could otherwise send its results to a buyer who does not pay.
-                let offline = guest && array.verified;
+                let offline = array.guest && array.verified;
                 // The blocking task registers the launcher's channel with the caller's runtime.
                 blocking(move || Launcher::start(&workspace, guest, offline)).await?
             }
@@ -81,7 +85,7 @@ impl LauncherPool {
     }
 }
 
-/// Returns the id of the account or the job that may reuse a lease's launchers.
-const fn user(array: &Array) -> [u8; 20] {
-    if array.verified { array.job } else { array.owner }
+/// Returns who may reuse a lease's launchers. The owner always counts, because that of an encrypted job is a secret id.
+fn user(array: &Array) -> LauncherUser {
+    (array.owner, array.verified.then_some(array.job))
 }

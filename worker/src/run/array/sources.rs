@@ -72,6 +72,11 @@ impl<'a> UpstreamReader<'a> {
         self.next = end(&report);
         let records = match <[u8; 32]>::try_from(report.records.as_slice()) {
             Ok(hash) => self.job.fetch(&hash, ARTIFACT_BYTES_MAX).await?,
+            Err(_) if self.job.cipher.has_key() => {
+                return Err(Failure::Rejected(
+                    "a task whose outputs the encrypted job needs has no record",
+                ));
+            }
             // The upstream job's report has no stored task records.
             Err(_) => return Ok(Some(Vec::new())),
         };

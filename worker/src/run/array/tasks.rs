@@ -15,7 +15,7 @@ use super::{
     slot::{Launcher, LauncherResponse},
     stop::StopListener,
     texts::TaskParameters,
-    trial::Trial,
+    trial::{Disclosure, Trial},
 };
 use crate::{
     agent::{Array, Event, ReturnChunks},
@@ -198,7 +198,10 @@ impl<'a> TaskDispatcher<'a> {
                         none.insert(started)
                     }
                 };
-                let checkpoint = self.checkpoints.begin(request.index, &notifier).await?;
+                let checkpoint = self
+                    .checkpoints
+                    .begin(request.index, request.stands_for.unwrap_or(request.index), &notifier)
+                    .await?;
                 if let Err(error) =
                     to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await
                 {
@@ -428,7 +431,7 @@ impl<'a> TaskDispatcher<'a> {
             if pending.stop.is_set() {
                 None
             } else {
-                pending.trial.record_result(&finished.record, self.is_private())
+                pending.trial.record_result(&finished.record, Disclosure::of(self.array))
             }
         };
         if let Some(reason) = failed {

@@ -28,14 +28,39 @@ pub(super) enum Trial {
     Failed(String),
 }
 
+/// What the public ledger may learn about a job's failed task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disclosure {
+    /// The task, its exit status and its last error line.
+    LastLine,
+    /// The task and its exit status.
+    Status,
+    /// Only the fact of the failure.
+    Nothing,
+}
+
+impl Disclosure {
+    pub(super) fn of(array: &Array) -> Self {
+        match (&array.key, array.private_vault()) {
+            (Some(_), _) => Self::Nothing,
+            (None, Some(_)) => Self::Status,
+            (None, None) => Self::LastLine,
+        }
+    }
+}
+
 impl Trial {
     pub(super) const fn of(array: &Array) -> Self {
         if array.unproven { Self::Open } else { Self::Over }
     }
 
     /// Records a finished task. Returns a description of the failure if the task should be returned
-    /// to the scheduler. For a `private` job the description includes none of its output.
-    pub(super) fn record_result(&mut self, record: &TaskRecord, private: bool) -> Option<String> {
+    /// to the scheduler.
+    pub(super) fn record_result(
+        &mut self,
+        record: &TaskRecord,
+        disclosure: Disclosure,
+    ) -> Option<String> {
         if *self == Self::Over || record.end == TIMED_OUT || record.ran_us >= WORKS_AFTER_US {
             return None;
         }
@@ -43,7 +68,11 @@ impl Trial {
             *self = Self::Over;
             return None;
         }
-        let reason = describe_failure(record, if private { &[] } else { &record.stderr });
+        let reason = match disclosure {
+            Disclosure::LastLine => describe_failure(record, &record.stderr),
+            Disclosure::Status => describe_failure(record, &[]),
+            Disclosure::Nothing => "a task of the encrypted job failed".to_owned(),
+        };
         *self = Self::Failed(reason.clone());
         Some(reason)
     }
@@ -95,31 +124,38 @@ mod tests {
         let mut trial = Trial::Open;
         let missing = record("exited", 127, "trying\nsh: 1: \u{1b}blender: not found.\n\n");
         assert_eq!(
-            trial.record_result(&missing, false).as_deref(),
+            trial.record_result(&missing, Disclosure::LastLine).as_deref(),
             Some("task 3 exited with 127: sh: 1: blender: not found")
         );
         assert_eq!(
-            Trial::Open.record_result(&missing, true).as_deref(),
+            Trial::Open.record_result(&missing, Disclosure::Status).as_deref(),
             Some("task 3 exited with 127")
         );
         assert!(trial.has_failed());
         assert_eq!(
-            trial.record_result(&record(TIMED_OUT, 0, ""), false),
+            trial.record_result(&record(TIMED_OUT, 0, ""), Disclosure::LastLine),
             None,
             "a timeout would occur on every machine"
         );
         assert_eq!(
-            trial.record_result(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false),
+            trial.record_result(
+                &TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() },
+                Disclosure::LastLine
+            ),
             None
         );
-        assert_eq!(trial.record_result(&record("exited", 0, ""), false), None);
         assert_eq!(
-            (trial.record_result(&missing, false), trial.has_failed()),
+            Trial::Open.record_result(&missing, Disclosure::Nothing).as_deref(),
+            Some("a task of the encrypted job failed")
+        );
+        assert_eq!(trial.record_result(&record("exited", 0, ""), Disclosure::LastLine), None);
+        assert_eq!(
+            (trial.record_result(&missing, Disclosure::LastLine), trial.has_failed()),
             (None, false),
             "it works here"
         );
         assert_eq!(
-            Trial::Open.record_result(&record(SIGNALLED, 9, ""), false).as_deref(),
+            Trial::Open.record_result(&record(SIGNALLED, 9, ""), Disclosure::LastLine).as_deref(),
             Some("task 3 was ended by signal 9")
         );
     }

@@ -327,11 +327,10 @@ mod tests {
         let key =
             CheckpointFile { modified_ns: Some(5_000_000_007), ..file("a/key", 3, Some(0o600)) };
         let manifest = Checkpoint {
-            encrypted: Vec::new(),
             files: vec![key, file("old", 2, None), file("setuid", 0, Some(0o6777))],
             directories: vec![directory("a", 0o750), directory("a/empty", 0o755)],
             links: vec![link("newest", "a/key")],
-            parts: Vec::new(),
+            ..Checkpoint::default()
         };
         let fetched = unpack(&manifest, &mut &b"keyhi"[..], "project", root.path()).unwrap();
         assert_eq!((fetched.files.len(), fetched.links, fetched.folders), (3, 1, 1));
@@ -371,11 +370,10 @@ mod tests {
         symlink(outside.path().join("target"), project.join("replaced")).unwrap();
         let mode = fs::metadata(outside.path()).unwrap().mode();
         let manifest = Checkpoint {
-            encrypted: Vec::new(),
             files: ["../a", "mine/a", "/a", "replaced"].map(|path| file(path, 1, None)).into(),
             directories: ["mine", "mine/d", "../d"].map(|path| directory(path, 0o711)).into(),
             links: vec![link("out", "/etc"), link("up", "../.."), link("mine/l", "a")],
-            parts: Vec::new(),
+            ..Checkpoint::default()
         };
         let fetched = unpack(&manifest, &mut &b"1234"[..], "project", root.path()).unwrap();
         assert_eq!((fetched.refused, fetched.links), (3, 0));

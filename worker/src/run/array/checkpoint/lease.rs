@@ -26,6 +26,8 @@ pub(super) struct CheckpointLease {
     pub(super) stores: bool,
     /// The manifest of each task's latest checkpoint.
     pub(super) newest: Mutex<BTreeMap<u64, Hash>>,
+    /// The index that each task's program sees, if the job is encrypted.
+    pub(super) indices: Mutex<BTreeMap<u64, u64>>,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

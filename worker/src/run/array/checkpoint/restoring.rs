@@ -205,6 +205,11 @@ pub(in crate::run::array) fn position(
 }
 
 impl Restored {
+    /// Returns the index of the task that saved the checkpoint, if its job is encrypted.
+    pub(super) const fn task_index(&self) -> Option<u64> {
+        self.entries.task_index
+    }
+
     /// Creates the directories, then the files and then the symlinks. Creating a symlink never
     /// replaces an entry, so a manifest that places anything below one fails here.
     fn create_entries(&self, root: &Path, owner: Owner) -> io::Result<()> {

@@ -134,7 +134,8 @@ impl CheckpointUpload {
         known: &BTreeSet<Hash>,
         sent: &Sent,
     ) -> Result<StoredCheckpoint, UploadError> {
-        let split = self.split().await?;
+        let mut split = self.split().await?;
+        split.manifest.task_index = lock(&self.lease.indices).get(&self.task).copied();
         let (job, origin, lease) =
             (&self.lease.job, self.origin(), (self.lease.array, self.lease.attempt));
         let is_new =

@@ -280,8 +280,7 @@ fn a_hostile_manifest_changes_nothing_outside_the_directory() {
         |path: &str| CheckpointFile { path: path.into(), mode: Some(0o6755), ..Default::default() };
     let restore = |files, directories, links| {
         let manifest =
-            Checkpoint { encrypted: Vec::new(), files, directories, links, parts: Vec::new() }
-                .encode_to_vec();
+            Checkpoint { files, directories, links, ..Checkpoint::default() }.encode_to_vec();
         let artifact = [&checkpoint::head(([1; 20], 0))[..], &manifest].concat();
         let (hash, home) = (sha256(&[&artifact]), tempfile::tempdir().unwrap());
         let coordinators =
