@@ -118,14 +118,13 @@ fn use_every_part(me: &mut Person, cluster: &Cluster, mark: &str, trust: &str) {
     );
 
     // This input is too large for the bundle, and this output for the record.
-    let input = format!("{mark}\n").repeat(300_000);
+    let input = format!("{mark}\n").repeat(500_000);
     let (status, printed) = pipe(me, &format!("run {trust}-- cat"), "", input.as_bytes());
     assert!(status == Some(0) && printed.starts_with(&input), "{printed:.300}");
 
-    // The first attempt stores a checkpoint and fails, and a retry resumes from it.
+    // The first attempt stores a checkpoint and is cancelled, and a retry resumes from it.
     let script = format!(
-        "cat state/{mark} && exit; echo {mark}-saved > state/{mark}; echo {mark}-live; until test -e {}; do sleep 0.1; done; exit 1",
-        me.directory.join(name).display()
+        "cat state/{mark} && exit; echo {mark}-saved > state/{mark}; echo {mark}-live; sleep 3600"
     );
     me.stdout_of(&format!("job run {trust}--name {name}2 --checkpoint state -- sh -c"), &script);
     cluster.until("the running task's output arrives", |_| {
@@ -134,7 +133,7 @@ fn use_every_part(me: &mut Person, cluster: &Cluster, mark: &str, trust: &str) {
     cluster.until("the checkpoint is stored", |_| {
         me.json(&format!("job status {name}2"), "")["checkpoint"]["tasks"] == 1
     });
-    me.write(name, "");
+    me.stdout_of(&format!("job cancel {name}2"), "");
     assert_eq!(me.run(&format!("job watch {name}2"), "").status, 1);
     assert!(
         me.stdout_of(&format!("job retry --wait {name}2"), "").contains(&format!("{mark}-saved"))

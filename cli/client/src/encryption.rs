@@ -3,10 +3,11 @@
 //! A job is encrypted if its [`ArraySpec::trust`](crate::array::ArraySpec::trust) names owners. The methods that read
 //! results then decrypt them with the key of [`Client::with_reader`](crate::Client::with_reader).
 
+mod known;
 mod opening;
 mod owners;
 pub(crate) mod pins;
 
+pub(crate) use known::KnownCiphers;
 pub use matrixai_encryption::Cipher;
-pub(crate) use opening::KnownCiphers;
 pub use owners::TrustedOwner;

@@ -138,13 +138,31 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     ];
     for change in changes {
         forger.change("ReadStdin", change);
-        let (status, printed) = pipe(&me, "run --trust self -- wc -c", "", &vec![b'x'; 3 << 20]);
+        let (status, printed) = pipe(&me, "run --trust self -- wc -c", "", &vec![b'x'; 5 << 20]);
         assert!(status == Some(1) && printed.contains("it was changed on the way"), "{printed}");
     }
 
+    // It removes the standard input by changing the number of tasks.
     forger.change_leases(|lease| lease.tasks = 2);
     let (status, printed) = pipe(&me, "run --trust self -- wc -c", "", b"short");
     assert!(status == Some(1) && printed.contains("lacks inputs"), "{printed}");
+
+    // It makes task 0 resume from the checkpoint of task 5.
+    forger.stop();
+    me.stdout_of(
+        "job run --trust self --name fifth --indices 5 --checkpoint state -- sh -c",
+        "cat state/own && exit; echo HiddenMarker > state/own; sleep 3600",
+    );
+    cluster.until("the checkpoint is stored", |_| {
+        me.json("job status fifth", "")["checkpoint"]["tasks"] == 1
+    });
+    me.stdout_of("job cancel fifth", "");
+    forger.change_leases(|lease| lease.program.as_mut().unwrap().indices.clear());
+    let resumed = me.run("job retry --wait fifth", "");
+    assert!(
+        resumed.status == 1 && format!("{resumed:?}").contains("changed, replaced or truncated"),
+        "{resumed:?}"
+    );
 
     // It swaps the results for those of another job, and denies that the job is encrypted.
     let swapped = Arc::<Mutex<Vec<u8>>>::default();

@@ -66,11 +66,17 @@ fn common_fields(job: &v1::Job) -> Value {
         "closed_ms": job.closed_ms,
         "seconds": seconds(job),
         "private": job.private,
-    "trust": job.array.iter().flat_map(|array| &array.trust).flat_map(|trust| &trust.owners).map(hex::encode).collect::<Vec<_>>(),
         "readers": job.readers.iter().map(hex::encode).collect::<Vec<_>>(),
         "array": array,
     });
-    merge([fields, if job.deleted_ms > 0 { json!({ "deleted": true }) } else { Value::Null }])
+    // A receipt must have exactly the fields of its release, so other jobs do not get these.
+    let deleted = if job.deleted_ms > 0 { json!({ "deleted": true }) } else { Value::Null };
+    let trust = job
+        .array
+        .as_ref()
+        .and_then(|array| array.trust.as_ref())
+        .map(|trust| json!({ "trust": Vec::from_iter(trust.owners.iter().map(hex::encode)) }));
+    merge([fields, deleted, trust.unwrap_or_default()])
 }
 
 /// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted

@@ -27,7 +27,7 @@ fn has(value: &Value, expected: &str) {
     assert_eq!(fields(value), expected.split_whitespace().map(str::to_owned).collect());
 }
 
-const ANY_JOB: &str = "trust id job owner name state reason closed fault submitted_ms matched_ms \
+const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms \
                        closed_ms seconds private readers array";
 const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed \
                      leased work command ran_s checkpoint checkpoint.saved_ms checkpoint.age_s \

@@ -110,7 +110,8 @@ fn every_changed_bit_truncation_and_other_role_is_detected() {
         cipher.part_artifact((JOB, 7), b"hello"),
         cipher.manifest_artifact((JOB, 7), &manifest),
     );
-    let formats: [(&[u8], &dyn Fn(Vec<u8>) -> bool); 4] = [
+    type Opens<'a> = &'a dyn Fn(Vec<u8>) -> bool;
+    let formats: [(&[u8], Opens<'_>); 4] = [
         (&input, &|bytes| cipher.decrypt(DataRole::Input, bytes).is_ok()),
         (&input, &|bytes| cipher.decrypt_shared(DataRole::Input, bytes.into()).is_ok()),
         (&part, &|bytes| cipher.decrypt_part(bytes).is_ok()),

@@ -1,32 +1,12 @@
 //! Opens the keys of jobs and volumes with the reader's key, and checks who has sealed them.
 
-use super::pins::Pin;
+use super::{known::OpenedKey, pins::Pin};
 use crate::{
     client::Client,
     error::{Error, Result},
 };
 use matrixai_encryption::{Cipher, KeyPurpose, Tampered, open_secret, ownership::former_keys};
 use matrixai_proto::{envelope::Signer, v1};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
-
-/// The number of jobs above which their keys are forgotten, and opened again when they are needed.
-const KNOWN_MAX: usize = 4_096;
-
-/// A key, and whether the reader has sealed it itself.
-type OpenedKey = (Cipher, bool);
-
-/// The keys of the jobs that a client has submitted or read, by job id.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct KnownCiphers(Arc<Mutex<BTreeMap<Vec<u8>, OpenedKey>>>);
-
-impl KnownCiphers {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, OpenedKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Client {
     /// Returns the key of a job for reading it. The key of a job that is not encrypted is empty.
@@ -52,8 +32,8 @@ impl Client {
     }
 
     async fn job_key(&self, id: &[u8]) -> Result<OpenedKey> {
-        if let Some(known) = self.ciphers().all().get(id) {
-            return Ok(known.clone());
+        if let Some(known) = self.ciphers().get(id) {
+            return Ok(known);
         }
         let job = self.job(id).await?;
         let (opened, sender) = self.array_key(&job.array.unwrap_or_default()).await?;
@@ -71,11 +51,7 @@ impl Client {
         if let Some(vault) = opened.0.vault() {
             Pin::of_job(&self.cluster_id(), id).set(&vault);
         }
-        let mut known = self.ciphers().all();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
-        }
-        known.insert(id.into(), opened);
+        self.ciphers().insert(id, opened);
     }
 
     /// Opens the key of an array job, and returns it with the public key of its sender.
