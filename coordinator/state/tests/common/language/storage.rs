@@ -71,8 +71,9 @@ fn sealed_keys(args: &Args<'_>) -> Vec<v1::SealedKey> {
     args.get("keys").into_iter().flat_map(|names| names.split(',')).map(sealed).collect()
 }
 
-/// Returns the owners that `trust=` names, with the keys of `keys=`.
+/// Returns the owners that `encrypted_for=` names, with the keys of `keys=`.
 pub(super) fn trust(world: &World, args: &Args<'_>) -> Option<v1::Trust> {
-    let owners = args.get("trust")?.split(',').map(|name| world.account(name).0.to_vec()).collect();
+    let owners =
+        args.get("encrypted_for")?.split(',').map(|name| world.account(name).0.to_vec()).collect();
     Some(v1::Trust { owners, keys: sealed_keys(args) })
 }
