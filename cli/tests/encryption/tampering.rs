@@ -86,7 +86,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
         );
     };
 
-    // It substitutes a machine's key, and then adds a machine with a real signature of another owner.
+    // The coordinator substitutes a machine's key, and then adds a machine with a real signature of another owner.
     forger.change("GetOwnership", |reply: &mut v1::GetOwnershipReply| {
         reply.machines.iter_mut().for_each(|machine| {
             machine.key = Signer::from_seed([7; 32]).unwrap().public_key().into()
@@ -118,7 +118,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
         "{ran:?}"
     );
 
-    // It changes the machine's assignment.
+    // The coordinator changes the machine's assignment.
     forger.change_leases(|lease| lease.key.as_mut().unwrap().ciphertext[40] ^= 1);
     fails(run, script, "the job's key was changed");
     forger.change_leases(|lease| {
@@ -131,7 +131,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     });
     fails(run, script, "that its buyer did not encrypt");
 
-    // It changes and cuts the standard input.
+    // The coordinator changes and cuts the standard input.
     let changes: [fn(&mut v1::ReadStdinReply); 2] = [
         |reply| reply.data.iter_mut().take(1).for_each(|byte| *byte ^= 1),
         |reply| reply.ended = true,
@@ -142,12 +142,12 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
         assert!(status == Some(1) && printed.contains("it was changed on the way"), "{printed}");
     }
 
-    // It removes the standard input by changing the number of tasks.
+    // The coordinator removes the standard input by changing the number of tasks.
     forger.change_leases(|lease| lease.tasks = 2);
     let (status, printed) = pipe(&me, "run --trust self -- wc -c", "", b"short");
     assert!(status == Some(1) && printed.contains("lacks inputs"), "{printed}");
 
-    // It makes task 0 resume from the checkpoint of task 5.
+    // The coordinator makes task 0 resume from the checkpoint of task 5.
     forger.stop();
     me.stdout_of(
         "job run --trust self --name fifth --indices 5 --checkpoint state -- sh -c",
@@ -164,7 +164,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
         "{resumed:?}"
     );
 
-    // It swaps the results for those of another job, and denies that the job is encrypted.
+    // The coordinator swaps the results for those of another job, and denies that the job is encrypted.
     let swapped = Arc::<Mutex<Vec<u8>>>::default();
     let seen = Arc::clone(&swapped);
     forger.change("ListReports", move |reply: &mut v1::ListReportsReply| {
@@ -185,7 +185,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     forger.change("GetJob", |job: &mut v1::Job| job.id[0] ^= 1);
     fails("fetch good -o got", "", "described another job");
 
-    // It leaves out the results, and calls a failed job a success.
+    // The coordinator leaves out the results, and calls a failed job a success.
     forger.change("ListReports", |reply: &mut v1::ListReportsReply| reply.reports.clear());
     fails("fetch good -o got", "", "changed, replaced or truncated");
     forger.change("ListReports", |reply: &mut v1::ListReportsReply| {
@@ -193,7 +193,7 @@ fn every_change_by_a_coordinator_is_reported_and_reveals_nothing() {
     });
     assert_eq!(me.run("run --trust self -- sh -c", "exit 42").status, 42);
 
-    // It denies after a rotation that a volume is encrypted.
+    // The coordinator denies after a rotation that a volume is encrypted.
     forger.stop();
     me.stdout_of("volume create vault --encrypted", "");
     me.stdout_of("account rotate next.key", "");
