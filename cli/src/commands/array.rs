@@ -369,7 +369,12 @@ fn status_text(job: &v1::Job) -> String {
         Some(workspace) => format!("\n{}", workspace.save_text(matrixai_client::format::bytes)),
         None => checkpoint::line(job, &array) + &distrusted_machines(&array),
     };
-    details.extend(views::royalty_text(job).map(|text| format!("\n{text}")));
+    details.extend(
+        views::royalty_text(job)
+            .into_iter()
+            .chain(views::unsaved_volumes_text(job))
+            .map(|text| format!("\n{text}")),
+    );
     format!("{}{took}{details}\n\n{}", array_progress(job), output::table(&head, &rows))
 }
 

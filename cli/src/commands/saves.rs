@@ -10,7 +10,7 @@ use matrixai_client::{
     format::{self, short_id},
 };
 use matrixai_proto::v1;
-use matrixai_views::{Workspace, unsaved_ms};
+use matrixai_views::{Workspace, unsaved_ms, unsaved_volumes_text};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -70,17 +70,34 @@ pub(super) async fn failure_warning(client: &Client, id: &[u8]) -> Option<String
     ))
 }
 
-/// Waits for the final saves of those stopped jobs that are workspaces, and prints them. The jobs
+fn writes_volume(job: &v1::Job) -> bool {
+    job.array
+        .as_ref()
+        .and_then(|array| array.again.as_ref())
+        .is_some_and(|command| command.volumes.iter().any(|of| of.writable))
+}
+
+/// Waits for the final saves of those stopped jobs that are workspaces or write to volumes, and prints them. The jobs
 /// are stopped whatever happens here, so a failure is only a note.
 pub(super) async fn print_final_saves(context: &CliContext, ids: &[Vec<u8>]) {
     let Ok(client) = context.client().await else { return };
     for id in ids {
         let Ok(job) = client.job(id).await else { continue };
-        let Ok(Some(kept)) = kept_directory(&client, &job).await else { continue };
-        output::note(&match wait(&client, id).await {
-            Ok(job) => describe(&job, &kept),
-            Err(error) => format!("The final save of {} may be unfinished: {error}", short_id(id)),
-        });
+        let kept = kept_directory(&client, &job).await.ok().flatten();
+        if kept.is_none() && !writes_volume(&job) {
+            continue;
+        }
+        match wait(&client, id).await {
+            Ok(job) => kept
+                .map(|kept| describe(&job, &kept))
+                .into_iter()
+                .chain(unsaved_volumes_text(&job))
+                .for_each(|text| output::note(&text)),
+            Err(error) => output::note(&format!(
+                "The final save of {} may be unfinished: {error}",
+                short_id(id)
+            )),
+        }
     }
 }
 

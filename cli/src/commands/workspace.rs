@@ -32,6 +32,7 @@ pub(super) async fn describe(client: &Client, job: &v1::Job) -> Option<String> {
         }));
     }
     lines.push(workspace.save_text(bytes));
+    lines.extend(matrixai_views::unsaved_volumes_text(job));
     if saves::is_saved_periodically(job) {
         lines.extend(saves::failure_warning(client, &job.id).await);
     }

@@ -71,3 +71,36 @@ fn a_volume_moves_between_machines_with_its_links_and_modes() {
         me.json("storage list", "")["bytes"].as_u64() < Some(12 << 20)
     });
 }
+
+#[test]
+fn a_job_that_is_stopped_while_the_store_is_full_reports_its_lost_volume() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
+    let mut cluster =
+        Cluster::bootstrap_without_measuring_with("[artifacts]\nbytes_max = 16_000_000\n");
+    let me = Person::new(&cluster, "me");
+    me.add_worker(&mut cluster, OWN);
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    me.stdout_of("volume create home", "");
+    let stop_after = |cluster: &mut Cluster, script: &str| {
+        let script = format!("{script}; echo written; sleep 600");
+        let job =
+            me.json(&format!("job {RUN} --grace 1s --volume home:/data -- sh -c"), &script)["job"]
+                .as_str()
+                .unwrap()
+                .to_owned();
+        cluster.until("the task has written", |_| me.run("logs", &job).stdout.contains("written"));
+        (me.run("job stop", &job).stderr, me.json("job status", &job)["unsaved_volumes"].clone())
+    };
+    let (said, unsaved) = stop_after(&mut cluster, "echo kept > /data/small");
+    assert!(!said.contains("lost") && unsaved.is_null(), "{said}");
+    let (said, unsaved) = stop_after(&mut cluster, "head -c 40000000 /dev/urandom > /data/large");
+    assert!(
+        said.contains("the final save of the volume home") && unsaved == json!(["home"]),
+        "{said}"
+    );
+    assert!(me.stdout_of("cluster status", "").contains("NOT ENOUGH DISK SPACE"));
+    me.stdout_of("volume get home -o back", "");
+    assert!(me.directory.join("back/small").exists() && !me.directory.join("back/large").exists());
+}

@@ -2,6 +2,7 @@
 //! statuses. [`crate::artifacts`] stores the data.
 
 use super::{read_access, stopping::UntilShutdown};
+use crate::files::FilesError;
 use crate::{
     artifacts::{
         ArtifactError, UploadSource,
@@ -91,7 +92,18 @@ impl Artifacts for ArtifactsService {
         let _reservation = self.reserve_quota(&from, sha256, header.size)?;
         let sender = self.upload_source(&from, &header, &sha256).await?;
         let put = self.shared.artifacts().put(sha256, header.size, header.offset, sender, chunks);
-        let replicas = put.await.map_err(status)?;
+        let stored = put.await;
+        let full_disks = &self.shared.metrics().full_disks;
+        match &stored {
+            Ok(_) => full_disks.record("artifacts", Ok(())),
+            Err(ArtifactError::Disk(DiskError::Full { path, need, .. })) => full_disks
+                .record::<()>(
+                    "artifacts",
+                    Err(&FilesError::NoSpace { path: path.clone(), needed: *need }),
+                ),
+            Err(_) => {}
+        }
+        let replicas = stored.map_err(status)?;
         Ok(Response::new(PutReply { replicas }))
     }
 

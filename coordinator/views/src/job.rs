@@ -76,7 +76,22 @@ fn common_fields(job: &v1::Job) -> Value {
         .as_ref()
         .and_then(|array| array.trust.as_ref())
         .map(|trust| json!({ "trust": Vec::from_iter(trust.owners.iter().map(hex::encode)) }));
-    merge([fields, deleted, trust.unwrap_or_default()])
+    let unsaved = job
+        .array
+        .as_ref()
+        .map(|array| &array.unsaved_volumes)
+        .filter(|names| !names.is_empty())
+        .map(|names| json!({ "unsaved_volumes": names }));
+    merge([fields, deleted, trust.unwrap_or_default(), unsaved.unwrap_or_default()])
+}
+
+/// Returns a warning if a job has ended without the final save of a volume.
+pub fn unsaved_volumes_text(job: &v1::Job) -> Option<String> {
+    let names = &job.array.as_ref()?.unsaved_volumes;
+    (!names.is_empty()).then(|| format!(
+"The machine did not store the final save of the {} {}, so the changes since the previous save are lost. \
+             The machine was lost, or a disk or your storage quota was full.",
+if names.len() == 1 { "volume" } else { "volumes" }, names.join(", ")))
 }
 
 /// Returns the fields specific to an array job. Its machines, command and checkpoints are omitted

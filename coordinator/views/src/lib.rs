@@ -31,7 +31,9 @@ pub use catalog::{CatalogListing, royalty_cost, royalty_text};
 pub use common::{age, list, mai, sorted, steps_before, ut};
 pub use disputes::{DisputeFindingView, DisputePartyView, DisputeRoundView, DisputeView};
 pub use inference::ModelJob;
-pub use job::{accuracy, array, diverged_at_step, fraction, job, loss, round, seconds};
+pub use job::{
+    accuracy, array, diverged_at_step, fraction, job, loss, round, seconds, unsaved_volumes_text,
+};
 pub use machine::machine;
 pub use market::{agreement, offer, prices, trade};
 pub use objective::{ObjectiveFigures, ObjectiveKind, ObjectiveProgress, sample_line};

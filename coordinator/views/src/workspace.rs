@@ -149,7 +149,7 @@ impl<'a> Workspace<'a> {
                 size(saved.bytes)
             ),
             None if !self.keeps_directory() => {
-                "Nothing has been saved, because the workspace was started without `--keep`.".into()
+                "No directory is kept, because the workspace was started without `--keep`.".into()
             }
             None if self.end().is_none() || self.is_saving() => {
                 "Nothing has been saved yet.".into()

@@ -109,6 +109,7 @@ fn array_details(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             left_out: schedule.skipped,
         }),
         custody: state.custody(row.id).map(Into::into),
+        unsaved_volumes: state.unsaved_volumes(row.id).map(|volume| volume.name.clone()).collect(),
         trust: state.trusted_owners(row.id).map(|owners| v1::Trust {
             owners: owners.iter().map(|of| of.0.into()).collect(),
             keys: state.account_keys(row.id).map(Into::into).collect(),

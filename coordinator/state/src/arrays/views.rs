@@ -385,8 +385,8 @@ fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
     }
     if usable_machines(state, row.owner).all(|(machine, _)| !state.can_decrypt(machine.id, row.id))
     {
-        return "this encrypted job: they lack its key. `job grant` gives it to new machines of \
-                the trusted owners"
+        return "this encrypted job: it needs a machine of an owner that it trusts. `--budget` \
+                rents one, and `job grant` gives the key to machines that were added later"
             .to_owned();
     }
     if usable_machines(state, row.owner).all(|(machine, _)| !state.may_host(machine, row.id)) {

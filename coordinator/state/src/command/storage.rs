@@ -24,8 +24,10 @@ pub enum StorageCommand {
 pub struct CommitVolume {
     /// The volume that changes.
     pub volume: VolumeId,
-    /// The manifest of the new contents.
-    pub manifest: Hash,
+    /// The manifest of the new contents, or `None` if a machine changes only `is_dirty`.
+    pub manifest: Option<Hash>,
+    /// Whether the machine's copy may have changes that are not stored.
+    pub is_dirty: bool,
     /// The total size of the files, in bytes.
     pub bytes: u64,
     /// The version that the owner replaces.

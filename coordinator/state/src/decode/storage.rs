@@ -31,7 +31,10 @@ pub(super) fn commit(c: &v1::CommitVolume) -> Result<StorageCommand, Refusal> {
     let job = (!c.job.is_empty()).then(|| bytes("job", &c.job)).transpose()?;
     Ok(StorageCommand::CommitVolume(Box::new(CommitVolume {
         volume: VolumeId(bytes("volume", &c.volume)?),
-        manifest: bytes("manifest", &c.manifest)?,
+        manifest: (job.is_none() || !c.manifest.is_empty())
+            .then(|| bytes("manifest", &c.manifest))
+            .transpose()?,
+        is_dirty: c.dirty,
         bytes: c.bytes,
         version: c.version,
         lease: job.map(|job| (JobId(job), c.attempt)),

@@ -18,6 +18,8 @@ subsystem! {
         /// The jobs that may still use each volume, and whether they write to it. The next job
         /// that mounts the volume removes those that have ended.
         pub(super) users: Table<(VolumeId, JobId), bool, 64> = "volume_users",
+        /// The volumes that a job may have changed since their last save.
+        pub(super) dirty: Table<(JobId, VolumeId), (), 64> = "dirty_volumes",
         /// The deleted jobs and volumes, by id.
         pub(super) deletions: Table<[u8; 20], Deletion, 64> = "deletions",
         /// The artifact with the renewed signatures of each vault's bucket URLs.

@@ -49,6 +49,16 @@ impl State {
             .filter(|(job, _)| self.closed_ms(*job).is_none() || is_leased(self, *job))
     }
 
+    /// Returns the volumes that have lost changes, because a job has ended and left its machine without their final save.
+    pub fn unsaved_volumes(&self, job: JobId) -> impl Iterator<Item = &VolumeRow> {
+        let is_lost = move |of: &&VolumeUse| {
+            self.storage.dirty.contains(&(job, of.volume))
+                && self.closed_ms(job).is_some()
+                && !is_leased(self, job)
+        };
+        self.mounts(job).iter().filter(is_lost).filter_map(|of| self.volume(of.volume))
+    }
+
     /// Returns whether a machine holds the lease of a job that writes to a volume.
     pub fn writes_volume(
         &self,
@@ -144,12 +154,17 @@ pub(super) fn commit(
         if let Some((other, _)) = successor.filter(|_| state.closed_ms(job).is_some()) {
             return Err(in_use(other));
         }
+        if cmd.is_dirty {
+            state.storage.dirty.insert((job, cmd.volume), ());
+        } else {
+            state.storage.dirty.remove(&(job, cmd.volume));
+        }
     } else if check_idle(state, signer.account?, cmd.volume)?.version != cmd.version {
         return Err(Refusal::VolumeChanged);
     }
     let row = state.storage.volumes.get_mut(&cmd.volume).ok_or(Refusal::UnknownVolume)?;
-    if row.manifest != Some(cmd.manifest) {
-        (row.manifest, row.bytes) = (Some(cmd.manifest), cmd.bytes);
+    if cmd.manifest.is_some() && row.manifest != cmd.manifest {
+        (row.manifest, row.bytes) = (cmd.manifest, cmd.bytes);
         (row.version, row.updated_ms) = (row.version.saturating_add(1), ctx.now_ms);
     }
     Ok(())

@@ -20,6 +20,8 @@ pub struct WorkspaceSettings {
     pub idle_s: u32,
     /// The owners that an encrypted workspace trusts, as `--trust` takes them.
     pub trusted: Vec<String>,
+    /// The names and mount points of the volumes.
+    pub volumes: Vec<(String, String)>,
 }
 
 impl WorkspaceSettings {
@@ -31,6 +33,7 @@ impl WorkspaceSettings {
             image: image.map(|image| image.name.clone()).unwrap_or_default(),
             directory: bundle.checkpoint.clone(),
             idle_s: interaction.idle_s,
+            volumes: bundle.volumes.iter().map(|of| (of.name.clone(), of.path.clone())).collect(),
             trusted: bundle
                 .trusted
                 .iter()
@@ -87,10 +90,20 @@ impl Workspace<'_> {
             &self.job.owner,
         );
         let trusted = settings.map_or_else(|| "OWNERS".to_owned(), |of| of.trusted.join(","));
+        let mounts = self.array.again.iter().flat_map(|command| &command.volumes);
+        let volumes = settings.into_iter().flat_map(|of| &of.volumes).zip(mounts).map(
+            |((name, path), mount)| {
+                option(
+                    "volume",
+                    &format!("{name}:{path}{}", if mount.writable { "" } else { ":ro" }),
+                )
+            },
+        );
         let options = [
             Some(option("name", &self.job.name)),
             Some(option("image", settings.map_or("IMAGE", |of| of.image.as_str()))),
             trust.as_ref().map(|_| option("trust", &trusted)),
+            Some(volumes.collect()),
             custody.as_ref().filter(|of| of.internet).map(|_| " --internet".to_owned()),
             (*cores > 1).then(|| format!(" --cores {cores}")),
             (*gpus_e2 > 0).then(|| format!(" --gpus {gpus}")),

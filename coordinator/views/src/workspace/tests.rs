@@ -116,7 +116,7 @@ fn the_last_save_has_an_age_and_a_size() {
     check(
         changed(job("running", ""), |array| array.checkpoint = None),
         nothing,
-        "Nothing has been saved, because the workspace was started without `--keep`.",
+        "No directory is kept, because the workspace was started without `--keep`.",
     );
     assert_eq!(
         crate::array(&job("running", ""))["workspace"],
@@ -157,6 +157,7 @@ fn a_continuation_keeps_the_settings_and_quotes_the_users_text() {
         directory: String::new(),
         idle_s: 0,
         trusted: Vec::new(),
+        volumes: Vec::new(),
     };
     let command = commands(&job, Some(&settings)).pop().unwrap();
     assert_eq!(
@@ -179,6 +180,7 @@ fn the_command_for_a_new_workspace_keeps_the_encryption() {
         directory: String::new(),
         idle_s: 0,
         trusted: vec!["self".to_owned(), "bb".to_owned()],
+        volumes: Vec::new(),
     };
     let words = shlex::split(&commands(&job, Some(&settings)).pop().unwrap()).unwrap().join("|");
     assert!(

@@ -16,7 +16,12 @@ pub(super) fn command(world: &World, command: &str, args: &Args<'_>) -> Option<K
         }),
         "commit_volume" => Kind::CommitVolume(v1::CommitVolume {
             volume: id("volume"),
-            manifest: hash("manifest"),
+            manifest: if args.number("keeps_files", 0) == 1 {
+                Vec::new()
+            } else {
+                hash("manifest")
+            },
+            dirty: args.number("dirty", 0) == 1,
             bytes: args.number("bytes", 1),
             version: args.number("version", 0),
             job: id("job"),

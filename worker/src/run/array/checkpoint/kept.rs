@@ -151,7 +151,11 @@ impl SaveHandle {
         };
         // Unlike a checkpoint, a save runs at normal priority, so that a busy task cannot delay it.
         thread::Builder::new().name("workspace-save".to_owned()).spawn(move || {
+            host.set_dirty(true);
             let is_saved = saver.run(&mut host);
+            if is_saved {
+                host.set_dirty(false);
+            }
             if let Target::Volume(volume) = &host.target {
                 *lock(&volume.stored) = saver.stored;
             }
@@ -207,6 +211,32 @@ struct WorkerHost {
 type Reply = blocking::Receiver<io::Result<()>>;
 
 impl WorkerHost {
+    /// Tells the ledger whether a volume may have unsaved changes. A lost final save is thus reported even if
+    /// this machine can store nothing more, not even its task's log.
+    fn set_dirty(&self, dirty: bool) {
+        let Target::Volume(volume) = &self.target else { return };
+        let (job, attempt) = (self.lease.0.into(), self.lease.1);
+        let command = CommitVolume {
+            volume: volume.id.into(),
+            job,
+            attempt,
+            dirty,
+            ..CommitVolume::default()
+        };
+        if let Err(error) = self.submit(Kind::CommitVolume(command)) {
+            tracing::warn!(%error, "could not report the state of a volume");
+        }
+    }
+
+    fn submit(&self, command: Kind) -> io::Result<()> {
+        let env = Arc::clone(&self.job.env);
+        wait_for(
+            &self.request(
+                async move { submit::submit(&env.coordinators, &env.sealer, command).await },
+            ),
+        )
+    }
+
     /// Starts a request on the async runtime. Blocking on the runtime instead would panic if that
     /// shuts down first.
     fn request<E: Display + Send + 'static>(
@@ -300,12 +330,10 @@ impl SaveHost for WorkerHost {
                 version: 0,
                 job,
                 attempt,
+                dirty: true,
             }),
         };
-        let env = Arc::clone(&self.job.env);
-        wait_for(&self.request(async move {
-            submit::submit(&env.coordinators, &env.sealer, command).await
-        }))?;
+        self.submit(command)?;
         if let Target::Workspace(lease, task) = &self.target {
             lock(&lease.newest).insert(*task, manifest);
         }
